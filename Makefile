@@ -179,7 +179,6 @@ check: .venv/stamp .tools/sam/stamp .tools/checks/stamp ## ruff, mypy, import-li
 	@.venv/bin/ruff format --check $(SOURCES)
 	@.venv/bin/mypy
 	@PYTHONPATH=functions .venv/bin/lint-imports --no-logo
-	@$(PY) -m scripts.build_folder --check
 	@$(PY) -m scripts.interface
 	@.venv/bin/cfn-lint $(TEMPLATES)
 	@printf '%s\n' $(TEMPLATES) | xargs -P 2 -I {} $(SAM) validate --lint --region eu-central-1 --template {}
@@ -194,7 +193,9 @@ format: .venv/stamp ## format the code and mend what ruff can mend
 
 .PHONY: build
 build: .tools/sam/stamp ## sam build: the function and its layers, ready for sam deploy; also puts etcd-resize beside sam
-	@$$(cat .tools/python) -m scripts.build_folder
+	@# A hook that is not this project's stays as it is.
+	@test ! -d .git/hooks || for hook in .git/hooks/post-merge .git/hooks/post-rewrite .git/hooks/post-checkout; do \
+		if test ! -e $$hook || grep -q '^# etcd-resize:' $$hook; then install -m 755 scripts/stale_build.sh $$hook; fi; done
 	@rm -rf .aws-sam
 	@echo "build: the functions and their packages"
 	@# sam's output is shown only after a failure. Its advice is sam deploy --guided, which writes the size into samconfig.toml

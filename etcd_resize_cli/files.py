@@ -5,6 +5,7 @@ The build of the package makes both. In a checkout, the command makes the releas
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
@@ -28,12 +29,13 @@ def release() -> Path:
 
 def _of_checkout() -> Path:
     from layers.build import BuildError  # noqa: PLC0415 - a checkout alone has these
-    from scripts import build_folder, release  # noqa: PLC0415 - the same
+    from scripts import release  # noqa: PLC0415 - the same
 
-    built = CHECKOUT / build_folder.FOLDERS / build_folder.name_of(CHECKOUT)
+    subprocess.run(["sh", "scripts/stale_build.sh"], cwd=CHECKOUT, check=True, capture_output=True)
+    built = CHECKOUT / ".aws-sam/run-make-build-first"
     folder = CHECKOUT / "build/release"
     try:
-        release.write(built, folder) if built.exists() else release.assemble(folder)
+        release.write(built, folder) if (built / TEMPLATE).exists() else release.assemble(folder)
     except BuildError as problem:
         raise Problem(str(problem)) from problem
     return folder

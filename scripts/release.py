@@ -23,8 +23,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from layers.build import build, uv
-from scripts.build_folder import ROOT
 
+ROOT = Path(__file__).resolve().parent.parent
 TEMPLATES = ("template.yaml", "member.yaml", "watch.yaml", "network.yaml", "role.yaml")
 PACKAGES = {
     "Provider": "functions",  # all functions have the same code

@@ -12,7 +12,6 @@ from playground.client.local import Playground
 from playground.host.tools import TOOLS
 from playground.host.waiting import wait_until
 from playground.load.world import World
-from scripts import build_folder
 from tests.support.desk import Desk
 from tests.support.origin import Origin
 from tests.support.pages import blocks, inline
@@ -56,9 +55,13 @@ def test_the_readme_typed_from_a_fresh_clone_to_the_last_deletion(
     assert (playground.given(STACK), world.frozen()) == before, "whoever types it again moves no member"
 
     (origin.folder / "functions/etcd_resize/new.py").touch()
-    build_folder.main([], origin.folder)
     origin.commit()
     desk.type(["git pull --quiet"])
+    assert not list(desk.folder.glob(".aws-sam/*/template.yaml")), "no other sam finds the old build"
+    assert_nothing_is_deployed(world, desk)
+
+    desk.type(["sam build"])
+    (desk.folder / "member.yaml").touch()
     assert_nothing_is_deployed(world, desk)
 
     desk.type(["sam build"])
