@@ -305,9 +305,11 @@ WITH_VARIABLES = BASE.replace(
         - name: 50-mine.conf
           content: |
             [Service]
-            Environment=ETCD_NAME=%H ETCD_DISCOVERY_SRV=shop.example ETCD_PROXY=on
+            Environment=ETCD_NAME=%%H ETCD_DISCOVERY_SRV=shop.example ETCD_PROXY=on
             Environment=ETCD_INITIAL_CLUSTER=a=http://192.0.2.1:2380 ETCD_INITIAL_CLUSTER_STATE=new
-""",
+            %b
+"""
+    % joining.DISTURBING.encode(),
     1,
 )
 """The user's document, with variables that would make a different member."""

@@ -87,6 +87,7 @@ def bare(root: Path) -> None:
     (root / "etc/cloud").mkdir(exist_ok=True)
     (root / "etc/cloud/cloud-init.disabled").touch()
     (root / "etc/machine-id").write_text("uninitialized\n")  # systemd then enables what the presets name
+    joining.disturb(root, UNIT)
     etcd = program()
     for name in ("etcd", "etcdctl", "etcdutl"):
         install(root / "usr/local/bin" / name, "")

@@ -40,6 +40,15 @@ from tests.support.tls import Issuer, as_der
 PATIENCE = 60.0
 ANEW = "token-2"
 """The token of the cluster that a machine begins in the end."""
+DISTURBING = "Environment=HTTPS_PROXY=http://127.0.0.1:9 ETCD_LOG_LEVEL=warn"
+"""A proxy that does not exist, at the machine's own loopback, and a log without the lines that scripts wait for."""
+
+
+def disturb(root: Path, unit: str) -> None:
+    """Give etcd's unit a drop-in of the user with ``DISTURBING``."""
+    folder = root / f"etc/systemd/system/{unit}.d"
+    folder.mkdir(parents=True, exist_ok=True)
+    (folder / "10-user.conf").write_text(f"[Service]\n{DISTURBING}\n")
 
 
 class Cluster:
@@ -183,6 +192,7 @@ def joins(cluster: Cluster, machine: Container, unit: str, data: str) -> list[st
     cluster.promote()
     assert machine.run("cat", f"{FOLDER}/join") == status
     assert "is healthy" in machine.run("bash", "-lic", "etcdctl endpoint health 2>&1")
+    assert "ready to serve" in machine.run("journalctl", "-qo", "cat", f"_SYSTEMD_UNIT={unit}")
     renews(cluster, machine, unit)
     misses_its_data(cluster, machine, unit, data)
 

@@ -148,9 +148,22 @@ def test_the_repair_of_a_lost_quorum_can_force_a_new_cluster(instance: Instance)
 def test_etcd_also_logs_to_the_journal(instance: Instance) -> None:
     for variables, remaining in (
         started(instance, "--log-outputs=/x"),
+        started(instance, "--log-outputs", "/x"),
         started(instance, ETCD_LOG_OUTPUTS="/x"),
     ):
         assert (variables["ETCD_LOG_OUTPUTS"], remaining) == ("stderr,/x", [])
+
+
+@pytest.mark.parametrize(("level", "used"), [("warn", None), ("fatal", None), ("debug", "debug")])
+def test_etcd_logs_the_lines_that_the_instance_waits_for(
+    instance: Instance, level: str, used: str | None
+) -> None:
+    for variables, remaining in (
+        started(instance, f"--log-level={level}", "--debug"),
+        started(instance, "-log-level", level, "--debug"),
+        started(instance, "--debug", ETCD_LOG_LEVEL=level),
+    ):
+        assert (variables.get("ETCD_LOG_LEVEL"), remaining) == (used, ["--debug"])
 
 
 DEFAULT, CONFIG = "/etc/default/etcd", "/etc/etcd/etcd.conf.yml"

@@ -238,6 +238,28 @@ def test_it_says_why_its_etcd_ended_and_not_what_was_written_behind_it(
     assert said().words == REASON
 
 
+TRACE = "goroutine 156 [running]:\n" + "main.main()\n\truntime/panic.go:859 +0x125\n" * 100
+STARTING = '{"level":"info","msg":"starting etcd server"}\n' * 80
+
+
+@pytest.mark.parametrize(
+    ("log", "words"),
+    [
+        (f"{AS_JSON}\npanic: runtime error: index out of range\n{TRACE}", "panic: runtime error: index out of range"),
+        (f"fatal error: runtime: out of memory\n{TRACE}{STARTING}", "fatal error: runtime: out of memory"),
+        (f'{{"level":"panic","msg":"no WAL","error":"gone","stacktrace":"a"}}\npanic: no WAL\n{TRACE}', "gone"),
+        (f'{AS_JSON}\n{{"level":"info","msg":"ready to serve client requests"}}', "ready to serve client requests"),
+    ],
+    ids=["runtime panic", "out of memory", "logged panic", "serves again"],
+)  # fmt: skip
+def test_the_reason_is_found_behind_a_stack_trace_until_etcd_serves_again(
+    instance: Instance, log: str, words: str
+) -> None:
+    (instance.folder / "state").write_text("ready 3.6.17\n")
+    instance.command("journalctl", f"tail -n \"$4\" <<'END'\n{log}\nEND")
+    assert said().words == words
+
+
 def test_the_last_words_of_an_instance_that_cannot_install_etcd_have_no_secret(instance: Instance) -> None:
     (instance.folder / "prepare").write_text(PROGRAM.with_name("prepare.sh").read_text())
     output = r"one\nE: \033[1m\007https://me:secret1@mirror/x?X-Amz-Signature=secret2 Password: secret3"

@@ -64,7 +64,7 @@ RESTORED = """\
       Description=Remove 99-restore.conf once etcd is a member
 
       [Service]
-      ExecStart=/bin/sh -c "until curl --fail --silent --max-time 5 --output /dev/null http://172.31.22.9:2379/health; do sleep 1; done; rm -f /run/systemd/system/etcd2.service.d/99-restore.conf; systemctl daemon-reload"
+      ExecStart=/bin/sh -c "until curl --fail --silent --max-time 5 --output /dev/null --noproxy 172.31.22.9 http://172.31.22.9:2379/health; do sleep 1; done; rm -f /run/systemd/system/etcd2.service.d/99-restore.conf; systemctl daemon-reload"
 """  # noqa: E501 — a unit's command is one line
 STARTED = """\
   - name: "etcd-talk.socket"
@@ -98,6 +98,7 @@ write_files:
     ExecStartPost=/bin/sh /etc/etcd-resize/data.sh mark
     Environment="ETCD_NAME=instance4"
     Environment="ETCD_DISCOVERY="
+    Environment="NO_PROXY=*"
 - path: "/etc/profile.d/etcd-resize.sh"
   permissions: "0644"
   content: |
@@ -158,6 +159,7 @@ def wanted(spec: MemberSpec) -> dict[str, str]:
         **spec.environment("/var/lib/etcd2"),
         "ETCD_LISTEN_CLIENT_URLS": "http://0.0.0.0:2379,http://0.0.0.0:4001",
         "ETCD_DISCOVERY": "",
+        "NO_PROXY": "*",
         **dict(spec.settings),
     }
 
@@ -356,6 +358,7 @@ def test_variables_in_a_drop_in_of_the_user_s_give_way_too_but_the_folder_for_th
         ),
         *("Environment=ETCD_DISCOVERY_SRV=shop.example", "Environment=ETCD_LISTEN_PEER_URLS=http://%H:2380"),
         "#Environment=ETCD_CONFIG_FILE=/etc/etcd.yaml",
+        "Environment=ETCD_LOG_LEVEL=warn",
     )
     text = "\n".join(["[Service]", *lines, ""])
     drop_in = {"name": "50-mine.conf", "content": text}
@@ -365,7 +368,7 @@ def test_variables_in_a_drop_in_of_the_user_s_give_way_too_but_the_folder_for_th
     drop_ins = sorted(Path(path).name for path in files if "etcd2.service.d" in path)
     assert drop_ins[-3:] == ["50-mine.conf", "98-etcd-resize.conf", "99-restore.conf"]
     variables = coreos.variables(files[coreos_cloudinit.SETTINGS_PATH][0])
-    parameters = {**wanted(ANCESTOR), "ETCD_DATA_DIR": "/media/data"}
+    parameters = {**wanted(ANCESTOR), "ETCD_DATA_DIR": "/media/data", "ETCD_LOG_LEVEL": "info"}
     assert variables == {**dict.fromkeys(NEVER, ""), **parameters}
     assert "DATA=/media/data\n" in files["/etc/etcd-resize/settings"][0]
 

@@ -40,6 +40,7 @@ directory. If it was lost elsewhere, etcd would start a new cluster, or vote wit
 
 _LOG, _JOURNAL = "ETCD_LOG_OUTPUTS", re.compile(r"\b(?:default|stderr|stdout|journal)\b")
 """Where etcd's log goes, and which values lead to the journal. There, talk.sh reads when a new member can be added."""
+_QUIET = re.compile(rf"\bETCD_LOG_LEVEL=[\"']?(?:{'|'.join(instance_files.QUIET_LEVELS)})")
 
 _OF_THE_IMAGE = re.compile(r"/etc/(?:default/etcd|environment|os-release)|/run/metadata/\w+|/usr/.*")
 """Files of variables that the images themselves write. They have addresses or a proxy, but no settings of a member."""
@@ -276,6 +277,9 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
         {**dict.fromkeys(instance_files.NEVER, ""), **identity, "ETCD_DATA_DIR": data_dir} if texts else {}
     )
     settings |= {name: value for name, value in environment.items() if name not in _IDENTITY}
+    settings["NO_PROXY"] = "*"  # etcd would send its traffic for other members to a proxy of the instance
+    if any(_QUIET.search(line) for text in texts.values() for line in lines_of(text)):
+        settings["ETCD_LOG_LEVEL"] = "info"
     waits = ("[Unit]", f"ConditionPathExists={instance_files.JOIN_FILE}", "StartLimitIntervalSec=0")
     # the old systemd of these images has this limit here
     again = ("[Service]", "StartLimitInterval=0", "Restart=on-failure", "RestartSec=1")
@@ -395,6 +399,7 @@ def _restored(spec: MemberSpec) -> str:
     """The unit that removes that drop-in when the member is healthy. etcd goes on running."""
     shown = {"cacert": AUTHORITY_FILE, "cert": CERTIFICATE_FILE, "key": KEY_FILE} if spec.authority else {}
     options = "".join(f"--{flag} {FOLDER}/{file} " for flag, file in shown.items())
+    options += f"--noproxy {spec.identity.address} "
     return _lines(
         "[Unit]",
         "Description=Remove 99-restore.conf once etcd is a member",

@@ -22,6 +22,8 @@ NEVER = (
 """Variables that etcd must not have beside an initial cluster. It does not start with two ways to bootstrap, a
 configuration file hides every variable, a forced new cluster leaves the other members, and a proxy is not a member
 (https://etcd.io/docs/v3.5/op-guide/configuration/)."""
+QUIET_LEVELS = ("warn", "error", "dpanic", "panic", "fatal")
+"""Log levels that hide the lines for which ``talk.sh`` and ``restore.sh`` wait. etcd logs at the level info instead."""
 
 _CONTROLS = {chr(code): f"\\x{code:02x}" for code in range(1, 32)}
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%", **_CONTROLS})
@@ -72,8 +74,8 @@ def drop_in(
     Quoting follows systemd.syntax(7): backslash and quote escaped, ``%`` doubled because it starts a
     specifier, control characters written as escapes so that a value cannot become a line of its own.
 
-    ``unset``: variables that etcd must not see. systemd removes them last. ``before``: commands that root runs before
-    each start of etcd, which does not start if one of them fails; ``after``: the same after it.
+    ``unset``: variables that etcd must not see, or not with this value. systemd removes them last. ``before``: commands
+    that root runs before each start of etcd, which does not start if one of them fails; ``after``: the same after it.
     """
     taken_out = [f"UnsetEnvironment={' '.join(unset)}"] if unset else []
     beside = {"ExecStartPre": before, "ExecStartPost": after}
@@ -137,7 +139,8 @@ def flag(variable: str) -> str:
 
 def member_drop_in(environment: Mapping[str, str]) -> str:
     """The drop-in for etcd's unit, see ``systemd.drop_in``. etcd waits for an order, and for the data that it had."""
-    return drop_in(environment, JOIN_FILE, NEVER, before=[CHECK], after=[MARK])
+    quiet = [f"ETCD_LOG_LEVEL={level}" for level in QUIET_LEVELS]
+    return drop_in(environment, JOIN_FILE, (*NEVER, *quiet), before=[CHECK], after=[MARK])
 
 
 def files(spec: MemberSpec, unit: str, data: str) -> dict[str, str]:
