@@ -52,7 +52,7 @@ def write_identity(services: Services, stored: KeptSettings, state: State) -> No
 
 def _version(settings: Settings, stored: KeptSettings, voters: str) -> str:
     """The etcd of the next member; empty for that of the image. ``voters``: the version of the cluster."""
-    configured = userdata.configuring(settings.dialect, settings.base)
+    configured = userdata.configuring(settings.base)
     installs = userdata.RENDERERS[settings.dialect].installs
     version = releases.choose(settings.version, installs, configured, [voters]).version
     architecture = releases.of_machine("{arch}", stored.architecture)

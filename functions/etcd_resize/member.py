@@ -137,7 +137,7 @@ def _create(services: Services, request: Request, properties: MemberProperties) 
 def spec_of(access: Access, identity: Identity, token: str, version: str) -> MemberSpec:
     """All that the instance must be told. ``version``: of the etcd in the cluster, empty for a new cluster."""
     settings, authority = access.settings, access.authority
-    configured = userdata.configuring(settings.dialect, settings.base)
+    configured = userdata.configuring(settings.base)
     etcd = etcd_of(settings, version or None)
     metrics = (("ETCD_LISTEN_METRICS_URLS", metrics_url(identity.address)),) if settings.prometheus else ()
     return MemberSpec(
@@ -166,7 +166,7 @@ def etcd_of(settings: Settings, version: str | None) -> EtcdSource:
     if settings.release or settings.image:
         named = releases.of_release(settings.release.url if settings.release else settings.image)
         return EtcdSource(named, settings.release, settings.image)
-    configured = userdata.configuring(settings.dialect, settings.base)
+    configured = userdata.configuring(settings.base)
     installs = userdata.RENDERERS[settings.dialect].installs
     return releases.choose(settings.version, installs, configured, None if version is None else [version])
 

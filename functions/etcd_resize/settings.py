@@ -424,7 +424,7 @@ def _sources(services: Services, settings: Settings, spec: MemberSpec, image: Im
 
     The bucket has it unless the user names another place.
     """
-    own = settings.base + b"\n" + userdata.configuring(settings.dialect, settings.base)
+    own = settings.base + b"\n" + userdata.configuring(settings.base)
     if spec.release and not settings.release:
         yield member.provided_archive(services, settings.cluster, spec.release, image.architecture).url
     elif settings.public or _PROXY.search(own):

@@ -14,17 +14,20 @@ import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 
 from etcd_resize import userdata
-from etcd_resize.model.instance import READY
+from etcd_resize.model.instance import FAILED
 from etcd_resize.userdata.coreos_cloudinit import KEPT_PATH, RESTORE_PATH, fetching
+from playground.host.waiting import wait_until
 from playground.machines import containers, network, tree
 from tests.support import coreos, joining
 from tests.support.etcd import program
+from tests.support.events import TUNED
 from tests.unit.test_userdata_coreos import BASE, render
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
@@ -32,35 +35,23 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 ETCD = "3.5.36"
 """The last minor version with proxies and the old discovery. CoreOS has both, and the stack's drop-ins disable them."""
 UNIT = "etcd2.service"
+COPIES_ITSELF = b'cp "$0" got\n'
 
 # --- the script that fetches a document ----------------------------------------------------------------
 
 
 class Server:
-    """A web server, on the loopback by default. The first ``refusals`` requests get status 503.
-
-    It also replaces EC2's metadata service, which returns ``address`` as the machine's own, unless it is empty.
-    """
+    """A web server, on the loopback by default. The first ``refusals`` requests get status 503."""
 
     def __init__(self, body: bytes, refusals: int, address: str = "127.0.0.1") -> None:
-        self.body, self.refusals, self.asked, self.address = body, refusals, 0, b"172.31.22.9"
+        self.body, self.refusals, self.asked = body, refusals, 0
         outer = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
-                if "/meta-data/" in self.path:
-                    previous = self.headers["X-aws-ec2-metadata-token"] == "token" and "local" in self.path
-                    self.answer(200 if previous else 404, outer.address if previous else b"")
-                    return
                 outer.asked += 1
                 refused = outer.asked <= outer.refusals
                 self.answer(503 if refused else 200, b"" if refused else outer.body)
-
-            def do_PUT(self) -> None:
-                valid = (
-                    self.path.endswith("/api/token") and self.headers["X-aws-ec2-metadata-token-ttl-seconds"]
-                )
-                self.answer(200 if valid else 400, b"token" if valid else b"")
 
             def answer(self, status: int, body: bytes) -> None:
                 self.send_response(status)
@@ -98,28 +89,17 @@ def serve() -> Iterator[Callable[[bytes, int], Server]]:
 
 
 def run(server: Server, sha256: str, folder: Path) -> tuple[int, str]:
-    """Run the script with real bash, curl and sha256sum, and a coreos-cloudinit that records what it gets."""
+    """Run the script with real bash, curl and sha256sum."""
     programs = folder / "bin"
     programs.mkdir(exist_ok=True)
-    recorded = f'echo "$* $COREOS_PRIVATE_IPV4 $COREOS_PUBLIC_IPV4" > {folder}/arguments'
-    for name, text in {
-        "coreos-cloudinit": f'#!/bin/sh\n{recorded}; cp "${{1#--from-file=}}" {folder}/got\n',
-        "sleep": f'#!/bin/sh\necho "$1" >> {folder}/slept\n',
-    }.items():
-        (programs / name).write_text(text)
-        (programs / name).chmod(0o755)
-    script = fetching(server.url, sha256)
+    (programs / "sleep").write_text(f'#!/bin/sh\necho "$1" >> {folder}/slept\n')
+    (programs / "sleep").chmod(0o755)
+    script = fetching(server.url, sha256).replace(KEPT_PATH.encode(), bytes(kept_in(folder)))
     assert script.startswith(b"#!/bin/bash\n")
-    for real, managed in {
-        KEPT_PATH: str(kept_in(folder)),
-        "http://169.254.169.254": server.url.rpartition("/")[0],
-        "/etc/environment": str(folder / "environment"),
-    }.items():
-        assert real.encode() in script
-        script = script.replace(real.encode(), managed.encode())
     process = subprocess.run(
         ["/bin/bash", "-c", script],
         env={"PATH": f"{programs}:/usr/bin:/bin", "HOME": "/wrong"},
+        cwd=folder,
         capture_output=True,
         text=True,
         timeout=60,
@@ -132,42 +112,23 @@ def kept_in(folder: Path) -> Path:
     return folder / "kept/user-data"
 
 
-def test_the_script_fetches_the_document_and_hands_it_over(
+def test_the_script_fetches_the_document_and_runs_it(
     serve: Callable[[bytes, int], Server], tmp_path: Path
 ) -> None:
-    document = render(BASE)
+    document = COPIES_ITSELF
     server = serve(document, 3)
     sha256 = hashlib.sha256(document).hexdigest()
     assert run(server, sha256, tmp_path)[0] == 0
     assert (tmp_path / "got").read_bytes() == document
-    assert (tmp_path / "arguments").read_text() == f"--from-file={kept_in(tmp_path)} 172.31.22.9 \n"
     assert (tmp_path / "slept").read_text() == "5\n5\n5\n"
     assert server.asked == 4
     assert stat.S_IMODE(kept_in(tmp_path).stat().st_mode) == 0o600
 
 
-def test_the_script_has_the_machines_addresses_for_the_document(
-    serve: Callable[[bytes, int], Server], tmp_path: Path
-) -> None:
-    """coreos/bugs#1865: without addresses from the script, coreos-cloudinit replaces ``$private_ipv4`` by nothing."""
-    document = render(BASE)
-    assert b"$private_ipv4" in document
-    server, sha256 = serve(document, 0), hashlib.sha256(document).hexdigest()
-    (tmp_path / "environment").write_text(
-        "PATH=/x\nTEXT=a b\nCOREOS_PRIVATE_IPV4=10.0.0.1\nCOREOS_PUBLIC_IPV4=52.1.2.3\nCOREOS_X=$(touch x)\n"
-    )
-    assert run(server, sha256, tmp_path) == (0, "")
-    assert (tmp_path / "arguments").read_text().endswith("user-data 10.0.0.1 52.1.2.3\n")
-
-    (tmp_path / "environment").unlink()
-    server.address = b""
-    assert run(server, sha256, tmp_path) == (1, "no address to fill in\n")
-
-
 def test_at_the_next_boot_the_script_has_the_document(
     serve: Callable[[bytes, int], Server], tmp_path: Path
 ) -> None:
-    document = render(BASE)
+    document = COPIES_ITSELF
     server = serve(document, 0)
     sha256 = hashlib.sha256(document).hexdigest()
     assert run(server, sha256, tmp_path)[0] == 0
@@ -183,7 +144,7 @@ def test_at_the_next_boot_the_script_has_the_document(
 
 
 def test_the_script_refuses_another_document(serve: Callable[[bytes, int], Server], tmp_path: Path) -> None:
-    server = serve(b"#cloud-config\nhostname: evil\n", 0)
+    server = serve(COPIES_ITSELF, 0)
     status, log = run(server, hashlib.sha256(render()).hexdigest(), tmp_path)
     assert (status, log) == (1, "what was fetched has another sha256\n")
     assert not (tmp_path / "got").exists()
@@ -293,11 +254,6 @@ def boot(
         yield machine
 
 
-def show(machine: containers.Container, unit: str, *properties: str) -> dict[str, str]:
-    output = machine.run("systemctl", "show", unit, *(f"--property={name}" for name in properties))
-    return dict(line.split("=", 1) for line in output.splitlines())
-
-
 WITH_VARIABLES = BASE.replace(
     b"etcd2.service\n",
     b"""etcd2.service
@@ -308,11 +264,19 @@ WITH_VARIABLES = BASE.replace(
             Environment=ETCD_NAME=%%H ETCD_DISCOVERY_SRV=shop.example ETCD_PROXY=on
             Environment=ETCD_INITIAL_CLUSTER=a=http://192.0.2.1:2380 ETCD_INITIAL_CLUSTER_STATE=new
             %b
+            Environment=ETCD_DATA_DIR=/var/lib/etcd2/own ETCD_LOG_OUTPUTS=/tmp/etcd.log
+      command: start
+    - name: flanneld.service
+      content: |
+        [Service]
+        Type=oneshot
+        ExecStart=/bin/bash -lc "until NO_PROXY=* etcdctl endpoint health; do sleep 1; done"
 """
     % joining.DISTURBING.encode(),
     1,
 )
-"""The user's document, with variables that would make a different member."""
+"""The user's document, with variables that would make a different member, and a unit that waits for etcd."""
+DATA = "/var/lib/etcd2/own"
 
 
 def of_2016(root: Path, address: str) -> None:
@@ -334,10 +298,10 @@ def of_2016(root: Path, address: str) -> None:
             }
         )
     )
-    proxy = root / "var/lib/etcd2/proxy"
-    proxy.mkdir()
+    proxy = root / DATA[1:] / "proxy"
+    proxy.mkdir(parents=True)
     (proxy / "cluster").write_text('{"PeerURLs":["http://192.0.2.1:2380"]}')
-    for path in (proxy, proxy / "cluster"):
+    for path in (proxy.parent, proxy, proxy / "cluster"):
         os.chown(path, ETCD_UID, ETCD_UID)
 
 
@@ -345,28 +309,57 @@ def of_2016(root: Path, address: str) -> None:
 def test_a_machine_of_2016_becomes_a_member_whenever_it_reboots_and_again_after_it_was_removed(
     cluster: joining.Cluster, tmp_path: Path
 ) -> None:
-    document = userdata.render("coreos-cloudinit", cluster.spec, WITH_VARIABLES)
-    with boot(cluster, document, tmp_path, of_2016) as machine:
-        joining.joins(cluster, machine, UNIT, "/var/lib/etcd2")
-        assert machine.run("ls", "/var/lib/etcd2").split() == ["member"]
-        machine.until("test", "!", "-e", RESTORE_PATH)
-        machine.run("systemctl", "is-active", "fleet.service")
-        machine.run("systemctl", "restart", UNIT)  # now without the restore drop-in
-        machine.until("sh", "-lc", "etcdctl endpoint health")
-
-
-@pytest.mark.long
-def test_a_machine_fetches_its_document_once_and_boots_from_it_ever_after(
-    cluster: joining.Cluster, tmp_path: Path
-) -> None:
-    whole = userdata.render("coreos-cloudinit", cluster.spec, BASE)
+    whole = userdata.render("coreos-cloudinit", cluster.spec, WITH_VARIABLES)
     server = Server(whole, refusals=1, address=cluster.within.gateway)
     try:
-        with boot(cluster, userdata.fetching("coreos-cloudinit", server.url, whole), tmp_path) as machine:
-            cluster.until(lambda status: status.state == READY, "it is ready")
-            server.stop()
-            assert server.asked == 2
-            machine.reboot()
-            cluster.until(lambda status: status.state == READY, "it is ready without the server")
+        with boot(
+            cluster, userdata.fetching("coreos-cloudinit", server.url, whole), tmp_path, of_2016
+        ) as machine:
+            joining.joins(cluster, machine, UNIT, DATA)
+            assert server.asked == 2, "it fetches its script once, and boots from it ever after"
+            assert machine.run("ls", DATA).split() == ["member"]
+            machine.until("test", "!", "-e", RESTORE_PATH)
+            machine.until("systemctl", "is-active", "fleet.service")
+            machine.run("systemctl", "restart", UNIT)  # now without the restore drop-in
+            machine.until("sh", "-lc", "etcdctl endpoint health")
     finally:
         server.stop()
+
+
+HARMFUL = b"""\
+#cloud-config
+coreos:
+  etcd2: {force-new-cluster: true, election-timeout: 5000}
+  units:
+    - name: etcd2.service
+      drop-ins:
+        - name: 40-mine.conf
+          content: |
+            [Service]
+            Environment=ETCD_MAX_LEARNERS=2
+            EnvironmentFile=/etc/mine.env
+            ExecStart=
+            ExecStart=/usr/bin/etcd2 --wal-dir=/fast/wal
+    - name: other.service
+      command: start
+      content: |
+        [Service]
+        Type=notify
+        ExecStart=/usr/bin/etcd2 --data-dir=/tmp/other --listen-client-urls=http://$private_ipv4:2379 \\
+          --advertise-client-urls=http://$private_ipv4:2379
+write_files:
+  - {path: /etc/mine.env, content: ETCD_CONFIG_FILE=/etc/mine.yaml}
+"""
+
+
+@pytest.mark.ci
+def test_a_machine_names_all_that_would_harm_its_member(cluster: joining.Cluster, tmp_path: Path) -> None:
+    document = userdata.render("coreos-cloudinit", replace(cluster.spec, settings=TUNED), HARMFUL)
+    with boot(cluster, document, tmp_path):
+        wait_until(lambda: cluster.status().state == FAILED, "it refuses", joining.PATIENCE)
+        words = cluster.status().words
+    for problem in (
+        *("sets ETCD_FORCE_NEW_CLUSTER", "sets --wal-dir", "sets ETCD_MAX_LEARNERS", "sets ETCD_CONFIG_FILE"),
+        *("use its parameter ElectionMilliseconds", "other.service uses port 2379"),
+    ):
+        assert problem in words

@@ -3,7 +3,7 @@
 It follows the Go source: ``config/config.go``, ``config/etcd2.go``, ``system/env.go``, ``initialize/config.go``. But a
 key that coreos-cloudinit would ignore is an error here.
 
-It also runs in a Debian machine that plays CoreOS, so it needs only the standard library and yaml. There,
+It runs in a Debian machine that plays CoreOS, so it needs only the standard library and yaml. There,
 ``coreos-cloudinit --from-file=FILE`` writes the files and reloads systemd. Then it runs the units' commands one by one.
 """
 
@@ -107,11 +107,6 @@ _COMMANDS = (
     "reload-or-restart",
     "reload-or-try-restart",
 )
-_OTHER_SETTINGS = (
-    *("ConditionPathExists", "StartLimitIntervalSec", "StartLimitInterval", "Restart", "RestartSec"),
-    *("TimeoutStartSec", "EnvironmentFile", "PermissionsStartOnly", "ExecStartPre", "ExecStartPost"),
-)
-"""What this project's drop-ins set besides variables."""
 _TRUE, _FALSE = ("true", "yes", "on", "y"), ("false", "no", "off", "n")
 
 
@@ -194,65 +189,20 @@ def _typed(node: yaml.Node | None, schema: Schema, path: str) -> Any:
     raise ValueError(f"{path} has another type")
 
 
-# --- systemd's part ------------------------------------------------------------------------------------
-
-
-def environment(files: Mapping[str, tuple[str, int]], unit: str = "etcd2.service") -> dict[str, str]:
-    """The variables that the unit's drop-ins set, in the order of the file names: the last one wins.
-
-    A file in ``/etc`` replaces the file in ``/run`` with the same name (systemd.unit(5)).
-    """
-    by_name: dict[str, str] = {}
-    for folder in ("run", "etc"):
-        start = f"/{folder}/systemd/system/{unit}.d/"
-        by_name |= {
-            path.removeprefix(start): content
-            for path, (content, _) in files.items()
-            if path.startswith(start)
-        }
-    merged: dict[str, str] = {}
-    for name in sorted(by_name):
-        merged |= variables(by_name[name])
-    return merged
-
-
-def variables(content: str) -> dict[str, str]:
-    """The variables of one drop-in, unquoted as systemd.syntax(7) says. Raises ValueError for an unknown line."""
-    values: dict[str, str] = {}
-    for line in content.removesuffix("\n").split("\n"):
-        if line in ("[Unit]", "[Service]") or line.partition("=")[0] in _OTHER_SETTINGS:
-            continue
-        form = re.fullmatch(r'Environment="([A-Z0-9_]+)=((?:[^"\\%\r]|\\x[0-9a-f]{2}|\\[\\"]|%%)*)"', line)
-        if not form:
-            raise ValueError(f"not to be read: {line}")
-        values[form[1]] = _unescaped(form[2])
-    return values
-
-
-def _unescaped(text: str) -> str:
-    """Replace each escape by its character, and ``%%`` by a percent sign."""
-    whole = re.sub(
-        r"\\x([0-9a-f]{2})|\\(.)|%%",
-        lambda actual: chr(int(actual[1], 16)) if actual[1] else actual[2] or "%",
-        text,
-    )
-    if re.search(r"\\x[89a-f]", text):
-        raise ValueError("bytes beyond ASCII are not escaped")
-    return whole
-
-
 # --- the program ---------------------------------------------------------------------------------------
 
 
-def apply(applied: Applied, root: Path = Path("/")) -> None:
+def apply(applied: Applied) -> None:
     """Write the files, and run the commands."""
     for path, (content, mode) in applied.files.items():
-        written = root / path.lstrip("/")
+        written = Path(path)
         written.parent.mkdir(parents=True, exist_ok=True)
         written.write_text(content, encoding="utf-8", newline="")
         written.chmod(mode)
-    for command in (["daemon-reload"], *map(list, applied.commands)):
-        subprocess.run(["systemctl", *command], check=False)
+    subprocess.run(["systemctl", "daemon-reload"], check=True)
+    for command, unit in applied.commands:
+        sys.stderr.write(f'Calling unit command "{command}" on "{unit}"\n')
+        subprocess.run(["systemctl", command, unit], check=False)
 
 
 def main(arguments: Sequence[str]) -> None:

@@ -1,33 +1,21 @@
 """Makes unit tests fast, with the same results.
 
 The clock moves only while the code sleeps, so longer sleeps mean fewer looks at the cluster. The UserData of an
-instance depends only on its settings, so it is rendered once for all tests, and each text in it is analyzed once. Fakes
-answer at once, so no thread waits for them.
+instance depends only on its settings, so it is rendered once for all tests. Fakes answer at once, so
+no thread waits for them.
 """
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, Future
 from functools import lru_cache
-from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
 import pytest
-from yaml.emitter import Emitter, ScalarAnalysis
 
 from etcd_resize import userdata
 
 _render = lru_cache(1000)(userdata.render)
-_analyze_scalar = Emitter.analyze_scalar
-
-
-@lru_cache(10_000)
-def _analyzed(text: str, *, allow_unicode: bool | None) -> ScalarAnalysis:
-    return _analyze_scalar(SimpleNamespace(allow_unicode=allow_unicode), text)
-
-
-def _analyze(dumper: Emitter, text: str) -> ScalarAnalysis:
-    return _analyzed(text, allow_unicode=dumper.allow_unicode)
 
 
 class WithoutThreads(Executor):
@@ -47,7 +35,6 @@ def _quick() -> Iterator[None]:
     with (
         patch("etcd_resize.steps.POLL_SECONDS", 2.0),
         patch("etcd_resize.userdata.render", _render),
-        patch("etcd_resize.userdata.documents.yaml.SafeDumper.analyze_scalar", _analyze),
         patch("etcd_resize.inside.ThreadPoolExecutor", WithoutThreads),
     ):
         yield

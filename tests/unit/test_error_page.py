@@ -28,7 +28,7 @@ NO_MESSAGES: Mapping[str, str] = {
     "cloudformation/forms.py": "the form that a parameter must have, behind its name and value",
 }
 """Files and folders whose texts are not error messages, and what they are."""
-CALLS = ("logger.", "logging.", "matching", "_lines")
+CALLS = ("logger.", "logging.", "matching", "lines")
 """Calls whose texts go into the log or a file, or are the form of one parameter."""
 NOT_EXPLAINED = frozenset(
     {

@@ -165,9 +165,7 @@ def own(dialect: str, document: bytes) -> Any:
     if dialect == "ignition":
         merged = json.loads(document)["ignition"]["config"]["merge"][-1]["source"]
         return json.loads(gzip.decompress(base64.b64decode(merged.partition(",")[2])))
-    files = yaml.safe_load(document)["write_files"]
-    # a path may be any scalar: coreos-cloudinit reads it as a text
-    return {file["path"]: file["content"] for file in files if "99-restore" in str(file["path"])}
+    return re.sub(rb"\n[A-Za-z0-9+/=\n]*end-of-document\n", b"", document)
 
 
 def is_ours(dialect: str, merged: Any) -> bool:

@@ -56,9 +56,10 @@ def document(answered: dict[str, str]) -> bytes:
 
 
 def unpacked(text: bytes) -> bytes:
-    """The document, with what Ignition merges."""
+    """The document, with what Ignition merges or coreos-cloudinit gets."""
     parts = re.findall(rb'data:;base64,([^"]+)', text)
-    return text + b"".join(gzip.decompress(base64.b64decode(part)) for part in parts)
+    own = b"".join(map(base64.b64decode, re.findall(rb"<<'end-of-document'\n([^-]*)end-", text)))
+    return text + own + b"".join(gzip.decompress(base64.b64decode(part)) for part in parts)
 
 
 def room(answered: dict[str, str]) -> int:

@@ -6,7 +6,6 @@ import base64
 import gzip
 import hashlib
 import re
-from dataclasses import replace
 
 import pytest
 from hypothesis import example, given
@@ -17,7 +16,6 @@ from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.cluster import Identity
 from etcd_resize.model.instance import MemberSpec
 from etcd_resize.userdata.instance_files import NEVER, drop_in
-from tests.support.events import TUNED
 
 SPEC = MemberSpec(Identity("etcd", "etcd-2", "10.0.0.2"), "etcd")
 DIALECTS = pytest.mark.parametrize("dialect", userdata.RENDERERS)
@@ -91,46 +89,3 @@ def test_what_would_make_it_another_etcd_is_taken_out_in_the_end() -> None:
     last = drop_in({"ETCD_X": "y"}, "/join", unset=NEVER).splitlines()[-1]
     assert last == f"UnsetEnvironment={' '.join(NEVER)}"
     assert set(NEVER).isdisjoint(SPEC.environment())
-
-
-def in_a_unit(line: str) -> bytes:
-    """A document for coreos-cloudinit. The other dialects leave such lines to the instance: see test_instance.py."""
-    return f"#cloud-config\ncoreos: {{units: [{{name: etcd2.service, content: '{line}'}}]}}\n".encode()
-
-
-@pytest.mark.parametrize(
-    ("line", "sentence"),
-    [
-        (
-            "Environment=ETCD_QUOTA_BACKEND_BYTES=1",
-            "remove it there, and set the parameter QuotaBackendBytes",
-        ),
-        ("Environment=ETCD_OPTS=--quota-backend-bytes=1", "set the parameter QuotaBackendBytes"),
-        ("Environment=ETCD_MAX_LEARNERS=2", "sets ETCD_MAX_LEARNERS in etcd2.service"),
-        (
-            "Environment=ETCD_OPTS=--wal-dir=/fast/wal",
-            "sets ETCD_WAL_DIR in etcd2.service, and etcd could start",
-        ),
-        ("Environment=ETCD_LOG_OUTPUTS=/var/log/x", "sends etcd's log to a file alone in etcd2.service"),
-    ],
-)
-def test_coreos_cloudinit_gets_no_setting_of_etcd_that_harms_the_member(line: str, sentence: str) -> None:
-    with pytest.raises(InvalidRequest, match=sentence):
-        userdata.render("coreos-cloudinit", replace(SPEC, settings=TUNED), in_a_unit(line))
-
-
-def test_a_key_of_coreos_does_not_move_a_part_of_the_data_either() -> None:
-    base = b"#cloud-config\ncoreos: {etcd2: {wal-dir: /fast/wal}}\n"
-    with pytest.raises(InvalidRequest, match=r"sets ETCD_WAL_DIR in coreos\.etcd2"):
-        userdata.render("coreos-cloudinit", SPEC, base)
-
-
-def test_a_unit_of_the_user_s_on_coreos_does_not_set_it_either() -> None:
-    unit = (
-        "{name: etcd2.service, drop-ins: [{name: 40-x.conf, content: 'Environment=ETCD_ELECTION_TIMEOUT=5'}]}"
-    )
-    base = f"#cloud-config\ncoreos: {{units: [{unit}]}}\n"
-    with pytest.raises(
-        InvalidRequest, match=r"sets ETCD_ELECTION_TIMEOUT in 40-x.conf.* ElectionMilliseconds"
-    ):
-        userdata.render("coreos-cloudinit", replace(SPEC, settings=TUNED), base.encode())

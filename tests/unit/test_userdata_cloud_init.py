@@ -25,7 +25,8 @@ from hypothesis import strategies as st
 from etcd_resize.errors import REASON_LIMIT, InvalidRequest, sentence
 from etcd_resize.model.cluster import Identity
 from etcd_resize.model.instance import MemberSpec, Release
-from etcd_resize.userdata.cloud_init import configuring, fetching, render
+from etcd_resize.userdata import configuring
+from etcd_resize.userdata.cloud_init import fetching, render
 from etcd_resize.userdata.on_instance import program
 from tests.support.events import TUNED
 
@@ -257,7 +258,9 @@ def test_a_script_may_name_the_stack_s_units() -> None:
 
 
 def test_a_comment_about_etcd_is_no_setting() -> None:
-    assert configuring(b"#cloud-config\n# etcd-server\npackages: [jq]\n") == "#cloud-config\npackages: [jq]\n"
+    assert (
+        configuring(b"#cloud-config\n# etcd-server\npackages: [jq]\n") == b"#cloud-config\npackages: [jq]\n"
+    )
 
 
 def test_the_package_is_installed_in_the_version_that_the_user_wants() -> None:

@@ -67,7 +67,9 @@ def dropins(document: dict[str, Any]) -> dict[str, str]:
 def test_the_document_has_the_files_and_units_of_every_dialect(spec: MemberSpec) -> None:
     document = rendered(spec)
     texts = {file["path"]: unquote(file["contents"]["source"]) for file in document["storage"]["files"]}
-    for path, text in instance_files.files(spec, MEMBER_UNIT, ignition.DATA_DIR).items():
+    for path, text in instance_files.checked(
+        spec, MEMBER_UNIT, spec.environment(ignition.DATA_DIR, ignition.CERTIFICATES)
+    ).items():
         assert texts[path].startswith(f"data:,{text}")
     enabled = [unit["name"] for unit in document["systemd"]["units"] if unit.get("enabled")]
     assert enabled == [MEMBER_UNIT, *instance_files.STARTED]
@@ -89,14 +91,6 @@ def test_a_release_is_refused_with_what_to_do() -> None:
     )
 
 
-@pytest.mark.parametrize("spec", [FLATCAR, FEDORA])
-@pytest.mark.parametrize("path", ["data", "/var/lib/etcd:ro", "/a b", "/a\nb", "/"])
-def test_a_data_directory_that_would_mean_something_else_to_a_wrapper_or_a_volume_is_refused(
-    path: str, spec: MemberSpec
-) -> None:
-    assert f"{path!r} must be a plain absolute path" in refused(None, replace(spec, data_dir=path))
-
-
 def test_one_document_names_the_image_to_flatcars_wrapper_and_to_podman() -> None:
     document = rendered(FEDORA)
     assert f'Environment="ETCD_IMAGE={FEDORA.image}"\n' in dropins(document)[OURS]
@@ -111,10 +105,10 @@ def test_without_an_image_only_flatcar_starts_an_etcd() -> None:
 
 
 def test_the_data_directory_goes_where_the_container_is_given_it() -> None:
-    document = rendered(replace(FEDORA, data_dir="/srv/etcd"))
-    assert document["storage"]["directories"] == [{"path": "/srv/etcd", "mode": 0o700}]
-    assert "Volume=/srv/etcd:/srv/etcd%0A" in str(document)
-    assert 'Environment="ETCD_DATA_DIR=/srv/etcd"\n' in dropins(document)[OURS]
+    document = rendered(FEDORA)
+    assert document["storage"]["directories"] == [{"path": "/var/lib/etcd", "mode": 0o700}]
+    assert "Volume=/var/lib/etcd:/var/lib/etcd%0A" in str(document)
+    assert 'Environment="ETCD_DATA_DIR=/var/lib/etcd"\n' in dropins(document)[OURS]
 
 
 @pytest.mark.parametrize("line_break", ["\n", "\r"])

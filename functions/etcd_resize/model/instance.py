@@ -281,8 +281,6 @@ class MemberSpec:
     identity: Identity
     token: str
     """Cluster token. It becomes part of the cluster ID if this member starts a cluster."""
-    data_dir: str = ""
-    """Data directory of etcd; empty for the usual one."""
     settings: tuple[tuple[str, str], ...] = field(default=())
     """Additional ``ETCD_*`` variables."""
     release: Release | None = None
@@ -300,16 +298,14 @@ class MemberSpec:
     lenient: bool = False
     """Whether a release before 0.5.0 accepted the UserData. Then options without effect are ignored, not refused."""
 
-    def environment(
-        self, usual_data_dir: str = "/var/lib/etcd/default", folder: str = FOLDER
-    ) -> dict[str, str]:
+    def environment(self, data_dir: str = "/var/lib/etcd/default", folder: str = FOLDER) -> dict[str, str]:
         """The variables that configure etcd (https://etcd.io/docs/v3.5/op-guide/configuration/).
 
         ``folder``: where etcd finds its certificates.
         """
         return {
             "ETCD_NAME": self.identity.name,
-            "ETCD_DATA_DIR": self.data_dir or usual_data_dir,
+            "ETCD_DATA_DIR": data_dir,
             "ETCD_LISTEN_PEER_URLS": self.identity.peer_url,
             "ETCD_LISTEN_CLIENT_URLS": self.identity.client_url,
             "ETCD_INITIAL_ADVERTISE_PEER_URLS": self.identity.peer_url,

@@ -1,7 +1,7 @@
 """UserData: each dialect has a renderer, which makes a document of a ``MemberSpec``.
 
 A dialect is a module here, with two functions that make a document's bytes, ``render`` and ``fetching``, and a row in
-``RENDERERS``, which says what its reader can do. It builds data and dumps them, and never joins strings to a document.
+``RENDERERS``, which says what its reader can do. The user's own document reaches the instance unchanged.
 
 ``Renderer`` loads the module for its first document, because yaml and MIME take a tenth of a cold start, and most
 events make no document.
@@ -29,9 +29,6 @@ class Dialect(Protocol):
 
     def render(self, spec: MemberSpec, base: bytes) -> bytes:
         """The document of ``spec``, and of the user's own one in the same dialect, which may be empty."""
-
-    def configuring(self, base: bytes) -> str:
-        """The part of the user's own document that installs or configures etcd. The rest may mention etcd."""
 
     def fetching(self, url: str, sha256: str) -> bytes:
         """A document with which an instance fetches another one, verifies its sha256 (in hexadecimal), and uses it."""
@@ -75,11 +72,11 @@ def render(dialect: str, spec: MemberSpec, base: bytes) -> bytes:
     return _renderer(dialect).dialect.render(spec, document)
 
 
-def configuring(dialect: str, base: bytes) -> bytes:
-    """See ``Dialect.configuring``. It is empty if ``render`` would refuse the document."""
+def configuring(base: bytes) -> bytes:
+    """The user's own document without comments, in which the stack looks for settings of etcd. Empty if it is none."""
     try:
-        return _renderer(dialect).dialect.configuring(user_document.plain(base)).encode() if base else b""
-    except (InvalidRequest, ValueError):
+        return user_document.uncommented(user_document.plain(base)).encode()
+    except ValueError:
         return b""
 
 

@@ -7,11 +7,13 @@ from starting if its data was lost. All images have systemd, sh and openssl.
 
 from __future__ import annotations
 
+import hashlib
 import re
 import shlex
 from collections.abc import Mapping, Sequence
 
 from etcd_resize.model.instance import AUTHORITY_FILE, CERTIFICATE_FILE, FOLDER, KEY_FILE, TUNING, MemberSpec
+from etcd_resize.userdata import user_document
 from etcd_resize.userdata.on_instance import program
 
 NEVER = (
@@ -27,26 +29,17 @@ QUIET_LEVELS = ("warn", "error", "dpanic", "panic", "fatal")
 
 _CONTROLS = {chr(code): f"\\x{code:02x}" for code in range(1, 32)}
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%", **_CONTROLS})
-_COMMENT = re.compile(r"^[ \t]*[#;].*\n?", re.MULTILINE)
-"""Comments. They can also stand between the parts of a line that goes on after a backslash."""
 _RESTARTED = ("[Service]", "Restart=on-failure", "RestartSec=1", "TimeoutStartSec=infinity")
 
 
-def settings(text: str) -> list[tuple[str, str]]:
-    """The keys and values of a unit or a drop-in, without its comments, in their order (systemd.syntax(7))."""
-    lines = re.sub(r"\\\r?\n", " ", _COMMENT.sub("", text)).splitlines()
-    pairs = [line.partition("=") for line in lines if "=" in line and not line.startswith("[")]
-    return [(key.strip(), value.strip()) for key, _, value in pairs]
+def lines(*texts: str) -> str:
+    """A file with these lines."""
+    return "\n".join([*texts, ""])
 
 
 def escaped(value: str) -> str:
     """The value as it stands between quotes in ``Environment=""``."""
     return value.translate(_ESCAPES)
-
-
-def assignments(environment: Mapping[str, str]) -> list[str]:
-    """One ``Environment=`` line for each variable."""
-    return [f'Environment="{name}={escaped(value)}"' for name, value in environment.items()]
 
 
 def command(words: Sequence[str]) -> str:
@@ -83,12 +76,11 @@ def drop_in(
         f"{key}=+{words[0]} {command(words[1:])}" for key, commands in beside.items() for words in commands
     ]
     unit = ("[Unit]", "StartLimitIntervalSec=0", f"ConditionPathExists={join}")
-    service_lines = f"EnvironmentFile={join}"
-    return "\n".join(
-        [*unit, *_RESTARTED, *assignments(environment), service_lines, *taken_out, *programs, ""]
-    )
+    variables = [f'Environment="{name}={escaped(value)}"' for name, value in environment.items()]
+    return lines(*unit, *_RESTARTED, *variables, f"EnvironmentFile={join}", *taken_out, *programs)
 
 
+UNITS = "/etc/systemd/system"
 PROFILE_PATH = "/etc/profile.d/etcd-resize.sh"
 
 
@@ -120,10 +112,16 @@ _ALWAYS, _NEW = (
 )
 """Options of the user that keep an instance from joining, as patterns, with the end of the sentence about them. A stack
 that had the document before release 0.5.0 may keep those of ``_NEW``: they have no effect."""
-_HARMFUL = (
-    *("ETCD_WAL_DIR", "ETCD_UNSAFE_NO_FSYNC"),
-    *("ETCD_MAX_LEARNERS", "ETCD_EXPERIMENTAL_MAX_LEARNERS"),
+UNSET = (
+    *NEVER,
+    "ETCD_WAL_DIR",
+    "ETCD_UNSAFE_NO_FSYNC",
+    "ETCD_MAX_LEARNERS",
+    "ETCD_EXPERIMENTAL_MAX_LEARNERS",
 )
+"""With a write-ahead log elsewhere, etcd could start a new cluster after its loss, or vote without knowing what it has
+agreed to. Each member uses its own limit of learners when it applies the change that adds one, so members with
+different limits disagree (``ValidateConfigurationChange`` in etcd's ``membership/cluster.go``)."""
 _CHECKS = "feature.gates|corrupt.check|hash.check"
 """etcd 3.6 does not start with a feature gate and one of the older variables for checks."""
 CHECK, MARK = (("/bin/sh", f"{FOLDER}/data.sh", order) for order in ("check", "mark"))
@@ -138,20 +136,39 @@ def flag(variable: str) -> str:
 
 
 def member_drop_in(environment: Mapping[str, str]) -> str:
-    """The drop-in for etcd's unit, see ``systemd.drop_in``. etcd waits for an order, and for the data that it had."""
+    """The drop-in for etcd's unit, see ``drop_in``. etcd waits for an order, and for the data that it had."""
     quiet = [f"ETCD_LOG_LEVEL={level}" for level in QUIET_LEVELS]
     return drop_in(environment, JOIN_FILE, (*NEVER, *quiet), before=[CHECK], after=[MARK])
 
 
-def files(spec: MemberSpec, unit: str, data: str) -> dict[str, str]:
-    """The files, by their paths. ``unit`` runs etcd, whose data are in ``data``."""
-    settings = {"UNIT": unit, "DATA": data, "VERSION": spec.version}
-    contents = {
-        "settings": _variables(settings),
-        **{name: program(name) for name in ("talk.sh", "restore.sh", "prepare.sh", "data.sh", "clock.sh")},
+def checked(
+    spec: MemberSpec,
+    unit: str,
+    environment: Mapping[str, str],
+    refused: Mapping[str, str] | None = None,
+    **settings: str,
+) -> dict[str, str]:
+    """The files by their paths, with the check before the instance joins. ``unit`` runs etcd with ``environment``.
+
+    ``refused``: further options like those of ``_NEW``. ``settings``: further variables for the programs.
+    """
+    parameters = {variable: name for name, variable in TUNING.items() if variable in environment}
+    tuned = {
+        flag(variable).replace("-", "."): f"which the stack sets: use its parameter {name}"
+        for variable, name in parameters.items()
     }
-    if spec.authority:
-        contents[AUTHORITY_FILE] = spec.authority
+    options = _ALWAYS if spec.lenient else {**_ALWAYS, **_NEW, **tuned, **(refused or {})}
+    data, address = environment["ETCD_DATA_DIR"], spec.identity.address
+    programs = ("talk.sh", "restore.sh", "prepare.sh", "data.sh", "clock.sh", "check.sh")
+    contents = {
+        "member": _variables(environment),
+        "refused": "".join(f"{option} {why}\n" for option, why in options.items()),
+        **{name: program(name) for name in programs},
+        **({AUTHORITY_FILE: spec.authority} if spec.authority else {}),
+        "settings": _variables(
+            {"UNIT": unit, "DATA": data, "VERSION": spec.version, "ADDRESS": address, **settings}
+        ),
+    }
     return {f"{FOLDER}/{name}": text for name, text in contents.items()}
 
 
@@ -164,40 +181,57 @@ def defaults(spec: MemberSpec) -> dict[str, str]:
 def guarded(
     spec: MemberSpec, unit: str, environment: Mapping[str, str], called: str, etcd: str
 ) -> dict[str, str]:
-    """The same files, with ``run.sh``, which has the last word about the member, and with the check before it joins.
+    """The files of ``checked``, and ``run.sh``, which has the last word about the member.
 
     In the unit, ``run.sh`` lies over ``called``, the program that starts etcd. The real one is ``etcd``.
     """
-    parameters = {variable: name for name, variable in TUNING.items()}
     weak = defaults(spec)
     fixed = {name: value for name, value in environment.items() if name not in weak}
-    refused = dict(_ALWAYS)
-    if not spec.lenient:
-        refused |= _NEW
-        refused |= {
-            flag(name).replace("-", "."): f"which the stack sets: use its parameter {parameters[name]}"
-            for name in fixed
-            if name in parameters
-        }
-    never = (*NEVER, *_HARMFUL)
-    replaced = [flag(name) for name in (*fixed, *TOLD, *never) if name != "ETCD_FORCE_NEW_CLUSTER"]
-    more = {
-        "ETCD": etcd,
-        "CALLED": called,
-        "ADDRESS": spec.identity.address,
-        "NEW": "" if spec.lenient else "yes",
-        "NEVER": " ".join(never),
-        "REPLACED": " ".join(replaced),
-    }
-    paths = files(spec, unit, environment["ETCD_DATA_DIR"])
+    replaced = [flag(name) for name in (*fixed, *TOLD, *UNSET) if name != "ETCD_FORCE_NEW_CLUSTER"]
+    names = {"NEVER": " ".join(UNSET), "REPLACED": " ".join(replaced)}
     return {
-        f"{FOLDER}/member": _variables(fixed),
         f"{FOLDER}/defaults": "".join(f"{_alike(name)} {name}={value}\n" for name, value in weak.items()),
-        f"{FOLDER}/refused": "".join(f"{option} {why}\n" for option, why in refused.items()),
-        **{f"{FOLDER}/{name}": program(name) for name in ("run.sh", "check.sh")},
-        **paths,
-        f"{FOLDER}/settings": paths[f"{FOLDER}/settings"] + _variables(more),
+        f"{FOLDER}/run.sh": program("run.sh"),
+        **checked(
+            spec, unit, fixed, None, ETCD=etcd, CALLED=called, NEW="" if spec.lenient else "yes", **names
+        ),
     }
+
+
+def once(files: Mapping[str, str], unit: str, instance: str) -> str:
+    """Lines of a script that write the files at the first boot of an instance, ``settings`` last.
+
+    ``instance``: a variable with its value, which tells this instance from the one of which its image was made.
+    """
+    settings = f"{FOLDER}/settings"
+    first = "\n".join(written(path, text) for path, text in files.items() if path != settings)
+    return f"""\
+{user_document.MARK} It makes the instance ready to become a member.
+put() {{ mkdir -p "${{1%/*}}" && cat >"$1.new" && chmod "$2" "$1.new" && mv "$1.new" "$1"; }}
+if ! grep -qsx "{instance}" {settings}; then
+if [ -e {FOLDER} ]; then # the image was made of another member, which this instance must not start again
+rm -f {JOIN_FILE}
+(. {settings} && [ -e "$DATA/member" ] && rm -rf "$DATA.left" && mv "$DATA/member" "$DATA.left")
+rm -rf {FOLDER} {UNITS}/{unit}.d/97-etcd-resize.conf
+fi
+{first}
+sync # a power cut must not leave empty files behind
+{{
+cat {_heredoc(files[settings])}
+echo "{instance}"; }} | put {settings} 644
+systemctl daemon-reload
+fi"""
+
+
+def written(path: str, text: str) -> str:
+    """The lines of such a script that write a file."""
+    return f"put {path} {'755' if text.startswith('#!') else '644'} {_heredoc(text)}"
+
+
+def _heredoc(text: str) -> str:
+    """The text as the input of a command. The shell replaces nothing in it."""
+    end = f"end-{hashlib.sha256(text.encode()).hexdigest()[:8]}"
+    return f"<<'{end}'\n{text.removesuffix(chr(10))}\n{end}"
 
 
 def _alike(variable: str) -> str:
@@ -238,6 +272,6 @@ STARTED = (f"{TALK}.socket", f"{PREPARE}.service")
 """The units that are enabled and started at the first boot, in this order."""
 
 
-def _unit(section: str, *lines: str, wanted_by: str = "") -> str:
+def _unit(section: str, *settings: str, wanted_by: str = "") -> str:
     install = [f"[Install]\nWantedBy={wanted_by}"] if wanted_by else []
-    return "\n".join([f"[{section}]", *lines, *install, ""])
+    return lines(f"[{section}]", *settings, *install)

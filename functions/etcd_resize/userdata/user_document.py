@@ -1,7 +1,7 @@
 """The user's own UserData: which forms are accepted, and how it travels beside the stack's part.
 
 People and Windows save documents in many forms. If the meaning is clear, the document becomes UTF-8 without a byte
-order mark. Else it keeps its bytes, or is refused. cloud-init and Ignition read it on the instance. Here, only that is
+order mark. Else it keeps its bytes, or is refused. The instance's own program reads it. Here, only that is
 refused which no instance could report: Ignition, for instance, ignores a key that it does not know, and does not boot
 with a value of another form (https://coreos.github.io/ignition/configuration-v3_5/).
 """
@@ -351,7 +351,7 @@ def objects(value: object) -> list[Document]:
 
 
 MARK = "# This part is of etcd-resize."
-"""It stands in the part for cloud-init, by which the UserData of an instance is recognized."""
+"""It stands in the stack's script, by which the UserData of an instance is recognized."""
 _MADE = re.compile(
     rf"^{MARK}|/etcd-talk\.socket\b|^content-type: text/x-etcd-resize", re.IGNORECASE | re.MULTILINE
 )
@@ -372,7 +372,7 @@ def uncommented(base: bytes) -> str:
 
 def check_cloud_init(base: bytes) -> None:
     """Raise InvalidRequest for what cloud-init would ignore, for broken YAML, and for the document of an instance."""
-    from etcd_resize.userdata import documents  # noqa: PLC0415 - loads yaml, which most events do not need
+    from etcd_resize.userdata import cloud_config  # noqa: PLC0415 - loads yaml, which most events do not need
 
     text = base.decode()
     if _MADE.search(text):
@@ -380,7 +380,7 @@ def check_cloud_init(base: bytes) -> None:
     if has_parts(base):
         for part in email.message_from_bytes(base).walk():
             if part.get_content_type() == "text/cloud-config":
-                documents.check(cast("bytes", part.get_payload(decode=True)))
+                cloud_config.read(cast("bytes", part.get_payload(decode=True)))
     elif other := next((name for start, name in _OTHERS.items() if text.startswith(start)), ""):
         raise InvalidRequest(f"BaseUserData is {other}")
     elif not _FIRST_LINES.match(text):
@@ -389,7 +389,22 @@ def check_cloud_init(base: bytes) -> None:
             " with #cloud-config or #!"
         )
     elif re.match(r"#cloud-config\s", text, re.IGNORECASE):
-        documents.check(base)
+        cloud_config.read(base)
+
+
+def check_coreos(base: bytes) -> None:
+    """The same for coreos-cloudinit."""
+    from etcd_resize.userdata import cloud_config  # noqa: PLC0415 - the same
+
+    text = base.decode()
+    if _MADE.search(text):
+        raise InvalidRequest(MADE)
+    if (first := text.partition("\n")[0].rstrip()) != "#cloud-config":
+        raise InvalidRequest(
+            f"BaseUserData begins with {quoted(first, 32)}: for Dialect=coreos-cloudinit, it must be a #cloud-config"
+        )
+    if problems := list(cloud_config.ignored_by_coreos([cloud_config.read(base)])):
+        raise InvalidRequest(*problems)
 
 
 def check_ignition(base: bytes) -> None:
