@@ -174,14 +174,14 @@ test-stack: tools ## run the tests that deploy stacks; MACHINES=container boots 
 	@MACHINES=$(MACHINES) $(PY) -m pytest -rfEs -m stack
 
 .PHONY: check
-check: .venv/stamp .tools/sam/stamp .tools/checks/stamp ## ruff, mypy, import-linter, cfn-lint, sam validate, checkov, and what earlier releases promised
+check: .venv/stamp .tools/checks/stamp ## ruff, mypy, import-linter, cfn-lint, checkov, and what earlier releases promised
 	@.venv/bin/ruff check $(SOURCES)
 	@.venv/bin/ruff format --check $(SOURCES)
 	@.venv/bin/mypy
 	@PYTHONPATH=functions .venv/bin/lint-imports --no-logo
 	@$(PY) -m scripts.interface
-	@.venv/bin/cfn-lint $(TEMPLATES)
-	@printf '%s\n' $(TEMPLATES) | xargs -P 2 -I {} $(SAM) validate --lint --region eu-central-1 --template {}
+	@# `sam validate --lint` runs this same cfn-lint, and would start it once for each template.
+	@.venv/bin/cfn-lint --regions us-east-1 eu-central-1 --template $(TEMPLATES)
 	@.tools/checks/bin/checkov --framework cloudformation --skip-download --quiet --compact $(TEMPLATES:%=--file %)
 
 .PHONY: format
