@@ -1592,6 +1592,9 @@ Outputs:
   Outdated:
     Description: The members that have older settings than the stack, and which settings these are. Replace a member to update it.
     Value: !GetAtt Cluster.Outdated
+  Warnings:
+    Description: What the last deployment has found that clients may notice, or none.
+    Value: !GetAtt Settings.Warnings
   ReplaceOne:
     Description: To replace a member, type one of these after sam deploy --parameter-overrides.
     Value: !GetAtt Settings.ReplaceOne

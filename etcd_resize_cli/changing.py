@@ -183,7 +183,10 @@ class Changer:
         if watcher.until_rest() not in GOOD:
             raise Problem(explained(self.account, changing.id))
         self._protect(changing)
-        return existing(self.account, changing.id)
+        changed = existing(self.account, changing.id)
+        if (warnings := changed.outputs.get("Warnings", "none")) != "none":
+            self.say(f"Warning: {warnings}")
+        return changed
 
     def _protect(self, stack: Stack) -> None:
         """Set the termination protection, if the user names it. A change set cannot have it."""

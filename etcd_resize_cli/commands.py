@@ -212,6 +212,7 @@ def upgrade(account: Account, name: str, arguments: Namespace) -> int:
     if not way:
         changer.say(f"{name} runs etcd {current} already.")
         return 0
+    upgrading.check_v2(account, stack, way[-1], changer.say)
     way = [upgrading.pinned(account, stack, version, changer.say) for version in way]
     shown = " → ".join([current, *(version.partition("#")[0] for version in way)])
     changer.say(f"{name}: etcd {shown}. Each step replaces all members, one at a time.")

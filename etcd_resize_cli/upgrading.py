@@ -1,4 +1,4 @@
-"""Which release of etcd an upgrade installs, and its checksum if the stack may not know it."""
+"""Which release of etcd an upgrade installs, its checksum if the stack may not know it, and what prevents it."""
 
 from __future__ import annotations
 
@@ -6,11 +6,12 @@ from collections.abc import Callable
 
 from etcd_resize import published
 from etcd_resize.etcd import releases
+from etcd_resize.planning import v2_api
 from etcd_resize.userdata import RENDERERS
 from etcd_resize_cli import members
 from etcd_resize_cli.account import Account
 from etcd_resize_cli.problem import Problem
-from etcd_resize_cli.stacks import Stack
+from etcd_resize_cli.stacks import Stack, health_report
 
 
 def newest_patch(current: str) -> str:
@@ -27,6 +28,21 @@ def check_source(stack: Stack) -> None:
                 f"{name} takes precedence over EtcdVersion: run etcd-resize replace --all {name}=… with the next"
                 f" release on your mirror, or first etcd-resize deploy '{name}=\"\"'"
             )
+
+
+def check_v2(account: Account, stack: Stack, goal: str, say: Callable[[str], None]) -> None:
+    """Raise Problem if a member serves the v2 API, and the release ``goal`` has none.
+
+    The stack itself would refuse only after all members have been replaced by a newer 3.5.
+    """
+    if not v2_api.is_lost(stack.output("EtcdVersion"), goal):
+        return
+    reported = health_report(account, stack).get("members", [])
+    if serving := [member["name"] for member in reported if member.get("serves_v2")]:
+        raise Problem(f"nothing was changed, because {v2_api.refusal(serving)}")
+    if not any("serves_v2" in member for member in reported):
+        say("The stack does not report whether a member serves the v2 API, which etcd 3.6 does not have.")
+    say("If the cluster has old keys of the v2 API, the step to etcd 3.6 rolls back, and says what to do.")
 
 
 def pinned(account: Account, stack: Stack, version: str, say: Callable[[str], None]) -> str:

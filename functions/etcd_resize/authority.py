@@ -157,6 +157,16 @@ class CertificateAuthority:
         """The certificates of the authorities that members trust; PEM."""
         return "".join(sorted(authority.certificate for authority in self._authorities))
 
+    def warning(self) -> str:
+        """Why some clients refuse the certificates that this authority signs; empty if none does."""
+        flaws = _pki().strict_flaws(self._signer.certificate)
+        if not flaws:
+            return ""
+        return (
+            f"clients on Python 3.13 or later refuse the members, because the certificate authority lacks"
+            f" {', '.join(flaws)}: issue its certificate again with the same key, see docs/existing-cluster.md"
+        )
+
     def vouched(self) -> str:
         """The same certificates, signed by an authority that the instance trusts already, so that it takes them."""
         voucher: str = _pki().vouch(self._signer, self.certificate(), self._clock.time())

@@ -35,6 +35,7 @@ from etcd_resize.model.cluster import (
 from etcd_resize.model.instance import InstanceStatus
 from etcd_resize.model.records import plain, restored
 from etcd_resize.model.steps import Clock
+from etcd_resize.planning import v2_api
 
 Store = Callable[..., str]
 """``Snapshots.store``, which returns a URI."""
@@ -104,7 +105,8 @@ def _tried(etcd: EtcdClient, member: Member, key: str, value: str) -> Tried:
         problem = str(unanswered)
     except Refused:
         pass  # no space, which etcd's alarm says, or no right to the key: the member is healthy
-    return Tried(member.id, seconds, problem, etcd.shown_until(member))
+    serves_v2 = v2_api.can_serve(member.health.version) and etcd.serves_v2(member)
+    return Tried(member.id, seconds, problem, etcd.shown_until(member), serves_v2)
 
 
 IDLE_SECONDS = 30.0

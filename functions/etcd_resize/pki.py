@@ -112,6 +112,18 @@ def adopt(certificate: object, key: object, now: float) -> Authority:
     return Authority(certificate, key)
 
 
+def strict_flaws(certificate: str) -> list[str]:
+    """What an authority's certificate lacks for OpenSSL's strict checks, which Python makes from 3.13 on."""
+    extensions = x509.load_pem_x509_certificate(certificate.encode()).extensions
+    critical = {type(extension.value): extension.critical for extension in extensions}
+    present = {
+        "subjectKeyIdentifier": x509.SubjectKeyIdentifier in critical,
+        "keyUsage": x509.KeyUsage in critical,
+        "basicConstraints=critical": critical.get(x509.BasicConstraints, False),
+    }
+    return [name for name, is_present in present.items() if not is_present]
+
+
 def for_member(
     authority: Authority, identity: Identity, public_key: str, now: float, domain: str = ""
 ) -> Signed:
@@ -254,7 +266,9 @@ def _sign(
         extension for extension in issuer.extensions if isinstance(extension.value, x509.SubjectKeyIdentifier)
     ]:
         known_by = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(identifiers[0].value)
-        builder = builder.add_extension(known_by, critical=False)
+    else:  # strict clients need it, together with a corrected certificate of the authority
+        known_by = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key())
+    builder = builder.add_extension(known_by, critical=False)
     if names:
         builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
     certificate = builder.sign(signer, hashed)

@@ -95,6 +95,7 @@ class MemberReport:
     """Age of the image in days; None if unknown."""
     newer_image: str = ""
     """The image that a new member would get; empty if it is not newer."""
+    serves_v2: bool = False
 
     @property
     def url(self) -> str:
@@ -297,6 +298,7 @@ def _member(member: Member, observed: Observations, view: ClusterView) -> Member
         image=image,
         image_days=None if created is None else round((observed.now - created) / DAY_SECONDS, 1),
         newer_image=newest if image and is_newer(newest, image, observed.images) else "",
+        serves_v2=tried.serves_v2,
     )
 
 
@@ -481,6 +483,7 @@ def _member_data(member: MemberReport) -> dict[str, Any]:
         "image": member.image,
         "image_days": member.image_days,
         "newer_image": member.newer_image,
+        "serves_v2": member.serves_v2,
     }
 
 

@@ -11,7 +11,7 @@ import hashlib
 import json
 import logging
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import cache
 from typing import TypeVar
@@ -27,6 +27,7 @@ from etcd_resize.model.cluster import ClusterView, Identity
 from etcd_resize.model.instance import Archives, Image, MemberSpec, Restoration
 from etcd_resize.model.records import KeptSettings, LatestEvent, Markers, State, child_of, stack_name
 from etcd_resize.model.steps import Plan
+from etcd_resize.planning import v2_api
 from etcd_resize.planning.replacing import (
     all_at_once,
     first_markers,
@@ -210,7 +211,7 @@ def handle(services: Services, request: Request, budget: float) -> Answer:
     elif before and rolls_back(services, request, before):
         now = replace(before, properties=request.raw, before=before.properties)
         running = {name: sums for name, sums in before.published.items() if name == before.version}
-        now = replace(now, published=running)
+        now = replace(now, published=running, warnings=())
         now = replace(now, markers=rolled_back(before.markers_before, last, settings), markers_before=last)
         _establish(Access(services, settings), rolls_back=True)
     else:
@@ -223,7 +224,7 @@ def handle(services: Services, request: Request, budget: float) -> Answer:
         settings = settings_of(dict(request.raw), now.documents)
         now = _checked(services, request, settings, now, budget)
     _write(services, prefix, replace(now, turn=latest_event))
-    return _answer(request, settings, now.markers)
+    return _answer(request, settings, now.markers, now.warnings)
 
 
 def unchanged(services: Services, request: Request) -> Answer:
@@ -236,13 +237,13 @@ def unchanged(services: Services, request: Request) -> Answer:
     return _answer(request, settings, last)
 
 
-def _answer(request: Request, settings: Settings, markers: Markers) -> Answer:
-    internet = {"Internet": internet_need(settings.base)} if settings.asked else {}
+def _answer(request: Request, settings: Settings, markers: Markers, warnings: Sequence[str] = ()) -> Answer:
+    of_template = {"Internet": internet_need(settings.base), "Warnings": "; ".join(warnings) or "none"}
     return {
         "Digest": _digest(request.raw),
         "Domain": settings.domain,
         **attributes(markers, settings),
-        **internet,
+        **(of_template if settings.asked else {}),
     }
 
 
@@ -313,7 +314,7 @@ def _checked(
     access = _access(services, settings)
     if settings.copy_bucket not in {"", before.get("SnapshotCopyBucket")}:
         _check_copies(services, now, state)
-    version = ""
+    version, warnings = "", [access.authority.warning() if access.authority else ""]
     if state.begins_anew:
         version = state.version
     elif state.members or settings.endpoints:
@@ -326,6 +327,7 @@ def _checked(
         ):
             raise Refused(obstacle)
         version = view.version
+        warnings.append(_check_v2(access, state, now, view, changes=changes))
     longest = Identity(
         settings.cluster, f"{settings.cluster}-7", "255.255.255.255", settings.trust is not None
     )
@@ -340,7 +342,34 @@ def _checked(
     if records:
         stored_state.take_over(services, request.prefix, state, read)
         now = replace(now, merged_document=dict(now.properties)["BaseUserData"])
-    return replace(now, version=version)
+    now = replace(now, version=version, warnings=tuple(filter(None, warnings)))
+    for warning in now.warnings:
+        logger.warning("%s", warning)
+    return now
+
+
+def _check_v2(access: Access, state: State, now: KeptSettings, view: ClusterView, *, changes: bool) -> str:
+    """Raise Refused for an upgrade that ends the v2 API while a member serves it. Returns a warning, or nothing.
+
+    The replacement of single members, as by healing, is no upgrade unless the same update chooses another etcd.
+    """
+    settings, before, after = access.settings, dict(now.before), dict(now.properties)
+    chooses = any(before.get(name) != after[name] for name in ("EtcdVersion", "EtcdRelease", "EtcdImage"))
+    if not v2_api.can_serve(view.version) or not (changes or chooses):
+        return ""
+    new = member.etcd_of(with_published(settings, now.published), view.version).version
+    upgrades = v2_api.is_lost(view.version, new) and (
+        chooses or settings.size > len(state.members) or _replaces_all(now, settings.size)
+    )
+    try:
+        serving = access.connected(access.serving(state)).examine(view.cluster_id, "", "").serving_v2
+    except Retryable as reason:
+        if upgrades:
+            raise Refused(reason.whole) from reason
+        return ""
+    if serving and upgrades:
+        raise Refused(v2_api.refusal(serving))
+    return v2_api.warning(serving, new, userdata.configuring(settings.base))
 
 
 def _replaces_all(now: KeptSettings, size: int) -> bool:

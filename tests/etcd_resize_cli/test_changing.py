@@ -226,6 +226,7 @@ def test_a_dry_run_of_an_upgrade_shows_the_first_step(
     changer = SimpleNamespace(
         say=lambda _: None, update=lambda _, parameters, plan: updates.append((parameters, plan))
     )
+    monkeypatch.setattr(commands.upgrading, "health_report", lambda *_: {})
     monkeypatch.setattr(commands, "existing", lambda *_: stack)
     monkeypatch.setattr(commands, "_updater", lambda *_: changer)
     monkeypatch.setattr(commands.members, "replacement", lambda *_: {"Members": "green"})

@@ -27,10 +27,10 @@ def _github(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def upgrade(
-    monkeypatch: pytest.MonkeyPatch, typed: str, dialect: str = "cloud-init"
+    monkeypatch: pytest.MonkeyPatch, typed: str, dialect: str = "cloud-init", current: str = "3.7.4"
 ) -> tuple[list[str], list[str]]:
-    """The values of EtcdVersion, and what the command says. The cluster runs 3.7.4."""
-    stack = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {"Dialect": dialect}, {"EtcdVersion": "3.7.4"})
+    """The values of EtcdVersion, and what the command says."""
+    stack = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {"Dialect": dialect}, {"EtcdVersion": current})
     said, versions = list[str](), list[str]()
 
     def update(before: Stack, parameters: dict[str, str], **_: str) -> Stack:
@@ -107,3 +107,20 @@ def test_upgrade_replaces_no_member_that_would_get_the_etcd_of_a_mirror(
     monkeypatch.setattr(commands, "existing", lambda *_: stack)
     with pytest.raises(Problem, match=f"replace --all {mirror}=…"):
         commands.upgrade(cast("Account", None), "etcd", parser().parse_args(["upgrade", "3.7.4"]))
+
+
+def test_v2_api_is_refused_before_the_step_to_a_newer_3_5(monkeypatch: pytest.MonkeyPatch) -> None:
+    reported = [{"name": "etcd-1", "serves_v2": False}, {"name": "etcd-2", "serves_v2": True}]
+    monkeypatch.setattr(upgrading, "health_report", lambda *_: {"members": reported})
+    with pytest.raises(Problem, match=r"^nothing was changed, because .* v2 API, which is served by etcd-2:"):
+        upgrade(monkeypatch, "upgrade 3.7.4", current="3.5.16")
+    assert upgrade(monkeypatch, "upgrade 3.5.36", current="3.5.16")[0] == ["3.5.36"]
+
+
+def test_upgrade_says_that_a_stack_of_an_earlier_release_does_not_report_the_v2_api(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(upgrading, "health_report", lambda *_: {"members": [{"name": "etcd-1"}]})
+    versions, said = upgrade(monkeypatch, "upgrade 3.6.17", current="3.5.36")
+    assert versions == ["3.6.17"]
+    assert said[0].startswith("The stack does not report whether a member serves the v2 API")

@@ -65,6 +65,8 @@ class FakeCluster:
     """For single members, by ID: the size of the database in bytes, and how many of them are in use."""
     versions: dict[int, str] = field(default_factory=dict)
     """The etcd version of each member, by ID. The others have that of SERVING."""
+    serves_v2: bool = False
+    """Whether members of a version with the v2 API serve it."""
     streaming: float = 0.0
     """How many seconds a snapshot takes."""
     breaking: int = 0
@@ -272,6 +274,9 @@ class FakeGateway:
 
     def shown_until(self, member: Member) -> float | None:
         return self.cluster.ends.get(member.id)
+
+    def serves_v2(self, member: Member) -> bool:
+        return self.cluster.serves_v2 and self.cluster.serving(member)
 
     def leave_out(self, removed: Mapping[str, int]) -> Mapping[str, int]:
         return removed

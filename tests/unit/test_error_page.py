@@ -40,7 +40,7 @@ NOT_EXPLAINED = frozenset(
             "Unwrap failed",
             "member count is unequal",
         ),
-        *("no quorum", "not serving"),
+        *("no quorum", "not serving", "disallowed custom content in v2store"),
         *("Task timed out", "Runtime exited"),
         "look at the cluster before instances are made",
         *(

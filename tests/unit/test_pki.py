@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import ipaddress
+import json
+import subprocess
+import time
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 import pytest
 from cryptography import x509
@@ -15,7 +19,9 @@ from cryptography.x509.verification import PolicyBuilder, Store, VerificationErr
 from etcd_resize import pki
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.cluster import Identity
-from tests.support.fake_stack import public_key
+from tests.support.fake_bucket import FakeBucket
+from tests.support.fake_stack import FakeStack, public_key
+from tests.support.pages import blocks
 
 NOW = datetime(2026, 11, 26, 12, tzinfo=UTC)
 IDENTITY = Identity("etcd", "etcd-2", "10.0.0.2", tls=True)
@@ -174,3 +180,44 @@ def test_an_authority_that_is_over_is_not_adopted() -> None:
 def test_invalid_public_key_is_not_signed(shown: str, message: str) -> None:
     with pytest.raises(InvalidRequest, match=rf"^etcd-2 .*{message}"):
         pki.for_member(ISSUER, IDENTITY, shown, NOW.timestamp())
+
+
+STRICT = {
+    "subjectKeyIdentifier": "subjectKeyIdentifier=hash",
+    "keyUsage": "keyUsage=critical,keyCertSign,cRLSign",
+    "basicConstraints=critical": "basicConstraints=critical,CA:true",
+}
+LAX = {
+    "subjectKeyIdentifier": "subjectKeyIdentifier=none",
+    "keyUsage": "",
+    "basicConstraints=critical": "basicConstraints=CA:true",
+}
+
+
+@pytest.mark.parametrize("flaw", ["", *LAX])
+def test_authority_that_strict_clients_refuse_gets_a_warning_and_the_page_corrects_it(
+    flaw: str, tmp_path: Path
+) -> None:
+    """Python 3.13 lets OpenSSL make the checks of ``-x509_strict``."""
+
+    def succeeds(script: str) -> bool:
+        return not subprocess.run(["sh", "-ec", script], cwd=tmp_path, check=False).returncode
+
+    lines = (LAX[name] if name == flaw else line for name, line in STRICT.items())
+    (tmp_path / "config").write_text("\n".join(["[req]", "x509_extensions=own", "[own]", *lines, ""]))
+    assert succeeds(
+        "openssl req -x509 -config config -newkey ed25519 -nodes -subj /CN=theirs -keyout ca-key.pem -out ca.pem"
+    )
+    certificate, key = ((tmp_path / name).read_text() for name in ("ca.pem", "ca-key.pem"))
+    signed = pki.for_member(pki.adopt(certificate, key, time.time()), IDENTITY, public_key(), time.time())
+    (tmp_path / "member.pem").write_text(signed.certificate)
+    assert succeeds("openssl verify -x509_strict -CAfile ca.pem member.pem") == (not flaw)
+
+    stored = {"theirs/ca": json.dumps({"certificate": certificate, "key": key}).encode()}
+    settings = {"Tls": "on", "ExistingTlsBucketKey": "theirs/ca", "Replacements": " ".join(["blue"] * 8)}
+    world = FakeStack(existing={"m1": "10.9.0.1"}, settings=settings, bucket=FakeBucket(key_store=stored))
+    warnings = world.set()["Warnings"]
+    assert f"lacks {flaw}:" in warnings if flaw else warnings == "none"
+
+    (correct,) = blocks("docs/existing-cluster.md")["Clients on Python 3.13"]
+    assert succeeds("\n".join([*correct, "openssl verify -x509_strict -CAfile ca-strict.pem member.pem"]))

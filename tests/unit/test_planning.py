@@ -31,6 +31,7 @@ from etcd_resize.planning.resize import (
     plan_protection,
 )
 from etcd_resize.planning.rules import HEALTH_PATIENCE, Progress
+from etcd_resize.planning.v2_api import PROBATION_SECONDS
 
 FRESH = Progress()
 SAVED = Progress(snapshot_taken=True)
@@ -547,3 +548,13 @@ def test_a_newcomer_whose_etcd_ends_again_and_again_fails_the_update_soon() -> N
         status = replace(status, ends=ENDS)
         (step,) = plan_list(goal, Observed(view, {newcomer: status}), FRESH).steps
         assert step == Refuse("m2 has joined, but its etcd stopped 3 times: out of memory")
+
+
+def test_a_learner_of_3_6_votes_beside_older_members_only_after_it_has_answered_for_a_while() -> None:
+    """The leader's next request of the v2 API would end its etcd, and with it the quorum of a cluster of one."""
+    learner = member(2, learner=True)
+    view = cluster(member(1), replace(learner, health=replace(learner.health, version="3.6.17")))
+    goal, waited = target(1, 2, added=2), Progress(waited_for="probation 2", waited=PROBATION_SECONDS)
+    for early in (FRESH, replace(waited, waited=0.5), replace(waited, waited_for="not serving")):
+        assert plan(goal, view, early) == ["wait: m2 (2) must be healthy before it votes"]
+    assert plan(goal, view, waited) == plan(goal, cluster(member(1), learner)) == ["promote m2 (2)"]

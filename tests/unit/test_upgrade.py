@@ -2,6 +2,13 @@
 
 from __future__ import annotations
 
+import base64
+
+import pytest
+
+from etcd_resize.errors import REASON_LIMIT, Refused
+from etcd_resize.planning import v2_api
+from tests.support import events
 from tests.support.fake_stack import FakeStack
 
 
@@ -38,3 +45,66 @@ def test_upgraded_members_stay_if_the_update_fails_after_the_old_ones_have_left(
     world.resize(2, EtcdVersion="3.7.4", Replace1="green", Replace2="green")
     assert [change.split()[0] for change in world.etcd.history].count("remove") == 2
     assert world.names() == ["etcd-1", "etcd-2"]
+
+
+def serving_v2(version: str = "3.5.36") -> FakeStack:
+    """Three members that serve the v2 API. ``version``: of the etcd that the settings name for new members."""
+    world = FakeStack()
+    world.resize(3, EtcdVersion="3.5.36", Replacements=" ".join(["blue"] * 8))
+    world.set(EtcdVersion=version)
+    world.etcd.serves_v2 = True
+    return world
+
+
+@pytest.mark.parametrize(
+    ("stored", "change"),
+    [
+        ("3.5.36", {"EtcdVersion": "3.6.17"}),
+        ("3.5.36", {"EtcdVersion": "3.7.4", "AutomaticReplacement": "1-2"}),
+        ("3.6.17", {"AutomaticReplacement": "1-all"}),
+        ("3.6.17", {"ClusterSize": "4"}),
+    ],
+)
+def test_upgrade_is_refused_while_a_member_serves_the_v2_api(stored: str, change: dict[str, str]) -> None:
+    world = serving_v2(stored)
+    before = world.bucket.settings(events.HOME)
+    with pytest.raises(Refused, match="no v2 API, which is served by etcd-1, etcd-2, etcd-3: move the"):
+        world.set(**change)
+    after = world.bucket.settings(events.HOME)
+    assert before
+    assert after
+    assert (after.properties, after.markers) == (before.properties, before.markers)
+
+
+@pytest.mark.parametrize(
+    ("stored", "change"),
+    [
+        ("3.5.36", {"AutomaticReplacement": "1-all"}),
+        ("3.5.36", {"EtcdVersion": "3.5.33", "ClusterSize": "5"}),
+        ("3.6.17", {"AutomaticReplacement": "1-2"}),
+    ],
+    ids=["all members", "another patch release", "healing"],
+)
+def test_other_changes_only_warn_of_the_v2_api(stored: str, change: dict[str, str]) -> None:
+    warnings = serving_v2(stored).set(**change)["Warnings"]
+    assert warnings.startswith("new members do not serve the v2 API, unlike etcd-1, etcd-2, etcd-3")
+
+
+def test_rollback_is_not_refused_for_the_v2_api() -> None:
+    world = serving_v2("3.6.17")
+    were = dict(world.settings)
+    world.set(EtcdVersion="3.5.36")
+    assert world.roll_back_to(were)["Warnings"] == "none"
+
+
+@pytest.mark.parametrize(("value", "warns"), [("true", False), ('"false"', True)])
+def test_members_that_will_serve_the_v2_api_get_no_warning(value: str, *, warns: bool) -> None:
+    document = f"#!/bin/sh\necho ETCD_ENABLE_V2={value} >/etc/default/etcd\n".encode()
+    answer = serving_v2().set(ClusterSize="4", BaseUserData=base64.b64encode(document).decode())
+    assert (answer["Warnings"] != "none") == warns
+
+
+def test_message_about_old_keys_reaches_the_stack_events_whole() -> None:
+    message = v2_api.death("a" * 63, "detected disallowed custom content in v2store")
+    assert v2_api.SKIP_CHECK in message
+    assert len(message) <= REASON_LIMIT

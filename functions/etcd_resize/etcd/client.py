@@ -12,7 +12,9 @@ import time
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
@@ -243,25 +245,27 @@ def client(
     return _Client(host=host, port=parts.port, timeout=timeout, grpc_options=options, **texts)
 
 
+def _tls_context(credentials: Credentials) -> ssl.SSLContext:
+    context = ssl.create_default_context(cadata=credentials.authority)
+    # an authority that others have made may be older than these rules
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    # ssl reads a key from a file alone: this one is in memory
+    with os.fdopen(os.memfd_create("shown"), "w") as file:
+        file.write(credentials.certificate + credentials.key)
+        file.flush()
+        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
+    return context
+
+
 def shown_until(url: str, credentials: Credentials) -> float:
     """When the certificate of the member at ``url`` expires, in seconds since the epoch. Raises OSError.
 
     gRPC does not give the certificate of the other side.
     """
     parts = urlsplit(url)
-    context = ssl.create_default_context(cadata=credentials.authority)
-    context.verify_flags &= (
-        ~ssl.VERIFY_X509_STRICT
-    )  # an authority that others have made may be older than these rules
-    with os.fdopen(
-        os.memfd_create("shown"), "w"
-    ) as file:  # ssl reads a key from a file alone: this one is in memory
-        file.write(credentials.certificate + credentials.key)
-        file.flush()
-        context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
     with (
         socket.create_connection((parts.hostname or "", parts.port or 0), PROBE_SECONDS) as plain,
-        context.wrap_socket(plain, server_hostname=parts.hostname) as secure,
+        _tls_context(credentials).wrap_socket(plain, server_hostname=parts.hostname) as secure,
     ):
         shown: Any = secure.getpeercert()
     return ssl.cert_time_to_seconds(shown["notAfter"])
@@ -627,6 +631,20 @@ class EtcdClient:
             return shown_until(url, self._credentials)
         except OSError:
             return None
+
+    def serves_v2(self, member: Member) -> bool:
+        """Whether ``member`` answers the v2 API. Its list of members needs no user, and adds nothing to etcd's log."""
+        url = self._url(member)
+        host = urlsplit(url).netloc
+        connection = (
+            HTTPSConnection(host, timeout=PROBE_SECONDS, context=_tls_context(self._credentials))
+            if self._credentials and is_tls(url)
+            else HTTPConnection(host, timeout=PROBE_SECONDS)
+        )
+        with closing(connection), suppress(OSError, HTTPException):
+            connection.request("GET", "/v2/members")
+            return connection.getresponse().status == HTTPStatus.OK
+        return False
 
     def close(self) -> None:
         """Close all connections."""

@@ -281,6 +281,8 @@ class Tried:
     """Why the write was not answered."""
     ends: float | None = None
     """Expiry of the certificate, in seconds since the epoch; None without TLS."""
+    serves_v2: bool = False
+    """Whether the voter answers requests of the v2 API."""
 
 
 @dataclass(frozen=True)
@@ -291,6 +293,12 @@ class Examined:
     tried: tuple[Tried, ...] = ()
     forbidden: str = ""
     """Why the functions may not take snapshots or change members; empty if they may."""
+
+    @property
+    def serving_v2(self) -> list[str]:
+        """The names of the members that serve the v2 API."""
+        serving = {tried.member for tried in self.tried if tried.serves_v2}
+        return [member.name for member in self.view.members if member.id in serving]
 
 
 @dataclass(frozen=True)

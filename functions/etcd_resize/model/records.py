@@ -425,6 +425,8 @@ class KeptSettings:
 
     None if such a release wrote these settings, and a dash for a new stack.
     """
+    warnings: tuple[str, ...] = ()
+    """What the checks have found that clients may notice, and that is no reason to refuse."""
 
     @property
     def lenient(self) -> bool:

@@ -36,6 +36,7 @@ from etcd_resize.model.steps import (
     Unprotect,
     Wait,
 )
+from etcd_resize.planning import v2_api
 from etcd_resize.planning.rules import (
     HEALTH_PATIENCE,
     Progress,
@@ -218,6 +219,7 @@ def _broken(
         for name, status in statuses
         if (obstacle := releases.obstacle(status.version, voters))
     ]
+    problems += [death for name, status in statuses if (death := v2_api.death(name, status.words))]
     return (Refuse("; ".join(problems)),) if problems else ()
 
 
@@ -339,7 +341,16 @@ def _promote(
     if obstacle := _arriving(learner, desired, status, progress):
         has_joined = isinstance(obstacle, Wait) and obstacle.cause in {"data", "not serving"}
         return (*protection, obstacle) if has_joined else (obstacle,)
-    return (*protection, Promote(learner))
+    return (*protection, _probation(view, learner, progress) or Promote(learner))
+
+
+def _probation(view: ClusterView, learner: Member, progress: Progress) -> Wait | None:
+    """The v2 API can end the etcd of a learner that has answered already, and etcd would promote it all the same."""
+    cause = f"probation {learner.id}"
+    passed = progress.waited_for == cause and progress.waited >= v2_api.PROBATION_SECONDS
+    if passed or not v2_api.is_lost(view.version, learner.health.version):
+        return None
+    return Wait(cause, f"{learner.label} must be healthy before it votes")
 
 
 def _arriving(
@@ -347,6 +358,8 @@ def _arriving(
 ) -> Step | None:
     """The next step until the learner answers."""
     name = desired.identity.name
+    if not learner.health.serving and v2_api.death(name, status.words):
+        return Remove(learner)  # then ``_broken`` refuses
     if status.ends >= ENDS:
         return Refuse(f"{name} has joined, but its etcd stopped {status.ends} times: {status.words}")
     if not learner.started:
