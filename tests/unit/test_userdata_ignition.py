@@ -143,7 +143,8 @@ def test_the_user_s_document_is_merged_first_and_byte_for_byte(spec: MemberSpec)
         (b"[" * 60_000, "must be Ignition's JSON"),
         (b"{}", "must be Ignition's JSON with ignition.version"),
         (b'{"ignition": []}', "must be Ignition's JSON with ignition.version"),
-        ({"ignition": {"version": "2.3.0"}}, "is Ignition of version '2.3.0': use 3.0.0 to 3.5.0"),
+        ({"ignition": {"version": "2.3.0"}}, "is Ignition of version '2.3.0': use 3.0.0 to 3.6.0"),
+        ({"ignition": {"version": "3.7.0-experimental"}}, "use 3.0.0 to 3.6.0"),
         (with_units({"name": "a.service"}, {"name": "a.service"}), "has 'a.service' twice in systemd.units"),
         (with_units({"enabled": True}), "has an entry without name in systemd.units"),
         (with_files({"path": "/etc/x"}, {"path": "/etc/x"}), "has '/etc/x' twice in storage"),
@@ -234,3 +235,13 @@ def test_whatever_it_is_it_is_kept_or_refused_in_a_sentence(base: object) -> Non
         assert len(str(refusal)) <= LONGEST_SENTENCE  # noqa: PT017
     else:
         assert documents[0] == text
+
+
+def test_version_3_6_is_accepted_with_the_special_bits_of_a_mode() -> None:
+    document = {
+        "ignition": {"version": "3.6.0"},
+        "storage": {"directories": [{"path": "/a", "mode": 0o1777}]},
+    }
+    base = json.dumps(document).encode()
+    own, _ = json.loads(ignition.render(FLATCAR, base))["ignition"]["config"]["merge"]
+    assert gzip.decompress(base64.b64decode(own["source"].partition(",")[2])) == base

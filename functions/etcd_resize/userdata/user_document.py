@@ -3,7 +3,7 @@
 People and Windows save documents in many forms. If the meaning is clear, the document becomes UTF-8 without a byte
 order mark. Else it keeps its bytes, or is refused. The instance's own program reads it. Here, only that is
 refused which no instance could report: Ignition, for instance, ignores a key that it does not know, and does not boot
-with a value of another form (https://coreos.github.io/ignition/configuration-v3_5/).
+with a value of another form (https://coreos.github.io/ignition/configuration-v3_6/).
 """
 
 from __future__ import annotations
@@ -217,7 +217,8 @@ _UNIT_NAME = re.compile(
     r".+\.(?:automount|device|mount|path|scope|service|slice|snapshot|socket|swap|target|timer)", re.DOTALL
 )
 _SOURCE = re.compile(r"(?:(?:https?|tftp|s3|gs|arn|data):.*)?", re.DOTALL)
-_LARGEST_MODE = 0o777
+_SPECIAL_BITS_SINCE = (3, 6)
+"""Earlier versions drop the setuid, setgid and sticky bits of a mode."""
 _LIKE_OCTAL = frozenset(
     {400, 440, 444, 500, 550, 555, 600, 640, 644, 660, 664, 666, 700, 711, 750, 755, 770, 775, 777}
 )
@@ -235,7 +236,7 @@ def spec_problems(document: Document, version: tuple[int, int]) -> Iterator[str]
     for what, part, entry, ending in (
         *_forms(document, _SPECIFICATION, version),
         *_units(document),
-        *_nodes(document),
+        *_nodes(document, version),
     ):
         found.setdefault((what, part, ending), []).append(entry)
     for (what, part, ending), entries in found.items():
@@ -321,7 +322,8 @@ def _units(document: Document) -> Iterator[Found]:
             yield "a drop-in without the ending .conf", "systemd.units", name, ""
 
 
-def _nodes(document: Document) -> Iterator[Found]:
+def _nodes(document: Document, version: tuple[int, int]) -> Iterator[Found]:
+    largest = 0o7777 if version >= _SPECIAL_BITS_SINCE else 0o777
     for kind in ("files", "directories", "links"):
         for node in spec_entries(document, "storage", kind):
             path, mode, part = _name(node), node.get("mode"), f"storage.{kind}"
@@ -332,8 +334,8 @@ def _nodes(document: Document) -> Iterator[Found]:
             if mode in _LIKE_OCTAL:
                 ending = f", which Ignition reads as a decimal number: write {int(str(mode), 8)}"
                 yield f"the mode {mode}", part, path, ending
-            elif isinstance(mode, int) and not 0 <= mode <= _LARGEST_MODE:
-                yield f"the mode {mode}", part, path, f", of which Ignition takes only {mode & _LARGEST_MODE}"
+            elif isinstance(mode, int) and not 0 <= mode <= largest:
+                yield f"the mode {mode}", part, path, f", of which Ignition takes only {mode & largest}"
             for source in objects([node.get("contents"), *objects(node.get("append"))]):
                 if isinstance(url := source.get("source"), str) and not _SOURCE.fullmatch(url):
                     yield "a source that is not a URL", part, path, ": write data:, in front of a text"
@@ -422,8 +424,8 @@ def check_ignition(base: bytes) -> None:
     merges = any(map(_is_made, objects(config.get("merge"))))
     if "etcd-talk.socket" in units or merges or (replaces and "X-Amz-Signature=" in str(replaces)):
         raise InvalidRequest(MADE)
-    if not re.fullmatch(r"3\.[0-5]\.0", version):
-        raise InvalidRequest(f"BaseUserData is Ignition of version {version!r}: use 3.0.0 to 3.5.0")
+    if not re.fullmatch(r"3\.[0-6]\.0", version):
+        raise InvalidRequest(f"BaseUserData is Ignition of version {version!r}: use 3.0.0 to 3.6.0")
     problems = [*spec_problems(document, (3, int(version[2]))), *_twice(document)]
     if problems:
         raise InvalidRequest(*problems)
