@@ -13,8 +13,9 @@ import pytest
 from etcd_resize import snapshot_check
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import EtcdClient, client
-from etcd_resize.etcd.snapshot_file import describe
+from etcd_resize.etcd.snapshot_file import describe, revisions
 from etcd_resize.model.cluster import User
+from etcd_resize.planning.users import by_prefix
 from playground.host import tools
 from tests.support.etcd import HandMade, program
 
@@ -78,6 +79,18 @@ def test_a_restored_snapshot_has_the_keys_of_its_member_and_is_read_without_a_us
         assert copy.contents(revision) == written
         assert copy.contents(0).keys == len(KEYS)
         assert copy.contents(revision + 100).revision == revision + 1
+
+
+def test_a_restore_adds_no_key_to_the_prefixes(programs: Path, addresses: list[str], tmp_path: Path) -> None:
+    snapshot = tmp_path / "snapshot.db"
+    with closing(EtcdClient([f"http://{addresses[0]}:2379"])) as gateway:
+        (member,) = gateway.view().members
+        gateway.write(member, "/app/key", "value")
+        snapshot.write_bytes(b"".join(gateway.snapshot(member)))
+    options = [f"--data-dir={tmp_path}/restored", "--bump-revision=1000", "--mark-compacted"]
+    subprocess.run([programs / "etcdutl", "snapshot", "restore", snapshot, *options], check=True)
+    data = (tmp_path / "restored/member/snap/db").read_bytes()
+    assert [*by_prefix(revisions(lambda offset, length: data[offset : offset + length]))] == ["/app/"]
 
 
 def test_a_file_that_is_no_snapshot_is_refused_in_etcd_s_own_words(tmp_path: Path) -> None:

@@ -222,6 +222,8 @@ def by_prefix(revisions: Iterable[tuple[bytes, int, bool]]) -> dict[str, Usage]:
     """The usage of each prefix. ``revisions``: see ``snapshot_file.revisions``."""
     usages, present = dict[bytes, Usage](), set[bytes]()
     for key, size, deletes in revisions:
+        if not key:  # a restore moves the revisions on with an entry that has no key
+            continue
         usage = usages.setdefault(prefix_of(key), Usage())
         usage.revisions += 1
         usage.size += size
@@ -231,7 +233,7 @@ def by_prefix(revisions: Iterable[tuple[bytes, int, bool]]) -> dict[str, Usage]:
         elif key not in present:
             usage.keys += 1
             present.add(key)
-    return {prefix.decode(errors="replace"): usage for prefix, usage in usages.items()}
+    return {prefix.decode(errors="backslashreplace"): usage for prefix, usage in usages.items()}
 
 
 def rows(now: Mapping[str, Usage], earlier: Mapping[str, Usage]) -> list[tuple[str, int, int, int, int]]:
