@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from playground.host.tools import ROOT
 from scripts.interface import files
 from scripts.interface.__main__ import PROMISED, added, lost, promised
 from scripts.interface.names import accepts
@@ -92,3 +93,12 @@ def test_a_changed_pattern_accepts_what_the_last_release_accepted(name: str, dat
     assert accepts(
         PARAMETERS[name], data.draw(st.from_regex(re.compile(PATTERNS[name], re.ASCII), fullmatch=True))
     )
+
+
+@pytest.mark.parametrize("archive", files.releases(), ids=lambda path: path.name)
+def test_changelog_names_each_script_of_an_earlier_page_that_is_gone(archive: Path) -> None:
+    pages = "\n".join(text for path, text in files.unpacked(archive).items() if path.endswith(".md"))
+    named = re.findall(r"\bscripts[./]\w+", pages)
+    changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+    gone = {name for name in named if not any(ROOT.glob(f"{name.replace('.', '/')}*"))}
+    assert {name for name in gone if name not in changelog} == set()
