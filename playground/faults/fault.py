@@ -18,6 +18,7 @@ class Fault:
     ``skip``: why the fault cannot run here; empty if it can. ``ends_deleted``: the fault deletes the stack.
     ``pauses``: the function is dead or paused for a while, so a learner may be unstarted for as long.
     ``alone``: the fault needs a new stack. ``tls``: "off" for a cluster without TLS.
+    ``etcd``: the version of a new stack, if it is not that of the run. No other fault uses this stack.
     """
 
     name: str
@@ -32,4 +33,5 @@ class Fault:
     pauses: bool = False
     alone: bool = False
     tls: str = "on"
+    etcd: str = ""
     skip: Callable[[], str] = lambda: ""

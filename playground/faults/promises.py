@@ -84,6 +84,10 @@ PROMISES = (
         ("the instance ", "etcd never starts"),
     ),
     Promise("If a new etcd does not stay up, the stack rolls back", ("etcd crashes ", "the disk is full")),
+    Promise(
+        "An upgrade to etcd 3.6 is refused while the v2 API is served. Old v2 keys cost a rollback, never the quorum",
+        ("an upgrade ",),
+    ),
     Promise("A wrong clock has no effect", ("a machine's clock", "the function's clock")),
     Promise(
         "If another client changes the list of members at the same time, the function keeps these changes",

@@ -105,7 +105,7 @@ class Runner:
                 problems=(*(world.problems if world else ()), problem),
             )
         self._keep(row)
-        if world and (not row.held or fault.ends_deleted):
+        if world and (not row.held or fault.ends_deleted or fault.etcd):
             self._retire(world)
             return None
         return world
@@ -122,7 +122,8 @@ class Runner:
         with self._lock:
             self._stacks_created += 1
             created = Breakable(self.cloud, f"f{self._stacks_created}")
-        created.resize(fault.size, Tls=fault.tls)
+        version = {"EtcdVersion": self.cloud.etcd_version(fault.etcd)} if fault.etcd else {}
+        created.resize(fault.size, Tls=fault.tls, **version)
         return created
 
     def _tried(self, fault: Fault, world: Breakable) -> Row:

@@ -18,6 +18,7 @@ from playground.faults.rows import (
     steps,
     strangers,
     upkeep,
+    v2_api,
 )
 
 FAULTS: tuple[Fault, ...] = (
@@ -35,6 +36,7 @@ FAULTS: tuple[Fault, ...] = (
     *healing.FAULTS,
     *refreshing.FAULTS,
     *combined.FAULTS,
+    *v2_api.FAULTS,
 )
 
 
