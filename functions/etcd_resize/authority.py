@@ -54,7 +54,7 @@ class CertificateAuthority:
             if trusted == numbers and stored:
                 return
             if numbers[0] not in trusted or trusted[0] not in numbers:
-                raise Refused(_too_far(trusted, numbers))
+                raise _too_far(trusted, numbers)
             authorities = record.get("authorities") or (
                 {"1": _pair(record["certificate"], record["key"])} if record else {}
             )
@@ -129,7 +129,7 @@ class CertificateAuthority:
             now, domain = self._clock.time(), self._trust.domain
             signed = _pki().renewed(self._authorities, identity, shown, now, domain)
         except InvalidRequest as problem:
-            raise Refused(str(problem)) from problem
+            raise Refused(str(problem), "replace this member") from problem
         if signed is None:
             return shown
         while True:
@@ -242,7 +242,10 @@ class CertificateAuthority:
                 for authority in (stored, *additional)
             ]
         except InvalidRequest as problem:
-            raise Refused(f"the certificate authority at {where} cannot be used: {problem}") from problem
+            raise Refused(
+                f"the certificate authority at {where} cannot be used: {problem}",
+                "see docs/existing-cluster.md#with-tls",
+            ) from problem
 
     def _sign(self) -> dict[str, str]:
         self._sign_client()
@@ -268,8 +271,8 @@ def _parsed(where: str, stored: bytes | None) -> Mapping[str, Any]:
     """The document with the authorities; empty if it is no JSON object. Raises Refused if there is none."""
     if stored is None:
         raise Refused(
-            f"there is no certificate authority at {where}: set ExistingTlsBucketKey to that of the existing"
-            " cluster, or Tls=off if it has no TLS"
+            f"there is no certificate authority at {where}",
+            "set ExistingTlsBucketKey to that of the existing cluster, or Tls=off if it has no TLS",
         )
     try:
         texts = json.loads(stored)
@@ -291,7 +294,7 @@ def kept_until(key_store: KeyStore, cluster: str) -> float:
     return float(json.loads(stored).get("expires", 0)) if stored else 0.0
 
 
-def _too_far(trusted: Sequence[int], requested: Sequence[int]) -> str:
+def _too_far(trusted: Sequence[int], requested: Sequence[int]) -> Refused:
     """Why the authorities cannot be changed in one step, and which steps can do it."""
     old, new = (
         trusted[0],
@@ -299,7 +302,9 @@ def _too_far(trusted: Sequence[int], requested: Sequence[int]) -> str:
     )
     now, goal = (",".join(map(str, numbers)) for numbers in (trusted, requested))
     steps = [numbers for numbers in (f"{old},{new}", f"{new},{old}", str(new)) if numbers != now]
-    return f"TlsAuthorities cannot go from {now} to {goal} at once: deploy {steps[0]} first, then {steps[1]}"
+    return Refused(
+        f"TlsAuthorities cannot go from {now} to {goal} at once", f"deploy {steps[0]} first, then {steps[1]}"
+    )
 
 
 def _pair(certificate: str, key: str) -> dict[str, str]:

@@ -37,8 +37,8 @@ class Unbuilt(EtcdResizeError):
 
     def __init__(self, missing: ImportError) -> None:
         super().__init__(
-            f"the function was deployed without its packages ({missing}):"
-            " run make build, then sam deploy without --template-file"
+            f"the function was deployed without its packages ({missing})",
+            "run make build, then sam deploy without --template-file",
         )
 
 

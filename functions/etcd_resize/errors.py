@@ -1,21 +1,49 @@
-"""The ways in which a request can go wrong, or end without an answer.
+"""A problem as a value, and the errors that carry one. Programs decide by its kind, and never read its text.
 
-``members`` and ``aws`` translate what etcd, S3 and EC2 answer into these, once, and chain them with ``from``. They
+``etcd`` and ``aws`` translate what etcd, S3 and EC2 answer into these errors, once, and chain them with ``from``. They
 become a FAILED answer only in ``provider``.
 """
 
 from __future__ import annotations
 
+from dataclasses import dataclass, replace
 from types import TracebackType
+from typing import Literal, Self
 
 REASON_LIMIT = 240
-"""Characters of a reason that reach the stack's events: crhelper 2.0.12 keeps the last 240."""
+"""Characters of a problem's text that reach the stack's events. Its remedy has as many again."""
+LATER, BUG = "try again later", "please report this with the output of etcd-resize logs"
+REPAIR, REPLACE_ALL = "etcd-resize repair", "etcd-resize replace --all"
+
+Kind = Literal[
+    "quorum", "corrupt", "no-space", "unhealthy", "slow", "data-gone", "learner", "ghost", "stray", "foreign", "size",
+    "login", "password", "certificate", "snapshot", "memory", "outdated", "instance", "stack", "automatic", "alarm",
+    "missing", "invalid", "refused",
+]  # fmt: skip
+"""The command of one release reads the functions of another, so a kind keeps its name and its meaning."""
+
+
+@dataclass(frozen=True)
+class Problem:
+    """One thing that is wrong, made where it is known."""
+
+    kind: Kind
+    text: str
+    remedy: str = ""
+    """What to do, in words."""
+    command: str = ""
+    """What ``etcd-resize status`` names as the next command; empty if a person must decide."""
+    member: str = ""
+    """The ID of the member that it is about, or its name if the cluster does not list it."""
+
+    def __str__(self) -> str:
+        return ": ".join(filter(None, (self.text, self.remedy)))
 
 
 def sentence(text: str, limit: int = REASON_LIMIT) -> str:
     """``text`` on one line, at most ``limit`` characters.
 
-    The middle is left out, because a reason starts with what was wanted and ends with what to do.
+    The middle is left out, because a text starts with what was wanted and ends with the cause.
     """
     line = " ".join(text.split())
     if len(line) <= limit:
@@ -36,7 +64,7 @@ def listed(problems: tuple[str, ...]) -> str:
     if len(whole) <= REASON_LIMIT or len(problems) == 1:
         return sentence(whole)
     for shown in range(len(problems) - 1, 0, -1):
-        rest = f"; the function's log has {len(problems) - shown} more"
+        rest = f"; etcd-resize logs has {len(problems) - shown} more"
         text = "; ".join(problems[:shown])
         if len(text) + len(rest) <= REASON_LIMIT:
             return text + rest
@@ -44,22 +72,40 @@ def listed(problems: tuple[str, ...]) -> str:
 
 
 class EtcdResizeError(Exception):
-    """Base of all errors of this package; its text is one sentence, fit for a stack event.
+    """Base of all errors of this package. As text, it is its ``problem`` on one line, fit for a stack event.
 
-    ``whole``: the same without a limit, for the log and for a terminal.
+    ``whole``: the same without a limit, for the log and for a terminal. Lambda passes on only the class of an error and
+    its text, so the class has a ``kind`` and a ``command``, too.
     """
 
-    def __init__(self, reason: str, whole: str = "") -> None:
-        super().__init__(sentence(reason))
-        self.whole = " ".join((whole or reason).split())
+    kind: Kind = "refused"
+    command = ""
+
+    def __init__(self, text: str, remedy: str = "") -> None:
+        super().__init__(str(Problem(self.kind, sentence(text), sentence(remedy))))
+        self.problem = Problem(self.kind, " ".join(text.split()), remedy, self.command)
+        self.whole = str(self.problem)
+
+    @classmethod
+    def of(cls, problem: Problem) -> Self:
+        """The error for this problem."""
+        error = cls(problem.text, problem.remedy)
+        error.problem = problem
+        return error
+
+    def within(self, context: str) -> Refused:
+        """A refusal with the same remedy, whose text begins with ``context``."""
+        return Refused.of(replace(self.problem, text=f"{context}: {self.problem.text}"))
 
 
 class InvalidRequest(EtcdResizeError):
-    """The event's properties are wrong. The text names all that is wrong, not only the first."""
+    """The event's properties are wrong. The text names all that is wrong, and what each must be."""
+
+    kind = "invalid"
 
     def __init__(self, *problems: str) -> None:
-        super().__init__(listed(problems), "; ".join(problems))
-        self.problems = problems
+        super().__init__("; ".join(problems))
+        self.args, self.problems = (listed(problems),), problems
 
 
 class Problems:
@@ -93,13 +139,17 @@ class Refused(EtcdResizeError):
 class Missing(Refused):
     """Somebody has deleted objects of the stored state. Nothing may be concluded from that, and nothing changed."""
 
+    kind, command = "missing", REPAIR
+
     def __init__(self, *keys: str) -> None:
         self.keys = tuple(sorted(keys))
-        super().__init__(f"the bucket has no {', '.join(self.keys)}: run etcd-resize repair, then try again")
+        super().__init__(f"the bucket has no {', '.join(self.keys)}", f"run {REPAIR}, then try again")
 
 
 class LockedOut(Refused):
     """etcd does not accept the functions' user, and has a quorum. So the cluster works."""
+
+    kind = "login"
 
 
 class GaveUp(Refused):

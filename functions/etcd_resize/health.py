@@ -20,7 +20,7 @@ from aws_lambda_powertools.metrics import EphemeralMetrics
 
 from etcd_resize import stored_state
 from etcd_resize.authority import kept_until
-from etcd_resize.errors import EtcdResizeError, LockedOut, Missing, Refused, Unreached
+from etcd_resize.errors import EtcdResizeError, LockedOut, Missing, Problem, Refused, Unreached
 from etcd_resize.etcd import releases
 from etcd_resize.model.cluster import Identity, hex_id
 from etcd_resize.model.records import Checked
@@ -85,12 +85,25 @@ def examine(
     observed = _examine(
         gateway, replace(observed, quota=access.settings.quota), "" if read_only else WRITTEN_KEY
     )
+    if (problem := observed.problem) and problem.kind in {"login", "password"}:
+        observed = replace(observed, problem=replace(problem, command=_login(problem, access)))
     if (view := observed.view) and access.settings.version.name != releases.DISTRIBUTION:
         known = {**releases.ARCHIVES, **services.published(view.version)}
         observed = replace(observed, newer_etcd=releases.newest_patch(view.version, known))
     return judge(
         _with_images(services, prefix, replace(observed, gone=_members_without_data(services, observed)))
     )
+
+
+def _login(problem: Problem, access: Access) -> str:
+    """The command that lets etcd accept the functions. Without TLS, a person must choose their user."""
+    etcdctl, user = "etcdctl --user root user", access.settings.user
+    if problem.kind == "password":
+        return f"etcdctl --user admin user passwd {user}"
+    if user:
+        return f"{etcdctl} grant-role {user} root"
+    create = f"{etcdctl} add etcd-resize --no-password; {etcdctl} grant-role etcd-resize root"
+    return create if access.settings.trust else ""
 
 
 def _size(services: Services, prefix: str) -> int:
@@ -130,7 +143,7 @@ def _with_images(services: Services, prefix: str, observed: Observations) -> Obs
             observed, newest_image=newest, images={**created, newest: services.images.created(newest)}
         )
     except Refused as reason:
-        return replace(observed, images_unknown=str(reason))
+        return replace(observed, images_unknown=reason.problem)
 
 
 def _members_without_data(services: Services, observed: Observations) -> frozenset[Identity]:
@@ -156,17 +169,16 @@ def _examine(gateway: Gateway, observed: Observations, key: str) -> Observations
         examined = gateway.examine(observed.state.cluster_id, key, f"{observed.now:.0f}")
     except Unreached:
         raise
-    except LockedOut as problem:
-        return replace(observed, forbidden=str(problem))
-    except EtcdResizeError as problem:
-        return replace(observed, problem=str(problem))
+    except EtcdResizeError as error:
+        return replace(observed, problem=error.problem, locked_out=isinstance(error, LockedOut))
     view = examined.view
     if observed.state.cluster_id != view.cluster_id:
         own_id, other_id = hex_id(observed.state.cluster_id), hex_id(view.cluster_id)
         difference = f"the cluster {other_id} answers, but {observed.cluster} is {own_id} by the stored state"
-        return replace(observed, problem=difference)
+        return replace(observed, problem=Problem("foreign", difference))
     tried = {attempt.member: attempt for attempt in examined.tried}
-    return replace(observed, view=view, tried=tried, forbidden=examined.forbidden)
+    forbidden = Problem("login", examined.forbidden) if examined.forbidden else None
+    return replace(observed, view=view, tried=tried, problem=forbidden)
 
 
 LOOK = "look"
@@ -185,22 +197,13 @@ def handler(event: object, context: Any) -> dict[str, Any]:
     if report is None:
         return {"text": ["the cluster is not complete yet"]}
     if minutes := int(os.environ["HEAL_AFTER_MINUTES"]):
-        healing = heal(world, prefix, stack, report, minutes * 60.0, read_only=read_only)
         report = replace(
-            report,
-            healing=healing.now,
-            healing_off=healing.off,
-            warnings=tuple(dict.fromkeys((*report.warnings, *healing.warnings))),
+            report, healing=heal(world, prefix, stack, report, minutes * 60.0, read_only=read_only)
         )
     if days := int(os.environ["REFRESH_DAYS"]):
-        refreshing = refresh(
-            world, prefix, stack, report, days, os.environ["REFRESH_HOUR"], read_only=read_only
-        )
+        hour = os.environ["REFRESH_HOUR"]
         report = replace(
-            report,
-            refreshing=refreshing.now,
-            refresh_failed=refreshing.failed,
-            warnings=tuple(dict.fromkeys((*report.warnings, *refreshing.warnings))),
+            report, refreshing=refresh(world, prefix, stack, report, days, hour, read_only=read_only)
         )
     if not read_only:
         _log(report, stack, context.aws_request_id)
@@ -215,9 +218,9 @@ def _log(report: Report, stack: str, request: str) -> None:
     """One line a member, and one for the cluster, each with the stack and the request."""
     logger = Logger(service="etcd-resize", level="INFO")
     # not in the constructor, which gives a warm function the logger of an earlier event
-    logger.append_keys(stack=stack, cluster=report.cluster, request=request)
+    logger.append_keys(stack=stack, cluster=report.observed.cluster, request=request)
     data = as_data(report)
-    del data["managed"], data["elected"], data["newer_version"]
+    del data["managed"], data["elected"], data["newer_version"], data["findings"]
     for member in data.pop("members"):
         tell = logger.info if member["healthy"] else logger.warning
         tell("member", extra={"member": member["name"] or member["id"], "seen": member})

@@ -20,7 +20,7 @@ from typing import Any
 from etcd_resize import agent
 from etcd_resize.agent import Agent
 from etcd_resize.aws.bucket import Bucket
-from etcd_resize.errors import LockedOut, Refused, Retryable
+from etcd_resize.errors import BUG, REPAIR, LockedOut, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.model.cluster import (
     ClusterView,
@@ -140,18 +140,15 @@ class Inside:
         answered: dict[str, Any]
         try:
             answered = {"answer": self._do(event)}
-        except Refused as reason:
-            answered = {"refused": str(reason), "locked_out": isinstance(reason, LockedOut)}
-        except Retryable as reason:
-            answered = {"retry": str(reason)}
+        except (Refused, Retryable) as error:
+            answered = _failure(error)
         except Exception as defect:  # noqa: BLE001 - its text may have a secret in it
             where = " < ".join(
                 f"{frame.name}:{frame.lineno}" for frame in traceback.extract_tb(defect.__traceback__)
             )
             logger.error("a defect: %s in %s", type(defect).__name__, where)  # noqa: TRY400
-            answered = {
-                "refused": f"a defect of the function inside the VPC, {type(defect).__name__}: see its log"
-            }
+            text = f"a defect of the function inside the VPC, {type(defect).__name__}"
+            answered = _failure(Refused(text, f"{BUG} inside"))
         if self._etcd:
             answered["left"] = self._etcd.leave_out({})
         return plain({**answered, "now": self.clock.time()})
@@ -230,6 +227,12 @@ class Inside:
         return self._etcd
 
 
+def _failure(error: Refused | Retryable) -> dict[str, Any]:
+    """An error in an answer. During an update, a function of release 0.5 can ask, which knows no ``problem``."""
+    outcome = "refused" if isinstance(error, Refused) else "retry"
+    return {outcome: str(error), "locked_out": isinstance(error, LockedOut), "problem": error.problem}
+
+
 def _check_quorum(view: ClusterView, action: str, member: Member) -> None:
     """Raise Retryable if too few voters would answer after this change.
 
@@ -246,7 +249,8 @@ def _check_quorum(view: ClusterView, action: str, member: Member) -> None:
     if up < quorum(len(voters)):
         raise Retryable(
             f"cannot {action} {member.label}: the cluster would have no quorum, as {up} of {len(voters)} voting members"
-            " would answer"
+            " would answer",
+            f"run {REPAIR}",
         )
 
 

@@ -119,7 +119,8 @@ def _defragment(of: Maintained, plan: Callable[[ClusterView, Progress], Plan]) -
         begin = clock.monotonic()
         if begin + longest > of.deadline:
             raise GaveUp(
-                f"no time was left for {step.member.label}: use etcdctl defrag (done: {', '.join(sizes) or 'none'})"
+                f"no time was left for {step.member.label}",
+                f"use etcdctl defrag (done: {', '.join(sizes) or 'none'})",
             )
         of.gateway.defragment(step.member)
         longest = max(longest, clock.monotonic() - begin)
@@ -180,7 +181,7 @@ def add_user(of: Maintained) -> Answer:
     """
     name, prefix, password = (str(of.event.get(key, "")) for key in ("user", "prefix", "password"))
     if not password:
-        raise Refused("a user needs a password")
+        raise Refused("a user needs a password", "add it with etcd-resize user add")
     accounts, roles = _accounts(of)
     asked = None if of.event.get("root") == "yes" else prefix
     calls, others = users.to_add(name, asked, password, accounts, roles, _own_names(of))
@@ -204,7 +205,7 @@ def enable_authentication(of: Maintained) -> Answer:
     settings = of.access.settings
     functions = settings.user or (BY_CERTIFICATE if settings.trust else "")
     if not functions:
-        raise Refused("without TLS, the functions need a user: set EtcdUser and EtcdPasswordSecret first")
+        raise Refused("without TLS, the functions need a user", "set EtcdUser and EtcdPasswordSecret first")
     if of.gateway.asks_for_users():
         return {"Authentication": "enabled"}
     rescuer = User(RESCUER, secrets.token_hex())
@@ -223,8 +224,8 @@ def enable_authentication(of: Maintained) -> Answer:
     except EtcdResizeError as problem:
         state, _ = of.services.state_store.state(of.prefix)
         of.access.connected(state.endpoints, user=rescuer).auth(("AuthDisable", {}), changes=False)
-        raise Refused(
-            f"authentication is disabled again, because the functions were refused: {problem}"
+        raise problem.within(
+            "authentication is disabled again, because the functions were refused"
         ) from problem
     of.services.clock.sleep(LOGIN_SECONDS)
     with suppress(Retryable):  # nobody knows its password

@@ -25,7 +25,7 @@ from etcd_resize.aws.ec2 import Interfaces, S3Endpoints, Zone
 from etcd_resize.aws.services import Stacks
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import answerable
-from etcd_resize.errors import EtcdResizeError, Refused
+from etcd_resize.errors import BUG, EtcdResizeError, Refused
 from etcd_resize.planning import network
 from etcd_resize.planning.network import Step, plan_release, plan_use
 
@@ -70,7 +70,7 @@ def handler(event: object, context: Any) -> None:
         problem = str(reason)
         logger.warning("%s", reason.whole)
     except Exception as bug:
-        problem = f"the function has a bug ({type(bug).__name__}): its log has the details"
+        problem = f"the function has a bug ({type(bug).__name__}): {BUG} net"
         logger.exception("a defect of this function")
     # The deletion of a stack must not fail because of something that costs nothing
     failed = problem and request["RequestType"] != "Delete"
@@ -141,7 +141,7 @@ def _check_domain(zone: str, domain: str, provider: str) -> None:
         return
     if providers and provider not in providers:
         names = ", ".join(sorted(members.values()))
-        raise Refused(f"Domain {domain} has the members of another cluster ({names}): set another Domain")
+        raise Refused(f"Domain {domain} has the members of another cluster ({names})", "set another Domain")
 
 
 def _check_internet(need: str, subnets: Sequence[str]) -> None:
@@ -152,9 +152,10 @@ def _check_internet(need: str, subnets: Sequence[str]) -> None:
     interfaces = Interfaces()
     if need and any(patiently(partial(interfaces.maps_public, subnet)) for subnet in subnets):
         raise Refused(
-            f"BaseUserData needs the internet ({need}), and the members have no public address: set PublicAddresses=on,"
+            f"BaseUserData needs the internet ({need}), and the members have no public address",
+            "set PublicAddresses=on,"
             " or set SubnetIds to private subnets with a NAT gateway. If the members can do without, set"
-            " PublicAddresses=off"
+            " PublicAddresses=off",
         )
 
 

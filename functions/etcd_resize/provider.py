@@ -29,7 +29,7 @@ from etcd_resize.certificates import renew
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import CLUSTER, MEMBER, SETTINGS, Request, answerable, parse
 from etcd_resize.cluster import find_members
-from etcd_resize.errors import EtcdResizeError, InvalidRequest, Overtaken, Refused, Unfinished
+from etcd_resize.errors import BUG, EtcdResizeError, InvalidRequest, Overtaken, Refused, Unfinished
 from etcd_resize.model.records import RECOVER
 from etcd_resize.services import Answer, Services, budget_of, real_services
 
@@ -109,9 +109,10 @@ class _Helper(CfnResource):
         if self.unanswered:
             return
         remaining = self._context.get_remaining_time_in_millis  # type: ignore[attr-defined]
+        whole = {"Reason": reason if status else self.Reason}  # crhelper keeps only its last 240 characters
 
         def send(url: str, answer: dict[str, object], _: object) -> None:
-            if not response.send(url, answer, lambda: remaining() / 1000):
+            if not response.send(url, answer | whole, lambda: remaining() / 1000):
                 self.unanswered = Unfinished("CloudFormation could not be told")
 
         super()._send(status, reason, send)  # type: ignore[misc]
@@ -171,7 +172,5 @@ def handle(event: dict[str, Any], context: Any) -> str:
         raise
     except Exception as bug:
         logger.exception("a defect of this function")
-        raise EtcdResizeError(
-            f"the function has a bug ({type(bug).__name__}): its log has the details"
-        ) from bug
+        raise Refused(f"the function has a bug ({type(bug).__name__})", BUG) from bug
     return request.physical_id

@@ -50,7 +50,7 @@ def checksums(version: str, folder: str = releases.FOLDER) -> Mapping[str, str]:
             raise Unpublished(
                 f"etcd has no release {version}, because there is no {url}: name another one"
             ) from problem
-        raise Refused(f"cannot read {url} ({problem}): try again later") from problem
+        raise Refused(f"cannot read {url} ({problem})", "try again later") from problem
     except ValueError as problem:
         raise Unpublished(f"{url} {problem}: name another release, or try again later") from problem
 

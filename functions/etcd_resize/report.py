@@ -5,25 +5,35 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from etcd_resize.cloudformation import response
-from etcd_resize.model.cluster import ClusterView, Identity, Member, Tried, hex_id, quorum
+from etcd_resize.errors import REPAIR, REPLACE_ALL, Kind, Problem
+from etcd_resize.model.cluster import (
+    CORRUPT,
+    UNKNOWN,
+    ClusterView,
+    DesiredMember,
+    Identity,
+    Member,
+    Tried,
+    hex_id,
+    quorum,
+)
 from etcd_resize.model.instance import PROGRAMS, UNTUNED
 from etcd_resize.model.records import Checked, Copied, ManagedMember, State
+from etcd_resize.model.steps import Step, Wait
 from etcd_resize.planning.maintenance import NEARLY_FULL
 from etcd_resize.planning.replacing import is_newer
 from etcd_resize.planning.rules import labels, starts_slowly
 
-OFF = "off"
-"""What the report says of healing or refreshing if it is turned off."""
 HEALTHY, DEGRADED, UNAVAILABLE = "healthy", "degraded", "unavailable"
 DAY_SECONDS = 86400.0
 WARNING_DAYS = 30.0
 """The report warns of a certificate that expires in fewer days. The alarm of watch.yaml has the same number."""
-WHY = "see the log of Provider"
-"""``Provider`` renews certificates two years before they expire."""
+LATE = "no answer in time"
+SNAPSHOT = "etcd-resize snapshot"
 
 
 @dataclass(frozen=True)
@@ -36,10 +46,10 @@ class Observations:
     """The stored state of the stack."""
     view: ClusterView | None = None
     """None if no member of the cluster answers, or if etcd does not accept the functions' user."""
-    problem: str = ""
-    """Why no member answers."""
-    forbidden: str = ""
-    """Why etcd does not let the functions take snapshots or change members; empty if it does."""
+    problem: Problem | None = None
+    """Why no member answers, or why etcd does not let the functions take snapshots or change members."""
+    locked_out: bool = False
+    """Whether the cluster has a quorum, although there is no ``view``."""
     tried: Mapping[int, Tried] = field(default_factory=dict)
     """Test results of the voters that answer, by member ID."""
     snapshot_at: float | None = None
@@ -66,10 +76,19 @@ class Observations:
     """The newest patch release of etcd, if a member has an older one."""
     quota: int = 0
     """Maximum database size of a new member."""
-    images_unknown: str = ""
-    """Why AWS did not return all data about the images; empty if it did."""
+    images_unknown: Problem | None = None
+    """Why AWS did not return all data about the images."""
     size: int = 0
     """ClusterSize; 0 during an update, or if it is not known. Then the last list of members counts."""
+
+    def age(self, since: float | None) -> float | None:
+        """Seconds since that time; None for what has never happened."""
+        return None if since is None else max(0.0, self.now - since)
+
+    @property
+    def copy_age(self) -> float | None:
+        """Age of the newest copy in another region or account; None without one."""
+        return self.age(self.copied.at) if self.copied and self.copied.at else None
 
 
 @dataclass(frozen=True)
@@ -96,11 +115,29 @@ class MemberReport:
     newer_image: str = ""
     """The image that a new member would get; empty if it is not newer."""
     serves_v2: bool = False
+    data_gone: bool = False
 
     @property
     def url(self) -> str:
         """Where it was asked, or where its peers would find it."""
         return next(iter((*self.member.client_urls, *self.member.peer_urls)))
+
+
+@dataclass(frozen=True)
+class Activity:
+    """What healing does for a dead member, or refreshing for old images."""
+
+    step: Step | Problem | None = None
+    """The current step, or why there is none; None if there is nothing to do."""
+    warnings: tuple[Problem, ...] = ()
+    """Problems to know in advance, such as an instance that AWS will stop."""
+    alarm: bool = False
+    """Healing could not replace a member now, or the last refresh has left old members."""
+
+    @property
+    def now(self) -> str:
+        """The step as text."""
+        return str(self.step or "")
 
 
 @dataclass(frozen=True)
@@ -110,51 +147,32 @@ class Report:
     During a resize, ``ghosts`` and ``strays`` can contain the member that joins or leaves.
     """
 
-    cluster: str
+    observed: Observations
     state: str
     """``healthy`` (all wanted members are there and healthy), ``degraded`` (a quorum serves) or ``unavailable``."""
     size: int
     """Number of members that the stack wants."""
-    own_members: int = 0
+    own_members: int
     """Number of ``members`` that belong to this stack, by the stored state."""
-    members: tuple[MemberReport, ...] = ()
-    view: ClusterView | None = None
-    """None if no member answers."""
-    alarms: tuple[str, ...] = ()
-    ghosts: tuple[str, ...] = ()
+    members: tuple[MemberReport, ...]
+    ghosts: tuple[Member, ...]
     """Members of this stack that are in the cluster, but not in the last list of members."""
-    strays: tuple[str, ...] = ()
+    strays: tuple[DesiredMember, ...]
     """Members that are in the stored state, but not in the cluster."""
-    snapshot_age: float | None = None
-    """Age of the newest snapshot in seconds; None without one."""
-    snapshot_used: float | None = None
+    snapshot_used: float | None
     """Age of the newest snapshot, or else of the cluster, divided by the maximum age; None without a maximum."""
-    copy_age: float | None = None
-    """Age of the newest copy in another region or account in seconds; None without one."""
-    copy_used: float | None = None
-    """The same of the newest copy. Without a maximum, a failed copy counts as too old."""
-    checked: Checked | None = None
-    """The last snapshot check; None without one."""
-    unchecked: str = ""
-    """Why no snapshot check counts; empty if one does, or none is wanted."""
-    certificate_days: float | None = None
-    """Days until the function's own certificate expires; None without one."""
-    problems: tuple[str, ...] = ()
-    """Sentences, the most severe problem first."""
-    warnings: tuple[str, ...] = ()
-    """Sentences about problems that are still to come."""
-    newer_etcd: str = ""
-    """The newest patch release of etcd, if a member has an older one."""
-    healing: str = OFF
-    """What healing does for a dead member, or why it waits; empty if there is nothing to heal."""
-    healing_off: bool = False
-    """Healing is turned on, but the stack could not replace a member now."""
-    refreshing: str = OFF
-    """What the replacement of old images does, or why it waits; empty if no image is old."""
-    refresh_failed: bool = False
-    """The last replacement of old images has left old members."""
-    stored: State = field(default_factory=State)
-    """The stored state that the report was made of. Healing and refreshing use the same one."""
+    problems: tuple[Problem, ...]
+    """The most severe problem first."""
+    warnings: tuple[Problem, ...]
+    """Problems that are still to come."""
+    healing: Activity | None = None
+    refreshing: Activity | None = None
+    """Each is None if it is turned off."""
+
+    @property
+    def view(self) -> ClusterView | None:
+        """None if no member answers."""
+        return self.observed.view
 
 
 _UNIT_SECONDS = {"minute": 60.0, "hour": 3600.0, "day": DAY_SECONDS}
@@ -193,13 +211,16 @@ def _copy_used(observed: Observations) -> float | None:
     return (observed.now - (observed.copied.at or observed.state.turn.since)) / observed.snapshot_limit
 
 
-def _uncopied(observed: Observations) -> Iterable[str]:
-    """Why the newest snapshot has no copy, or no copy is new enough."""
-    copied, limit, used = observed.copied, observed.snapshot_limit, _copy_used(observed)
+def _of_snapshots(observed: Observations) -> Iterable[Problem]:
+    """Why no snapshot is new enough, or has a copy."""
+    copied, hours = observed.copied, (observed.snapshot_limit or 0) / 3600
+    if (_snapshot_used(observed) or 0) > 1:
+        is_what = "there is no snapshot" if observed.snapshot_at is None else "the newest snapshot is too old"
+        yield Problem("snapshot", f"{is_what}, and one of the last {hours:g} hours is wanted", "", SNAPSHOT)
     if copied and copied.problem:
-        yield f"the newest snapshot was not copied: {copied.problem}"
-    elif copied and limit and used and used > 1:
-        yield f"{copied.bucket} has no copy of the last {limit / 3600:g} hours"
+        yield Problem("snapshot", f"the newest snapshot was not copied: {copied.problem}")
+    elif copied and (_copy_used(observed) or 0) > 1:
+        yield Problem("snapshot", f"{copied.bucket} has no copy of the last {hours:g} hours", "", SNAPSHOT)
 
 
 def _unchecked(observed: Observations) -> str:
@@ -214,63 +235,48 @@ def _unchecked(observed: Observations) -> str:
     return ""
 
 
-def _lost(observed: Observations) -> Iterable[str]:
-    """What to do if so many members have lost their data that the others cannot have a quorum."""
+def _lost(observed: Observations) -> Iterable[Problem]:
+    """So many members have lost their data that the others cannot have a quorum."""
     size = len(observed.state.members)
     if size - len(observed.gone) < quorum(size):
         names = ", ".join(sorted(identity.name for identity in observed.gone))
         advice = f", or create a new stack with RestoreFrom={observed.snapshot}" if observed.snapshot else ""
-        yield f"the data of {names} is gone, so etcd does not start: mount the volume again{advice}"
+        text = f"the data of {names} is gone, so etcd does not start"
+        yield Problem("instance", text, f"mount the volume again{advice}")
 
 
 def judge(observed: Observations) -> Report:
     """The health report of the ``observed`` cluster."""
-    unseen = Report(
-        observed.cluster,
-        DEGRADED if observed.forbidden else UNAVAILABLE,
-        observed.size or len(observed.state.accepted[0]),
-        snapshot_age=None if observed.snapshot_at is None else max(0.0, observed.now - observed.snapshot_at),
-        snapshot_used=_snapshot_used(observed),
-        copy_age=observed.now - observed.copied.at if observed.copied and observed.copied.at else None,
-        copy_used=_copy_used(observed),
-        checked=observed.checked,
-        unchecked=_unchecked(observed),
-        certificate_days=_own_days(observed),
-        problems=(*_lost(observed), observed.forbidden or observed.problem),
-        stored=observed.state,
-        warnings=tuple(_warnings((), observed)),
-        newer_etcd=observed.newer_etcd,
+    view, state = observed.view, observed.state
+    size = observed.size or len(state.accepted[0])
+    members = tuple(_member(member, observed, view) for member in view.members) if view else ()
+    own = [(seen.member, managed) for seen in members if (managed := _managed_member(state, seen.member))]
+    ghosts = tuple(member for member, managed in own if str(managed.listed) not in state.accepted[0])
+    listed = (managed.listed for managed in state.members)
+    strays = tuple(own for own in listed if view and view.has_quorum and not view.at(own.identity.peer_url))
+    problems = (
+        *_lost(observed),
+        *_problems(observed, members),
+        *(
+            Problem(
+                "ghost", f"{ghost.label} is in the cluster, and no stack knows it", member=hex_id(ghost.id)
+            )
+            for ghost in ghosts
+        ),
+        *(
+            Problem(
+                "stray", f"{_place(stray)} should be in the cluster, and is not", member=stray.identity.name
+            )
+            for stray in strays
+        ),
+        *filter(None, [observed.problem]),
     )
-    return _judge_members(unseen, observed, observed.view) if observed.view else unseen
-
-
-def _judge_members(unseen: Report, observed: Observations, view: ClusterView) -> Report:
-    """The report of a cluster in which a member answers."""
-    members = tuple(_member(member, observed, view) for member in view.members)
-    own_members = [member for member in view.members if _managed_member(observed.state, member)]
-    accepted = set(observed.state.accepted[0])
-    ghosts = tuple(
-        member.label
-        for member in own_members
-        if (managed := _managed_member(observed.state, member)) and str(managed.listed) not in accepted
-    )
-    strays = tuple(_strays(view, observed.state)) if view.has_quorum else ()
-    forbidden = (observed.forbidden,) if observed.forbidden else ()
-    problems = (*_lost(observed), *_problems(view, members, ghosts, strays), *forbidden)
-    if not problems and len(own_members) != unseen.size:
-        problems = (f"{unseen.size} members are wanted, and {len(own_members)} are there",)
-    return replace(
-        unseen,
-        state=UNAVAILABLE if not view.has_quorum else DEGRADED if problems else HEALTHY,
-        own_members=len(own_members),
-        members=members,
-        view=view,
-        alarms=view.alarms,
-        ghosts=ghosts,
-        strays=strays,
-        problems=problems,
-        warnings=tuple(_warnings(members, observed)),
-    )
+    if not problems and len(own) != size:
+        problems = (Problem("size", f"{size} members are wanted, and {len(own)} are there"),)
+    serves = view.has_quorum if view else observed.locked_out
+    verdict = UNAVAILABLE if not serves else DEGRADED if problems else HEALTHY
+    used, warnings = _snapshot_used(observed), tuple(_warnings(members, observed))
+    return Report(observed, verdict, size, len(own), members, ghosts, strays, used, problems, warnings)
 
 
 def _own_days(observed: Observations) -> float | None:
@@ -281,7 +287,7 @@ def _member(member: Member, observed: Observations, view: ClusterView) -> Member
     health = member.health
     managed, tried = _managed_member(observed.state, member), observed.tried.get(member.id, Tried(member.id))
     problem = health.problem or tried.problem
-    if managed and managed.listed.identity in observed.gone:
+    if data_gone := bool(managed and managed.listed.identity in observed.gone):
         problem = "its data is gone, so etcd does not start: mount the volume again, or replace the member"
     furthest = max(member.health.applied - member.health.pending for member in view.members)
     image = managed.image if managed else ""
@@ -299,6 +305,7 @@ def _member(member: Member, observed: Observations, view: ClusterView) -> Member
         image_days=None if created is None else round((observed.now - created) / DAY_SECONDS, 1),
         newer_image=newest if image and is_newer(newest, image, observed.images) else "",
         serves_v2=tried.serves_v2,
+        data_gone=data_gone,
     )
 
 
@@ -309,54 +316,42 @@ def _managed_member(state: State, member: Member) -> ManagedMember | None:
     )
 
 
-def _strays(view: ClusterView, state: State) -> Iterable[str]:
-    for managed in state.members:
-        identity = managed.listed.identity
-        if view.at(identity.peer_url) is None:
-            yield f"{identity.name} at {identity.address} on {managed.listed.instance}"
+def _place(stray: DesiredMember) -> str:
+    return f"{stray.identity.name} at {stray.identity.address} on {stray.instance}"
 
 
-def _warnings(members: Sequence[MemberReport], observed: Observations) -> Iterable[str]:
-    used = _snapshot_used(observed)
-    if used is not None and used > 1 and observed.snapshot_limit:
-        is_what = "there is no snapshot" if observed.snapshot_at is None else "the newest snapshot is too old"
-        yield f"{is_what}, and one of the last {observed.snapshot_limit / 3600:g} hours is wanted"
-    yield from _uncopied(observed)
+def _warnings(members: Sequence[MemberReport], observed: Observations) -> Iterable[Problem]:
+    yield from _of_snapshots(observed)
     if unchecked := _unchecked(observed):
-        yield unchecked
-    own = _own_days(observed)
-    if own is not None and own < WARNING_DAYS:
-        yield f"the function's certificate ends in {own:.0f} days, and was not renewed: {WHY}"
+        yield Problem("snapshot", unchecked, command=f"{SNAPSHOT} --check")
+    lifetimes = {f"the certificate of {seen.member.label}": seen.certificate_days for seen in members}
+    for name, days in {"the function's certificate": _own_days(observed), **lifetimes}.items():
+        if days is not None and days < WARNING_DAYS:  # Provider renews them two years before
+            text = f"{name} ends in {days:.0f} days, and was not renewed"
+            remedy = "see the log of Provider" + (", or replace the member" if name in lifetimes else "")
+            yield Problem("certificate", text, remedy, REPAIR)
     full = [member for member in members if member.quota_used >= NEARLY_FULL and _has_less(member, observed)]
     if full:
-        names = labels(member.member for member in full)
-        yield f"the quota of {names} is smaller than QuotaBackendBytes: replace all members"
-    yield from _slow_to_start(observed.state)
-    if old := [managed for managed in observed.state.members if managed.made_with["Release"] != PROGRAMS]:
-        names = ", ".join(managed.listed.identity.name for managed in old)
-        yield f"an older release has made {names}, without later fixes: replace all members"
+        text = f"the quota of {labels(member.member for member in full)} is smaller than QuotaBackendBytes"
+        yield Problem("outdated", text, "replace all members", REPLACE_ALL)
+    own = {managed.listed.identity.name: managed for managed in observed.state.members}
+    if slow := [
+        name for name, it in own.items() if starts_slowly(it.made_with.get("InstanceType", ""), it.quota)
+    ]:
+        yield Problem(
+            "memory",
+            f"the quota of {', '.join(slow)} is not smaller than the memory of the instance, so etcd would need"
+            " minutes to start with a full database",
+            "replace all members, with an InstanceType that has twice the quota as memory",
+        )
+    if old := [name for name, managed in own.items() if managed.made_with["Release"] != PROGRAMS]:
+        text = f"an older release has made {', '.join(old)}, without later fixes"
+        yield Problem("outdated", text, "replace all members", REPLACE_ALL)
     if observed.images_unknown:
         yield observed.images_unknown
     if observed.newest_image and observed.images.get(observed.newest_image) is None:
-        yield f"new members would get the image {observed.newest_image}, which no longer exists: change ImageId"
-    for member in members:
-        if member.certificate_days is not None and member.certificate_days < WARNING_DAYS:
-            label, days = member.member.label, f"{member.certificate_days:.0f}"
-            yield f"the certificate of {label} ends in {days} days, and was not renewed: {WHY}, or replace the member"
-
-
-def _slow_to_start(state: State) -> Iterable[str]:
-    slow = [
-        managed
-        for managed in state.members
-        if starts_slowly(managed.made_with.get("InstanceType", ""), managed.quota)
-    ]
-    if slow:
-        yield (
-            f"the quota of {', '.join(managed.listed.identity.name for managed in slow)} is not smaller than the"
-            " memory of the instance, so etcd would need minutes to start with a full database:"
-            " replace all members, with an InstanceType that has twice the quota as memory"
-        )
+        text = f"new members would get the image {observed.newest_image}, which no longer exists"
+        yield Problem("outdated", text, "change ImageId")
 
 
 def _has_less(member: MemberReport, observed: Observations) -> bool:
@@ -365,33 +360,54 @@ def _has_less(member: MemberReport, observed: Observations) -> bool:
     return managed is not None and managed.quota < observed.quota
 
 
-def _problems(
-    view: ClusterView, members: Sequence[MemberReport], ghosts: Sequence[str], strays: Sequence[str]
-) -> Iterable[str]:
+def _problems(observed: Observations, members: Sequence[MemberReport]) -> Iterable[Problem]:
+    if not (view := observed.view):
+        return
     if not view.has_quorum:
-        yield "no quorum: nothing can be written, and no member added or removed"
+        yield Problem(
+            "quorum", "no quorum: nothing can be written, and no member added or removed", "", REPAIR
+        )
     for alarm in view.alarms:
-        yield f"alarm {alarm}"
-    for member in members:
-        if not member.healthy:
-            yield f"{member.member.label}: {member.problem}"
+        kind: Kind = "corrupt" if alarm in view.raised(CORRUPT) else "no-space"
+        yield Problem(
+            kind, f"alarm {alarm}", member="" if alarm.endswith(UNKNOWN) else alarm.split()[-1].strip("()")
+        )
+    for seen in members:
+        if not seen.healthy:
+            kind = "data-gone" if seen.data_gone else "slow" if seen.problem == LATE else "unhealthy"
+            yield Problem(kind, f"{seen.member.label}: {seen.problem}", member=hex_id(seen.member.id))
     for learner in view.learners:
-        yield f"{learner.label} is a learner: it has no vote"
-    for ghost in ghosts:
-        yield f"{ghost} is in the cluster, and no stack knows it"
-    for stray in strays:
-        yield f"{stray} should be in the cluster, and is not"
+        yield Problem("learner", f"{learner.label} is a learner: it has no vote", member=hex_id(learner.id))
+
+
+def _activities(report: Report) -> dict[str, Activity]:
+    """Those that are turned on."""
+    both = {"healing": report.healing, "refreshing": report.refreshing}
+    return {name: activity for name, activity in both.items() if activity}
+
+
+def _all_warnings(report: Report) -> list[Problem]:
+    automatic = (warning for activity in _activities(report).values() for warning in activity.warnings)
+    return [*dict.fromkeys((*report.warnings, *automatic))]
+
+
+def _doing(report: Report) -> Iterator[Problem]:
+    """The steps of healing and refreshing. One that AWS has refused is among the warnings."""
+    for name, activity in _activities(report).items():
+        if isinstance(step := activity.step, Wait):
+            yield Problem("automatic", f"{name}: {step.reason}", command=step.command)
+        elif step and not isinstance(step, Problem):
+            yield Problem("automatic", f"the stack does this automatically: {step}")
 
 
 def as_text(report: Report) -> list[str]:
     """Lines like those of ``etcdctl cluster-health`` and ``etcdctl member list`` of etcd 2, then what is wrong."""
-    health = [_line(member) for member in report.members]
-    listed = response.member_list(report.view).splitlines() if report.view else []
-    activities = {"healing": report.healing, "refreshing": report.refreshing}
-    doing = [f"{activity}: {now}" for activity, now in activities.items() if now not in {"", OFF}]
-    etcd = [f"etcd {report.newer_etcd} is a newer patch release"] if report.newer_etcd else []
-    lines = (*_images(report.members), *etcd, *report.problems, *report.warnings, *doing)
-    return [*health, f"cluster is {report.state}", *listed, *lines]
+    view, newer = report.view, report.observed.newer_etcd
+    listed = response.member_list(view).splitlines() if view else []
+    doing = [f"{name}: {activity.now}" for name, activity in _activities(report).items() if activity.step]
+    etcd = [f"etcd {newer} is a newer patch release"] if newer else []
+    lines = (*_images(report.members), *etcd, *map(str, (*report.problems, *_all_warnings(report))), *doing)
+    return [*map(_line, report.members), f"cluster is {report.state}", *listed, *lines]
 
 
 def _images(members: Iterable[MemberReport]) -> Iterator[str]:
@@ -414,32 +430,40 @@ def _line(member: MemberReport) -> str:
 
 
 def as_data(report: Report) -> dict[str, Any]:
-    """The report for programs: plain JSON, times in seconds, sizes in bytes."""
+    """The report for programs: plain JSON, times in seconds, sizes in bytes.
+
+    ``findings`` has the values. The command of release 0.5 reads the sentences in ``problems`` and ``warnings``.
+    """
+    observed, view, warnings = report.observed, report.view, _all_warnings(report)
     return {
-        "cluster": report.cluster,
+        "cluster": observed.cluster,
         "state": report.state,
-        "cluster_id": hex_id(report.view.cluster_id) if report.view else None,
-        "has_quorum": bool(report.view and report.view.has_quorum),
-        "version": report.view.version if report.view else "",
-        "newer_version": report.newer_etcd,
+        "cluster_id": hex_id(view.cluster_id) if view else None,
+        "has_quorum": bool(view and view.has_quorum),
+        "version": view.version if view else "",
+        "newer_version": observed.newer_etcd,
         "wanted": report.size,
         "present": report.own_members,
         "members": [_member_data(member) for member in report.members],
-        "elected": _elected(report.view) if report.view else "",
-        "managed": [_managed_data(managed) for managed in report.stored.members],
-        "alarms": list(report.alarms),
-        "ghosts": list(report.ghosts),
-        "strays": list(report.strays),
-        "snapshot_age": report.snapshot_age,
+        "elected": _elected(view) if view else "",
+        "managed": [_managed_data(managed) for managed in observed.state.members],
+        "alarms": list(view.alarms if view else ()),
+        "ghosts": [ghost.label for ghost in report.ghosts],
+        "strays": [*map(_place, report.strays)],
+        "snapshot_age": observed.age(observed.snapshot_at),
         "snapshot_used": report.snapshot_used,
-        "copy_age": report.copy_age,
-        "snapshot_checked": asdict(report.checked) if report.checked else None,
-        "certificate_days": report.certificate_days,
-        "healing": report.healing,
-        "refreshing": report.refreshing,
-        "recovering": report.stored.recovery.unfinished,
-        "problems": list(report.problems),
-        "warnings": list(report.warnings),
+        "copy_age": observed.copy_age,
+        "snapshot_checked": asdict(observed.checked) if observed.checked else None,
+        "certificate_days": _own_days(observed),
+        "healing": report.healing.now if report.healing else "off",
+        "refreshing": report.refreshing.now if report.refreshing else "off",
+        "recovering": observed.state.recovery.unfinished,
+        "problems": [*map(str, report.problems)],
+        "warnings": [*map(str, warnings)],
+        "findings": {
+            "problems": [*map(asdict, report.problems)],
+            "warnings": [*map(asdict, (*warnings, *_doing(report)))],
+        },
     }
 
 
@@ -534,7 +558,7 @@ def _alarms(metric: Metric) -> bool:
 
 
 def _of_the_cluster(report: Report) -> Iterator[Metric]:
-    members, view = report.members, report.view
+    members, observed, view = report.members, report.observed, report.view
     led = bool(view and view.has_quorum and view.leader)
     yield Metric("HasLeader", "Count", float(led))
     yield Metric("MembersHealthy", "Count", sum(member.healthy for member in members))
@@ -544,23 +568,22 @@ def _of_the_cluster(report: Report) -> Iterator[Metric]:
     )
     yield Metric("MembersOff", "Count", abs(report.size - report.own_members) if view else 0)
     yield Metric("Ghosts", "Count", len(report.ghosts))
-    yield Metric("EtcdAlarms", "Count", len(report.alarms))
+    yield Metric("EtcdAlarms", "Count", len(view.alarms) if view else 0)
     if members:
         yield Metric("QuotaUsed", "Percent", max(member.quota_used for member in members) * 100)
         yield Metric("LagEntries", "Count", max(member.lag for member in members))
-    days = [member.certificate_days for member in members if member.certificate_days is not None]
-    days += [] if report.certificate_days is None else [report.certificate_days]
-    if days:
+    lifetimes = (*(member.certificate_days for member in members), _own_days(observed))
+    if days := [value for value in lifetimes if value is not None]:
         yield Metric("CertificateDays", "Count", min(days))
-    if report.snapshot_age is not None:
-        yield Metric("SnapshotAgeSeconds", "Seconds", report.snapshot_age)
-    if used := [value for value in (report.snapshot_used, report.copy_used) if value is not None]:
+    if (age := observed.age(observed.snapshot_at)) is not None:
+        yield Metric("SnapshotAgeSeconds", "Seconds", age)
+    if used := [value for value in (report.snapshot_used, _copy_used(observed)) if value is not None]:
         yield Metric("SnapshotAgeUsed", "Percent", max(used) * 100)
-    if report.copy_age is not None:
-        yield Metric("CopyAgeSeconds", "Seconds", report.copy_age)
-    yield Metric("SnapshotUnchecked", "Count", float(bool(report.unchecked)))
-    yield Metric("HealingOff", "Count", float(report.healing_off))
-    yield Metric("RefreshFailed", "Count", float(report.refresh_failed))
+    if observed.copy_age is not None:
+        yield Metric("CopyAgeSeconds", "Seconds", observed.copy_age)
+    yield Metric("SnapshotUnchecked", "Count", float(bool(_unchecked(observed))))
+    yield Metric("HealingOff", "Count", float(bool(report.healing and report.healing.alarm)))
+    yield Metric("RefreshFailed", "Count", float(bool(report.refreshing and report.refreshing.alarm)))
 
 
 def _of_a_member(member: MemberReport) -> Iterator[Metric]:

@@ -52,7 +52,7 @@ def room(folder: Path, size: int) -> None:
     """Raise Refused if there is no room in ``folder`` to restore a snapshot of ``size`` bytes."""
     most = (shutil.disk_usage(folder).free - RESERVE_BYTES) // COPIES
     if size > most:
-        raise Refused(f"it has {size} bytes, and only {most} can be restored here")
+        raise Refused(f"it has {size} bytes, and only {most} can be restored here", _SEE)
 
 
 def install(archive: bytes, folder: Path) -> None:
@@ -60,7 +60,7 @@ def install(archive: bytes, folder: Path) -> None:
     try:
         unpack(archive, str(folder))  # type: ignore[no-untyped-call]
     except (OSError, ValueError, subprocess.SubprocessError) as problem:
-        raise Refused(f"etcd's archive cannot be unpacked: {problem}") from problem
+        raise Refused(f"etcd's archive cannot be unpacked: {problem}", _SEE) from problem
 
 
 class Restored:
@@ -82,9 +82,9 @@ class Restored:
             with opener.open(request, timeout=remaining) as answer:
                 document: dict[str, Any] = json.load(answer)
         except urllib.error.HTTPError as problem:
-            raise Refused(f"{path}: {_message(problem.read())}") from problem
+            raise Refused(f"{path}: {_message(problem.read())}", _SEE) from problem
         except (OSError, HTTPException, ValueError) as problem:
-            raise Refused(f"{path}: {problem}") from problem
+            raise Refused(f"{path}: {problem}", _SEE) from problem
         return document
 
     def contents(self, revision: int) -> Contents:
@@ -160,9 +160,9 @@ def _run(command: list[str | Path], deadline: float) -> None:
             command, env={}, check=True, capture_output=True, timeout=max(1.0, deadline - time.monotonic())
         )
     except subprocess.CalledProcessError as problem:
-        raise Refused(f"etcd's own tool does not restore it: {_last(problem.stderr)}") from problem
+        raise Refused(f"etcd's own tool does not restore it: {_last(problem.stderr)}", _SEE) from problem
     except subprocess.TimeoutExpired as problem:
-        raise Refused("there was not enough time to restore it") from problem
+        raise Refused("there was not enough time to restore it", _SEE) from problem
 
 
 def _wait(etcd: subprocess.Popen[bytes], serving: Restored, log: Path, deadline: float) -> None:
@@ -173,9 +173,9 @@ def _wait(etcd: subprocess.Popen[bytes], serving: Restored, log: Path, deadline:
                 return
         except Refused:
             if etcd.poll() is not None:
-                raise Refused(f"etcd does not start on it: {_last(log.read_bytes())}") from None
+                raise Refused(f"etcd does not start on it: {_last(log.read_bytes())}", _SEE) from None
         if time.monotonic() > deadline:
-            raise Refused("there was not enough time for etcd to start on it")
+            raise Refused("there was not enough time for etcd to start on it", _SEE)
         time.sleep(LOOK_SECONDS)
 
 
@@ -191,6 +191,8 @@ def _free_ports() -> list[int]:
         return [listener.getsockname()[1] for listener in (first, other)]
 
 
+_SEE = "see docs/operations.md#snapshot-check-fails"
+
 logger = logging.getLogger(__name__)
 
 
@@ -203,23 +205,23 @@ def check(services: Services, prefix: str, budget: float) -> Answer:
     stored = services.snapshots.last(settings.cluster)
     if stored is None:
         return {"Nothing": "there is no snapshot yet"}
-    begin, problem = services.clock.monotonic(), ""
+    begin, failure = services.clock.monotonic(), None
     checked = Checked(0.0, stored.uri)
     try:
         checked = replace(checked, keys=_keys(services, settings, stored, begin + budget))
         if before := fuller(services.snapshots.all_uris(settings.cluster)):
             raise Refused(
-                f"the cluster has lost data that {before} still has: move that snapshot to another bucket before it"
-                " expires"
+                f"the cluster has lost data that {before} still has",
+                "move that snapshot to another bucket before it expires",
             )
-    except EtcdResizeError as failure:
-        problem = str(failure)
+    except EtcdResizeError as error:
+        failure = error
     seconds = round(services.clock.monotonic() - begin, 1)
-    checked = replace(checked, at=services.clock.time(), problem=problem, seconds=seconds)
+    checked = replace(checked, at=services.clock.time(), problem=str(failure or ""), seconds=seconds)
     services.state_store.write_checked(prefix, checked)
     logger.info("checked: %s", checked)
-    if problem:
-        raise Refused(f"{stored.uri}: {problem}")
+    if failure:
+        raise failure.within(stored.uri)
     return {"Checked": stored.uri, "Keys": str(checked.keys), "Seconds": str(seconds)}
 
 
@@ -238,7 +240,7 @@ def _keys(services: Services, settings: Settings, stored: Stored, deadline: floa
         with restored(snapshot, prefix, deadline) as etcd:
             contents = etcd.contents(written.revision if written else 0)
     if written and (problem := difference(written, contents)):
-        raise Refused(problem)
+        raise Refused(problem, _SEE)
     return contents.keys
 
 
@@ -246,7 +248,7 @@ def usage(services: Services, prefix: str) -> dict[str, Any]:
     """What the keys under each prefix take in the newest snapshot, and by how much that has grown."""
     snapshots = to_compare(services.snapshots.all_uris(prefix.partition("/")[0]))
     if not snapshots:
-        raise Refused("there is no snapshot yet: run etcd-resize snapshot")
+        raise Refused("there is no snapshot yet", "run etcd-resize snapshot")
     now, *earlier = (_usage(services, uri) for uri in snapshots)
     return {
         "Snapshots": [f"{taken(uri):%Y-%m-%d %H:%M} UTC" for uri in snapshots],

@@ -148,7 +148,7 @@ def check_for_change(services: Services, prefix: str, *, recovers: bool = False)
         raise Missing(*lacking)
     if state.recovery.unfinished and not recovers:
         raise Refused(
-            "the cluster was stopped to bring it back, and that has not ended: run etcd-resize repair"
+            "the cluster was stopped to bring it back, and that has not ended", "run etcd-resize repair"
         )
 
 
@@ -205,8 +205,8 @@ def earlier_records(services: Services, request: Request, settings: Settings, st
     size = earlier_size(records, request.stack_id) if records else 0
     if size and size != settings.size:
         raise Refused(
-            f"an update to another release cannot change the size: deploy it with ClusterSize={size} first, then change"
-            " the size"
+            "an update to another release cannot change the size",
+            f"deploy it with ClusterSize={size} first, then change the size",
         )
     return records if size else None
 
@@ -216,7 +216,7 @@ def take_over(services: Services, prefix: str, state: State, version: str) -> No
     try:
         services.state_store.write_state(prefix, state, version)
     except Overtaken as other:
-        raise Refused("another update is changing the cluster: deploy again when it has ended") from other
+        raise Refused("another update is changing the cluster", "deploy again when it has ended") from other
 
 
 def earlier_size(records: Records, stack_id: str) -> int:

@@ -37,7 +37,7 @@ def test_a_report_of_three_one_of_which_dies(hand_made: Callable[[int], HandMade
     assert less
     assert [member.member.name for member in less.members if not member.healthy] == [follower]
     dead = next(member for member in less.members if member.member.name == follower)
-    assert f"{dead.member.name} ({hex_id(dead.member.id)}): cannot be reached" in less.problems
+    assert f"{dead.member.name} ({hex_id(dead.member.id)}): cannot be reached" in map(str, less.problems)
 
 
 def _keys(endpoint: str, etcd: Path) -> list[str]:

@@ -592,7 +592,7 @@ def test_a_password_is_read(monkeypatch: pytest.MonkeyPatch, where: str, stored:
             "is JSON with the keys one, two: set EtcdPasswordSecret=a:SecretString: and the key of the password",
         ),
         ("a", {"SecretString": '{"one": "secret words", "two": "secret words"}'}, "is JSON with the keys one, two"),
-        ("a", {"SecretString": "{}"}, "is JSON with the keys "),
+        ("a", {"SecretString": "{}"}, "is JSON with the keys"),
         ("a", {"SecretBinary": b"secret words"}, "must be a text, and not binary"),
     ],
 )  # fmt: skip

@@ -18,6 +18,7 @@ from etcd_resize.snapshot_check import check
 from tests.support.events import HOME
 from tests.support.fake_etcd import SERVING
 from tests.support.fake_stack import FakeStack
+from tests.support.troubles import texts
 
 WRITTEN = Contents(revision=100, keys=7, hash=1234, compacted=50)
 LIMIT = CHECK_HOURS * 3600.0
@@ -140,13 +141,13 @@ def test_the_report_warns_of_a_check_that_failed_or_that_did_not_come() -> None:
         return {metric.name for metric in alarming(as_metrics(report()))}
 
     world.clock.now = world.bucket.states[HOME][0].turn.since + LIMIT
-    assert report().warnings == ()
+    assert texts(report().warnings) == ()
     world.clock.now += 1
-    assert report().warnings == (f"no snapshot was checked in the last {CHECK_HOURS} hours",)
+    assert texts(report().warnings) == (f"no snapshot was checked in the last {CHECK_HOURS} hours",)
     assert "SnapshotUnchecked" in sent()
-    assert report(None).warnings == ()
+    assert texts(report(None).warnings) == ()
     world.bucket.checks[HOME] = Checked(world.clock.now, "s3://b/k", keys=7)
-    assert (report().warnings, sent()) == ((), {"HasLeader"})
+    assert (texts(report().warnings), sent()) == ((), {"HasLeader"})
     world.bucket.checks[HOME] = Checked(world.clock.now, "s3://b/k", problem="its keys differ")
-    assert report().warnings == ("the check of s3://b/k failed: its keys differ",)
+    assert texts(report().warnings) == ("the check of s3://b/k failed: its keys differ",)
     assert "SnapshotUnchecked" in sent()

@@ -21,6 +21,7 @@ from tests.support.events import HOME
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import FakeStack
+from tests.support.troubles import texts
 
 FOLDER = "000000000000/eu-west-1/etcd/"
 HOUR = 3600.0
@@ -39,7 +40,7 @@ def snapshot(world: FakeStack) -> dict[str, str]:
 def warnings(world: FakeStack) -> tuple[str, ...]:
     report = examine(world.services(), HOME, 2 * HOUR)
     assert report
-    return report.warnings
+    return texts(report.warnings)
 
 
 def test_a_restored_cluster_has_the_same_authority_and_revokes_the_members_of_the_lost_one() -> None:
@@ -88,7 +89,7 @@ def test_a_snapshot_is_copied_with_the_parameters_of_its_stack() -> None:
     world.clock.now += HOUR
     report = examine(world.services(), HOME, 2 * HOUR)
     assert report
-    assert report.copy_age == pytest.approx(HOUR, abs=60)
+    assert report.observed.copy_age == pytest.approx(HOUR, abs=60)
 
 
 def test_a_copy_that_fails_is_a_warning_and_no_failed_snapshot() -> None:

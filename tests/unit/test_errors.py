@@ -20,6 +20,12 @@ def test_long_message_keeps_its_end_with_remedy() -> None:
     assert reason.endswith(": bring back m2")
 
 
+def test_remedy_stays_whole_behind_a_long_text() -> None:
+    refusal = Refused("join etcd-9: " + "x" * 500, "bring back m2")
+    assert str(refusal) == f"{sentence(refusal.problem.text)}: bring back m2"
+    assert refusal.whole == f"join etcd-9: {'x' * 500}: bring back m2"
+
+
 @given(st.text())
 def test_no_text_is_too_long_or_has_a_second_line(text: str) -> None:
     assert len(sentence(text)) <= REASON_LIMIT
@@ -38,7 +44,7 @@ def test_problems_of_several_checks_are_one_message() -> None:
 def test_problems_that_do_not_fit_are_counted_and_stay_whole_in_the_log() -> None:
     problems = [f"{name * 90} is wrong" for name in "abc"]
     refusal = InvalidRequest(*problems)
-    assert str(refusal) == f"{problems[0]}; {problems[1]}; the function's log has 1 more"
+    assert str(refusal) == f"{problems[0]}; {problems[1]}; etcd-resize logs has 1 more"
     assert refusal.whole == "; ".join(problems)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from etcd_resize import provider
 from etcd_resize.cloudformation.request import CLUSTER, MEMBER, SETTINGS
-from etcd_resize.errors import Unfinished
+from etcd_resize.errors import Refused, Unfinished
 from etcd_resize.model.cluster import Identity
 from tests.support import events
 from tests.support.events import FUNCTION, cluster_properties, event, member_properties
@@ -155,5 +155,21 @@ def test_unexpected_error_response_has_no_details(aws: Lambda, monkeypatch: pyte
 
     monkeypatch.setattr("etcd_resize.provider.dispatch", breaks)
     aws.run(event("Create", MEMBER, member_properties(IDENTITY)))
-    assert aws.answers[0]["Reason"].endswith("the function has a bug (KeyError): its log has the details")
+    assert aws.answers[0]["Reason"].endswith(
+        "the function has a bug (KeyError): please report this with the output of etcd-resize logs"
+    )
     assert "password" not in str(aws.answers)
+
+
+def test_long_reason_reaches_cloudformation_with_its_beginning_and_its_remedy(
+    aws: Lambda, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    refusal = Refused("etcd-2 " + "is late, " * 50, "start it again, " * 10)
+
+    def refuses(*_: object) -> dict[str, str]:
+        raise refusal
+
+    monkeypatch.setattr("etcd_resize.provider.dispatch", refuses)
+    aws.run(event("Create", MEMBER, member_properties(IDENTITY)))
+    assert len(str(refusal)) > 256, "crhelper would cut it"
+    assert aws.answers[0]["Reason"] == str(refusal)

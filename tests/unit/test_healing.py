@@ -7,13 +7,17 @@ from typing import Any
 
 import pytest
 
+from etcd_resize.errors import Problem
 from etcd_resize.health import examine
 from etcd_resize.model.cluster import Member
 from etcd_resize.model.records import Deployed, Outage
-from etcd_resize.replacing import Healing, heal
+from etcd_resize.model.steps import Wait
+from etcd_resize.replacing import heal
+from etcd_resize.report import Activity
 from tests.support.events import HOME
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import FakeStack
+from tests.support.troubles import texts
 
 PATIENCE = 600.0
 NAMED = "the instance of"
@@ -51,7 +55,7 @@ class Ward:
     def serves(self, number: int) -> None:
         self.world.etcd.down.discard(self.member(number).id)
 
-    def look(self, minutes: int = 1, snapshot_used: float | None = 0.5) -> Healing:
+    def look(self, minutes: int = 1, snapshot_used: float | None = 0.5) -> Activity:
         """Run the report once a minute. Returns what the last one did."""
         for _ in range(minutes):
             self.world.clock.now += 60
@@ -72,7 +76,7 @@ def ward() -> Ward:
 
 
 def test_healthy_cluster_is_left_alone(ward: Ward) -> None:
-    assert ward.look() == Healing("")
+    assert ward.look() == Activity()
     assert HOME not in ward.world.bucket.down
 
 
@@ -86,7 +90,7 @@ def test_stopped_instance_is_started_once(ward: Ward) -> None:
     assert steps[2] == f"start {ward.instance(2)}, {NAMED} etcd-2"
     assert steps[3] == "wait: etcd-2 has not been healthy for 3 minutes, and is replaced after 10"
     ward.serves(2)
-    assert ward.look() == Healing("")
+    assert ward.look() == Activity()
     assert ward.outages() == ()
     assert ward.stacks.updates == []
 
@@ -159,7 +163,7 @@ def test_instance_scheduled_for_retirement_is_replaced_early(ward: Ward) -> None
     ward.ec2.ends[ward.instance(1)] = "2026-12-30"
     healing = ward.look()
     assert healing.now == "replace etcd-1"
-    assert healing.warnings == (f"AWS stops {ward.instance(1)}, {NAMED} etcd-1, on 2026-12-30",)
+    assert texts(healing.warnings) == (f"AWS stops {ward.instance(1)}, {NAMED} etcd-1, on 2026-12-30",)
 
 
 def test_dead_member_is_replaced_before_retiring_one(ward: Ward) -> None:
@@ -206,9 +210,9 @@ def test_no_healing_during_stack_update(ward: Ward) -> None:
 def test_missing_replacement_capability_is_reported_early(ward: Ward, stack: Deployed, reason: str) -> None:
     ward.stacks.stack = stack
     (warning,) = ward.look().warnings
-    assert reason in warning
+    assert reason in warning.text
     ward.is_terminated(2)
-    assert ward.look() == Healing(f"wait: {warning}", (warning,), off=True)
+    assert ward.look() == Activity(Wait("stack", str(warning)), (warning,), alarm=True)
     assert ward.stacks.updates == []
 
 
@@ -241,13 +245,14 @@ def test_manually_removed_member_is_not_healed(ward: Ward) -> None:
     gateway = ward.world.etcd.connect(ward.member(1).client_urls)
     ward.is_terminated(2)
     gateway.remove(ward.member(2))
-    assert ward.look(60) == Healing("")
+    assert ward.look(60) == Activity()
 
 
 def test_aws_error_during_healing_is_reported(ward: Ward) -> None:
     ward.is_terminated(2)
     ward.stacks.broken = "cannot update the stack etcd: AccessDenied"
-    assert ward.look() == Healing(ward.stacks.broken, (ward.stacks.broken,), off=True)
+    refusal = Problem("refused", ward.stacks.broken)
+    assert ward.look() == Activity(refusal, (refusal,), alarm=True)
 
 
 def test_recovered_member_resets_heal_timer(ward: Ward) -> None:
@@ -309,7 +314,7 @@ def test_only_one_of_two_concurrent_reports_acts(ward: Ward, monkeypatch: pytest
     ward.look(2)
     read = ward.stacks.deployed
     size = [read]  # the report looks up the size of the stack first
-    second: list[Healing] = []
+    second: list[Activity] = []
 
     def deployed(name: str) -> Deployed:
         if size:

@@ -8,18 +8,16 @@ from __future__ import annotations
 import json
 import logging
 from argparse import Namespace
-from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 
 from etcd_resize import health
 from etcd_resize.health import WRITTEN_KEY, examine
-from etcd_resize.model.cluster import Health, Identity, User, hex_id
-from etcd_resize.model.instance import PROGRAMS, UNTUNED, InstanceStatus
-from etcd_resize.report import Report, alarming, as_data, as_metrics, as_text, snapshot_limit
+from etcd_resize.model.cluster import Health, User, hex_id
+from etcd_resize.model.instance import PROGRAMS, UNTUNED
+from etcd_resize.report import alarming, as_data, as_metrics, as_text, snapshot_limit
 from etcd_resize_cli import commands, costs, members, stacks
 from etcd_resize_cli.account import Account
 from etcd_resize_cli.findings import Situation, findings, next_command
@@ -29,44 +27,9 @@ from tests.support.events import HOME
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_etcd import SERVING
 from tests.support.fake_stack import FakeStack
+from tests.support.troubles import Watched, texts
 
 QUOTA = int(UNTUNED["QuotaBackendBytes"])
-
-
-class Watched(FakeStack):
-    """A cluster that the function has created: ``etcd-1`` at 10.0.0.2, and so on."""
-
-    def __init__(self, size: int = 3, **options: Any) -> None:
-        super().__init__(**options)
-        self.list = self.grown(size)
-
-    def report(self, limit: float | None = None) -> Report:
-        report = examine(self.services(), HOME, limit)
-        assert report
-        return report
-
-    def metrics(self, limit: float | None = None) -> dict[str, float]:
-        return {metric.name: metric.value for metric in as_metrics(self.report(limit)) if not metric.member}
-
-    def change_state(self, **changes: Any) -> None:
-        """Change what the stored state says of the cluster."""
-        state, version = self.bucket.states[HOME]
-        self.bucket.states[HOME] = replace(state, **changes), version
-
-    def certificates_end(self, *days: float) -> None:
-        """Let the members' certificates expire in so many days."""
-        ends = [self.clock.now + lifetime * 86400 for lifetime in days]
-        self.etcd.ends = {member.id: end for member, end in zip(self.etcd.members, ends, strict=True)}
-
-    def change_member(self, name: str, **changes: Any) -> None:
-        """Change what the stored state says of a member."""
-        members = self.bucket.states[HOME][0].members
-        self.change_state(
-            members=tuple(
-                replace(member, **changes) if member.listed.identity.name == name else member
-                for member in members
-            )
-        )
 
 
 @pytest.fixture
@@ -133,52 +96,34 @@ def test_a_cluster_that_does_not_answer_is_a_report_and_counts_as_all_unhealthy(
     world.etcd.down |= {member.id for member in world.etcd.members}
     report = world.report()
     assert (report.state, report.members) == ("unavailable", ())
-    assert "no endpoint answers" in report.problems[0]
+    assert "no endpoint answers" in texts(report.problems)[0]
     assert world.metrics()["MembersUnhealthy"] == 3
     assert world.metrics()["HasLeader"] == 0
 
 
-class Emptied(Watched):
-    """The volumes of some members are no longer mounted. ``emptied``: the names of these members."""
-
-    emptied: frozenset[str] = frozenset()
-
-    def ask(self, identities: Iterable[Identity]) -> Mapping[Identity, InstanceStatus]:
-        statuses = super().ask(identities)
-        return {
-            identity: replace(status, gone=identity.name in self.emptied)
-            for identity, status in statuses.items()
-        }
-
-    def empty(self, *numbers: int) -> None:
-        self.emptied = frozenset(f"etcd-{number}" for number in numbers)
-        for number in numbers:
-            self.kill(number)
-
-
 def test_a_member_whose_data_is_gone_is_to_be_replaced() -> None:
-    world = Emptied()
+    world = Watched()
     world.empty(2)
     problem = "its data is gone, so etcd does not start: mount the volume again, or replace the member"
     report = world.report()
     assert report.state == "degraded"
-    assert report.problems == (f"{world.etcd.members[1].label}: {problem}",)
+    assert texts(report.problems) == (f"{world.etcd.members[1].label}: {problem}",)
 
 
 @pytest.mark.parametrize(("size", "emptied"), [(1, [1]), (3, [1, 3]), (3, [1, 2, 3])])
 def test_where_the_data_of_a_majority_is_gone_the_report_leads_to_the_last_snapshot(
     size: int, emptied: list[int]
 ) -> None:
-    world = Emptied(size)
+    world = Watched(size)
     world.bucket.snapshots.append("etcd/20261220T090000Z-r7-etcd-1")
     world.empty(*emptied)
     report = world.report()
     names = ", ".join(f"etcd-{number}" for number in emptied)
     assert report.state == "unavailable"
-    assert report.problems[0].startswith(
+    assert texts(report.problems)[0].startswith(
         f"the data of {names} is gone, so etcd does not start: mount the volume"
     )
-    assert report.problems[0].endswith(
+    assert texts(report.problems)[0].endswith(
         f", or create a new stack with RestoreFrom={world.bucket.snapshots[-1]}"
     )
 
@@ -187,13 +132,13 @@ def test_another_cluster_at_our_addresses_is_not_taken_for_ours(world: Watched) 
     world.change_state(cluster_id=0xABC)
     report = world.report()
     assert report.state == "unavailable"
-    assert "is abc by the stored state" in report.problems[0]
+    assert "is abc by the stored state" in texts(report.problems)[0]
 
 
 def test_a_member_that_the_list_does_not_have_is_a_ghost(world: Watched) -> None:
     world.change_state(accepted=(tuple(world.list[:2]),))
     report = world.report()
-    assert report.ghosts == (world.etcd.members[2].label,)
+    assert as_data(report)["ghosts"] == [world.etcd.members[2].label]
     assert report.state == "degraded"
     assert world.metrics()["MembersOff"] == 1
 
@@ -201,7 +146,7 @@ def test_a_member_that_the_list_does_not_have_is_a_ghost(world: Watched) -> None
 def test_an_instance_whose_member_is_out_is_a_stray(world: Watched) -> None:
     gateway = world.etcd.connect([world.etcd.members[0].client_urls[0]])
     gateway.remove(world.etcd.members[2])
-    assert world.report().strays == ("etcd-3 at 10.0.0.4 on i-00000000000000003",)
+    assert as_data(world.report())["strays"] == ["etcd-3 at 10.0.0.4 on i-00000000000000003"]
     world.send(world.list[:2], "shrink")
     assert world.report().strays == ()
 
@@ -215,7 +160,7 @@ def test_fewer_members_than_wanted_is_a_degraded_cluster(world: Watched) -> None
     world.change_state(accepted=((*world.list, "etcd-4@10.0.0.5/i-4", "etcd-5@10.0.0.6/i-5"),))
     report = world.report()
     assert report.state == "degraded"
-    assert report.problems == ("5 members are wanted, and 3 are there",)
+    assert texts(report.problems) == ("5 members are wanted, and 3 are there",)
 
 
 def test_what_each_member_says_of_itself_is_in_the_data(
@@ -261,16 +206,16 @@ def test_a_quota_is_the_one_that_the_member_s_instance_was_made_with(
 def test_a_larger_quota_that_the_members_do_not_have_yet_is_told_of_when_they_need_it(world: Watched) -> None:
     """The user has changed QuotaBackendBytes, but has not replaced the members. So etcd still refuses writes."""
     world.set(QuotaBackendBytes=str(QUOTA * 2))
-    assert world.report().warnings == ()
+    assert texts(world.report().warnings) == ()
     world.etcd.alarms, world.etcd.size = ("NOSPACE on etcd-1",), QUOTA
-    (warning,) = world.report().warnings
+    (warning,) = texts(world.report().warnings)
     assert warning.startswith("the quota of etcd-1 (")
     assert warning.endswith(") is smaller than QuotaBackendBytes: replace all members")
     for number in (1, 2, 3):
         world.change_member(
             f"etcd-{number}", settings=(("QuotaBackendBytes", str(QUOTA * 2)), ("Release", PROGRAMS))
         )
-    assert world.report().warnings == ()
+    assert texts(world.report().warnings) == ()
 
 
 def test_members_with_the_programs_of_an_older_release_are_named_until_they_are_replaced(
@@ -280,7 +225,7 @@ def test_members_with_the_programs_of_an_older_release_are_named_until_they_are_
     world.change_member("etcd-2", settings=())
     report = world.report()
     warning = "an older release has made etcd-2, without later fixes: replace all members"
-    assert (report.state, report.warnings) == ("healthy", (warning,))
+    assert (report.state, texts(report.warnings)) == ("healthy", (warning,))
 
 
 def test_the_write_is_one_key_that_is_overwritten(world: Watched) -> None:
@@ -293,7 +238,7 @@ def test_the_write_is_one_key_that_is_overwritten(world: Watched) -> None:
 def test_an_alarm_of_etcd_degrades_the_cluster(world: Watched) -> None:
     world.etcd.alarms = ("NOSPACE on etcd-2",)
     report = world.report()
-    assert (report.state, report.problems) == ("degraded", ("alarm NOSPACE on etcd-2",))
+    assert (report.state, texts(report.problems)) == ("degraded", ("alarm NOSPACE on etcd-2",))
     assert world.metrics()["EtcdAlarms"] == 1
 
 
@@ -331,7 +276,7 @@ def test_a_snapshot_that_is_overdue_is_warned_of_and_one_that_never_came_as_well
     def age_and_warnings() -> tuple[float, tuple[str, ...]]:
         report = world.report(7200)
         assert report.state == "healthy"
-        return world.metrics(7200)["SnapshotAgeUsed"], report.warnings
+        return world.metrics(7200)["SnapshotAgeUsed"], texts(report.warnings)
 
     world.clock.now = created_at + 7200
     assert age_and_warnings() == (100, ())
@@ -356,12 +301,12 @@ def test_a_certificate_is_warned_of_thirty_days_before_its_end_and_the_cluster_i
     label = f"etcd-1 ({hex_id(world.etcd.members[0].id)})"
     warning = f"the certificate of {label} ends in 29 days, and was not renewed: see the log of Provider,"
     warning += " or replace the member"
-    assert report.warnings == (warning,)
+    assert texts(report.warnings) == (warning,)
     assert report.state == "healthy"
     assert as_text(report)[-1] == warning
     assert as_data(report)["warnings"] == [warning]
     world.clock.now += 2 * 86400
-    assert len(world.report().warnings) == 2
+    assert len(texts(world.report().warnings)) == 2
 
 
 def test_the_certificate_that_the_function_shows_counts_and_the_report_renews_nothing() -> None:
@@ -370,7 +315,7 @@ def test_the_certificate_that_the_function_shows_counts_and_the_report_renews_no
     world.clock.now = float(certificate["expires"]) - 86400
     assert world.metrics()["CertificateDays"] == 1
     warning = "the function's certificate ends in 1 days, and was not renewed: see the log of Provider"
-    assert world.report().warnings[0] == warning
+    assert texts(world.report().warnings)[0] == warning
     shown = world.etcd.shown[-1]
     assert shown
     assert shown.certificate == certificate["certificate"]
@@ -494,45 +439,18 @@ def test_the_report_heals_only_if_somebody_has_turned_that_on_and_says_what_it_d
 def test_a_cluster_that_does_not_accept_the_functions_user_works_and_needs_no_repair(world: Watched) -> None:
     world.etcd.root = User("resizer", "changed")
     report = world.report()
-    assert (report.state, report.problems) == ("degraded", ("etcd asks for a user and a password",))
+    assert (report.state, texts(report.problems)) == ("degraded", ("etcd asks for a user and a password",))
     assert world.metrics()["HasLeader"] == 0  # nobody knows, so the alarm fires
     assert headline("etcd", as_data(report)) == "etcd works, but its functions have no access to etcd."
-    assert next_command(findings(Situation(as_data(report)))).startswith("etcdctl ")
 
 
 def test_a_cluster_that_lets_the_functions_take_no_snapshot_is_not_fine(world: Watched) -> None:
     """Its clients can write, and every member is healthy."""
     world.etcd.forbidden = "cannot take snapshots or change members: permission denied: set EtcdUser"
     report = world.report()
-    assert (report.state, report.problems) == ("degraded", (world.etcd.forbidden,))
+    assert (report.state, texts(report.problems)) == ("degraded", (world.etcd.forbidden,))
     assert all(member.healthy for member in report.members)
     assert world.etcd.forbidden in [finding.text for finding in findings(Situation(as_data(report)))]
-
-
-def is_removed(world: Watched) -> None:
-    world.etcd.connect([world.etcd.members[0].client_urls[0]]).remove(world.etcd.members[2])
-
-
-def passes_days(world: Watched) -> None:
-    world.clock.now += 86400 * 3
-
-
-@pytest.mark.parametrize(
-    ("happens", "command"),
-    [
-        (lambda world: world.kill(2), "etcd-resize restart etcd-2"),
-        (is_removed, "etcd-resize replace etcd-3"),
-        (lambda world: world.change_state(accepted=(tuple(world.list[:2]),)), "etcd-resize replace etcd-2"),
-        (lambda world: world.certificates_end(29, 400, 400), "etcd-resize repair"),
-        (passes_days, "etcd-resize snapshot"),
-        (lambda world: world.change_member("etcd-2", settings=()), "etcd-resize replace --all"),
-    ],
-)
-def test_the_command_recognizes_what_the_report_says(
-    world: Watched, happens: Callable[[Watched], None], command: str
-) -> None:
-    happens(world)
-    assert next_command(findings(Situation(as_data(world.report(limit=3600))))) == command
 
 
 def test_status_command_changes_nothing(
@@ -559,7 +477,9 @@ def test_status_command_changes_nothing(
             forbidden.delattr(FakeBucket, name)
         capsys.readouterr()
         for _ in range(2):
-            assert commands.status(Account(), "etcd", Namespace(json=False, by_prefix=False)) == 1
+            assert (
+                commands.status(Account("eu-central-1"), "etcd", Namespace(json=False, by_prefix=False)) == 1
+            )
             printed = capsys.readouterr().out
             assert "the stack does this automatically: start i-00000000000000003" in printed
             assert "_aws" not in printed, "a metric was sent"

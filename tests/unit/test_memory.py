@@ -11,6 +11,7 @@ from etcd_resize.model.instance import UNTUNED
 from etcd_resize.planning.rules import CATCH_UP, SNAPSHOTS, log_settings, starts_slowly
 from tests.support.events import HOME
 from tests.support.fake_stack import FakeStack
+from tests.support.troubles import texts
 
 COUNT = ("ETCD_SNAPSHOT_COUNT", str(SNAPSHOTS))
 OLD = ("ETCD_EXPERIMENTAL_SNAPSHOT_CATCHUP_ENTRIES", str(CATCH_UP))
@@ -67,5 +68,5 @@ def test_the_health_report_names_members_whose_memory_cannot_hold_their_quota() 
     world.bucket.states[HOME] = replace(state, members=(member,)), version
     report = examine(world.services(), HOME, None)
     assert report
-    (warning,) = report.warnings
+    (warning,) = texts(report.warnings)
     assert warning.startswith("the quota of etcd-1 is not smaller than the memory of the instance")

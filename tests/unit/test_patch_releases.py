@@ -6,11 +6,12 @@ import pytest
 
 from etcd_resize.etcd import releases
 from etcd_resize.health import examine
-from etcd_resize.replacing import Refreshing, refresh
-from etcd_resize.report import as_data, as_text
+from etcd_resize.replacing import refresh
+from etcd_resize.report import Activity, as_data, as_text
 from tests.support.events import HOME
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import FakeStack
+from tests.support.troubles import texts
 
 TUESDAY = 1_699_930_800.0
 """2023-11-14 03:00 UTC."""
@@ -39,7 +40,7 @@ def versions(world: FakeStack) -> list[str]:
     return [world.etcd.versions[member.id] for member in world.etcd.members]
 
 
-def look(world: FakeStack, now: float = TUESDAY) -> Refreshing:
+def look(world: FakeStack, now: float = TUESDAY) -> Activity:
     world.clock.now = now
     report = examine(world.services(), HOME)
     assert report
@@ -55,7 +56,7 @@ def test_a_newer_patch_release_is_a_reason_to_replace_all_members_in_the_hour_of
     assert world.stacks.updates == [UPDATE]
     world.resize(3, **ALL)
     assert versions(world) == [NEWER] * 3
-    assert look(world, TUESDAY + 7 * DAY) == Refreshing("")
+    assert look(world, TUESDAY + 7 * DAY) == Activity()
     world.published = {NEWEST: SUMS}
     assert look(world, TUESDAY + 14 * DAY).now.startswith("replace all members")
 
@@ -74,7 +75,7 @@ def test_a_resize_alone_brings_no_newer_release(world: FakeStack) -> None:
 
 def test_a_release_that_the_settings_name_stays(world: FakeStack) -> None:
     world.resize(3, EtcdVersion=KNOWN)
-    assert look(world) == Refreshing("")
+    assert look(world) == Activity()
     world.resize(3, **ALL)
     assert versions(world) == [KNOWN] * 3
 
@@ -106,7 +107,7 @@ def test_a_release_with_which_the_update_has_failed_is_not_tried_again(world: Fa
     assert not world.deploy(3, **ALL).ok
     world.fails = ""
     refreshing = look(world, TUESDAY + 7 * DAY)
-    assert refreshing.failed
+    assert refreshing.alarm
     assert "so the stack does not try it again" in refreshing.now
     world.published = {}
     assert world.settings == before
@@ -117,7 +118,7 @@ def test_a_release_with_which_the_update_has_failed_is_not_tried_again(world: Fa
 def test_the_report_names_the_newer_release_and_raises_no_alarm(world: FakeStack) -> None:
     report = examine(world.services(), HOME)
     assert report
-    assert (report.state, report.warnings) == ("healthy", ())
+    assert (report.state, texts(report.warnings)) == ("healthy", ())
     assert as_data(report)["newer_version"] == NEWER
     assert f"etcd {NEWER} is a newer patch release" in as_text(report)
     world.published = {}

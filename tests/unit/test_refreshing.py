@@ -11,12 +11,14 @@ from etcd_resize.errors import Missing, Refused
 from etcd_resize.health import examine
 from etcd_resize.model.cluster import Member
 from etcd_resize.model.records import Deployed, Refresh
+from etcd_resize.model.steps import Wait
 from etcd_resize.planning.replacing import is_hour
-from etcd_resize.replacing import Refreshing, refresh
-from etcd_resize.report import alarming, as_data, as_metrics, as_text
+from etcd_resize.replacing import refresh
+from etcd_resize.report import Activity, alarming, as_data, as_metrics, as_text
 from tests.support.events import HOME
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import FakeStack
+from tests.support.troubles import texts
 
 DAY = 86400.0
 SOON = 0.02
@@ -37,7 +39,7 @@ class Fleet:
         self.world.images.current = NEW
         self.stacks = self.world.stacks
 
-    def look(self, hours: float = 0, days: int = 30, **changes: Any) -> Refreshing:
+    def look(self, hours: float = 0, days: int = 30, **changes: Any) -> Activity:
         """Let hours pass, and run the report. ``seen``: values to change in it."""
         self.world.clock.now += hours * 3600
         report = examine(self.world.services(), HOME)
@@ -94,18 +96,18 @@ def test_a_stack_of_any_size_does_it_also_in_a_cluster_that_it_has_joined(option
 
 
 def test_nobody_is_replaced_who_has_the_newest_image_or_one_that_is_not_old(fleet: Fleet) -> None:
-    assert fleet.look(hours=1, days=41) == Refreshing("")
+    assert fleet.look(hours=1, days=41) == Activity()
     fleet.world.images.current = OLD
-    assert fleet.look() == Refreshing("")
+    assert fleet.look() == Activity()
     assert fleet.stacks.updates == []
 
 
 def test_an_older_image_and_one_that_was_withdrawn_are_not_newer(fleet: Fleet) -> None:
     """The owner of the images may go back to an earlier one, or forget to change the SSM parameter."""
     fleet.world.images.dates[NEW] = TUESDAY - 50 * DAY
-    assert fleet.look(hours=1) == Refreshing("")
+    assert fleet.look(hours=1) == Activity()
     fleet.world.images.dates[NEW] = None
-    assert fleet.look() == Refreshing("")
+    assert fleet.look() == Activity()
     assert fleet.stacks.updates == []
 
 
@@ -120,7 +122,7 @@ def test_after_it_has_worked_it_rests_for_as_many_days_although_the_newest_image
     fleet.look(hours=1)
     fleet.replaced()
     fleet.world.images.current = NEWER
-    assert fleet.look(hours=7 * 24) == Refreshing("")
+    assert fleet.look(hours=7 * 24) == Activity()
     assert fleet.look(hours=28 * 24).now.startswith(f"replace all members, which get {NEWER}")
     assert fleet.stacks.updates == [{"AutomaticReplacement": "1-all"}, {"AutomaticReplacement": "2-all"}]
 
@@ -133,16 +135,16 @@ def test_after_a_failure_it_tells_and_waits_for_a_person_and_never_tries_that_im
 ) -> None:
     fleet.look(hours=1)
     fleet.stacks.stack = replace(fleet.stacks.stack, status="UPDATE_IN_PROGRESS")
-    assert fleet.look() == Refreshing("")
+    assert fleet.look() == Activity()
     fleet.stacks.stack = replace(fleet.stacks.stack, status="UPDATE_ROLLBACK_COMPLETE")
     assert "until an update succeeds" in fleet.look().now
     refreshing = fleet.look(hours=SOON)
-    assert refreshing.failed
+    assert refreshing.alarm
     assert "until an update succeeds" in refreshing.now
     fleet.stacks.stack = replace(fleet.stacks.stack, status="UPDATE_COMPLETE")
     for _week in range(10):
         refreshing = fleet.look(hours=7 * 24)
-        assert refreshing.failed
+        assert refreshing.alarm
         assert f"the members were to get the image {NEW} before" in refreshing.now
     assert len(fleet.stacks.updates) == 1
     fleet.world.images.current = NEWER
@@ -155,8 +157,8 @@ def test_after_a_failure_it_tells_and_waits_for_a_person_and_never_tries_that_im
 
 def test_an_update_that_another_report_begins_at_this_moment_has_not_failed(fleet: Fleet) -> None:
     fleet.look(hours=1)
-    assert not fleet.look(hours=SOON / 2).failed
-    assert fleet.look(hours=SOON).failed
+    assert not fleet.look(hours=SOON / 2).alarm
+    assert fleet.look(hours=SOON).alarm
 
 
 def test_it_tries_again_if_a_person_was_faster(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -171,8 +173,8 @@ def test_it_tries_again_if_a_person_was_faster(fleet: Fleet, monkeypatch: pytest
 
     fleet.look()
     monkeypatch.setattr(fleet.stacks, "update", refuse)
-    busy = "wait: the stack is being changed (UPDATE_IN_PROGRESS)"
-    assert [fleet.look(hours=pause) for pause in (1, SOON)] == [Refreshing(busy)] * 2
+    busy = "the stack is being changed (UPDATE_IN_PROGRESS)"
+    assert [fleet.look(hours=pause) for pause in (1, SOON)] == [Activity(Wait("busy", busy))] * 2
     fleet.stacks.stack = replace(fleet.stacks.stack, status="UPDATE_COMPLETE")
     assert fleet.look(hours=SOON).now.startswith("replace all members")
     assert fleet.stacks.updates == [{"AutomaticReplacement": "1-all"}]
@@ -180,24 +182,24 @@ def test_it_tries_again_if_a_person_was_faster(fleet: Fleet, monkeypatch: pytest
 
 def test_the_alarm_ends_when_a_person_has_replaced_the_members(fleet: Fleet) -> None:
     fleet.look(hours=1)
-    assert fleet.look(hours=SOON).failed
+    assert fleet.look(hours=SOON).alarm
     fleet.replaced()
-    assert not fleet.look().failed
+    assert not fleet.look().alarm
 
 
 def test_the_alarm_ends_when_the_user_stays_on_the_old_image(fleet: Fleet) -> None:
     fleet.look(hours=1)
     fleet.world.images.current = OLD
-    assert fleet.look() == Refreshing("")
+    assert fleet.look() == Activity()
 
 
 def test_what_is_tried_is_written_down_first(fleet: Fleet) -> None:
     """CloudFormation may have begun the update although its answer was lost."""
     fleet.stacks.broken = "cannot update the stack etcd: AWS gave no answer (ReadTimeoutError)"
     refreshing = fleet.look(hours=1)
-    assert (refreshing.now, refreshing.warnings) == (fleet.stacks.broken, (fleet.stacks.broken,))
+    assert (refreshing.now, texts(refreshing.warnings)) == (fleet.stacks.broken, (fleet.stacks.broken,))
     fleet.stacks.broken = ""
-    assert fleet.look(hours=SOON).failed
+    assert fleet.look(hours=SOON).alarm
     assert fleet.stacks.updates == []
 
 
@@ -217,7 +219,7 @@ def test_nobody_is_replaced_if_somebody_has_deleted_what_was_tried(
         raise Missing("etcd/stacks/etcd/refresh.json")
 
     monkeypatch.setattr(fleet.world.bucket, "refresh", missing)
-    (warning,) = fleet.look(hours=1).warnings
+    (warning,) = texts(fleet.look(hours=1).warnings)
     assert warning.startswith("the bucket has no etcd/stacks/etcd/refresh.json: run etcd-resize repair")
     assert fleet.stacks.updates == []
 
@@ -225,7 +227,7 @@ def test_nobody_is_replaced_if_somebody_has_deleted_what_was_tried(
 def test_only_one_of_two_concurrent_reports_acts(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     read = fleet.stacks.deployed
     size = [read]  # the report looks up the size of the stack first
-    second: list[Refreshing] = []
+    second: list[Activity] = []
 
     def deployed(name: str) -> Deployed:
         if size:
@@ -265,16 +267,20 @@ def test_only_while_all_members_are_healthy(fleet: Fleet) -> None:
 def test_only_with_a_fresh_snapshot_and_while_nothing_else_is_done(fleet: Fleet) -> None:
     step = fleet.look(hours=1, snapshot_used=1.1).now
     assert step == "wait: the newest snapshot is too old to replace all members"
-    assert "a member that died comes before" in fleet.look(healing="replace etcd-2").now
+    assert (
+        "a member that died comes before"
+        in fleet.look(healing=Activity(Wait("patience", "etcd-2 is down"))).now
+    )
     fleet.stacks.stack = replace(fleet.stacks.stack, status="UPDATE_IN_PROGRESS")
     assert fleet.look().now == "wait: the stack is being changed (UPDATE_IN_PROGRESS)"
-    assert fleet.look(view=None).now.startswith("wait: no member answers")
+    fleet.world.etcd.down |= {member.id for member in fleet.world.etcd.members}
+    assert fleet.look().now.startswith("wait: no member answers")
     assert (fleet.stacks.updates, fleet.world.bucket.refreshes) == ([], {})
 
 
 def test_a_stack_that_cannot_do_it_says_so_in_good_time(fleet: Fleet) -> None:
     fleet.stacks.stack = replace(fleet.stacks.stack, role="")
-    (warning,) = fleet.look(days=300).warnings
+    (warning,) = texts(fleet.look(days=300).warnings)
     assert warning.endswith("run etcd-resize role, then change RefreshDays with etcd-resize deploy")
     assert fleet.look(hours=1).now == f"wait: {warning}"
     assert fleet.stacks.updates == []
@@ -348,7 +354,7 @@ def test_the_report_warns_if_no_new_member_could_boot(fleet: Fleet) -> None:
     fleet.world.images.dates[NEW] = None
     report = examine(fleet.world.services(), HOME)
     assert report
-    assert report.warnings == (
+    assert texts(report.warnings) == (
         f"new members would get the image {NEW}, which no longer exists: change ImageId",
     )
 
@@ -358,7 +364,7 @@ def test_the_report_says_why_it_knows_of_no_newer_image(fleet: Fleet) -> None:
     fleet.world.images.broken = "cannot read the SSM parameter /a, which is ImageId: AccessDenied: no"
     report = examine(fleet.world.services(), HOME)
     assert report
-    assert (report.state, report.warnings) == ("healthy", (fleet.world.images.broken,))
+    assert (report.state, texts(report.warnings)) == ("healthy", (fleet.world.images.broken,))
     member = as_data(report)["members"][0]
     assert (member["image"], member["image_days"], member["newer_image"]) == (OLD, 40, "")
 
@@ -367,7 +373,7 @@ def test_a_failure_rings_the_alarm(fleet: Fleet) -> None:
     report = examine(fleet.world.services(), HOME)
     assert report
     for failed in (False, True):
-        sent = alarming(as_metrics(replace(report, refresh_failed=failed)))
+        sent = alarming(as_metrics(replace(report, refreshing=Activity(alarm=failed))))
         assert ("RefreshFailed" in {metric.name for metric in sent}) is failed
 
 

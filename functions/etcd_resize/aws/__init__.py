@@ -13,7 +13,7 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.errors import Refused
+from etcd_resize.errors import LATER, Problem, Refused
 
 CONFIG = Config(connect_timeout=3, read_timeout=20, retries={"total_max_attempts": 3, "mode": "standard"})
 """If a service does not answer, there must soon be an error message."""
@@ -30,6 +30,7 @@ _IDLE = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE"
 """macOS has another name for it."""
 
 _DENIED = {"AccessDenied", "AccessDeniedException", "UnauthorizedOperation"}
+_ALLOW = "check PermissionsBoundary and your service control policies, then run etcd-resize status"
 _T = TypeVar("_T")
 
 
@@ -64,15 +65,20 @@ def kept_alive(client: Any) -> Any:
     return client
 
 
-def call_aws(action: str, call: Callable[[], _T]) -> _T:
-    """The answer of AWS. Raises Refused if AWS refuses ``action``, or does not answer. Forbidden is one of these."""
+def call_aws(action: str, call: Callable[[], _T], remedy: str = "", command: str = "") -> _T:
+    """The answer of AWS. Raises Refused if AWS refuses ``action``, or does not answer. Forbidden is one of these.
+
+    ``command``: what gives the function the permission.
+    """
     try:
         return call()
-    except ClientError as problem:
-        kind = Forbidden if code(problem) in _DENIED else Refused
-        raise kind(f"cannot {action}: {cause(problem)}") from problem
-    except BotoCoreError as problem:
-        raise Refused(f"cannot {action}: AWS gave no answer ({type(problem).__name__})") from problem
+    except ClientError as error:
+        text = f"cannot {action}: {cause(error)}"
+        if code(error) in _DENIED:
+            raise Forbidden.of(Problem("refused", text, remedy or _ALLOW, command)) from error
+        raise Refused(text, remedy or f"correct that, or {LATER}") from error
+    except BotoCoreError as error:
+        raise Refused(f"cannot {action}: AWS gave no answer ({type(error).__name__})", LATER) from error
 
 
 def code(problem: ClientError) -> str:

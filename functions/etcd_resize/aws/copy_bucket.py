@@ -43,12 +43,14 @@ class CopyBucket:
         if "DefaultRetention" not in lock.get("Rule", {}):
             raise Refused(
                 f"SnapshotCopyBucket {self._name} has no Object Lock with a default retention, so copies could"
-                " be deleted: set it with aws s3api put-object-lock-configuration"
+                " be deleted",
+                "set it with aws s3api put-object-lock-configuration",
             )
         if region_of(self._s3, self._name) == self._s3.meta.region_name and self._is_of(account):
             raise Refused(
                 f"SnapshotCopyBucket {self._name} is in the region and the account of the stack, and would be"
-                " lost with them: name a bucket in another region"
+                " lost with them",
+                "name a bucket in another region",
             )
 
     def write(self, key: str, body: bytes) -> None:
@@ -124,5 +126,6 @@ class CopyBucket:
         except (ClientError, BotoCoreError) as problem:
             denied = isinstance(problem, ClientError) and code(problem) == "AccessDenied"
             raise (Retryable if denied else Refused)(
-                f"cannot {action} SnapshotCopyBucket {self._name}: {cause(problem)}"
+                f"cannot {action} SnapshotCopyBucket {self._name}: {cause(problem)}",
+                "see docs/lost-region.md",
             ) from problem

@@ -13,7 +13,7 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import CONFIG, call_aws, code, patient
-from etcd_resize.errors import Refused
+from etcd_resize.errors import LATER, Refused
 from etcd_resize.model.cluster import DesiredMember
 from etcd_resize.model.instance import TERMINATED, Condition, Image
 from etcd_resize.model.records import child_of
@@ -42,7 +42,7 @@ class Instances:
             f"look up the image {image}", lambda: self._ec2.describe_images(ImageIds=[image])["Images"]
         )
         if not response:
-            raise Refused(f"there is no image {image}: correct ImageId")
+            raise Refused(f"there is no image {image}", "correct ImageId")
         return Image(
             response[0]["RootDeviceName"], response[0]["Architecture"], response[0].get("OwnerId", "")
         )
@@ -57,9 +57,11 @@ class Instances:
         described = [instance for reservation in response for instance in reservation["Instances"]]
         addresses = [instance.get("PrivateIpAddress") for instance in described]
         if listed.identity.address not in addresses:
-            raise Refused(f"{name} should run on {instance}, but EC2 shows another address for that instance")
+            text = f"{name} should run on {instance}, but EC2 shows another address for that instance"
+            raise Refused(text, "undo the change of its network interface")
         if not any(child_of(stack_id, _stack_of(instance)) for instance in described):
-            raise Refused(f"{name} should run on {instance}, but this stack did not create that instance")
+            text = f"{name} should run on {instance}, but this stack did not create that instance"
+            raise Refused(text, "let only CloudFormation invoke the function")
 
     def stacks(self, provider: str) -> set[str]:
         """The IDs of the stacks that have created instances with the function ``provider``."""
@@ -245,6 +247,9 @@ class Images:
         return call_aws(
             f"read the SSM parameter {parameter}, which is ImageId",
             lambda: str(self._ssm.get_parameter(Name=parameter)["Parameter"]["Value"]),
+            "correct ImageId. A parameter of your own needs the tag etcd-resize=image",
+            f"aws ssm add-tags-to-resource --resource-type Parameter --resource-id {parameter}"
+            " --tags Key=etcd-resize,Value=image",
         )
 
 
@@ -344,7 +349,7 @@ class Zone:
     def check_empty(self) -> None:
         """Raise Refused if the zone has records besides its own two."""
         if names := [record["Name"] for record in self._records() if record["Type"] not in {"NS", "SOA"}]:
-            raise Refused(f"the hosted zone {self._id} still has the name {names[0]}")
+            raise Refused(f"the hosted zone {self._id} still has the name {names[0]}", "delete it")
 
     def _records(self, **start: str) -> list[dict[str, Any]]:
         """The first 300 records, from ``start`` on."""
@@ -427,7 +432,7 @@ class S3Endpoints:
                     f"delete {endpoint}", lambda: self._ec2.delete_vpc_endpoints(VpcEndpointIds=[endpoint])
                 )
                 for failed in answer.get("Unsuccessful", []):
-                    raise Refused(f"cannot delete {endpoint}: {failed['Error']['Message']}")
+                    raise Refused(f"cannot delete {endpoint}: {failed['Error']['Message']}", LATER)
 
     def _create(self, step: Create) -> None:
         copied = self._described({"vpc-endpoint-id": step.like})[0] if step.like else {}

@@ -12,8 +12,9 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError, ConnectTimeoutError, EndpointConnectionError
 
 from etcd_resize.aws import CONFIG, call_aws, cause, code, kept_alive, patient
-from etcd_resize.errors import Refused, Unanswered, Unreached
+from etcd_resize.errors import LATER, Refused, Unanswered, Unreached
 from etcd_resize.model.records import Deployed, as_json
+from etcd_resize.model.steps import STATUS
 
 _BUSY = (
     *("TooManyRequestsException", "ResourceConflictException", "ResourceNotReadyException"),
@@ -44,13 +45,13 @@ class Function:
         except ClientError as problem:
             raise self._refusal(problem) from problem
         except (ConnectTimeoutError, EndpointConnectionError) as problem:
-            raise Unreached(f"cannot reach Lambda ({type(problem).__name__})") from problem
+            raise Unreached(f"cannot reach Lambda ({type(problem).__name__})", LATER) from problem
         except BotoCoreError as problem:
             raise Unanswered(f"{self._name} gave no answer ({type(problem).__name__})") from problem
         if "FunctionError" in answer:
             failure = f"{payload.get('errorType', '')}: {payload.get('errorMessage', '')}"
             kind = Unanswered if any(text in failure for text in _ENDED) else Refused
-            raise kind(f"{self._name}: {failure}")
+            raise kind(f"{self._name}: {failure}", "see etcd-resize logs inside")
         return payload
 
     def _refusal(self, problem: ClientError) -> Refused | Unreached:
@@ -60,8 +61,8 @@ class Function:
         if problem.response.get("ResponseMetadata", {}).get("HTTPStatusCode", 0) >= _SERVER_ERROR:
             return Unanswered(reason)
         if "AccessDenied" in code(problem):
-            return Refused(f"{reason}: PermissionsBoundary must allow lambda:InvokeFunction")
-        return Refused(reason)
+            return Refused(reason, "PermissionsBoundary must allow lambda:InvokeFunction")
+        return Refused(reason, STATUS)
 
 
 @cache
@@ -185,6 +186,7 @@ class Secrets:
         response = call_aws(
             f"read the secret {name}",
             lambda: boto3.client("secretsmanager", config=CONFIG).get_secret_value(SecretId=name),
+            "correct EtcdPasswordSecret. If a KMS key of yours encrypts it, allow the functions' roles kms:Decrypt",
         )
         # a secret that was stored from a file ends with a line break
         return password_in(response.get("SecretString", ""), key, name).rstrip("\r\n")
@@ -199,13 +201,15 @@ def password_in(text: str, key: str, name: str) -> str:
     if not isinstance(values, dict):
         if key or not text:
             expected = f"JSON with a text called {key}" if key else "a text, and not binary"
-            raise Refused(f"the secret {name} must be {expected}: correct EtcdPasswordSecret, or the secret")
+            raise Refused(
+                f"the secret {name} must be {expected}", "correct EtcdPasswordSecret, or the secret"
+            )
         return text
     texts = {its: value for its, value in values.items() if isinstance(value, str)}
     chosen = key or (_USUAL if _USUAL in texts or len(texts) != 1 else next(iter(texts)))
     if chosen not in texts:
         raise Refused(
-            f"the secret {name} is JSON with the keys {', '.join(values)}: set EtcdPasswordSecret={name}{KEY_OF_SECRET}"
-            " and the key of the password"
+            f"the secret {name} is JSON with the keys {', '.join(values)}",
+            f"set EtcdPasswordSecret={name}{KEY_OF_SECRET} and the key of the password",
         )
     return texts[chosen]

@@ -314,8 +314,8 @@ def reading(written_by: str, requested: EtcdVersion, form: str) -> Release:
     minor = min((release[:2] for release in versions if release[:2] >= version[:2]), default=None)
     if minor is None:
         raise Refused(
-            f"it cannot be checked, because the sha256 of etcd {written_by} is not known: deploy a newer release of the"
-            f" stack, or set EtcdVersion={written_by}#sha256=..."
+            f"it cannot be checked, because the sha256 of etcd {written_by} is not known",
+            f"deploy a newer release of the stack, or set EtcdVersion={written_by}#sha256=...",
         )
     name = (
         written_by

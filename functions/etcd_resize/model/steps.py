@@ -21,6 +21,9 @@ class Clock(Protocol):
         """Wait."""
 
 
+STATUS = "run etcd-resize status"
+
+
 @dataclass(frozen=True)
 class Wait:
     """Wait, then look again."""
@@ -32,6 +35,10 @@ class Wait:
     """Timeout in seconds for the same ``cause``. After that, the change is refused."""
     soon: bool = False
     """Whether the wait is usually short. Then the next look follows almost at once."""
+    remedy: str = ""
+    """What to do after the timeout; empty for ``STATUS``."""
+    command: str = ""
+    """The command that ends the wait."""
 
     def __str__(self) -> str:
         return f"wait: {self.reason}"
@@ -42,9 +49,10 @@ class Refuse:
     """Refuse the change, with the error message for the stack's events."""
 
     reason: str
+    remedy: str = ""
 
     def __str__(self) -> str:
-        return f"refuse: {self.reason}"
+        return f"refuse: {self.reason}: {self.remedy}".removesuffix(": ")
 
 
 @dataclass(frozen=True)

@@ -21,6 +21,7 @@ import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
+from etcd_resize.errors import REPLACE_ALL, Problem
 from etcd_resize.etcd import releases
 from etcd_resize.model.cluster import ClusterView, DesiredMember, quorum
 from etcd_resize.model.instance import TERMINATED, Condition
@@ -164,24 +165,31 @@ def plan_healing(healing: HealingState, patience: float) -> Plan:
     return Plan(goal, revivals or (_replacement(healing, sick[0], patience),))
 
 
-def incapable(stack: Deployed, wish: str = "HealAfterMinutes") -> str:
-    """Why this stack cannot replace a member by itself, whatever happens; empty if it can.
+HEALING_MINUTES = (5, 10, 15, 20, 30, 45, 60, 120, 240, 480, 1440)
+"""The values that the template accepts for HealAfterMinutes, beside 0."""
+MOST_REFRESH_DAYS = 365
 
-    ``wish``: the parameter that asks for it.
+
+def incapable(stack: Deployed, wish: str = "HealAfterMinutes") -> Problem | None:
+    """Why this stack cannot replace a member by itself, whatever happens. ``wish``: the parameter that asks for it.
+
+    An update must change something. The next value of ``wish`` touches no member.
     """
+    value = int(stack.parameters.get(wish, "0"))
+    values = range(1, MOST_REFRESH_DAYS + 1) if wish == WISH else HEALING_MINUTES
+    update = f"etcd-resize deploy {wish}={next((more for more in values if more > value), values[-2])}"
+    so = "so no member is replaced automatically"
     if stack.parent:
-        return f"the stack is nested in another one, so no member is replaced automatically: set {wish}=0"
+        return Problem("stack", f"the stack is nested in another one, {so}", f"set {wish}=0")
     if not stack.role:
-        return (
-            "the stack has no service role, so no member is replaced automatically:"
-            f" run etcd-resize role, then change {wish} with etcd-resize deploy"
+        remedy = f"run etcd-resize role, then change {wish} with etcd-resize deploy"
+        return Problem(
+            "stack", f"the stack has no service role, {so}", remedy, f"etcd-resize role && {update}"
         )
     if stack.status not in IDLE and not stack.status.endswith("_IN_PROGRESS"):
-        return (
-            f"the last update of the stack failed ({stack.status}), so no member is replaced automatically"
-            " until an update succeeds"
-        )
-    return ""
+        text = f"the last update of the stack failed ({stack.status}), {so} until an update succeeds"
+        return Problem("stack", text, f"correct its cause and repeat it, or change only {wish}", update)
+    return None
 
 
 def _unclear(view: ClusterView) -> Wait | None:
@@ -251,7 +259,7 @@ def _too_early(healing: HealingState, desired: DesiredMember, patience: float) -
 def _stack_obstacle(healing: HealingState, desired: DesiredMember) -> Wait | None:
     """Whether the stack can be updated, and the data are safe whatever comes."""
     if reason := incapable(healing.stack):
-        return Wait("stack", reason)
+        return Wait("stack", str(reason))
     if healing.snapshot_used is not None and healing.snapshot_used > 1:
         return Wait("snapshot", f"the newest snapshot is too old to replace {desired.identity.name}")
     return None
@@ -383,14 +391,15 @@ def _is_old(refreshing: RefreshState, managed: ManagedMember, days: int) -> bool
 def _never(refreshing: RefreshState) -> Wait | None:
     """Why a person must do something first."""
     if not busy(refreshing.stack) and (reason := incapable(refreshing.stack, WISH)):
-        return Wait("stack", reason)
+        return Wait("stack", str(reason))
     last = refreshing.last
     is_new_release = refreshing.release not in {"", last.release} and not _has_left_some(refreshing)
     if refreshing.newest in last.failed or (refreshing.newest == last.image and not is_new_release):
         return Wait(
             "tried",
             f"the members were to get the image {refreshing.newest} before, so the stack does not try it again: replace"
-            " them yourself, or wait for a newer image",
+            " them yourself, stay on the old image (docs/replacing.md), or wait for a newer one",
+            command=REPLACE_ALL,
         )
     return _upgrade(refreshing)
 
