@@ -20,8 +20,7 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.releases import DISTRIBUTION
 from etcd_resize.inside import Inside
 from etcd_resize.model.cluster import DesiredMember, Identity, client_url
-from etcd_resize.model.instance import FAILED, INSTALLING, PROGRAMS, READY, Archives, InstanceStatus
-from etcd_resize.model.records import MemberRecord
+from etcd_resize.model.instance import FAILED, INSTALLING, READY, Archives, InstanceStatus
 from etcd_resize.services import Answer, Members, Services
 from etcd_resize.stored_state import Access
 from tests.support import events
@@ -167,16 +166,9 @@ class FakeStack(CloudFormation):
         return str(DesiredMember(identity, instance))
 
     def launch(self, name: str) -> str:
-        """Like ``create``, but faster, because the instance gets no UserData. Return its entry for the list."""
+        """Start an instance with the function's answer to ``Custom::EtcdMember``. Return its entry for the list."""
         identity = self.identity(name)
-        made_with = {
-            "ImageId": self.images.current,
-            "InstanceType": "t4g.small",
-            "Domain": self.settings.get("Domain", "").lower() if self.tls else "",
-            "Release": PROGRAMS,
-        }
-        self.bucket.record_member(identity, MemberRecord("added", settings=tuple(made_with.items())))
-        return self.run(identity, {})
+        return self.run(identity, self.member(identity))
 
     def user_data(self, identity: Identity) -> str:
         """The UserData of a new instance, with all that it fetches."""

@@ -76,8 +76,9 @@ def test_a_new_cluster_refuses_an_authority_that_cannot_sign() -> None:
 
 
 def test_a_snapshot_is_copied_with_the_parameters_of_its_stack() -> None:
-    world = copying(Domain="db.internal", EtcdVersion="")
+    world = copying(Domain="db.internal", EtcdVersion="3.5.36")
     world.grown(1)
+    world.set(EtcdVersion="")
     taken = snapshot(world)["Snapshot"]
     assert world.copy_bucket.copied == {f"{FOLDER}snapshots/{taken.rpartition('/')[2]}": taken}
     renew(world.services())

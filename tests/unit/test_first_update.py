@@ -32,7 +32,7 @@ class Updated(FakeStack):
         self.bucket.kept_settings.clear()
         self.bucket.states.clear()
         self.settings["ClusterSize"] = str(size)
-        self.list = [self.launch(f"etcd-{number}") for number in range(1, size + 1)]
+        self.list = [self.run(self.identity(f"etcd-{number}"), {}) for number in range(1, size + 1)]
         identities = [machine.identity for machine in self.machines.values()]
         there = FakeCluster.bootstrapped(
             self.clock, [identity.address for identity in identities], name="etcd-"
@@ -197,7 +197,7 @@ def test_the_old_voters_are_deleted_in_the_clean_up_and_stay_members() -> None:
 def test_a_member_that_another_stack_added_with_0_2_refuses_the_update_until_that_stack_is_deleted() -> None:
     """The events of that stack go to this function, which could no longer remove its member."""
     world = Updated()
-    more = world.launch("more-1")
+    more = world.run(world.identity("more-1"), {})
     identity = world.machines[more.rpartition("/")[2]].identity
     gateway = world.etcd.connect([world.etcd.members[0].client_urls[0]])
     gateway.add_learner(identity.peer_url)
