@@ -96,7 +96,7 @@ Resources:
                 - {Effect: Allow, Action: 's3:GetObject*', Resource: !Sub 'arn:${AWS::Partition}:s3:::${UploadBucket}/*'}
                 - !Ref AWS::NoValue
       Tags: # for the command etcd-resize
-        - {Key: 'etcd-resize:revision', Value: '17'}
+        - {Key: 'etcd-resize:revision', Value: '18'}
         - {Key: 'etcd-resize:stack', Value: !Ref AWS::StackId}
         - {Key: 'etcd-resize:boundary', Value: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]}
 
@@ -212,6 +212,7 @@ Resources:
           - Effect: Allow
             Action: s3:AbortMultipartUpload
             Resource:
+              - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/restore/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/snapshots/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*/${AWS::AccountId}/*/*/snapshots/*'
           - Effect: Allow
@@ -232,6 +233,7 @@ Resources:
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/outages.json'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/pki/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/refresh.json'
+              - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/restore/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/snapshots/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/stacks/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/userdata/*'

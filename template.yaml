@@ -45,7 +45,7 @@ Metadata:
       - Label: {default: Safety}
         Parameters: [StabilizationSeconds, TimeoutSeconds, ProtectMachines, HealAfterMinutes, RefreshDays, RefreshHour]
       - Label: {default: Snapshots}
-        Parameters: [RestoreFrom, SnapshotRate, SnapshotRetentionDays, SnapshotCheck, SnapshotCopyBucket]
+        Parameters: [RestoreFrom, RestoreLeases, SnapshotRate, SnapshotRetentionDays, SnapshotCheck, SnapshotCopyBucket]
       - Label: {default: Alarms}
         Parameters: [AlarmTopicArn, SnapshotMaxAgeHours, CloudWatchMetrics]
       - Label: {default: Functions}
@@ -403,6 +403,13 @@ Parameters:
     Description: >-
       The snapshot from which a new cluster starts, like s3://bucket/key. It can be from an earlier stack. This applies only
       when the stack is created. With off, the cluster starts empty although the last restore into this stack failed.
+  RestoreLeases:
+    Type: String
+    Default: auto
+    AllowedValues: [auto, keep, revoke]
+    Description: >-
+      What happens to the leases in the snapshot of RestoreFrom. With auto, those of at most five minutes are revoked with
+      their keys, so that no client finds a lock of the past. Longer ones stay.
   SnapshotRate:
     Type: String
     Default: rate(1 hour)
@@ -567,6 +574,7 @@ Resources:
         - !If [Arm64, !Ref PackagesArm64, !Ref PackagesX8664]
         - !If [Arm64, !Ref CertificatesArm64, !Ref CertificatesX8664]
       MemorySize: 512
+      EphemeralStorage: {Size: 10240} # for a snapshot whose leases are revoked
       Timeout: 900
       Role: !GetAtt ProviderRole.Arn
       LoggingConfig: {LogGroup: !Ref ProviderLog}
@@ -745,7 +753,8 @@ Resources:
                   - !Sub ${Snapshots.Arn}/*/etcd/* # also for the instances, with URLs that the function signs
                   - !Sub ${Snapshots.Arn}/*/pki/*
                   - !Sub ${Snapshots.Arn}/*/client/client.pem # whether its certificate must be renewed
-                  - !Sub ${Snapshots.Arn}/*/restore/* # the snapshot that etcd-resize restore has put there
+                  - !Sub ${Snapshots.Arn}/*/restore/* # the data with which a cluster begins anew
+                  - !Sub ${Snapshots.Arn}/*/snapshots/* # a repair compares them with the members' data
                   - !If # what the user has put there
                     - AdoptsAuthority
                     - !Sub arn:${AWS::Partition}:s3:::${ExistingTlsBucketKey}
@@ -771,6 +780,11 @@ Resources:
                   - !Sub ${Snapshots.Arn}/*/etcd/*
                   - !Sub ${Snapshots.Arn}/*/pki/*
                   - !Sub ${Snapshots.Arn}/*/client/*
+              - Effect: Allow
+                Action: [s3:AbortMultipartUpload, s3:PutObject]
+                Resource:
+                  - !Sub ${Snapshots.Arn}/*/restore/* # also for the instances, with URLs that the function signs
+                  - !Sub ${Snapshots.Arn}/*/snapshots/last-*
               - !If # what a cluster in another region needs besides a snapshot
                 - CopiesSnapshots
                 - Effect: Allow
@@ -1265,6 +1279,7 @@ Resources:
       Prometheus: !If [HasPrometheus, 'on', 'off']
       PublicAddresses: !If [HasPublicAddresses, 'on', 'off']
       RestoreFrom: !Ref RestoreFrom
+      RestoreLeases: !Ref RestoreLeases
       SnapshotCopyBucket: !Ref SnapshotCopyBucket
       ProtectMachines: !Ref ProtectMachines
       StabilizationSeconds: !Ref StabilizationSeconds

@@ -23,6 +23,7 @@ from botocore.exceptions import (
 )
 
 from etcd_resize.errors import EtcdResizeError, InvalidRequest
+from etcd_resize.model.outlook import LEASES
 from etcd_resize_cli.problem import Problem, own_options
 
 FUNCTIONS = {
@@ -172,6 +173,13 @@ def parser() -> argparse.ArgumentParser:
             default=[],
             metavar="NAME=VALUE",
             help=f"like {example}; all other parameters stay as they are",
+        )
+    for restoring in (repair, restore):
+        restoring.add_argument(
+            "--leases",
+            choices=LEASES,
+            help="keep all leases in the restored data, or revoke all (default: auto, which revokes those of at most 5"
+            " minutes)",
         )
     for confirmed in (repair, restore, delete):
         confirmed.add_argument("--yes", action="store_true", help="do not ask")

@@ -15,6 +15,7 @@ from pathlib import Path
 from botocore.exceptions import ClientError
 from rich.console import Console
 
+from etcd_resize.model.outlook import AUTO
 from etcd_resize_cli import (
     connecting,
     copied,
@@ -32,6 +33,7 @@ from etcd_resize_cli import (
     report,
     service_roles,
     steps,
+    surveying,
     upgrading,
     uploading,
     users,
@@ -312,7 +314,9 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     health, lost = health_report(account, stack), ""
     recovers = report.needs_recovery(health)
     if recovers:
-        lost = Recovery(account, stack, _console(), asks=not arguments.yes).after_outage(health)
+        lost = Recovery(
+            account, stack, _console(), asks=not arguments.yes, leases=arguments.leases or AUTO
+        ).after_outage(health)
     if stack.status == STUCK:
         _continue_rollback(account, stack)
     _replace(account, name, lost)
@@ -373,13 +377,23 @@ def restore(account: Account, name: str, arguments: Namespace) -> int:
                 f"the stack {name} exists, and a restore keeps its parameters: leave out {' '.join(arguments.words)},"
                 f" or name a new stack, like --stack {name}-2"
             )
-        recovery = Recovery(account, at_rest(existing(account, name)), _console(), asks=not arguments.yes)
+        recovery = Recovery(
+            account,
+            at_rest(existing(account, name)),
+            _console(),
+            asks=not arguments.yes,
+            leases=arguments.leases or AUTO,
+        )
         _replace(account, name, recovery.to_snapshot(arguments.snapshot, dry_run=arguments.dry_run))
         if not arguments.dry_run:
             print(f"{name} has the data of the snapshot.")
         return 0
     changer = _changer(account, name, arguments)
-    _deploy(changer, copied.parameters(account, arguments.snapshot, arguments.words, changer.say))
+    words = [*arguments.words, *([f"RestoreLeases={arguments.leases}"] if arguments.leases else [])]
+    words = copied.parameters(account, arguments.snapshot, words, changer.say)
+    requested = parameters.read(words, documents.declared())
+    surveying.show(account, requested["RestoreFrom"], requested.get("RestoreLeases", AUTO), changer.say)
+    _deploy(changer, words)
     return 0
 
 

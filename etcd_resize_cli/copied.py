@@ -25,7 +25,7 @@ MARKERS = {"Members", AUTOMATIC, *(f"Replace{number}" for number in MEMBERS)}
 OF_LOST_STACK = {
     *networks.OF_VPC,
     *MARKERS,
-    *("ExistingEndpoints", "ExistingTlsBucketKey", "RestoreFrom", "SnapshotCopyBucket"),
+    *("ExistingEndpoints", "ExistingTlsBucketKey", "RestoreFrom", "RestoreLeases", "SnapshotCopyBucket"),
 }
 """Parameters that have no meaning for the new stack."""
 

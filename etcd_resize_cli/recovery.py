@@ -18,8 +18,9 @@ from rich.console import Console
 
 from etcd_resize.model.cluster import Identity, quorum
 from etcd_resize.model.instance import SILENT
-from etcd_resize.model.records import AUTOMATIC, RECOVER
-from etcd_resize_cli import members
+from etcd_resize.model.outlook import AUTO, REVOKE, Outlook
+from etcd_resize.model.records import AUTOMATIC, RECOVER, restored
+from etcd_resize_cli import confirmation, members
 from etcd_resize_cli.account import Account
 from etcd_resize_cli.findings import Instance
 from etcd_resize_cli.problem import Problem
@@ -31,17 +32,11 @@ QUORUM_SECONDS = 180.0
 """How long restarted members may take to elect a leader."""
 BOOT_SECONDS = 120.0
 """How long a restarted instance may take to answer."""
-WATCHES = "etcd tells clients that watch keys to read them again."
-LOST = f"""Lost are at most the writes of the last milliseconds before the outage. {WATCHES}"""
-LOST_SINCE = f"""All writes since then are lost. {WATCHES}"""
-USERS = {
-    "replaced": "etcd's users and their passwords will be those of the snapshot.",
-    "disabled": (
-        "The snapshot is from before etcd asked for users, so each client can then read and write all keys. After this,"
-        " run etcd-resize user list, add the users that are missing, and run etcd-resize user enable-auth."
-    ),
-}
-"""What a restore does to etcd's users."""
+NO_DATA = (
+    "no member has its data any more, and there is no snapshot since the last restore or repair. Choose one with"
+    " etcd-resize snapshot --list, or a copy elsewhere, and run etcd-resize restore with it. Otherwise, run etcd-resize"
+    " delete, and create the stack again"
+)
 
 
 def confirm(name: str, action: str = "do this", unchanged: str = "nothing was changed") -> None:
@@ -55,39 +50,56 @@ def confirm(name: str, action: str = "do this", unchanged: str = "nothing was ch
 
 
 class Recovery:
-    """One command. ``asks``: whether the user confirms what will be lost."""
+    """One command. ``asks``: whether the user confirms what will be lost. ``leases``: one of ``LEASES``."""
 
-    def __init__(self, account: Account, stack: Stack, console: Console, *, asks: bool) -> None:
+    def __init__(
+        self, account: Account, stack: Stack, console: Console, *, asks: bool, leases: str = AUTO
+    ) -> None:
         if AUTOMATIC not in stack.parameters:
             raise Problem(
                 f"release 0.4 or older has deployed the stack {stack.name}: bring the cluster back as"
                 " docs/lost-quorum.md says, then run etcd-resize deploy"
             )
         self._account, self._stack, self._console, self._asks = account, stack, console, asks
-        self._run = uuid4().hex
+        self._run, self._leases = uuid4().hex, leases
 
     def after_outage(self, health: Mapping[str, Any]) -> str:
         """Bring back a cluster without a quorum; the names of the members to replace, or ``all``."""
-        if not health.get("recovering"):
-            if self._comes_back(health):
-                return ""
-            self._say(
-                f"{self._stack.name}: no majority of the members comes back. The one with the newest data goes on."
-            )
-            self._confirm(LOST)
+        if not health.get("recovering") and self._comes_back(health):
+            return ""
+        outlook = self._outlook(self._ask(check=True))
+        if outlook and outlook.has_quorum:  # no data is lost
+            self._stop_silent()
+            return str(self._ask(lossless=True)["Replace"])
+        if outlook and not outlook.sources and not health.get("recovering"):
+            raise Problem(NO_DATA)
+        accepted: dict[str, Any] = {}
+        if outlook is None or outlook.sources:
+            self._say(f"{self._stack.name}: no majority of the members comes back.")
+            self._confirm(confirmation.of_repair(outlook, self._leases))
+        if outlook and outlook.sources:
+            first, survey = outlook.sources[0], outlook.survey
+            accepted = {
+                "least": first.revision,
+                "own_data": "" if survey and survey.revoked else first.member,
+            }
         self._stop_silent()
-        answer = self._ask()
+        answer = self._ask(**accepted)
         if "NoData" not in answer:
             return str(answer["Replace"])
         if not answer["NoData"]:
-            raise Problem(
-                "no member has its data any more, and the bucket has no snapshot. If you have a copy elsewhere, run"
-                " etcd-resize restore with it. Otherwise, run etcd-resize delete, and create the stack again"
-            )
+            raise Problem(NO_DATA)
         self._say("No member has its data any more. New instances begin with the newest snapshot:")
-        self._say(self._described(answer["NoData"]))
-        self._confirm(LOST_SINCE)
+        self._confirm([self._described(answer["NoData"]), "All writes since then are lost."])
         return str(self._ask(snapshot=self._readable(answer["NoData"]))["Replace"])
+
+    def _outlook(self, checked: Mapping[str, Any]) -> Outlook | None:
+        """None from the functions of release 0.5, which keep all leases."""
+        if "Outlook" in checked:
+            return restored(Outlook, checked["Outlook"])
+        if self._leases == REVOKE:
+            raise Problem("the stack's functions cannot revoke leases: run etcd-resize deploy first")
+        return None
 
     def _comes_back(self, health: Mapping[str, Any]) -> bool:
         """Restart the members that do not answer. Return whether the cluster has a quorum again."""
@@ -103,24 +115,25 @@ class Recovery:
         """Let the cluster go back to a snapshot; the names of the members to replace, or ``all``."""
         described, uri = self._described(uri), self._readable(uri)
         checked = self._ask(snapshot=uri, check=True)
-        self._say(
-            f"{self._stack.name} goes back to this snapshot, and does not answer for about a minute:\n{described}"
-        )
-        if users := USERS.get(checked.get("Users", "")):
-            self._say(users)
+        outlook = self._outlook(checked)
+        lines = [
+            f"{self._stack.name} goes back to this snapshot, and does not answer for about a minute:",
+            described,
+            *confirmation.of_restore(outlook, checked.get("Users", ""), self._leases),
+        ]
         if dry_run:
-            self._say("This was a dry run: nothing has changed.")
+            self._say("\n".join([*lines, "This was a dry run: nothing has changed."]))
             return ""
-        self._confirm(f"{LOST_SINCE} If the cluster answers, a last snapshot keeps them.")
+        self._confirm(lines)
         self._stop_silent()
         return str(self._ask(snapshot=uri)["Replace"])
 
     # --- the function ---
 
-    def _ask(self, **asked: Any) -> dict[str, str]:
+    def _ask(self, **asked: Any) -> dict[str, Any]:
         """Ask ``Provider``, as often as it needs. Raises Problem if it refuses."""
         prefix = f"{self._stack.cluster}/stacks/{self._stack.name}"
-        event = {RECOVER: {"stack": prefix, "run": self._run, **asked}}
+        event = {RECOVER: {"stack": prefix, "run": self._run, "leases": self._leases, **asked}}
         watcher = Watcher(self._account, self._stack, self._console)
         while True:
             answer = watcher.during(lambda: invoke(self._account, f"{self._stack.name}-etcd-resize", event))
@@ -198,7 +211,7 @@ class Recovery:
     def _say(self, text: str) -> None:
         self._console.print(text, highlight=False, markup=False)
 
-    def _confirm(self, lost: str) -> None:
-        self._say(lost)
+    def _confirm(self, lines: Iterable[str]) -> None:
+        self._say("\n".join(lines))
         if self._asks:
             confirm(self._stack.name)

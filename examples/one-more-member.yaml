@@ -99,6 +99,7 @@ Resources:
       Prometheus: 'off'
       PublicAddresses: 'off' # on, if SubnetId gives public addresses, and the member gets its etcd from the internet
       RestoreFrom: ''
+      RestoreLeases: auto
       SnapshotCopyBucket: ''
       ProtectMachines: true
       StabilizationSeconds: 5

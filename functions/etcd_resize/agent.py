@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import FAILED, INSTALLING, READY, SCRIPTS, SILENT, InstanceStatus
+from etcd_resize.model.instance import FAILED, INSTALLING, READY, SCRIPTS, SILENT, InstanceStatus, Upload
 from etcd_resize.userdata.instance_files import PORT
 from etcd_resize.userdata.on_instance import fetch
 
@@ -79,7 +79,7 @@ CONNECTION_SECONDS = 5.0
 """How long one connection may take. The instance starts a small program for each."""
 LIMIT = 16_384
 """Bytes of an answer that are read."""
-START, REST = "START", "REST"
+START, REST, WAKE, SEND = "START", "REST", "WAKE", "SEND"
 OWN_DATA = "data -"
 """In ``to_join``, the source of a restore that is the instance's own data."""
 BUMP = 1_000_000_000
@@ -134,6 +134,19 @@ def to_rest(pem: str = "") -> str:
     return f"{REST}\n{pem}"
 
 
+def to_wake(pem: str = "") -> str:
+    """The order to end the rest, as the same member with the same data. ``pem`` as above."""
+    return f"{WAKE}\n{pem}"
+
+
+def to_send(name: str, part_bytes: int, urls: Iterable[str], pem: str = "") -> str:
+    """The order to upload the member's database as a snapshot, a part to each URL. ``pem`` as above.
+
+    The status then has ``name`` with the result. Without URLs, the instance only reads the revision.
+    """
+    return f"{SEND}={' '.join([name, str(part_bytes), *urls])}\n{pem}"
+
+
 def to_start(pem: str = "") -> str:
     """The order to start etcd at once, with the data that the instance has. ``pem`` as above."""
     return f"{START}\n{pem}"
@@ -155,6 +168,7 @@ def read(text: str) -> InstanceStatus:
         joined = re.search(r"^joined (-?\d+)$", rest, re.MULTILINE)
         ends = max(0, int(joined[1])) if joined else 0
         resting = re.search(r"^resting (\d+)$", rest, re.MULTILINE)
+        sent = re.search(r"^sent: (?:(\w+) (\d+) (\d+) ?(.*))?$", rest, re.MULTILINE)
         version = state.removeprefix("ready ")
         return InstanceStatus(
             READY,
@@ -168,6 +182,7 @@ def read(text: str) -> InstanceStatus:
             gone="gone" in rest.splitlines(),
             resting=resting is not None,
             revision=int(resting[1]) if resting else 0,
+            upload=sent and Upload(sent[1] or "", int(sent[2] or 0), int(sent[3] or 0), sent[4] or ""),
         )
     if state.startswith("failed: "):
         return InstanceStatus(FAILED, words=state.removeprefix("failed: "))
@@ -185,7 +200,7 @@ def _exchange(address: str, text: str) -> str:
 
     After an order that takes long, an instance keeps the connection open until the end. Nobody waits for that.
     """
-    watches = re.search(f"^(?:{START}|{REST})", text, re.MULTILINE)  # also RESTORE=
+    watches = re.search(f"^(?:{START}|{REST}|{WAKE}|{SEND})", text, re.MULTILINE)  # also RESTORE=
     with socket.create_connection((address, PORT), CONNECTION_SECONDS) as connection:
         connection.sendall(text.encode())
         connection.shutdown(socket.SHUT_WR)

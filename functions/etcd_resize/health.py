@@ -22,7 +22,7 @@ from etcd_resize import stored_state
 from etcd_resize.authority import kept_until
 from etcd_resize.errors import EtcdResizeError, LockedOut, Missing, Problem, Refused, Unreached
 from etcd_resize.etcd import releases
-from etcd_resize.model.cluster import Identity, hex_id
+from etcd_resize.model.cluster import HEALTH_KEY, Identity, hex_id
 from etcd_resize.model.records import Checked
 from etcd_resize.replacing import heal, refresh
 from etcd_resize.report import (
@@ -40,9 +40,6 @@ from etcd_resize.report import (
 )
 from etcd_resize.services import Gateway, Services, real_services
 from etcd_resize.stored_state import Access
-
-WRITTEN_KEY = "/etcd-resize/health"
-"""The only key that the report writes: its time. Compaction removes the older ones."""
 
 
 def examine(
@@ -83,7 +80,7 @@ def examine(
         observed = replace(observed, copied=services.state_store.copied(prefix, bucket))
     gateway = access.connected(access.serving(state))
     observed = _examine(
-        gateway, replace(observed, quota=access.settings.quota), "" if read_only else WRITTEN_KEY
+        gateway, replace(observed, quota=access.settings.quota), "" if read_only else HEALTH_KEY
     )
     if (problem := observed.problem) and problem.kind in {"login", "password"}:
         observed = replace(observed, problem=replace(problem, command=_login(problem, access)))

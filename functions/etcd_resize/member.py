@@ -108,6 +108,7 @@ def _create(services: Services, request: Request, properties: MemberProperties) 
     token = cluster_token(settings.cluster, stored.stack_id)
     version = state.version or stored.version
     spec = spec_of(access, identity, token, version)
+    spec = replace(spec, uploads=services.restore_folder.uploads(settings.cluster))
     spec = replace(spec, accepted=True, lenient=stored.lenient)
     if spec.release and not settings.release:
         spec = replace(

@@ -1,21 +1,23 @@
 """The cluster begins anew on one of its own instances. ``etcd-resize repair`` and ``restore`` ask ``Provider`` for it.
 
-    repair    no quorum is left    the member with the newest data begins
+    repair    no quorum is left    the newest data there is, of a member or of a snapshot
     restore   a snapshot           the newest data of the members stays in a last snapshot
 
 All members stop first, so that there are never two clusters. One begins, as the first member of a new stack does, and
 the others join it, as in a resize. The command then replaces those that did not, by an update of the stack. If no
 member has its data any more, all are replaced, and begin with the snapshot.
 
-The stored state says what is unfinished. So after any interruption, ``repair`` goes on.
+The stored state says what is unfinished. So after any interruption, ``repair`` goes on. After a refusal, the members
+that were stopped start again, and the stored state is as before.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from typing import Any
 
 from etcd_resize import stored_state
@@ -24,19 +26,19 @@ from etcd_resize.cloudformation.request import CLUSTER, ClusterProperties, Reque
 from etcd_resize.cloudformation.response import attributes
 from etcd_resize.cluster import ClusterEvent
 from etcd_resize.errors import EtcdResizeError, GaveUp, LockedOut, Refused, Retryable, Unfinished
-from etcd_resize.model.cluster import ClusterView, DesiredMember, Identity, client_url, host_of
+from etcd_resize.member_data import MemberData
+from etcd_resize.model.cluster import ClusterView, DesiredMember, client_url, host_of
 from etcd_resize.model.instance import SILENT, Restoration
-from etcd_resize.model.records import Recovery, State
+from etcd_resize.model.outlook import AUTO, KEEP, Outlook, Source, Survey
+from etcd_resize.model.records import Recovery, State, plain, restored
 from etcd_resize.model.steps import Rest
-from etcd_resize.planning.resize import Remains, newest_first, plan_rest
-from etcd_resize.planning.rules import snapshot_source
-from etcd_resize.services import Answer, Gateway, Services
-from etcd_resize.settings import restorable
+from etcd_resize.planning.anew import Remains, dated, newest_first, plan_rest, release_obstacle
+from etcd_resize.planning.rules import HEALTH_PATIENCE, snapshot_source
+from etcd_resize.restorations import Restorations
+from etcd_resize.services import Gateway, Services
 from etcd_resize.steps import Actions, Lock, take
 from etcd_resize.stored_state import Access
 
-LOGIN_ADVICE = "put that one into the secret again. If the cluster works, first change it there, too"
-"""If EtcdUser has another password in the snapshot. A cluster that works must accept it, to give a last snapshot."""
 ALIVE_SECONDS = 60.0
 """A command whose function has given no sign of life for so long has ended."""
 SIGN_SECONDS = 15.0
@@ -44,21 +46,45 @@ SIGN_SECONDS = 15.0
 logger = logging.getLogger(__name__)
 
 
-def handle(services: Services, asked: Mapping[str, Any], budget: float) -> Answer:
-    """``asked``: ``stack`` (the prefix of its stored state), ``run`` (the ID of the command) and perhaps ``snapshot``.
+Reply = dict[str, Any]
 
-    With ``check``, only the snapshot is checked, see ``checked``. Otherwise, the answer has
+
+@dataclass(frozen=True)
+class Asked:
+    """What the command asks for."""
+
+    stack: str
+    """The prefix of its stored state."""
+    run: str
+    """The ID of the command."""
+    snapshot: str = ""
+    """The URI of the snapshot to restore; empty for a repair."""
+    check: bool = False
+    """Whether nothing may change."""
+    leases: str = AUTO
+    least: int | None = None
+    """The revision that the user has accepted for a repair; None from a command of release 0.5, which does not ask."""
+    lossless: bool = False
+    """Whether the user was not asked, because the check found that the cluster need not begin anew."""
+    own_data: str = ""
+    """A member that begins with its data as it is: that has no lease to revoke, or it cannot be uploaded."""
+
+
+def handle(services: Services, event: Mapping[str, Any], budget: float) -> Reply:
+    """``event``: see ``Asked``.
+
+    The answer has
 
     - ``Refused``: why nothing was changed, or what is wrong
     - ``Unfinished``: why it takes longer than Lambda gives it. The same request goes on
     - ``Replace``: the members that the command must replace
     - ``NoData``: no member has its data any more. Ask again, with this snapshot
+    - after a check ``Outlook``, and for a snapshot its ``Revision`` and what happens to etcd's ``Users``
     """
     try:
-        recovery = _Recovery(services, str(asked["stack"]), str(asked["run"]), str(asked.get("snapshot", "")))
-        if asked.get("check"):
-            return recovery.checked()
-        return recovery.run(services.clock.monotonic() + budget)
+        asked = restored(Asked, event)
+        recovery = _Recovery(services, asked, services.clock.monotonic() + budget)
+        return recovery.checked() if asked.check else recovery.run()
     except (GaveUp, Unfinished) as reason:
         logger.warning("%s", reason.whole)
         return {"Unfinished" if isinstance(reason, Unfinished) else "Refused": reason.whole}
@@ -77,81 +103,144 @@ class _WorksElsewhere(Refused):
 class _Recovery:
     """One request. Nothing is changed before ``run``."""
 
-    def __init__(self, services: Services, prefix: str, run: str, uri: str) -> None:
-        self._services, self._prefix, self._run = services, prefix, run
-        state, kept = stored_state.read(services, prefix)
-        stored_state.check_for_change(services, prefix, recovers=True)
+    def __init__(self, services: Services, asked: Asked, deadline: float) -> None:
+        self._services, self._asked, self._deadline = services, asked, deadline
+        state, kept = stored_state.read(services, asked.stack)
+        stored_state.check_for_change(services, asked.stack, recovers=True)
         self._access = Access.by(services, kept)
         settings, last = self._access.settings, state.recovery
-        if last.unfinished and last.run != run and services.clock.time() - last.seen < ALIVE_SECONDS:
+        if last.unfinished and last.run != asked.run and services.clock.time() - last.seen < ALIVE_SECONDS:
             raise Refused(
                 "another etcd-resize repair or restore runs, or has just ended: run this again in a minute"
             )
         _refuse_for_others(settings.endpoints, has_quorum=True)
+        self._before = state
+        self._data = MemberData(services, self._access, state.stack_id, deadline)
+        self._restorations = Restorations(
+            services, settings, state.version or kept.version, asked.leases, surveys=asked.check
+        )
+        self._stopped = set(last.paused)
+        """The instances whose etcd ran until this command, or the interrupted one, stopped it."""
         self.restoration: Restoration | None = None
-        if uri:
-            version = state.version or kept.version
-            self.restoration = restorable(services, settings, uri, version, LOGIN_ADVICE)
-            self._check_origin(self.restoration)
+        self._survey: Survey | None = None
+        if asked.snapshot:
+            self.restoration, self._survey = self._restorations.of_this_cluster(asked.snapshot)
 
-    def _check_origin(self, restoration: Restoration) -> None:
-        """Raise Refused for a snapshot of another cluster. The bucket has a record of each member ever added."""
-        cluster = self._access.settings.cluster
-        members = [
-            Identity(cluster, name, host)
-            for name, _, host in (text.partition("@") for text in restoration.members)
-        ]
-        if not any(map(self._services.state_store.member, members)):
-            names = ", ".join(member.name for member in members)
-            raise Refused(
-                f"{restoration.uri} is of another cluster, whose members are {names}: bring it into a new stack, with"
-                " --stack and another name"
-            )
+    def checked(self) -> Reply:
+        """What ``run`` would do. It raises what that can be known to raise.
 
-    def checked(self) -> Answer:
-        """The revision of the snapshot, and what the restore does to etcd's ``Users``.
-
-        They are ``replaced`` by those of the snapshot, or ``disabled`` if that is from before authentication.
+        etcd's users are ``replaced`` by those of a snapshot, or ``disabled`` if that is from before authentication.
         """
+        state = self._before
+        try:
+            view, remains = self._ready(state)
+        except _WorksElsewhere:
+            if self.restoration:
+                raise
+            return plain({"Outlook": Outlook(has_quorum=True)})
+        works = bool(view and view.has_quorum)
+        outlook = Outlook(self._survey, works, remains.older)
         if not self.restoration:
-            return {}
-        state, _ = self._services.state_store.state(self._prefix)
-        view = self._view(state)
-        if view and view.has_quorum:
-            asks = self._access.connected(state.endpoints).asks_for_users()
-        else:
-            asks = bool(self._access.settings.user)
+            resumes = works or state.recovery.paused
+            return plain(
+                {"Outlook": replace(outlook, has_quorum=True) if resumes else self._compared(remains)}
+            )
+        asks = (
+            self._access.connected(state.endpoints).asks_for_users() if works else self._access.settings.user
+        )
         users = "replaced" if self.restoration.admins else "disabled" if asks else ""
-        return {"Revision": str(self.restoration.revision), "Users": users}
+        return plain({"Revision": str(self.restoration.revision), "Users": users, "Outlook": outlook})
+
+    def _ready(self, state: State) -> tuple[ClusterView | None, Remains]:
+        """The cluster and its instances. Raises Refused if they would have to stop, and cannot."""
+        view, remains = self._view(state), self._remains(state)
+        works = bool(view and view.has_quorum)
+        if (self.restoration or not works) and (
+            obstacle := release_obstacle(remains.answering, has_quorum=works)
+        ):
+            raise Refused(obstacle)
+        if self.restoration and works:
+            self._access.connected(state.endpoints).authorize()
+        return view, remains
+
+    def _compared(self, remains: Remains) -> Outlook:
+        """The data with which a repair would begin. No member stops for this."""
+        members, sources = self._with_data(remains), list[Source]()
+        for name, member in members.items():
+            status = remains.statuses[member.identity]
+            try:
+                revision = self._data.revision(member) if status.upload else status.revision
+                if revision or not status.upload:
+                    sources.append(Source(name, revision=revision))
+            except Refused as reason:
+                sources.append(Source(name, problem=reason.whole))
+        sources, _, survey = self._restorations.newest(sources, self._last(self._before))
+        first = sources[0] if sources else Source()
+        if (
+            first.member
+            and not first.problem
+            and first.member not in remains.older
+            and self._asked.leases != KEEP
+        ):
+            try:
+                _, survey = self._restorations.of_member(self._data.uploaded(members[first.member]))
+                sources[0] = replace(first, until=max(first.until, survey.reported))
+            except Refused as reason:
+                sources[0] = replace(first, problem=reason.whole)
+        return Outlook(survey, older=remains.older, sources=tuple(sources))
+
+    def _with_data(self, remains: Remains) -> dict[str, DesiredMember]:
+        """The members that have data of the cluster, by name. That of one that missed a restore was discarded."""
+        discarded = self._before.recovery.discarded if self._before.cluster_id else ()
+        return {
+            managed.listed.identity.name: managed.listed
+            for managed in remains.answering
+            if managed.listed.identity.address not in discarded
+            and (status.revision if (status := remains.status(managed)).resting else status.joined)
+        }
+
+    def _last(self, state: State) -> Recovery:
+        snapshots = self._services.snapshots.all_uris(self._access.settings.cluster)
+        return dated(state.recovery, snapshots, self._services.clock.time())
 
     # --- what changes something ---
 
-    def run(self, deadline: float) -> Answer:
+    def run(self) -> Reply:
         """All steps, or what the command must do first. After a refusal, another command can begin at once."""
-        services = self._services
-        state, _ = services.state_store.state(self._prefix)
-        request = self._request(state, ())
+        services, elsewhere = self._services, None
+        try:
+            self._ready(self._before)
+        except _WorksElsewhere as reason:
+            if self.restoration:
+                raise
+            elsewhere = reason.view
+        request = self._request(self._before, ())
         lock = Lock(services.state_store, request, services.clock.time())
-        self._actions = Actions(services, request, self._access, lock, deadline)
+        self._actions = Actions(services, request, self._access, lock, self._deadline)
         self._actions.wait_for_others()
+        self._before = state = lock.state
+        if elsewhere:  # nothing begins anew, and the next update finds the cluster there
+            recovery = replace(state.recovery, unfinished=False, paused=())
+            lock.write(replace(state, answer=tuple(attributes(elsewhere).items()), recovery=recovery))
+            return {"Replace": self._absent(elsewhere)}
         try:
             return self._bring_back()
-        except Refused as reason:
-            state = replace(lock.state, recovery=replace(lock.state.recovery, seen=0.0))
-            if isinstance(reason, _WorksElsewhere):
-                # nothing has begun anew, and the next update finds the cluster there
-                state = replace(
-                    state,
-                    answer=tuple(attributes(reason.view).items()),
-                    recovery=replace(state.recovery, unfinished=False),
-                )
+        except (Refused, Retryable) as reason:
+            is_undone = False
+            with suppress(EtcdResizeError):
+                is_undone = self._undo()
+            if is_undone:
+                raise reason.within("the cluster is unchanged") from reason
             with suppress(EtcdResizeError):  # a later event may hold the lock
-                lock.write(state)
+                lock.write(replace(lock.state, recovery=replace(self._last(lock.state), seen=0.0)))
             raise
 
-    def _bring_back(self) -> Answer:
+    def _bring_back(self) -> Reply:
         services, access, lock = self._services, self._access, self._actions.lock
-        view, last = self._view(lock.state), lock.state.recovery
+        last = self._last(lock.state)
+        if last.paused and not self.restoration and self._undo():  # a restore was interrupted before it began
+            return {"Replace": self._absent(self._view(lock.state))}
+        view, remains = self._ready(lock.state)
         works = bool(view and view.has_quorum)
         if works and not self.restoration and not last.unfinished:
             return {"Replace": self._absent(view)}
@@ -159,32 +248,94 @@ class _Recovery:
         if works and (continues or not self.restoration):  # only the others have not joined yet
             self._write(replace(lock.state, cluster_id=view.cluster_id))  # type: ignore[union-attr]
             return self._join(self._resting())
-        if view and works:
+        if self._asked.lossless:
+            raise Refused("the cluster has just lost its quorum: run etcd-resize repair again")
+        if view and works and remains.older:
             take(services, self._gateway(), access.settings.cluster, snapshot_source(view), "last-")
+        elif works:
+            running = (managed for managed in remains.answering if not remains.status(managed).resting)
+            last = replace(
+                last, paused=tuple({*last.paused, *(managed.listed.instance for managed in running)})
+            )
         # nothing of this snapshot has begun yet, even if the last recovery was from the same one
-        begun = replace(last, restoration=None, run=self._run, unfinished=True)
+        begun = replace(last, restoration=None, run=self._asked.run, unfinished=True)
         self._write(replace(lock.state, recovery=begun, settled=False))
-        return self._begin()
+        remains = self._stop()
+        if self.restoration and not continues and not (works and remains.older):
+            try:
+                self._take_last(remains, view.leader.name if view and view.leader else "")
+            except (Refused, Retryable) as reason:
+                if last.paused:
+                    raise reason.within("cannot take the last snapshot") from reason
+                logger.warning("there is no last snapshot: %s", reason)
+        return self._begin(remains)
 
-    def _begin(self) -> Answer:
-        """Stop all members, and let one begin. If it cannot, for instance with a full disk, the next one does."""
+    def _take_last(self, remains: Remains, leader: str) -> None:
+        """Keep the newest data of the stopped members. The member that acknowledged a write has applied it.
+
+        Among equals, the leader has most of what has no revision: leases and users.
+        """
+        members = self._with_data(remains)
+        statuses = {name: remains.statuses[member.identity] for name, member in members.items()}
+        newest = max(statuses, key=lambda name: (statuses[name].revision, name == leader), default="")
+        if not newest or newest in remains.older:
+            raise Refused("no instance can upload the newest data")
+        moment = datetime.fromtimestamp(self._services.clock.time(), UTC)
+        name = f"last-{moment:%Y%m%dT%H%M%SZ}-r{statuses[newest].revision}-{newest}"
+        chunks = self._services.restore_folder.joined(self._data.uploaded(members[newest]))
+        uri = self._services.snapshots.store(
+            self._access.settings.cluster, name, chunks, statuses[newest].version
+        )
+        logger.info("snapshot from %s: %s", newest, uri)
+
+    def _undo(self) -> bool:
+        """Let the members that were stopped serve again, and write the state of before. False if that is unsafe."""
+        before, lock = self._before, self._actions.lock
+        if before.recovery.unfinished and not before.recovery.paused:
+            return False
+        remains = self._look()
+        stopped = [
+            managed
+            for managed in remains.members
+            if managed.listed.instance in self._stopped and not remains.is_off(managed)
+        ]
+        rest = all(remains.status(managed).resting or remains.is_off(managed) for managed in remains.members)
+        if lock.state.recovery.number != before.recovery.number and (lock.state.cluster_id or not rest):
+            return False  # one of them may have begun
+        if any(managed.listed.identity.name in remains.older for managed in stopped):
+            return False
+        for managed in sorted(stopped, key=lambda managed: remains.status(managed).state == SILENT):
+            lock.check()
+            self._data.wake(managed.listed)
+        recovery = replace(before.recovery, unfinished=False, paused=())
+        lock.write(replace(before, turn=lock.state.turn, members=lock.state.members, recovery=recovery))
+        self._wait_for_quorum(len(stopped))
+        return True
+
+    def _wait_for_quorum(self, woken: int) -> None:
+        """So that the command does not end, or look at the cluster, while the members are still starting."""
+        clock, state = self._services.clock, self._before
+        end = min(clock.monotonic() + HEALTH_PATIENCE, self._deadline)
+        while 2 * woken > len(state.members) and clock.monotonic() < end:
+            view = self._cluster_at(state.endpoints)
+            if view and sum(member.health.serving for member in view.voters) >= woken:
+                return
+            clock.sleep(0.5)
+
+    def _begin(self, remains: Remains) -> Reply:
+        """Let one member begin. If it cannot, for instance with a full disk, the next one does."""
         tried = list[DesiredMember]()
         while True:
-            remains = self._stop()
-            resting = newest_first(remains)
-            newest = max((status.revision for status in remains.statuses.values()), default=0)
-            if not self.restoration and not newest:
-                snapshot = self._services.snapshots.newest(self._access.settings.cluster)
-                if not snapshot:  # nothing can begin, and the stack can be deleted
-                    state = self._actions.lock.state
-                    self._write(replace(state, recovery=replace(state.recovery, unfinished=False)))
-                return {"NoData": snapshot[1] if snapshot else ""}
-            candidates = [
-                desired
-                for desired in resting
-                if desired not in tried and (self.restoration or remains.statuses[desired.identity].revision)
-            ]
-            self._write_beginning(remains, candidates[:1], newest)
+            resting, restoration, owner = newest_first(remains), self.restoration, None
+            if not restoration:
+                source, restoration, owner = self._newest(remains, tried)
+                if not source or (self._asked.least is None and not self._with_data(remains)):
+                    if not source and not self._undo():  # nothing can begin, and the stack can be deleted
+                        state = self._actions.lock.state
+                        self._write(replace(state, recovery=replace(state.recovery, unfinished=False)))
+                    return {"NoData": source.uri if source else ""}
+            candidates = [owner] if owner else [desired for desired in resting if desired not in tried]
+            self._write_beginning(remains, restoration, candidates[:1])
             if not resting:
                 return {"Replace": "all"}
             try:
@@ -193,28 +344,63 @@ class _Recovery:
                 raise
             except Refused as reason:
                 tried.append(candidates[0])
-                if len(candidates) == 1 or self._actions.lock.state.cluster_id:
+                if len(tried) == len(resting) or self._actions.lock.state.cluster_id:
                     raise
                 logger.warning("%s, so another member begins", reason)
+            remains = self._stop()
 
-    def _write_beginning(self, remains: Remains, first: list[DesiredMember], newest: int) -> None:
+    def _newest(
+        self, remains: Remains, tried: Sequence[DesiredMember]
+    ) -> tuple[Source | None, Restoration | None, DesiredMember | None]:
+        """The newest data for a repair, and either the snapshot that has it, or the member that begins with its own."""
+        asked, members = self._asked, self._with_data(remains)
+        candidates = [
+            Source(name, revision=remains.statuses[member.identity].revision)
+            for name, member in members.items()
+            if member not in tried or name not in remains.older
+        ]
+        sources, restoration, _ = self._restorations.newest(candidates, self._last(self._before))
+        if not sources and tried:
+            raise Refused(f"{tried[-1].identity.name} cannot begin with its data, and there is no other")
+        if (sources[0].revision if sources else 0) < (asked.least or 0):
+            raise Refused(
+                f"the data of revision {asked.least} is no longer there: run etcd-resize repair again"
+            )
+        if not sources or restoration:
+            return next(iter(sources), None), restoration, None
+        name = sources[0].member
+        owner = members[name]
+        if owner in tried or not (name in {asked.own_data, *remains.older} or asked.leases == KEEP):
+            restoration, survey = self._restorations.of_member(self._data.uploaded(owner))
+            if owner in tried or survey.revoked:
+                return sources[0], restoration, None
+        return sources[0], None, owner
+
+    def _write_beginning(
+        self, remains: Remains, restoration: Restoration | None, first: list[DesiredMember]
+    ) -> None:
         """Write down who begins, before its order is sent: so there are never two."""
-        state, restoration = self._actions.lock.state, self.restoration
+        state = self._actions.lock.state
         source = restoration.revision if restoration else remains.statuses[first[0].identity].revision
-        revision = max(newest, state.recovery.revision, source) + BUMP
+        revisions = (status.revision for status in remains.statuses.values())
+        revision = max(*revisions, state.recovery.revision, source) + BUMP
+        discarded = state.quotas.keys() if self.restoration else self._before.recovery.discarded
         recovery = Recovery(
             state.recovery.number + 1,
             restoration,
             revision,
             revision - source,
-            self._run,
+            self._asked.run,
             unfinished=bool(first),
+            since=self._services.clock.time(),
+            origin=restoration.uri if restoration else "",
+            discarded=tuple(sorted({*discarded} - {desired.identity.address for desired in first})),
         )
         self._write(
             replace(state, cluster_id=0, first="".join(map(str, first)), recovery=recovery, settled=False)
         )
 
-    def _join(self, listed: tuple[DesiredMember, ...]) -> Answer:
+    def _join(self, listed: tuple[DesiredMember, ...]) -> Reply:
         """Let the first one begin if there is no cluster, and the others join.
 
         The last lists that CloudFormation has sent stay, for a rollback, and so do the members that are off: the next
@@ -247,6 +433,7 @@ class _Recovery:
         rested = set[str]()
 
         def rest(step: Rest) -> None:
+            self._stopped.add(step.listed.instance)  # also if the answer is lost
             self._actions.rest(step)
             rested.add(step.listed.instance)
 
@@ -254,11 +441,15 @@ class _Recovery:
         return self._actions.run(loop, self._look, lambda remains, _: plan_rest(remains, frozenset(rested)))
 
     def _look(self) -> Remains:
-        members, instances = self._actions.lock.state.members, self._services.instances
-        statuses = self._services.members.ask(managed.listed.identity for managed in members)
-        self._actions.statuses |= statuses
-        silent = [managed.listed for managed in members if statuses[managed.listed.identity].state == SILENT]
+        remains = self._remains(self._actions.lock.state)
+        self._actions.statuses |= remains.statuses
         self._sign()
+        return remains
+
+    def _remains(self, state: State) -> Remains:
+        members, instances = state.members, self._services.instances
+        statuses = self._services.members.ask(managed.listed.identity for managed in members)
+        silent = [managed.listed for managed in members if statuses[managed.listed.identity].state == SILENT]
         return Remains(
             members,
             statuses,
@@ -286,10 +477,9 @@ class _Recovery:
             others = [member.label for member in view.members if not member.hosts & state.quotas.keys()]
             serving = {host for member in view.members if member.health.serving for host in member.hosts}
             if others and not serving & state.quotas.keys():
-                lost = " ".join(managed.listed.identity.name for managed in state.members)
                 raise _WorksElsewhere(
                     f"others have members in this cluster ({', '.join(others)}): it works with its newest data, so run"
-                    f" etcd-resize replace {lost}",
+                    " etcd-resize repair",
                     view,
                 )
         elif view:
@@ -299,8 +489,8 @@ class _Recovery:
         return view
 
     def _endpoints_of_snapshot(self) -> list[str]:
-        """Where the members answered that the cluster had when the snapshot was taken."""
-        members = self.restoration.members if self.restoration else ()
+        """Where the members answered that the cluster had when the snapshot, or else the newest one, was taken."""
+        members = self.restoration.members if self.restoration else self._restorations.last_members()
         tls = self._access.settings.trust is not None
         return [client_url(text.partition("@")[2], tls=tls) for text in members]
 
@@ -343,9 +533,8 @@ class _Recovery:
         cluster = self._access.settings.cluster
         properties = ClusterProperties(cluster, listed, state.digest)
         raw = (("ClusterName", cluster),)
-        return Request(
-            "Update", CLUSTER, state.stack_id, self._run, "Cluster", "", self._run, properties, raw
-        )
+        run = self._asked.run
+        return Request("Update", CLUSTER, state.stack_id, run, "Cluster", "", run, properties, raw)
 
 
 def _refuse_for_others(others: Collection[str], *, has_quorum: bool) -> None:

@@ -17,6 +17,7 @@ from etcd_resize.agent import download
 from etcd_resize.aws.bucket import Bucket, KeyStore, SnapshotStore, StateStore
 from etcd_resize.aws.copy_bucket import CopyBucket
 from etcd_resize.aws.ec2 import Images, Instances
+from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.aws.services import Function, Secrets, Stacks
 from etcd_resize.errors import LockedOut, Refused, Retryable, Unanswered, Unreached
 from etcd_resize.model.cluster import NO_SPACE, ClusterView, Credentials, Examined, Identity, Member, User
@@ -260,6 +261,7 @@ class Services:
     members: Members
     state_store: StateStore
     snapshots: SnapshotStore
+    restore_folder: RestoreFolder
     key_store: KeyStore
     instances: Instances
     images: Images
@@ -285,6 +287,7 @@ def real_services() -> Services:
         members=Members(Function(os.environ.get("INSIDE", "")).invoke, time),
         state_store=bucket,
         snapshots=bucket,
+        restore_folder=RestoreFolder(os.environ["BUCKET"]),
         key_store=bucket,
         instances=Instances(),
         images=Images(),

@@ -24,7 +24,7 @@ from etcd_resize.errors import GaveUp, InvalidRequest, Overtaken, Refused, Retry
 from etcd_resize.etcd import releases
 from etcd_resize.member import spec_of
 from etcd_resize.model.cluster import ClusterView, Identity
-from etcd_resize.model.instance import Archives, Image, MemberSpec, Restoration
+from etcd_resize.model.instance import Archives, Image, MemberSpec
 from etcd_resize.model.records import KeptSettings, LatestEvent, Markers, State, child_of, stack_name
 from etcd_resize.model.steps import Plan
 from etcd_resize.planning import v2_api
@@ -41,12 +41,11 @@ from etcd_resize.planning.rules import (
     Change,
     Progress,
     forgotten,
-    login_obstacle,
     names,
     plan_look,
-    quota_obstacle,
     volume_obstacle,
 )
+from etcd_resize.restorations import Restorations
 from etcd_resize.services import Answer, Services
 from etcd_resize.steps import Loop, next_lock
 from etcd_resize.stored_state import Access, rolls_back, with_published
@@ -184,9 +183,6 @@ _INTERNET = re.compile(rb"^(?!\s*#)(?:.*[^\w-])?(%b|%b)" % (_INSTALLS, _HOST), r
 """A line that is no comment, and that installs packages or names a host."""
 _INSIDE = re.compile(r"\.(?:internal|local)$|//(?:[\w-]+\.)*s3[.-][\w.-]*amazonaws\.com")
 """Hosts in the VPC, and S3, which has an endpoint there."""
-
-BCRYPT_BYTES = 72
-"""bcrypt ignores the rest of a password."""
 
 logger = logging.getLogger(__name__)
 
@@ -338,7 +334,8 @@ def _checked(
     _check_document(services, settings, spec, version, now)
     services.members.reach(_sources(services, settings, spec, image))
     if settings.restore_from and not state.cluster_id:
-        now = replace(now, restoration=restorable(services, settings, settings.restore_from, spec.version))
+        restorations = Restorations(services, settings, spec.version, settings.restore_leases)
+        now = replace(now, restoration=restorations.of_snapshot(settings.restore_from)[0])
     if records:
         stored_state.take_over(services, request.prefix, state, read)
         now = replace(now, merged_document=dict(now.properties)["BaseUserData"])
@@ -544,40 +541,6 @@ def _look(
         return loop.run(look, plan)
     except GaveUp as reason:
         raise Refused(str(reason)) from reason
-
-
-def restorable(
-    services: Services,
-    settings: Settings,
-    uri: str,
-    version: str,
-    advice: str = "set EtcdPasswordSecret to a secret with that one",
-) -> Restoration:
-    """The snapshot at ``uri``. All of it was read, and the functions can log in to an etcd that starts from it.
-
-    ``version``: of the etcd that reads it. ``advice``: what to do if EtcdUser has another password in it.
-    """
-    restoration = services.snapshots.restorable(uri)
-    source = "EtcdRelease" if settings.release else "EtcdImage" if settings.image else "EtcdVersion"
-    obstacle = (
-        quota_obstacle(settings.quota, restoration.size)
-        or releases.data_obstacle(version, restoration.version, source)
-        or login_obstacle(restoration.admins, settings.user, tls=settings.trust is not None)
-        or (restoration.admins and settings.user and _wrong_password(services, settings, restoration, advice))
-    )
-    if obstacle:
-        raise Refused(f"cannot restore {uri}: {obstacle}")
-    return replace(restoration, passwords=())
-
-
-def _wrong_password(services: Services, settings: Settings, restoration: Restoration, advice: str) -> str:
-    import bcrypt  # noqa: PLC0415 - few events need it
-
-    password = services.secrets.secret(settings.secret).encode()
-    hashed = dict(restoration.passwords)[settings.user].encode()
-    if hashed and bcrypt.checkpw(password[:BCRYPT_BYTES], hashed):
-        return ""
-    return f"its user {settings.user} has another password: {advice}"
 
 
 def _check_forgotten(services: Services, stack_id: str) -> None:

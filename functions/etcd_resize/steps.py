@@ -472,6 +472,12 @@ class Actions:
         self.services.members.order(step.listed.identity, to_rest(pem))
 
     def _add(self, gateway: Gateway, step: AddLearner) -> None:
+        state = self.lock.state
+        if step.identity.address in state.recovery.discarded:  # its instance has put that data aside
+            discarded = tuple(
+                address for address in state.recovery.discarded if address != step.identity.address
+            )
+            self.lock.write(replace(state, recovery=replace(state.recovery, discarded=discarded)))
         gateway.add_learner(step.identity.peer_url)
         try:
             self.lock.check()

@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 
 from rich.console import Console
 
-from etcd_resize.health import WRITTEN_KEY
+from etcd_resize.model.cluster import HEALTH_KEY
 from playground.client import commands
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
@@ -81,7 +81,7 @@ class Cluster:
 
     def contents(self) -> Contents:
         """All keys and values, without the key that the health report overwrites every minute."""
-        pairs = everything(self.connections, self.observer.endpoints(), but=[WRITTEN_KEY.encode()])
+        pairs = everything(self.connections, self.observer.endpoints(), but=[HEALTH_KEY.encode()])
         return contents(pairs)
 
     def revision(self) -> int:

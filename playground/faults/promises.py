@@ -126,6 +126,9 @@ PROMISES = (
         " acknowledged write is lost",
         ("a resize while ",),
     ),
+    Promise(
+        "If a restore fails before the cluster has begun anew, the old cluster serves again", ("a restore ",)
+    ),
 )
 
 

@@ -14,6 +14,7 @@ from playground.faults.rows import (
     machines,
     no_space,
     refreshing,
+    restores,
     sizes,
     steps,
     strangers,
@@ -36,6 +37,7 @@ FAULTS: tuple[Fault, ...] = (
     *healing.FAULTS,
     *refreshing.FAULTS,
     *combined.FAULTS,
+    *restores.FAULTS,
     *v2_api.FAULTS,
 )
 

@@ -28,6 +28,7 @@ MORE = {
     "HealAfterMinutes": "operations.md#replace-dead-members-automatically",
     "Members": "replacing.md",
     "RefreshDays": "replacing.md#replace-members-automatically",
+    "RestoreLeases": "snapshots.md#leases",
     "RestoreFrom": "snapshots.md#a-new-stack-from-a-snapshot",
     "SnapshotCopyBucket": "lost-region.md",
     "Tls": "tls.md",

@@ -45,6 +45,9 @@ class Cloud:
     def client(self, _: str) -> Cloud:
         return self
 
+    def download_fileobj(self, *_: object) -> None:
+        raise ClientError({"Error": {"Code": "403"}}, "HeadObject")
+
     def _event(self, status: str) -> dict[str, Any]:
         own = {"PhysicalResourceId": "arn:etcd", "ResourceType": "AWS::CloudFormation::Stack"}
         at = datetime.now(UTC)

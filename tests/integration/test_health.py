@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.health import WRITTEN_KEY, examine
-from etcd_resize.model.cluster import hex_id
+from etcd_resize.health import examine
+from etcd_resize.model.cluster import HEALTH_KEY, hex_id
 from tests.support.by_hand import outside_of
 from tests.support.etcd import HandMade
 from tests.support.events import HOME
@@ -30,7 +30,7 @@ def test_a_report_of_three_one_of_which_dies(hand_made: Callable[[int], HandMade
         assert member.write_seconds
         assert 0 < member.member.health.db_in_use <= member.member.health.db_size
         assert 0 <= member.lag < 10
-    assert _keys(cluster.endpoints[0], etcd) == [WRITTEN_KEY]
+    assert _keys(cluster.endpoints[0], etcd) == [HEALTH_KEY]
     follower = next(member.member.name for member in whole.members if not member.leads)
     cluster.named(follower).kill()
     less = examine(services, HOME)

@@ -11,9 +11,8 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.health import WRITTEN_KEY
 from etcd_resize.maintenance import maintain
-from etcd_resize.model.cluster import Identity, Member
+from etcd_resize.model.cluster import HEALTH_KEY, Identity, Member
 from etcd_resize.model.instance import MemberSpec
 from tests.support.by_hand import outside_of
 from tests.support.etcd import Etcd, HandMade, started_with, wait_healthy
@@ -43,7 +42,7 @@ def test_a_full_database_takes_writes_again_after_the_commands_of_no_space(
             fill(gateway, member)
         assert gateway.view().alarms == (f"NOSPACE on {member.label}",)
         run("\n".join(NO_SPACE), etcd.parent, identity.client_url)
-        gateway.write(member, WRITTEN_KEY, "small")
+        gateway.write(member, HEALTH_KEY, "small")
         after = gateway.view()
         assert after.alarms == ()
         assert after.members[0].health.db_size < QUOTA_BYTES
@@ -54,7 +53,7 @@ def test_a_full_database_takes_writes_again_after_the_commands_of_no_space(
 
 def fill(gateway: EtcdClient, member: Member) -> None:
     for _ in range(50):
-        gateway.write(member, WRITTEN_KEY, VALUE)
+        gateway.write(member, HEALTH_KEY, VALUE)
 
 
 def run(script: str, programs: Path, endpoints: str) -> None:
@@ -74,7 +73,7 @@ def test_a_defragmentation_makes_every_database_smaller_and_the_leader_goes_last
     gateway = EtcdClient(cluster.endpoints)
     leader = lead(gateway, "m1")
     for _ in range(16):
-        gateway.write(leader, WRITTEN_KEY, VALUE)
+        gateway.write(leader, HEALTH_KEY, VALUE)
     compact = [line for line in NO_SPACE if "defrag" not in line and "disarm" not in line]
     run("\n".join(compact), etcd.parent, leader.client_urls[0])
     before = sizes(gateway)

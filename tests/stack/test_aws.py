@@ -14,6 +14,7 @@ import pytest
 
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.aws.ec2 import Instances, S3Endpoints
+from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.errors import Overtaken, Refused, Retryable
 from etcd_resize.model.cluster import DesiredMember, Identity
 from etcd_resize.model.instance import Restoration
@@ -136,7 +137,7 @@ def test_what_is_no_snapshot_is_not_restored(aws: Playground) -> None:
         "nothing.db": "cannot read s3://foreign/nothing.db: ",
     }.items():
         with pytest.raises(Refused, match=sentence):
-            Bucket("journal").restorable(f"s3://foreign/{key}")
+            RestoreFolder("journal").described(f"s3://foreign/{key}")
 
 
 def test_a_document_is_kept_byte_for_byte_and_its_url_needs_no_credentials(

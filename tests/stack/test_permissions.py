@@ -14,13 +14,19 @@ from tests.support.permissions import FUNCTIONS, Call, Grant, Role, calls
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(400)]
 
 EARLIER = "only in a stack that release 0.4 or an earlier one has created"
+RECOVERY = "only for etcd-resize restore and repair; test_recovery.py compares their calls"
 LAMBDA = "Lambda does it with the role, to put the function into its subnets; the function's code may not"
 UNSEEN = {
     ("logs:CreateLogStream", ""): "Lambda writes the log with the role, not by a call of the function",
     ("logs:PutLogEvents", ""): "the same",
     ("s3:AbortMultipartUpload", "/*/snapshots/*"): "only when an upload of more than 8 MiB breaks off",
     ("s3:AbortMultipartUpload", "/may/snapshots/*"): "the same",
-    ("s3:GetObject", "/*/restore/*"): "only for etcd-resize restore",
+    ("s3:GetObject", "/*/restore/*"): RECOVERY,
+    ("s3:PutObject", "/*/restore/*"): RECOVERY,
+    ("s3:AbortMultipartUpload", "/*/restore/*"): RECOVERY,
+    ("s3:GetObject", "/*/snapshots/*"): RECOVERY,
+    ("s3:PutObject", "/*/snapshots/last-*"): RECOVERY,
+    ("s3:AbortMultipartUpload", "/*/snapshots/last-*"): RECOVERY,
     ("s3:ListBucket", ""): "without it S3 answers a read of what is not there as if it were forbidden",
     ("cloudformation:DescribeStackEvents", ""): "only if a stack of this name was deleted before",
     ("ssm:GetParameter", ""): "one of the account's own, which ImageId may be",
@@ -129,7 +135,7 @@ def assert_a_function_gone_bad_is_refused(role: Role, bucket: str, instance: str
         Call("ec2:TerminateInstances", own_call.resource, managed),
         Call("ec2:CreateNetworkInterface", own_call.resource.replace("instance", "subnet"), {}),
         Call("ec2:DescribeSubnets", "*", {}),
-        Call("s3:GetObject", f"{objects}/may/snapshots/20260101T000000Z-may-1.db", {}),
+        Call("s3:PutObject", f"{objects}/may/snapshots/20260101T000000Z-may-1.db", {}),
         Call("s3:GetObject", "arn:aws:s3:::another/may/cluster.json", {}),
         Call("s3:DeleteObject", f"{objects}/may/cluster.json", {}),
         Call("s3:PutObject", f"{objects}/anything", {}),

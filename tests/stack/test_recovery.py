@@ -53,7 +53,7 @@ def test_cluster_that_lost_its_majority_comes_back_with_its_data(
         terminate(world, [1, 3])
         printed = Desk(world, tmp_path).type(REPAIR, answers="majority\n")
         assert {*stream.lost()} <= {*acknowledged[-LAST_WRITES:]}
-    assert "Lost are at most the writes of the last milliseconds" in printed
+    assert "goes on:\n  the member majority-2, revision" in printed
     assert "majority is fine: 3 of 3 members are healthy." in printed
     world.wait_whole(3)
     assert keys(world) == {b"kept"}
@@ -101,8 +101,8 @@ def test_single_member_that_was_terminated_begins_with_the_newest_snapshot(
     desk = Desk(world, tmp_path)
     desk.type(["etcd-resize snapshot"])
     terminate(world, [1])
-    printed = desk.type(REPAIR, answers="lone\nlone\n")
-    assert "New instances begin with the newest snapshot" in printed
+    printed = desk.type(REPAIR, answers="lone\n")
+    assert "No member has its data any more" in printed
     assert keys(world) == {b"kept"}
     world.resize(3)
     assert keys(world) == {b"kept"}

@@ -95,6 +95,7 @@ def played_aws(bucket: FakeBucket, instances: FakeInstances, clock: Clock = time
         bucket,
         bucket,
         bucket,
+        bucket,
         instances,
         FakeImages(),
         FakeStacks(),

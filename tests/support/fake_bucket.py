@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import Any
 
 from etcd_resize.errors import Overtaken, Refused
 from etcd_resize.model.cluster import Identity
 from etcd_resize.model.instance import Restoration
+from etcd_resize.model.outlook import KEEP, Survey
 from etcd_resize.model.records import (
     Checked,
     Contents,
@@ -49,6 +50,8 @@ class FakeBucket:
     """UserData that was too large for an answer, by its signed URL."""
     restorations: dict[str, Restoration] = field(default_factory=dict)
     """The snapshots that can be restored, by URI."""
+    surveys: dict[str, Survey] = field(default_factory=dict)
+    """What is in some of them, by URI."""
     archives: dict[str, bytes] = field(default_factory=dict)
     """Archives of etcd, by cluster and name."""
     brought: dict[str, bytes] = field(default_factory=dict)
@@ -161,13 +164,15 @@ class FakeBucket:
     def newest(self, cluster: str) -> tuple[float, str] | None:
         self._answer()
         return next(
-            ((self.stored_at, name) for name in reversed(self.snapshots) if name.startswith(f"{cluster}/")),
+            ((self.stored_at, name) for name in reversed(self.snapshots) if name in self.all_uris(cluster)),
             None,
         )
 
     def all_uris(self, cluster: str) -> list[str]:
         self._answer()
-        return [name for name in self.snapshots if name.startswith(f"{cluster}/")]
+        return [
+            name for name in self.snapshots if name.removeprefix("s3://bucket/").startswith(f"{cluster}/")
+        ]
 
     def last(self, cluster: str) -> Stored | None:
         self._answer()
@@ -188,11 +193,32 @@ class FakeBucket:
             raise Refused(f"cannot read {uri}: NoSuchKey")
         return self.brought[uri][:size]
 
-    def restorable(self, uri: str) -> Restoration:
+    def described(self, uri: str) -> Restoration:
         self._answer()
         if uri not in self.restorations:
             raise Refused(f"cannot read {uri}: NoSuchKey")
         return self.restorations[uri]
+
+    def prepared(
+        self, cluster: str, uris: list[str], leases: str, *, surveys: bool
+    ) -> tuple[Restoration, Survey]:
+        restoration, survey = self.described(uris[0]), self.surveys.get(uris[0], Survey())
+        if leases == KEEP or not survey.revoked:
+            return restoration, replace(survey, revoked=0)
+        without = replace(
+            restoration, uri=f"s3://bucket/{cluster}/restore/revoked/{uris[0].rpartition('/')[2]}"
+        )
+        self.restorations[without.uri] = without
+        return without, survey
+
+    def uploads(self, cluster: str) -> str:
+        return f"https://bucket/{cluster}/restore/"
+
+    def invite(self, cluster: str, name: str) -> list[tuple[str, str]]:
+        return [(f"s3://bucket/{cluster}/restore/{name}.0", f"{self.uploads(cluster)}{name}.0")]
+
+    def joined(self, uris: list[str]) -> Iterator[bytes]:
+        yield self.described(uris[0]).uri.encode()
 
     def archived(self, cluster: str, name: str) -> str:
         self._answer()

@@ -20,7 +20,16 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.releases import DISTRIBUTION
 from etcd_resize.inside import Inside
 from etcd_resize.model.cluster import DesiredMember, Identity, client_url
-from etcd_resize.model.instance import FAILED, INSTALLING, READY, Archives, InstanceStatus
+from etcd_resize.model.instance import (
+    FAILED,
+    INSTALLING,
+    READY,
+    Archives,
+    InstanceStatus,
+    Restoration,
+    Upload,
+)
+from etcd_resize.model.outlook import Survey
 from etcd_resize.services import Answer, Members, Services
 from etcd_resize.stored_state import Access
 from tests.support import events
@@ -66,6 +75,12 @@ class Etcd:
     """The revision of its data."""
     unrestorable: bool = False
     """Its disk is full, so it cannot begin with restored data."""
+    upload: Upload | None = field(default_factory=Upload)
+    """None on an instance of release 0.5."""
+    unsendable: bool = False
+    """It cannot reach the bucket."""
+    survey: Survey = field(default_factory=Survey)
+    """What is in its data."""
     restarts_until: float = 0.0
     """Until then, it restarts to trust other certificate authorities, and its member is down."""
 
@@ -121,6 +136,7 @@ class FakeStack(CloudFormation):
             members=Members(invoked(lambda: inside), self.clock),
             state_store=self.bucket,
             snapshots=self.bucket,
+            restore_folder=self.bucket,
             key_store=self.bucket,
             instances=self.instances,
             images=self.images,
@@ -225,6 +241,9 @@ class FakeStack(CloudFormation):
         if text.startswith("START\n"):  # in `tick`, it starts by itself
             assert text == f"START\n{machine.certificate}{machine.revoked}"
             return
+        if text.startswith(("SEND=", "WAKE\n")):
+            self._send_or_wake(machine, *text.partition("\n")[0].removeprefix("SEND=").split())
+            return
         if self.tls:
             machine.certificate, machine.revoked = (
                 re.search(rf"-----BEGIN {kind}-----[^-]+-----END {kind}-----\n", text)[0]  # type: ignore[index]
@@ -239,7 +258,11 @@ class FakeStack(CloudFormation):
                 member.id for member in self.etcd.members if identity.peer_url in member.peer_urls
             }
             self.etcd.history.append(f"rest {identity.name}")
-            return
+        else:
+            self._join(machine, text)
+
+    def _join(self, machine: Etcd, text: str) -> None:
+        identity = machine.identity
         initial = re.match(
             r"ETCD_INITIAL_CLUSTER=([A-Za-z0-9_.:/=,-]+)\nETCD_INITIAL_CLUSTER_STATE=(new|existing)\n", text
         )
@@ -269,6 +292,27 @@ class FakeStack(CloudFormation):
         machine.initial_size, machine.order, machine.joined_at = initial[1].count("="), text, None
         machine.data_of, machine.resting = 0, False
 
+    def _send_or_wake(self, machine: Etcd, name: str, _: str = "", url: str = "") -> None:
+        assert machine.upload, "an older instance does not know this order"
+        if name == "WAKE":
+            assert machine.resting or "RESTORE=" not in machine.order, (
+                "the old cluster wakes beside a new one"
+            )
+            machine.resting, machine.order = False, ""
+            self.etcd.down -= {
+                member.id for member in self.etcd.members if member.name == machine.identity.name
+            }
+            self.etcd.history.append(f"wake {machine.identity.name}")
+            return
+        revision, sends = machine.revision * machine.has_data, bool(url) and not machine.unsendable
+        machine.upload = Upload(
+            name, revision, int(sends), "curl: (28) Connection timed out" * machine.unsendable
+        )
+        if sends:
+            uri = url.replace("https://", "s3://")
+            self.bucket.restorations[uri] = Restoration(uri, "1" * 64, 1000, revision=revision)
+            self.bucket.surveys[uri] = machine.survey
+
     def _status(self, identity: Identity) -> InstanceStatus:
         machine = self._at(identity)
         if machine is None:
@@ -292,8 +336,9 @@ class FakeStack(CloudFormation):
             machine.version,
             words,
             *certificates,
-            joined=machine.joined_at is not None,
+            joined=machine.joined_at is not None or (machine.has_data and machine.initial_size == 1),
             resting=machine.resting,
+            upload=machine.upload,
             revision=machine.revision if machine.resting and machine.has_data else 0,
         )
 

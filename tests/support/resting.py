@@ -32,11 +32,11 @@ PATIENCE = 60.0
 class Member:
     """A machine with one member. ``data`` is the folder with its data."""
 
-    def __init__(self, etcd: Path, folder: Path, name: str, address: str) -> None:
+    def __init__(self, etcd: Path, folder: Path, name: str, address: str, uploads: str = "") -> None:
         self.identity = Identity("etcd", name, address)
         self.alone = f"{name}={self.identity.peer_url}"
         """The initial cluster if it is the only member."""
-        document = render("cloud-init", MemberSpec(self.identity, "token"), b"")
+        document = render("cloud-init", MemberSpec(self.identity, "token", uploads=uploads), b"")
         self.machine = ProcessMachine(
             folder / name,
             Launch(f"i-{name}", address, "ami-1", document, name),
@@ -118,6 +118,20 @@ class Member:
         machines.restart(self.machine._machine())
 
 
+class _Bucket(SimpleHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_PUT(self) -> None:
+        """As S3, this takes no body without a length."""
+        if "Transfer-Encoding" in self.headers:
+            self.send_error(501)
+            return
+        Path(self.translate_path(self.path)).write_bytes(self.rfile.read(int(self.headers["Content-Length"])))
+        self.send_response(200)
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+
 @contextmanager
 def served(folder: Path, address: str) -> Iterator[Callable[[str], str]]:
     """Serve the files of a folder by https. Yields a function that gives the source for an order, with the sha256."""
@@ -128,7 +142,7 @@ def served(folder: Path, address: str) -> Iterator[Callable[[str], str]]:
     subprocess.run(command, capture_output=True, check=True)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, folder / "server.key")
-    with ThreadingHTTPServer((address, 0), partial(SimpleHTTPRequestHandler, directory=folder)) as server:
+    with ThreadingHTTPServer((address, 0), partial(_Bucket, directory=folder)) as server:
         server.socket = context.wrap_socket(server.socket, server_side=True)
         thread = threading.Thread(target=server.serve_forever)
         thread.start()

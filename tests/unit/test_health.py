@@ -14,8 +14,8 @@ from types import SimpleNamespace
 import pytest
 
 from etcd_resize import health
-from etcd_resize.health import WRITTEN_KEY, examine
-from etcd_resize.model.cluster import Health, User, hex_id
+from etcd_resize.health import examine
+from etcd_resize.model.cluster import HEALTH_KEY, Health, User, hex_id
 from etcd_resize.model.instance import PROGRAMS, UNTUNED
 from etcd_resize.report import alarming, as_data, as_metrics, as_text, snapshot_limit
 from etcd_resize_cli import commands, costs, members, stacks
@@ -232,7 +232,7 @@ def test_the_write_is_one_key_that_is_overwritten(world: Watched) -> None:
     world.report()
     world.clock.now = 2060
     world.report()
-    assert world.etcd.written == {WRITTEN_KEY: "2060"}
+    assert world.etcd.written == {HEALTH_KEY: "2060"}
 
 
 def test_an_alarm_of_etcd_degrades_the_cluster(world: Watched) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from typing import Any
 
@@ -9,44 +10,13 @@ import bcrypt
 import pytest
 
 from etcd_resize import health, recovery, replacing
-from etcd_resize.errors import Refused, Retryable
+from etcd_resize.errors import Retryable
 from etcd_resize.model.cluster import Identity, Member, User
-from etcd_resize.model.instance import UNTUNED, Restoration
+from etcd_resize.model.instance import UNTUNED
 from etcd_resize.model.records import State
 from tests.support import events
 from tests.support.fake_stack import FakeStack
-
-SNAPSHOT = "s3://bucket/etcd/snapshots/20261221T000000Z-r50-etcd-1.db"
-
-
-def recovered(world: FakeStack, run: str = "run-1", **asked: Any) -> dict[str, str]:
-    """Ask the function to bring the cluster back."""
-    return recovery.handle(world.services(), {"stack": events.HOME, "run": run, **asked}, 800)
-
-
-def stack_of(size: int = 3, *, dead: tuple[int, ...] = (), gone: tuple[int, ...] = ()) -> FakeStack:
-    """A complete stack. The instances of ``gone`` are terminated, and the etcd of ``dead`` has crashed."""
-    world = FakeStack()
-    world.grown(size)
-    world.etcd.history.clear()
-    for number in (*dead, *gone):
-        world.kill(number)
-    for instance in [*world.machines][:size]:
-        if int(world.machines[instance].identity.name[-1]) in gone:
-            del world.machines[instance]
-            world.instances.terminated.add(instance)
-    return world
-
-
-def machine(world: FakeStack, number: int) -> Any:
-    return next(etcd for etcd in world.machines.values() if etcd.identity.name == f"etcd-{number}")
-
-
-def with_snapshot(world: FakeStack, **changes: Any) -> None:
-    """Put a snapshot of the cluster into its bucket."""
-    address = next(iter(world.bucket.members)).partition("@")[2]
-    snapshot = Restoration(SNAPSHOT, "0" * 64, 1000, revision=50, members=(f"etcd-1@{address}",))
-    world.bucket.restorations[SNAPSHOT] = replace(snapshot, **changes)
+from tests.support.recovering import SNAPSHOT, machine, recovered, stack_of, with_snapshot
 
 
 def test_newest_survivor_begins_and_other_survivors_join() -> None:
@@ -77,8 +47,7 @@ def test_nothing_stops_while_an_instance_may_still_run_its_member() -> None:
     world.machines = {name: etcd for name, etcd in world.machines.items() if etcd is not silent}
     assert "etcd-1 may still run, and does not answer: stop the instance i-" in recovered(world)["Refused"]
     assert not world.etcd.history
-    with pytest.raises(Refused, match="run etcd-resize repair"):
-        world.send(world.listed[:1], "shrink")
+    assert not world.bucket.states[events.HOME][0].recovery.unfinished
 
 
 def test_cluster_with_quorum_is_left_alone() -> None:
@@ -128,8 +97,10 @@ def test_lost_members_are_replaced_in_a_cluster_that_works_with_those_of_others(
     with_snapshot(world, members=(f"etcd-1@{address}", "more-1@10.9.9.1"))
     world.kill(1)
     machine(world, 1).has_data = False
-    assert "NoData" in recovered(world)
-    assert recovered(world, snapshot=SNAPSHOT)["Refused"].endswith("run etcd-resize replace etcd-1")
+    world.bucket.snapshots.append(SNAPSHOT)
+    assert recovered(world, snapshot=SNAPSHOT)["Refused"].endswith("run etcd-resize repair")
+    assert recovered(world, check=True)["Outlook"]["has_quorum"]
+    assert recovered(world, lossless=True) == {"Replace": "etcd-1"}
     report = health.examine(world.services(), events.HOME)
     assert report
     assert report.view
@@ -166,7 +137,7 @@ def test_member_with_full_disk_lets_the_next_one_begin() -> None:
     machine(world, 5).revision += 7
     machine(world, 5).unrestorable = True
     assert "etcd-4" not in recovered(world)["Replace"]
-    assert "begin etcd-4 data" in world.etcd.history
+    assert world.bucket.states[events.HOME][0].recovery.restoration.revision == 107, "with the data of etcd-5"
     assert world.bucket.states[events.HOME][0].recovery.revision == 107 + 2 * 10**9
 
 
@@ -195,19 +166,13 @@ def test_member_has_the_whole_timeout_to_begin_however_long_the_others_took_to_s
 def test_restore_keeps_the_newest_data_in_a_last_snapshot() -> None:
     world = stack_of(3)
     with_snapshot(world)
-    assert recovered(world, snapshot=SNAPSHOT, check=True) == {"Revision": "50", "Users": ""}
+    world.after("rest etcd-1", lambda: setattr(machine(world, 2), "revision", 103))  # clients still write
+    assert recovered(world, snapshot=SNAPSHOT, check=True).items() >= {"Revision": "50", "Users": ""}.items()
     assert not world.etcd.history
     assert recovered(world, snapshot=SNAPSHOT) == {"Replace": ""}
-    assert world.bucket.snapshots[-1].startswith("etcd/last-")
-    assert [line.split()[0] for line in world.etcd.history[:5]] == [
-        "snapshot",
-        "rest",
-        "rest",
-        "rest",
-        "begin",
-    ]
+    assert re.fullmatch(r"etcd/last-\w+-r103-etcd-2", world.bucket.snapshots[-1])
     state = world.bucket.states[events.HOME][0]
-    assert (state.recovery.revision, state.recovery.bump) == (100 + 10**9, 50 + 10**9)
+    assert (state.recovery.revision, state.recovery.bump) == (103 + 10**9, 53 + 10**9)
     recovered(world, "run-2", snapshot=SNAPSHOT)
     assert world.bucket.states[events.HOME][0].recovery.revision > 2 * 10**9
 
@@ -311,9 +276,9 @@ def test_stack_without_data_and_snapshots_can_be_deleted() -> None:
 
 def test_new_instances_begin_with_a_snapshot_if_no_member_has_its_data() -> None:
     world = stack_of(3, gone=(1, 2, 3))
-    world.bucket.snapshots.append(SNAPSHOT.replace("s3://bucket/", ""))
+    world.bucket.snapshots.append(SNAPSHOT)
     with_snapshot(world)
-    assert recovered(world) == {"NoData": "etcd/snapshots/20261221T000000Z-r50-etcd-1.db"}
+    assert recovered(world) == {"NoData": SNAPSHOT}
     assert recovered(world, snapshot=SNAPSHOT) == {"Replace": "all"}
     world.set("Update")
     world.send([world.launch(f"etcd-{number}") for number in (1, 2, 3)], "replace all")

@@ -151,7 +151,7 @@ def test_a_setting_that_is_wrong_is_named(change: dict[str, str], message: str) 
 @pytest.mark.parametrize("resource", [SETTINGS, MEMBER, CLUSTER])
 def test_other_types_than_strings_are_refused_not_crashed_on(resource: str) -> None:
     properties = {
-        SETTINGS: events.SETTINGS,
+        SETTINGS: {**LATER, **events.SETTINGS},
         MEMBER: member_properties(IDENTITY),
         CLUSTER: cluster_properties([ENTRY]),
     }
@@ -186,10 +186,10 @@ def test_the_properties_that_an_earlier_release_named_are_enough(archive: Path) 
         for path in release
         if path.endswith(".yaml")
         for resource in files.template(release, path)["Resources"].values()
-        if resource["Type"].startswith("Custom::")
+        if resource["Type"] in {SETTINGS, MEMBER, CLUSTER}
     }
     properties = {
-        SETTINGS: events.SETTINGS,
+        SETTINGS: {**LATER, **events.SETTINGS},
         MEMBER: member_properties(IDENTITY),
         CLUSTER: cluster_properties([ENTRY]),
     }

@@ -12,7 +12,7 @@ import pytest
 from botocore.exceptions import ClientError
 from botocore.response import StreamingBody
 
-from etcd_resize.aws.bucket import Bucket
+from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.errors import Refused
 from etcd_resize.model.instance import Restoration
 from etcd_resize.userdata import RENDERERS
@@ -31,8 +31,8 @@ class Archive(FakeBucket):
         super().__init__(restorations={SNAPSHOT: Restoration(SNAPSHOT, SUM, 4096)})
         self.data = data
 
-    def restorable(self, uri: str) -> Restoration:
-        return restorable(self.data) if self.data else super().restorable(uri)
+    def described(self, uri: str) -> Restoration:
+        return restorable(self.data) if self.data else super().described(uri)
 
 
 def test_the_first_instance_is_told_the_snapshot_and_its_sum_and_nobody_else_is() -> None:
@@ -105,9 +105,10 @@ class Stored:
 
 def restorable(data: bytes, region: str = "eu-west-1") -> Restoration:
     """What the function's own code finds out about an object with these bytes."""
-    bucket = Bucket("journal")
+    bucket = RestoreFolder("journal")
     bucket.__dict__["_s3"] = Stored(data, region)
-    return bucket.restorable(SNAPSHOT)
+    bucket.described(SNAPSHOT)
+    return bucket.prepared("etcd", [SNAPSHOT], "auto", surveys=True)[0]
 
 
 WHOLE = snapshot()

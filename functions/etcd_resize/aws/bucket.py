@@ -21,9 +21,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import CONFIG, cause, code
 from etcd_resize.errors import Missing, Overtaken, Refused, Retryable
-from etcd_resize.etcd.snapshot_file import describe, verified
 from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import Restoration
 from etcd_resize.model.records import (
     Checked,
     Contents,
@@ -292,7 +290,6 @@ def _json(record: Mapping[str, object]) -> bytes:
 URL_SECONDS = 3600
 """How long an instance may take to fetch its UserData. The function waits up to 840 seconds, and EC2 may be slow."""
 _PART_BYTES = 8 * 1024 * 1024
-_CHUNK_BYTES = 1024 * 1024
 _VERSION, _CONTENTS = "version", "contents"
 """The metadata of a snapshot's object: the version of the etcd that wrote it, and its contents as JSON."""
 
@@ -311,13 +308,12 @@ class SnapshotStore(Objects):
         """Keep the bytes of ``chunks``, with the version of the etcd that wrote them and their ``contents``; their URI.
 
         Nothing is kept if ``chunks`` raises.
-
-        In parts of 8 MiB, two at a time, so the memory stays small.
-
-        What ``chunks`` raises ends the upload, and nothing is kept.
         """
-        key = f"{cluster}/snapshots/{name}.db"
         metadata = {_VERSION: version, **({_CONTENTS: json.dumps(asdict(contents))} if contents else {})}
+        return self._upload(f"{cluster}/snapshots/{name}.db", chunks, metadata)
+
+    def _upload(self, key: str, chunks: Iterable[bytes], metadata: dict[str, str]) -> str:
+        """In parts of 8 MiB, two at a time, so the memory stays small."""
         transfer = TransferConfig(multipart_chunksize=_PART_BYTES, max_concurrency=2)
         self._call(
             f"store {key}",
@@ -407,48 +403,12 @@ class SnapshotStore(Objects):
                 f"cannot read {uri}: {cause(problem)}; check BaseUserData, and the policy of that bucket"
             ) from problem
 
-    def restorable(self, uri: str) -> Restoration:
-        """The snapshot at ``s3://bucket/key``, in any bucket. All of it was read, and is not damaged.
-
-        Some small parts are read first, then all of it, in pieces of 1 MiB.
-        """
-        name, _, key = uri.removeprefix("s3://").partition("/")
-        here, there = self._s3.meta.region_name, region_of(self._s3, name)
-        if there not in {"", here}:
-            raise Refused(
-                f"cannot restore {uri}: it is in {there}, and instances can read it only in {here}. Copy it into a"
-                f" bucket in {here} with aws s3 cp, and set RestoreFrom to the copy"
-            )
-        try:
-            size = int(self._ranged(name, key, 0, 1)["ContentRange"].rpartition("/")[2])
-            described = describe(
-                lambda offset, length: self._ranged(name, key, offset, length)["Body"].read(), size
-            )
-            digest = hashlib.sha256()
-            for chunk in verified(
-                self._s3.get_object(Bucket=name, Key=key)["Body"].iter_chunks(_CHUNK_BYTES)
-            ):
-                digest.update(chunk)
-        except (ClientError, BotoCoreError) as problem:
-            raise Refused(
-                f"cannot read {uri}: {cause(problem)}; check RestoreFrom, and the policy of that bucket"
-            ) from problem
-        except Retryable as problem:
-            raise Refused(f"the snapshot {uri} is damaged: set RestoreFrom to another one") from problem
-        except Refused as problem:
-            raise Refused(f"cannot restore {uri}: {problem}; set RestoreFrom to another one") from problem
-        return Restoration(uri, digest.hexdigest(), size, **vars(described))
-
-    def _presigned(self, name: str, key: str) -> str:
+    def _presigned(self, name: str, key: str, operation: str = "get_object") -> str:
         asked_for = {"Bucket": name, "Key": key}
         return self._call(
             f"sign a URL of {key}",
-            lambda: str(self._s3.generate_presigned_url("get_object", asked_for, ExpiresIn=URL_SECONDS)),
+            lambda: str(self._s3.generate_presigned_url(operation, asked_for, ExpiresIn=URL_SECONDS)),
         )
-
-    def _ranged(self, name: str, key: str, offset: int, length: int) -> Any:
-        span = f"bytes={offset}-{offset + length - 1}"
-        return self._s3.get_object(Bucket=name, Key=key, Range=span)
 
 
 def region_of(s3: Any, bucket: str) -> str:

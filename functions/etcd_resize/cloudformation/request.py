@@ -24,6 +24,7 @@ from etcd_resize.model.instance import (
     pasted,
     whole_number,
 )
+from etcd_resize.model.outlook import AUTO, LEASES
 from etcd_resize.model.records import AutomaticReplacement, stack_name
 from etcd_resize.userdata import RENDERERS
 
@@ -91,6 +92,8 @@ class Settings:
     """Maximum size of a member's database, in bytes."""
     restore_from: str
     """Snapshot that a new cluster starts from, ``s3://bucket/key``; empty for none."""
+    restore_leases: str
+    """What happens to the leases in that snapshot: one of ``LEASES``."""
     copy_bucket: str
     """Bucket in another region or account to which snapshots are copied; empty for none."""
     protect: bool
@@ -200,6 +203,7 @@ LATER = {
     "Replacements": "",
     "AutomaticReplacement": "",
     "SnapshotCopyBucket": "",
+    "RestoreLeases": AUTO,
     **OPTIONAL,
 }
 """Properties that are newer than their resource, with a value that changes nothing.
@@ -353,6 +357,7 @@ def _settings(values: Mapping[str, Any]) -> Settings:
         volume=values["VolumeSize"],
         quota=values["QuotaBackendBytes"],
         restore_from=values["RestoreFrom"].removeprefix("off"),
+        restore_leases=values["RestoreLeases"],
         copy_bucket=values["SnapshotCopyBucket"],
         protect=values["ProtectMachines"],
         stabilization=values["StabilizationSeconds"],
@@ -402,6 +407,7 @@ FIELDS: dict[str, tuple[dict[str, Parser], Callable[[Mapping[str, Any]], Propert
             "Prometheus": forms.on_or_off,
             "PublicAddresses": forms.on_or_off,
             "RestoreFrom": matching(rf"({forms.OBJECT}|off)?", "a snapshot like s3://bucket/key.db, or off"),
+            "RestoreLeases": one_of(*LEASES),
             "SnapshotCopyBucket": matching(r"([a-z0-9][a-z0-9.-]{2,62})?", "the name of a bucket"),
             "ProtectMachines": forms.boolean,
             "StabilizationSeconds": whole_number(0, 300),

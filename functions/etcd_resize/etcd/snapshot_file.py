@@ -1,8 +1,7 @@
-"""The format of etcd's snapshots: whether one is complete, and which users and keys it has. PURE.
+"""The format of etcd's snapshots: whether one is complete, and which users, keys and leases it has. PURE.
 
 A snapshot is etcd's database, a bolt file, and the sha256 of it behind that (``Maintenance.Snapshot`` of etcd's
-rpc.proto). A bolt file starts with two pages that describe it and take turns, each with a checksum of its own
-(https://github.com/etcd-io/bbolt, ``db.go`` and ``page.go``).
+rpc.proto). The bucket ``key`` has each revision of each key, in the order of the revisions.
 """
 
 from __future__ import annotations
@@ -10,28 +9,17 @@ from __future__ import annotations
 import hashlib
 import json
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import BinaryIO
+from itertools import chain
+from typing import Any, BinaryIO
 
 from etcd_resize.errors import Refused, Retryable
+from etcd_resize.etcd import bolt
+from etcd_resize.etcd.bolt import Database, Entry, Read
 from etcd_resize.model.cluster import host_of
 
 DIGEST_BYTES = hashlib.sha256().digest_size
-HEAD_BYTES = 2 * 65_536
-"""Both describing pages are in these bytes, for each page size that Linux has, 4 to 64 KiB."""
-_MAGIC, _VERSION = 0xED0CDAED, 2
-_META = struct.Struct("<IIIIQQQQQQ")
-"""magic, version, page size, flags, root page, root sequence, freelist, high water mark, transaction, checksum."""
-_PAGE = struct.Struct("<QHHI")
-"""Number, flags, count, overflow."""
-_BRANCH_FLAG, _LEAF_FLAG = 0x01, 0x02
-_BRANCH = struct.Struct("<IIQ")
-"""Position of the first key, its length, and the page below."""
-_ELEMENT = struct.Struct("<IIII")
-"""Flags, position from the element itself, length of the key, length of the value."""
-_BUCKET = struct.Struct("<QQ")
-"""Root page and sequence, as a bucket's value; one without a root page has its only page behind that."""
 _SECTOR = 512
 _BUCKETS = {b"key", b"meta", b"members", b"cluster"}
 """Buckets that every database of etcd 3 has (``server/mvcc/buckets``)."""
@@ -39,18 +27,23 @@ _ADMIN = b"root"
 """The role that may do everything."""
 _PASSWORD, _ROLES = 2, 3
 """The fields of a ``User`` in etcd's auth.proto."""
-_REVISION_BYTES = 17
-"""The length of a revision in the bucket ``key``. That of a deletion has a mark behind it."""
+_KEY, _VALUE, _LEASE = 1, 5, 6
+"""The fields of a ``KeyValue`` in etcd's kv.proto."""
+_TTL = 2
+"""The field of a ``Lease`` in etcd's lease.proto with the seconds for which it was granted."""
+_REVISION = struct.Struct(">QcQ")
+"""A key of the bucket ``key``: the revision, an underscore, and the number of the change in its transaction."""
+_TOMBSTONE = b"t"
+"""This stands behind the revision of a deletion."""
+_COMPACTIONS = b"finishedCompactRev", b"scheduledCompactRev"
+_CHUNK_BYTES = 1024 * 1024
 _ON, _OFF = b"\1", b"\0"
 
-Read = Callable[[int, int], bytes]
-"""Reads bytes of a file, from an offset and so many; fewer at the end of the file."""
 
-
-def verified(chunks: Iterable[bytes]) -> Iterator[bytes]:
+def verified(parts: Iterable[bytes]) -> Iterator[bytes]:
     """The chunks as they come. Raises Retryable after the last one if the sha256 at their end is wrong."""
     digest, held, size = hashlib.sha256(), b"", 0
-    for chunk in chunks:
+    for chunk in parts:
         size += len(chunk)
         held += chunk
         digest.update(held[:-DIGEST_BYTES])
@@ -83,13 +76,9 @@ def describe(read: Read, size: int) -> Described:
     """
     if size % _SECTOR != DIGEST_BYTES:
         raise Refused(f"it is incomplete, or not a snapshot: it has {size} bytes")
-    meta = _newest_meta(read(0, HEAD_BYTES))
-    if meta is None:
-        raise Refused("it is not a snapshot of etcd")
-    page_size, root, pages = meta
-    if pages * page_size > size - DIGEST_BYTES:
-        raise Refused(f"it is incomplete: it has {size - DIGEST_BYTES} of {pages * page_size} bytes")
-    database = _Database(read, page_size, root)
+    database = Database(read)
+    if (needed := database.pages * database.page_size) > size - DIGEST_BYTES:
+        raise Refused(f"it is incomplete: it has {size - DIGEST_BYTES} of {needed} bytes")
     if _BUCKETS - set(database.buckets):
         raise Refused("it is a database of another program")
     version = {entry.key: entry.value for entry in database.entries(b"meta")}.get(b"storageVersion", b"")
@@ -110,18 +99,56 @@ def describe(read: Read, size: int) -> Described:
 
 def revisions(read: Read) -> Iterator[tuple[bytes, int, bool]]:
     """All revisions in the database, the oldest first: the key, the size in bytes, and whether it deletes the key."""
-    meta = _newest_meta(read(0, HEAD_BYTES))
-    if meta is None:
-        raise Refused("it is not a snapshot of etcd")
-    for entry in _Database(read, *meta[:2]).entries(b"key"):
-        length, at = _varint(
-            entry.value, 1
-        )  # the key is the first field of a ``KeyValue`` of etcd's kv.proto
+    for entry in Database(read).entries(b"key"):
+        length, at = _varint(entry.value, 1)  # the key is the first field
         yield (
             entry.value[at : at + length],
             len(entry.key) + len(entry.value),
-            len(entry.key) > _REVISION_BYTES,
+            len(entry.key) > _REVISION.size,
         )
+
+
+def changes(read: Read) -> Iterator[tuple[bytes, bytes | None, int]]:
+    """The same revisions: the key, its value or None for a deletion, and the ID of its lease or 0."""
+    for entry in Database(read).entries(b"key"):
+        fields = dict(_fields(entry.value))
+        value = None if len(entry.key) > _REVISION.size else fields.get(_VALUE, b"")
+        yield fields.get(_KEY, b""), value, fields.get(_LEASE, 0)
+
+
+def leases(read: Read) -> dict[int, int]:
+    """The seconds for which each lease was granted, by its ID."""
+    return {
+        int.from_bytes(entry.key, "big"): dict(_fields(entry.value)).get(_TTL, 0)
+        for entry in Database(read).entries(b"lease")
+    }
+
+
+def without(read: Read, revoked: Collection[int], keys: Iterable[bytes]) -> Iterator[bytes]:
+    """The snapshot after these leases were revoked, in chunks. As in etcd, one more revision deletes their ``keys``."""
+    database = Database(read)
+    compacted = (entry.value for entry in database.entries(b"meta") if entry.key in _COMPACTIONS)
+    revision = 1 + max(int.from_bytes(last[:8], "big") for last in (database.last_key(b"key"), *compacted))
+    tombstones = [
+        (_REVISION.pack(revision, b"_", number) + _TOMBSTONE, _with_length(_KEY, key))
+        for number, key in enumerate(sorted(keys))
+    ]
+    remaining = [
+        (entry.key, entry.value)
+        for entry in database.entries(b"lease")
+        if int.from_bytes(entry.key, "big") not in revoked
+    ]
+    patch = bolt.patch(database, appended={b"key": tombstones}, replaced={b"lease": remaining})
+    digest = hashlib.sha256()
+    for chunk in chain([patch.head], chunks(read, len(patch.head), patch.end), [patch.tail]):
+        digest.update(chunk)
+        yield chunk
+    yield digest.digest()
+
+
+def chunks(read: Read, start: int, end: int) -> Iterator[bytes]:
+    """The bytes of a file between two offsets."""
+    return (read(at, min(_CHUNK_BYTES, end - at)) for at in range(start, end, _CHUNK_BYTES))
 
 
 def disable_users(file: BinaryIO) -> None:
@@ -131,72 +158,12 @@ def disable_users(file: BinaryIO) -> None:
         file.seek(offset)
         return file.read(length)
 
-    meta = _newest_meta(read(0, HEAD_BYTES))
-    if meta and (enabled := _enabled(_Database(read, *meta[:2]))):
+    if enabled := _enabled(Database(read)):
         file.seek(enabled.at)
         file.write(_OFF)
 
 
-@dataclass(frozen=True)
-class _Entry:
-    """A key with its value."""
-
-    key: bytes
-    value: bytes
-    at: int
-    """Offset of the value in the file."""
-
-
-class _Database:
-    """The buckets of a bolt file. A bucket is a tree of pages."""
-
-    def __init__(self, read: Read, page_size: int, root: int) -> None:
-        self._read, self._page_size = read, page_size
-        self.buckets = {entry.key: entry for entry in self._tree(root)}
-
-    def entries(self, bucket: bytes) -> Iterator[_Entry]:
-        """All keys of a bucket; nothing if there is no such bucket."""
-        described = self.buckets.get(bucket)
-        if described is None or len(described.value) < _BUCKET.size:
-            return
-        root, _ = _BUCKET.unpack_from(described.value)
-        if root:
-            yield from self._tree(root)
-        else:
-            yield from _elements(described.value[_BUCKET.size :], described.at + _BUCKET.size)
-
-    def last_key(self, bucket: bytes) -> bytes:
-        """The last key of a bucket, which may be too large to read; empty if there is none."""
-        root, _ = _BUCKET.unpack_from(self.buckets[bucket].value.ljust(_BUCKET.size, b"\0"))
-        while root:
-            page = self._read(root * self._page_size, self._page_size)
-            _, flags, count, _ = _PAGE.unpack_from(page)
-            if flags != _BRANCH_FLAG:
-                break
-            *_, root = _BRANCH.unpack_from(page, _PAGE.size + (count - 1) * _BRANCH.size)
-        pages = self._tree(root) if root else self.entries(bucket)
-        return max((entry.key for entry in pages), default=b"")
-
-    def _tree(self, root: int) -> Iterator[_Entry]:
-        waiting, read = [root], set[int]()
-        while waiting:
-            number = waiting.pop(0)
-            if number in read:  # only in a damaged file
-                continue
-            read.add(number)
-            at = number * self._page_size
-            page = self._read(at, self._page_size)
-            _, flags, count, overflow = _PAGE.unpack_from(page.ljust(_PAGE.size, b"\0"))
-            if flags == _BRANCH_FLAG:
-                content = page[_PAGE.size : _PAGE.size + count * _BRANCH.size]
-                content = content[: len(content) // _BRANCH.size * _BRANCH.size]
-                waiting[:0] = [child for _, _, child in _BRANCH.iter_unpack(content)]
-            elif flags == _LEAF_FLAG:
-                more = self._read(at + len(page), overflow * self._page_size) if overflow else b""
-                yield from _elements(page + more, at)
-
-
-def _enabled(database: _Database) -> _Entry | None:
+def _enabled(database: Database) -> Entry | None:
     """The entry by which etcd asks for users; None if it does not."""
     return next(
         (entry for entry in database.entries(b"auth") if entry.key == b"authEnabled" and entry.value == _ON),
@@ -204,15 +171,27 @@ def _enabled(database: _Database) -> _Entry | None:
     )
 
 
-def _fields(user: bytes) -> list[tuple[int, bytes]]:
-    """The fields of a ``User`` by their numbers. All have a length."""
-    fields, at = list[tuple[int, bytes]](), 0
-    while at < len(user):
-        number, at = _varint(user, at)
-        length, at = _varint(user, at)
-        fields.append((number >> 3, user[at : at + length]))
-        at += length
+def _fields(message: bytes) -> list[tuple[int, Any]]:
+    """The fields of a message of protobuf by their numbers. etcd stores only numbers, and bytes with a length."""
+    fields, at = list[tuple[int, Any]](), 0
+    while at < len(message):
+        tag = message[at]
+        number, at = _varint(message, at + 1)
+        if tag & 7:
+            fields.append((tag >> 3, message[at : at + number]))
+            at += number
+        else:
+            fields.append((tag >> 3, number))
     return fields
+
+
+def _with_length(number: int, content: bytes) -> bytes:
+    """A field of protobuf with these bytes."""
+    encoded, length = bytearray([number << 3 | 2]), len(content)
+    while length >> 7:
+        encoded.append(length & 0x7F | 0x80)
+        length >>= 7
+    return bytes([*encoded, length]) + content
 
 
 def _member(stored: bytes) -> str:
@@ -232,40 +211,3 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
         if byte < 0x80:  # noqa: PLR2004 - the last byte of a number
             break
     return value, at
-
-
-def _newest_meta(head: bytes) -> tuple[int, int, int] | None:
-    """Page size, root page and number of pages, by the valid one of the two descriptions with the last transaction."""
-    metas = []
-    for start in (0, *(1 << power for power in range(12, 17))):
-        page = head[start + _PAGE.size : start + _PAGE.size + _META.size]
-        if len(page) < _META.size:
-            continue
-        magic, version, page_size, _, root, _, _, pages, transaction, checksum = _META.unpack(page)
-        valid = (magic, version) == (_MAGIC, _VERSION) and _fnv1a(page[:-8]) == checksum
-        if valid and page_size and start in {0, page_size}:
-            metas.append((transaction, (page_size, root, pages)))
-    return max(metas)[1] if metas else None
-
-
-def _elements(page: bytes, start: int) -> Iterator[_Entry]:
-    """The keys of a leaf page, which begins at ``start``."""
-    if len(page) < _PAGE.size:
-        return
-    _, flags, count, _ = _PAGE.unpack_from(page)
-    if flags != _LEAF_FLAG:
-        return
-    for at in range(_PAGE.size, _PAGE.size + count * _ELEMENT.size, _ELEMENT.size):
-        if at + _ELEMENT.size > len(page):
-            return
-        _, position, length, more = _ELEMENT.unpack_from(page, at)
-        value = at + position + length
-        yield _Entry(page[at + position : value], page[value : value + more], start + value)
-
-
-def _fnv1a(data: bytes) -> int:
-    """The 64 bit hash by which bolt checks a description."""
-    value = 0xCBF29CE484222325
-    for byte in data:
-        value = ((value ^ byte) * 0x100000001B3) & 0xFFFFFFFFFFFFFFFF
-    return value

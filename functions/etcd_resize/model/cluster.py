@@ -14,6 +14,8 @@ from etcd_resize.errors import Refused, Retryable
 PEER_PORT = 2380
 CLIENT_PORT = 2379
 METRICS_PORT = 2381
+HEALTH_KEY = "/etcd-resize/health"
+"""The only key that the health report writes: its time. Compaction removes the older ones."""
 
 
 def peer_url(address: str, *, tls: bool = False) -> str:

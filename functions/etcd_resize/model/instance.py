@@ -67,6 +67,17 @@ UNRESTORED = "cannot restore"
 
 
 @dataclass(frozen=True)
+class Upload:
+    """The result of the last order to upload the member's data; empty before the first one."""
+
+    name: str = ""
+    revision: int = 0
+    parts: int = 0
+    """0 after a failure."""
+    problem: str = ""
+
+
+@dataclass(frozen=True)
 class InstanceStatus:
     """What an instance reports about itself, before its etcd is a member and after."""
 
@@ -92,6 +103,8 @@ class InstanceStatus:
     """Whether an order has stopped etcd. It stays down until another order starts it."""
     revision: int = 0
     """Revision of the resting data; 0 without readable data."""
+    upload: Upload | None = None
+    """None if the instance is of release 0.5 or older. It can neither upload its data nor wake after a rest."""
 
     @property
     def waits(self) -> str:
@@ -248,9 +261,9 @@ TUNING = {name: option.variable for name, option in ETCD_OPTIONS.items() if not 
 OPTIONAL = {name: option.default for name, option in ETCD_OPTIONS.items() if option.optional}
 UNTUNED = {**{name: option.default for name, option in ETCD_OPTIONS.items()}, "Prometheus": "off"}
 """etcd's defaults. Members that are older than these properties have them."""
-PROGRAMS = "0.5.0"
+PROGRAMS = "0.6.0"
 """The release that last changed the programs on instances. Older instances start etcd even if its data was lost (before
-0.4.0), or have no limits for its memory.
+0.4.0), have no limits for its memory (before 0.5.0), or cannot upload their data.
 
 A member keeps what its instance was made with, so the output ``Outdated`` names those that are older.
 """
@@ -293,6 +306,8 @@ class MemberSpec:
     """Certificate of the cluster's certificate authority, in PEM; empty without TLS."""
     peers: str = ""
     """Common name that a peer's certificate must have; empty for any that ``authority`` has signed."""
+    uploads: str = ""
+    """How each URL begins to which the instance uploads its data; empty for none."""
     accepted: bool = False
     """Whether the user's own UserData was accepted before. Then it is not checked again."""
     lenient: bool = False

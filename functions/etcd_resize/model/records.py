@@ -233,6 +233,14 @@ class Recovery:
     """Last sign of life of that command's function, in seconds since the epoch."""
     unfinished: bool = False
     """Whether members that were stopped for it still have to join."""
+    since: float = 0.0
+    """When it began, in seconds since the epoch. Earlier snapshots have data that it has discarded."""
+    origin: str = ""
+    """URI of ``restoration``. It stays while the next recovery stops the members."""
+    discarded: tuple[str, ...] = ()
+    """Addresses of members that have not joined since a restore, and still have the data of before."""
+    paused: tuple[str, ...] = ()
+    """Instances that a restore has stopped in a cluster that worked, as long as they can serve again as they were."""
 
 
 @dataclass(frozen=True)

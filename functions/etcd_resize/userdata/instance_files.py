@@ -166,7 +166,14 @@ def checked(
         **{name: program(name) for name in programs},
         **({AUTHORITY_FILE: spec.authority} if spec.authority else {}),
         "settings": _variables(
-            {"UNIT": unit, "DATA": data, "VERSION": spec.version, "ADDRESS": address, **settings}
+            {
+                "UNIT": unit,
+                "DATA": data,
+                "VERSION": spec.version,
+                "UPLOADS": spec.uploads,
+                "ADDRESS": address,
+                **settings,
+            }
         ),
     }
     return {f"{FOLDER}/{name}": text for name, text in contents.items()}

@@ -1,6 +1,7 @@
 #!/bin/sh
-# Stops the member's etcd, or gives it other data. talk.sh runs this for an order, and only one at a time.
+# Stops the member's etcd, uploads its data, or gives it other data. talk.sh runs this for an order, and only one at a time.
 # etcd starts only with the file `join`. Without it, `revision` says that the instance rests, and what its data has.
+# `rested` is the `join` of before, with which the member can wake until it gets other data.
 # While `beginning` exists, an order to begin is not complete, and the member's own data can be in $left.
 cd "${0%/*}" && . ./settings && umask 077 || exit 1
 db=$DATA/member/snap/db draft=$DATA/draft left=$DATA.left
@@ -56,7 +57,44 @@ rest() {
     done
     systemctl stop "$UNIT"
     found=$(revision | grep -x '[0-9]*')
-    echo "${found:-0}" >revision && sync && rm -f join words
+    echo "${found:-0}" >revision && sync && rm -f words && { [ ! -e join ] || mv join rested; }
+}
+
+wake() {
+    undo
+    [ -e rested ] && mv rested join && sync && rm -f revision words && systemctl restart --no-block "$UNIT"
+}
+
+put() { # URL BYTES. S3 takes no body without a length
+    if command -v curl >/dev/null; then
+        curl -fsS --connect-timeout 30 --speed-time 30 -H "Content-Length: $2" -H Transfer-Encoding: -T - "$1"
+    else
+        python3 -c 'import sys, urllib.request as web
+headers = {"Content-Length": sys.argv[2], "Content-Type": "application/octet-stream"}
+web.urlopen(web.Request(sys.argv[1], sys.stdin.buffer, headers, method="PUT"), timeout=30)' "$@"
+    fi
+}
+
+upload() { # BYTES URL...: the database and its sha256, which together are a snapshot, in parts of so many bytes
+    most=$1 && shift
+    openssl dgst -sha256 -binary "$db" >sum || return
+    remaining=$(($(wc -c <"$db") + 32)) parts=0
+    for url; do
+        length=$((remaining < most ? remaining : most))
+        cat "$db" sum 2>/dev/null | tail -c +$((parts * most + 1)) 2>/dev/null | head -c $length | put "$url" $length || return
+        parts=$((parts + 1)) remaining=$((remaining - length))
+        [ $remaining != 0 ] || { echo $parts && return; }
+    done
+    echo "the database is too large" && return 1
+}
+
+brief() { echo "$*" | grep . | tail -n 1 | tr -cd ' -~' | sed 's/?[^ ]*//g'; } # without the signature of a URL
+
+send() { # NAME BYTES URL... `sent` gets the name, the revision, and the number of parts, or 0 and the problem
+    name=$1 result=0 found=$(revision | grep -x '[0-9]*')
+    shift
+    [ $# = 1 ] || { result=$(upload "$@" 2>&1) && result=$(brief "$result") || result="0 $(brief "$result")"; }
+    echo "$name ${found:-0} $result" | cut -c -250 >sent.new && mv sent.new sent
 }
 
 undo() { # what a power cut or a failure has left of an order to begin
@@ -136,6 +174,7 @@ begin() { # SOURCE SHA256 BUMP. The file `ordered` becomes `join`
         sync
         mv ordered beginning
         if problem=$(restore "$@" 2>&1); then
+            rm -f rested
             echo 0 >joined # etcd's own user cannot write this file (data.sh)
             mv beginning join && sync && rm -f revision words
             systemctl restart --no-block "$UNIT"
@@ -144,12 +183,12 @@ begin() { # SOURCE SHA256 BUMP. The file `ordered` becomes `join`
         undo
     fi
     rm -f ordered
-    echo "cannot restore $from: $(echo "$problem" | grep . | tail -n 1 | tr -cd ' -~' | sed 's/?[^ ]*//g')" | cut -c -199 >words # talk.sh sends the last 200 bytes
+    echo "cannot restore $from: $(brief "$problem")" | cut -c -199 >words # talk.sh sends the last 200 bytes
 }
 
 leave() { # the member has left its cluster, or never was in it
     undo
-    rm -f revision words
+    rm -f rested revision words
     [ ! -e "$DATA/member" ] || { systemctl stop "$UNIT" && rm -rf "$left" && mv "$DATA/member" "$left"; }
 }
 

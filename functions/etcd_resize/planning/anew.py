@@ -1,0 +1,146 @@
+"""The decisions of a cluster that begins anew: how its members stop, and which data is the newest. PURE."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+
+from etcd_resize.model.cluster import DesiredMember, Identity
+from etcd_resize.model.instance import READY, SILENT, InstanceStatus
+from etcd_resize.model.outlook import Source
+from etcd_resize.model.records import ManagedMember, Recovery
+from etcd_resize.model.steps import Plan, Refuse, Rest, Step, Wait
+from etcd_resize.planning.rules import HEALTH_PATIENCE
+from etcd_resize.planning.users import taken
+
+OFF = frozenset({"stopped", "shutting-down", "terminated"})
+"""EC2's states of an instance whose etcd does not run."""
+REST_SECONDS = 300.0
+"""How long etcd may take to write its data to the disk and to end."""
+RESTS_SINCE = (0, 5, 0)
+"""The first release whose instances take the order to rest."""
+MOST_SNAPSHOTS = 3
+"""How many snapshots a repair tries, if the newest ones cannot be restored."""
+
+
+@dataclass(frozen=True)
+class Remains:
+    """The old members at one moment."""
+
+    members: tuple[ManagedMember, ...]
+    statuses: Mapping[Identity, InstanceStatus]
+    states: Mapping[str, str]
+    """EC2's state of each instance that does not answer, by instance ID."""
+
+    def status(self, managed: ManagedMember) -> InstanceStatus:
+        """The status of the member's instance."""
+        return self.statuses.get(managed.listed.identity, InstanceStatus())
+
+    def is_off(self, managed: ManagedMember) -> bool:
+        """Whether its instance is stopped or terminated."""
+        return self.states.get(managed.listed.instance) in OFF
+
+    @property
+    def answering(self) -> list[ManagedMember]:
+        """The members whose instances answer."""
+        return [managed for managed in self.members if self.status(managed).state == READY]
+
+    @property
+    def older(self) -> tuple[str, ...]:
+        """The names of those among them that can neither upload their data nor wake."""
+        return tuple(
+            managed.listed.identity.name for managed in self.answering if not self.status(managed).upload
+        )
+
+
+def release_obstacle(members: Iterable[ManagedMember], *, has_quorum: bool) -> str:
+    """Why these members cannot be stopped; empty if they can."""
+    old = [
+        managed
+        for managed in members
+        if tuple(map(int, (managed.made_with["Release"] or "0").split("."))) < RESTS_SINCE
+    ]
+    if not old:
+        return ""
+    remedy = (
+        "run etcd-resize replace --all first"
+        if has_quorum
+        else "bring the cluster back as docs/lost-quorum.md says"
+    )
+    return f"{_names(old)} are of an older release: {remedy}"
+
+
+def plan_rest(remains: Remains, rested: frozenset[str]) -> Plan:
+    """Stop the etcd of each member. ``rested``: instances that have their order."""
+    running = [
+        managed
+        for managed in remains.members
+        if not remains.status(managed).resting and not remains.is_off(managed)
+    ]
+    goal = "stop all members"
+    return Plan(goal, (*_obstacles(remains, running),) or (*_rest(running, rested),))
+
+
+def _obstacles(remains: Remains, running: Iterable[ManagedMember]) -> Iterable[Step]:
+    if obstacle := release_obstacle(running, has_quorum=False):
+        yield Refuse(obstacle)
+    if silent := [managed for managed in running if remains.status(managed).state == SILENT]:
+        instances = ", ".join(managed.listed.instance for managed in silent)
+        reason = f"{_names(silent)} may still run, and does not answer: stop the instance {instances}"
+        yield Wait("silent", reason, HEALTH_PATIENCE)
+
+
+def _rest(running: Iterable[ManagedMember], rested: frozenset[str]) -> Iterable[Step]:
+    waits = [managed for managed in running if managed.listed.instance in rested]
+    yield from (Rest(managed.listed) for managed in running if managed not in waits)
+    if waits:
+        yield Wait("rest", f"{_names(waits)} has not stopped its etcd yet", REST_SECONDS)
+
+
+def _names(members: Iterable[ManagedMember]) -> str:
+    return ", ".join(managed.listed.identity.name for managed in members)
+
+
+def newest_first(remains: Remains) -> tuple[DesiredMember, ...]:
+    """The members that rest, the one with the newest data first."""
+    resting = [managed for managed in remains.members if remains.status(managed).resting]
+    resting.sort(key=lambda managed: -remains.status(managed).revision)
+    return tuple(managed.listed for managed in resting)
+
+
+def time_of(uri: str) -> float:
+    """When a snapshot was taken, by its name, in seconds since the epoch; 0 if it has another name."""
+    moment = taken(uri)
+    return moment.timestamp() if moment else 0.0
+
+
+def dated(last: Recovery, uris: Iterable[str], now: float) -> Recovery:
+    """The last recovery with ``since`` and ``origin``, which release 0.5 did not store.
+
+    It has ended before its last sign of life, and before the first snapshot with its revisions.
+    """
+    if last.since or not last.number:
+        return last
+    later = [
+        time_of(uri) - 1
+        for uri in uris
+        if time_of(uri) and int(re.findall(r"Z-r([0-9]+)-", uri)[-1]) >= last.revision
+    ]
+    origin = last.restoration.uri if last.restoration else ""
+    return replace(last, since=min([last.seen or now, *later]), origin=origin)
+
+
+def competing(uris: Iterable[str], last: Recovery) -> list[str]:
+    """The snapshots with which a repair may begin, the newest first.
+
+    One from before the ``last`` restore or repair has data that was discarded then. Its revision does not show that,
+    because etcd 3.4 uses revisions again.
+    """
+    newer = sorted((uri for uri in uris if time_of(uri) > last.since), key=time_of, reverse=True)
+    return [*newer, *filter(None, [last.origin])][:MOST_SNAPSHOTS]
+
+
+def ranked(members: Iterable[Source], snapshots: Iterable[Source]) -> list[Source]:
+    """The newest first. At the same revision, a member wins: it can have more leases and users."""
+    return sorted([*members, *snapshots], key=lambda source: -source.revision)
