@@ -535,6 +535,15 @@ Conditions:
   # Not for a stack whose name ends in -etcd: x-etcd-health is the function of today in the stack x, and that of old in x-etcd
   PassesOn: !Equals [!Sub '${AWS::StackName}/', !Select [0, !Split [-etcd/, !Sub '${AWS::StackName}/']]]
 
+# Why functions and log groups, here and in watch.yaml, skip checks of checkov:
+# CKV_AWS_115: Reserved concurrency takes from the account's pool, and an account with a small pool could not create the
+#   function at all. CloudFormation sends one event at a time, and two reports, snapshots or checks at once do no harm.
+# CKV_AWS_116: The caller waits for the answer, or a schedule runs the function again and an alarm counts its errors. A
+#   dead letter queue would keep events with a key in them, or with the URL by which they are answered.
+# CKV_AWS_117: The function calls no member, only AWS's APIs, which a VPC may not reach.
+# CKV_AWS_158: The logs have no event and no secret, and CloudWatch encrypts them with its own key. If a key of the
+#   user's was deleted before the stack, the function could not log.
+# CKV_AWS_173: The environment has names and sizes and no secret, and Lambda encrypts it with its own key.
 Resources:
   # `sam delete` deletes what `sam deploy` has uploaded, although other stacks use the same files. It looks for them in the
   # bucket of the first resource that names one. So this names a bucket that nobody can have, and sam finds none.
@@ -551,18 +560,7 @@ Resources:
     Metadata:
       BuildMethod: makefile
       ContextPath: layers
-      checkov:
-        skip:
-          - id: CKV_AWS_115 # reserved concurrency
-            comment: >-
-              CloudFormation sends one event at a time for a stack. A reservation takes from the account's pool, and an
-              account with a small pool could not make the function at all
-          - id: CKV_AWS_116 # dead letter queue
-            comment: >-
-              CloudFormation waits for the answer and tells when none comes. A queue would keep events that nobody can
-              use later, with the URL in them by which they are answered
-          - id: CKV_AWS_173 # own key for the environment
-            comment: The environment has the name of the bucket in it and no secret; Lambda encrypts it with its own key
+      checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}, {id: CKV_AWS_173}]}
     Properties:
       Description: !Sub Adds and removes the members of the etcd cluster ${ClusterName}
       FunctionName: !Sub ${AWS::StackName}-etcd-resize # by name, because its own role's policy speaks of it
@@ -595,14 +593,7 @@ Resources:
     Metadata:
       BuildMethod: makefile
       ContextPath: layers
-      checkov:
-        skip:
-          - id: CKV_AWS_115 # reserved concurrency
-            comment: A reservation takes from the account's pool, and an account with a small pool could not make the function at all
-          - id: CKV_AWS_116 # dead letter queue
-            comment: Whoever calls it waits for the answer. Nobody may keep its events, which have a key in them
-          - id: CKV_AWS_173 # own key for the environment
-            comment: The environment has names in it and no secret; Lambda encrypts it with its own key
+      checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}, {id: CKV_AWS_173}]}
     Properties:
       Description: !Sub Talks to the members of the etcd cluster ${ClusterName} for the other functions
       FunctionName: !Sub ${AWS::StackName}-etcd-inside # by name, because policies speak of it
@@ -627,11 +618,7 @@ Resources:
 
   InsideLog:
     Type: AWS::Logs::LogGroup
-    Metadata:
-      checkov:
-        skip:
-          - id: CKV_AWS_158 # own key
-            comment: The log has sentences in it and no event, so no secret; CloudWatch encrypts it with its own key
+    Metadata: {checkov: {skip: [{id: CKV_AWS_158}]}}
     Properties:
       LogGroupName: !Sub /aws/lambda/${AWS::StackName}-etcd-inside
       RetentionInDays: !Ref LogRetentionDays
@@ -709,13 +696,7 @@ Resources:
 
   ProviderLog:
     Type: AWS::Logs::LogGroup
-    Metadata:
-      checkov:
-        skip:
-          - id: CKV_AWS_158 # own key
-            comment: >-
-              The log has members, addresses and sentences in it and no secret; CloudWatch encrypts it with its own key.
-              A key that is gone before the stack would leave the function mute
+    Metadata: {checkov: {skip: [{id: CKV_AWS_158}]}}
     Properties:
       LogGroupName: !Sub /aws/lambda/${AWS::StackName}-etcd-resize
       RetentionInDays: !Ref LogRetentionDays
@@ -954,16 +935,7 @@ Resources:
     Metadata:
       BuildMethod: makefile
       ContextPath: layers
-      checkov:
-        skip:
-          - id: CKV_AWS_115 # reserved concurrency
-            comment: A reservation takes from the account's pool, and this function runs only when a stack changes
-          - id: CKV_AWS_116 # dead letter queue
-            comment: CloudFormation waits for the answer and reports when none comes
-          - id: CKV_AWS_117 # inside the VPC
-            comment: It calls only EC2's API, which a VPC may not reach
-          - id: CKV_AWS_173 # own key for the environment
-            comment: It has no environment variables that could be encrypted
+      checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}, {id: CKV_AWS_117}, {id: CKV_AWS_173}]}
     Properties:
       Description: !Sub Sets up the network of the etcd cluster ${ClusterName}
       FunctionName: !Sub ${AWS::StackName}-etcd-net # by name, as the other functions
@@ -982,11 +954,7 @@ Resources:
 
   NetworkLog:
     Type: AWS::Logs::LogGroup
-    Metadata:
-      checkov:
-        skip:
-          - id: CKV_AWS_158 # own key
-            comment: The log has IDs of endpoints and route tables in it and no secret; CloudWatch encrypts it with its own key
+    Metadata: {checkov: {skip: [{id: CKV_AWS_158}]}}
     Properties:
       LogGroupName: !Sub /aws/lambda/${AWS::StackName}-etcd-net
       RetentionInDays: !Ref LogRetentionDays
@@ -1494,13 +1462,7 @@ Resources:
   ClusterHealth:
     Type: AWS::Lambda::Function
     Condition: PassesOn
-    Metadata:
-      checkov:
-        skip:
-          - id: CKV_AWS_115 # reserved concurrency
-            comment: A reservation takes from the account's pool, and this function only waits for another one
-          - id: CKV_AWS_116 # dead letter queue
-            comment: Whoever calls it gets the answer or the error, and the function behind it has an alarm
+    Metadata: {checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}]}}
     Properties:
       Description: !Sub Passes each call on to ${AWS::StackName}-etcd-health
       FunctionName: !Sub ${AWS::StackName}-health
@@ -1517,11 +1479,7 @@ Resources:
   HealthLog:
     Type: AWS::Logs::LogGroup
     Condition: PassesOn
-    Metadata:
-      checkov:
-        skip:
-          - id: CKV_AWS_158 # own key
-            comment: The log has only when the function was called; CloudWatch encrypts it with its own key
+    Metadata: {checkov: {skip: [{id: CKV_AWS_158}]}}
     Properties:
       LogGroupName: !Sub /aws/lambda/${AWS::StackName}-health
       RetentionInDays: !Ref LogRetentionDays
@@ -1529,13 +1487,7 @@ Resources:
   ClusterMaintenance:
     Type: AWS::Lambda::Function
     Condition: PassesOn
-    Metadata:
-      checkov:
-        skip:
-          - id: CKV_AWS_115 # reserved concurrency
-            comment: A reservation takes from the account's pool, and this function only waits for another one
-          - id: CKV_AWS_116 # dead letter queue
-            comment: Whoever calls it gets the answer or the error, and the function behind it has an alarm
+    Metadata: {checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}]}}
     Properties:
       Description: !Sub Passes each call on to ${AWS::StackName}-etcd-upkeep
       FunctionName: !Sub ${AWS::StackName}-maintenance
@@ -1552,11 +1504,7 @@ Resources:
   MaintenanceLog:
     Type: AWS::Logs::LogGroup
     Condition: PassesOn
-    Metadata:
-      checkov:
-        skip:
-          - id: CKV_AWS_158 # own key
-            comment: The log has only when the function was called; CloudWatch encrypts it with its own key
+    Metadata: {checkov: {skip: [{id: CKV_AWS_158}]}}
     Properties:
       LogGroupName: !Sub /aws/lambda/${AWS::StackName}-maintenance
       RetentionInDays: !Ref LogRetentionDays

@@ -98,14 +98,7 @@ Resources:
     Metadata:
       BuildMethod: makefile
       ContextPath: layers
-      checkov:
-        skip:
-          - id: CKV_AWS_115 # reserved concurrency
-            comment: A reservation takes from the account's pool, and two reports at the same time harm nobody
-          - id: CKV_AWS_116 # dead letter queue
-            comment: The next report comes a minute later; that one failed is in the function's errors, which an alarm counts
-          - id: CKV_AWS_173 # own key for the environment
-            comment: The environment has names and sizes in it and no secret; Lambda encrypts it with its own key
+      checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}, {id: CKV_AWS_173}]}
     Properties:
       Description: !Sub Reports how the etcd cluster ${ClusterName} is, every minute and on demand
       FunctionName: !Sub ${Stack}-etcd-health # by name, because its own role's policy speaks of it
@@ -139,11 +132,7 @@ Resources:
 
   HealthLog:
     Type: AWS::Logs::LogGroup
-    Metadata:
-      checkov:
-        skip:
-          - id: CKV_AWS_158 # own key
-            comment: The log has members, addresses and figures in it and no secret; CloudWatch encrypts it with its own key
+    Metadata: {checkov: {skip: [{id: CKV_AWS_158}]}}
     Properties:
       LogGroupName: !Sub /aws/lambda/${Stack}-etcd-health
       RetentionInDays: !Ref LogRetentionDays
@@ -264,16 +253,7 @@ Resources:
     Metadata:
       BuildMethod: makefile
       ContextPath: layers
-      checkov:
-        skip:
-          - id: CKV_AWS_115 # reserved concurrency
-            comment: >-
-              A reservation takes from the account's pool, and two snapshots at once harm nobody: each has its own name
-          - id: CKV_AWS_116 # dead letter queue
-            comment: >-
-              The next run comes by the schedule. That one failed is in the function's errors, which an alarm counts
-          - id: CKV_AWS_173 # own key for the environment
-            comment: The environment has addresses and names in it and no secret; Lambda encrypts it with its own key
+      checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}, {id: CKV_AWS_173}]}
     Properties:
       Description: !Sub Takes snapshots of the etcd cluster ${ClusterName}, and defragments it
       FunctionName: !Sub ${Stack}-etcd-upkeep # by name, because its own role's policy speaks of it
@@ -295,11 +275,7 @@ Resources:
 
   MaintenanceLog:
     Type: AWS::Logs::LogGroup
-    Metadata:
-      checkov:
-        skip:
-          - id: CKV_AWS_158 # own key
-            comment: The log has members, addresses and sentences in it and no secret; CloudWatch encrypts it with its own key
+    Metadata: {checkov: {skip: [{id: CKV_AWS_158}]}}
     Properties:
       LogGroupName: !Sub /aws/lambda/${Stack}-etcd-upkeep
       RetentionInDays: !Ref LogRetentionDays
@@ -389,16 +365,7 @@ Resources:
     Metadata:
       BuildMethod: makefile
       ContextPath: layers
-      checkov:
-        skip:
-          - id: CKV_AWS_115 # reserved concurrency
-            comment: A reservation takes from the account's pool, and two checks at the same time harm nobody
-          - id: CKV_AWS_116 # dead letter queue
-            comment: The next check comes a day later; that one failed or did not end, an alarm tells
-          - id: CKV_AWS_117 # inside the VPC
-            comment: It asks no member, and reaches all that it needs from outside
-          - id: CKV_AWS_173 # own key for the environment
-            comment: The environment has names in it and no secret; Lambda encrypts it with its own key
+      checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}, {id: CKV_AWS_117}, {id: CKV_AWS_173}]}
     Properties:
       Description: !Sub Restores the newest snapshot of the etcd cluster ${ClusterName}, and reads it
       FunctionName: !Sub ${Stack}-etcd-check # by name, as the other functions
@@ -424,11 +391,7 @@ Resources:
   CheckLog:
     Type: AWS::Logs::LogGroup
     Condition: ChecksSnapshots
-    Metadata:
-      checkov:
-        skip:
-          - id: CKV_AWS_158 # own key
-            comment: The log has names and figures in it and no secret; CloudWatch encrypts it with its own key
+    Metadata: {checkov: {skip: [{id: CKV_AWS_158}]}}
     Properties:
       LogGroupName: !Sub /aws/lambda/${Stack}-etcd-check
       RetentionInDays: !Ref LogRetentionDays

@@ -411,10 +411,11 @@ def test_function_code_cannot_change_network_interfaces() -> None:
     )
 
 
-def test_every_suppressed_check_has_its_reason_beside_it() -> None:
+def test_every_suppressed_check_has_its_reason() -> None:
+    common = dict(re.findall(r"^# (CKV_\w+): (.*)", (ROOT / "template.yaml").read_text(), re.MULTILINE))
     for resource in [definition for template in ALL for definition in template["Resources"].values()]:
         for skipped in resource.get("Metadata", {}).get("checkov", {}).get("skip", []):
-            assert len(skipped["comment"].split()) > 5, skipped["id"]
+            assert len((skipped.get("comment") or common[skipped["id"]]).split()) > 5, skipped["id"]
 
 
 def test_every_parameter_is_described_and_grouped() -> None:
