@@ -14,7 +14,8 @@ SAM := .tools/sam/bin/sam
 ETCD = $$(cat .tools/python) -m scripts.tools.etcd
 SOURCES := etcd_resize_cli functions layers playground tests scripts bench
 TEMPLATES := template.yaml member.yaml watch.yaml network.yaml role.yaml $(wildcard examples/*.yaml)
-LOCKS := layers/requirements layers/certificates $(addprefix requirements/,bootstrap build wheel dev sam cloud aws checks proto runtime clients go)
+OLDER_PATRONIS := patroni-3.0.2 patroni-4.0.6
+LOCKS := layers/requirements layers/certificates $(addprefix requirements/,bootstrap build wheel dev sam cloud aws checks proto runtime clients go $(OLDER_PATRONIS))
 MACHINES := process
 DEMO := resize
 CHOSEN = $(PORT:%=--port %) $(OPTIONS)
@@ -47,7 +48,7 @@ etcd-versions: .tools/etcd/stamp ## fetch or build every etcd that the tests nee
 	@$(ETCD) versions
 
 .PHONY: judges
-judges: $(addprefix .tools/,$(addsuffix /stamp,ignition podman runtime clients)) ## fetch Ignition, podman, Lambda's runtime and Patroni, which judge in the tests
+judges: $(addprefix .tools/,$(addsuffix /stamp,ignition podman runtime clients $(OLDER_PATRONIS))) ## fetch Ignition, podman, Lambda's runtime and Patroni, which judge in the tests
 
 $(INSTALLER): scripts/tools/bootstrap.sh requirements/bootstrap.txt
 	@sh scripts/tools/bootstrap.sh
@@ -59,6 +60,7 @@ $(INSTALLER): scripts/tools/bootstrap.sh requirements/bootstrap.txt
 .tools/checks/stamp: requirements/checks.txt
 .tools/proto/stamp: requirements/proto.txt
 .tools/clients/stamp: requirements/clients.txt
+$(OLDER_PATRONIS:%=.tools/%/stamp): .tools/%/stamp: requirements/%.txt
 .tools/system/stamp: requirements/dev.txt
 
 # How far `make tools` is; the others are not among them.
@@ -74,7 +76,7 @@ endif
 INTERPRETER = "$$(cat .tools/python)"
 .tools/system/stamp: INTERPRETER = /usr/bin/python3
 
-STAMPS := .venv/stamp $(patsubst %,.tools/%/stamp,sam cloud aws checks proto clients system)
+STAMPS := .venv/stamp $(patsubst %,.tools/%/stamp,sam cloud aws checks proto clients system $(OLDER_PATRONIS))
 $(STAMPS): requirements/build.txt | $(INSTALLER)
 	@echo "tools: $(PART)$(@D), $$(grep -c '^[a-z].*==' $(filter-out %/build.txt %.sh,$^)) packages"
 	@$(INSTALLER) venv --quiet --allow-existing --relocatable --python $(INTERPRETER) $(@D)

@@ -36,7 +36,7 @@ from playground.load import client_bundle
 from playground.load.world import World
 from scripts.tools.etcd import go_build
 from tests.support.clients import BUNDLE, BY_NAME
-from tests.support.patroni import Patroni
+from tests.support.patroni import Primary, Settings
 
 Record: TypeAlias = Mapping[str, Any]
 """A line that ``tests/support/patroni_nodes.py`` prints."""
@@ -319,11 +319,12 @@ def conduct(chosen: argparse.Namespace, console: Console) -> int:
         clusters = [f"db-{number}" for number in range(chosen.clusters)]
         databases = [f"real-{number}" for number in range(chosen.databases)]
         logins = scenario.log_in([*clusters, *databases]) if chosen.users else {}
-        nodes = list[Patroni]()
+        nodes = list[Primary]()
         for number, name in enumerate(databases, 1):
             login = "".join(f"  {key}: {value}\n" for key, value in logins.get(name, {}).items())
             address = f"{playground.network}.249.{number}"
-            nodes.append(Patroni(playground, chosen.directory / name, address, scenario.etcd3 + login))
+            settings = Settings(name, scenario.etcd3 + login, in_vpc=playground.in_vpc)
+            nodes.append(Primary(settings, chosen.directory / name, address))
             ending.callback(nodes[-1].end)
             nodes[-1].start()
         dynamic = {**INTERVALS, "failsafe_mode": chosen.failsafe}

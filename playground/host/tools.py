@@ -21,6 +21,10 @@ ETCD = "3.6.17"
 """The etcd version of new clusters."""
 SUPPORTED = ("3.5.36", ETCD, "3.7.4")
 """The newest release of each supported minor version."""
+PATRONI = "4.1.5"
+"""The Patroni in .tools/clients."""
+PATRONIS = ("3.0.2", "4.0.6", PATRONI)
+"""The Patronis that the tests run. The first is that of Debian 12."""
 
 
 class ToolMissing(Exception):
@@ -84,9 +88,10 @@ def podman(program: str) -> Path:
     return _tool(TOOLS / "podman/root" / program, "make judges")
 
 
-def client(program: str) -> Path:
+def client(program: str, patroni: str = PATRONI) -> Path:
     """Return the path of a program that uses etcd, such as Patroni, or of the Python that has its packages."""
-    return _tool(TOOLS / "clients/bin" / program, "make judges")
+    folder = "clients" if patroni == PATRONI else f"patroni-{patroni}"
+    return _tool(TOOLS / folder / "bin" / program, "make judges")
 
 
 def _tool(path: Path, command: str = "make tools", mode: int = os.X_OK) -> Path:

@@ -24,7 +24,7 @@ from tests.support.clients import (
     program,
 )
 from tests.support.desk import Desk
-from tests.support.patroni import Patroni
+from tests.support.patroni import Primary, Settings
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
@@ -59,8 +59,10 @@ def test_clients_that_were_told_once_go_on_while_the_cluster_grows_is_replaced_a
     def put_in(text: str) -> str:
         return text.replace(BUNDLE, bundle)
 
-    by_srv = Patroni(playground, tmp_path / "by-srv", addresses[0], put_in(BY_SRV))
-    by_name = Patroni(playground, tmp_path / "by-name", addresses[1], put_in(BY_NAME))
+    by_srv, by_name = (
+        Primary(Settings(name, put_in(etcd), in_vpc=playground.in_vpc), tmp_path / name, address)
+        for name, etcd, address in (("by-srv", BY_SRV, addresses[0]), ("by-name", BY_NAME, addresses[1]))
+    )
     go, python = in_go(tmp_path / "go", put_in(GO)), tmp_path / "client.py"
     python.write_text(put_in(PYTHON) + PYTHON_WRITES, encoding="utf-8")
     world = new_world(playground, "etcd")  # as on the page

@@ -21,7 +21,7 @@ from scripts.tools.etcd import go, go_build
 from tests.support.pages import blocks, texts
 
 (ETCDCTL,) = blocks("docs/clients.md")["etcdctl"]
-BY_NAME, BY_SRV, *_ = texts("docs/clients.md", "yaml")
+BY_NAME, BY_SRV, RECOMMENDED = texts("docs/clients.md", "yaml")
 (GO,) = texts("docs/clients.md", "go")
 (PYTHON,) = texts("docs/clients.md", "python")
 BUNDLE = "/etc/etcd-client"
@@ -55,10 +55,10 @@ OTHER_AUTHORITY = {"REQUESTS_CA_BUNDLE": os.devnull, "CURL_CA_BUNDLE": os.devnul
 PATRONI_WRITES = Path(__file__).with_name("patroni_writes.py")
 
 
-def program(name: str) -> Path:
+def program(name: str, patroni: str = tools.PATRONI) -> Path:
     """A program that uses etcd. If it is not on this machine, the test is skipped."""
     try:
-        return tools.client(name)
+        return tools.client(name, patroni)
     except tools.ToolMissing as reason:
         pytest.skip(str(reason))
 
