@@ -50,6 +50,12 @@ etcd-versions: .tools/etcd/stamp ## fetch or build every etcd that the tests nee
 .PHONY: judges
 judges: $(addprefix .tools/,$(addsuffix /stamp,ignition podman runtime clients $(OLDER_PATRONIS))) ## fetch Ignition, podman, Lambda's runtime and Patroni, which judge in the tests
 
+.PHONY: terraform
+terraform: .tools/terraform/stamp ## fetch OpenTofu and the AWS provider for the tests, if micromamba is there
+
+.tools/terraform/stamp: scripts/tools/terraform.sh
+	@sh $<
+
 $(INSTALLER): scripts/tools/bootstrap.sh requirements/bootstrap.txt
 	@sh scripts/tools/bootstrap.sh
 
@@ -155,13 +161,13 @@ test-system: .tools/system/stamp ## import all tests with /usr/bin/python3, and 
 
 .PHONY: test-ci
 test-ci: tools ## run one test of each kind that needs root or judges or takes longer
-	@-$(MAKE) --keep-going etcd-versions judges
+	@-$(MAKE) --keep-going etcd-versions judges terraform
 	@-test "$$(id -u)" != 0 || $(MAKE) trees
 	$(TEST) -m "ci and not long"
 
 .PHONY: test-long
 test-long: tools ## run the rest, for a release, and draw more examples where tests draw them
-	@-$(MAKE) --keep-going etcd-versions judges
+	@-$(MAKE) --keep-going etcd-versions judges terraform
 	@-test "$$(id -u)" != 0 || $(MAKE) trees
 	$(TEST) -m "long or hypothesis" --hypothesis-profile=many
 

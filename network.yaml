@@ -28,7 +28,7 @@ Resources:
       CidrBlock: !Ref Range
       EnableDnsSupport: true
       EnableDnsHostnames: true
-      Tags: [{Key: Name, Value: !Ref AWS::StackName}]
+      Tags: [{Key: Name, Value: !Ref 'AWS::StackName'}]
 
   # --- private: the members, and the function that talks to them ---
 

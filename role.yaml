@@ -97,7 +97,7 @@ Resources:
                 - !Ref AWS::NoValue
       Tags: # for the command etcd-resize
         - {Key: 'etcd-resize:revision', Value: '18'}
-        - {Key: 'etcd-resize:stack', Value: !Ref AWS::StackId}
+        - {Key: 'etcd-resize:stack', Value: !Ref 'AWS::StackId'}
         - {Key: 'etcd-resize:boundary', Value: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]}
 
   Boundary:

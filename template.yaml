@@ -1199,7 +1199,7 @@ Resources:
       Name: !If [HasDomain, !Ref Domain, !Sub '${AWS::StackName}.internal']
       HostedZoneConfig:
         Comment: !Sub The names of the etcd cluster ${ClusterName}
-      VPCs: [{VPCId: !Ref VpcId, VPCRegion: !Ref AWS::Region}]
+      VPCs: [{VPCId: !Ref VpcId, VPCRegion: !Ref 'AWS::Region'}]
 
   MembersZone: # its Ref is the ID of HostedZone, which is deleted only after the members' names have left it
     Type: Custom::EtcdZone

@@ -13,6 +13,7 @@ import pytest
 from playground.host.tools import ROOT
 from scripts import release
 from tests.support.origin import AUTHOR, NO_SETTINGS
+from tests.support.terraform import Terraform
 
 LOCAL = re.compile(r"(?:CodeUri|ContentUri|TemplateURL): (?!s3://RELEASE/|https://RELEASE/)")
 
@@ -53,6 +54,17 @@ def test_the_templates_name_only_what_is_in_the_folder(built: Path, tmp_path: Pa
     assert named <= there
     assert {name for name in there if name.endswith(".zip")} <= named
     assert there - named == {"template.yaml", "network.yaml", "role.yaml", "upload.sh", "LICENSE", "NOTES.md"}
+
+
+@pytest.mark.ci
+def test_the_aws_provider_of_terraform_reads_each_template(built: Path, tmp_path: Path) -> None:
+    """Its parser refuses a name like AWS::Region without quotes between braces, after it has created the stack."""
+    release.write(built, tmp_path / "release")
+    templates = [*(tmp_path / "release").glob("*.yaml"), *ROOT.glob("examples/*.yaml")]
+    terraform = Terraform(tmp_path / "terraform")
+    stack = 'resource "aws_cloudformation_stack" "{0.stem}" {{\n name = "{0.stem}"\n template_body = file("{0}")\n}}\n'
+    (terraform.folder / "stacks.tf").write_text("".join(map(stack.format, templates)), encoding="utf-8")
+    assert "The configuration is valid" in terraform.run("validate")
 
 
 def test_two_releases_of_one_build_have_the_same_bytes(built: Path, tmp_path: Path) -> None:
