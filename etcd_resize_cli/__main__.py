@@ -6,9 +6,9 @@ import argparse
 import re
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from difflib import get_close_matches
-from functools import cache
+from functools import cache, partial
 from itertools import pairwise
 from pathlib import Path
 from typing import NoReturn
@@ -35,6 +35,19 @@ FUNCTIONS = {
     "net": "sets up names, addresses and the S3 endpoint",
 }
 """The functions of a stack, and what each does. In AWS, their names begin with the stack's name and ``-etcd-``."""
+ADVISED = {
+    "repair",
+    "restart",
+    "replace",
+    "deploy",
+    "upgrade",
+    "snapshot",
+    "defragment",
+    "delete",
+    "role",
+    "logs",
+}
+"""The commands that ``status`` can name."""
 ENDED = {"ExpiredToken", "ExpiredTokenException", "RequestExpired"}
 """What AWS says when the credentials have ended."""
 SIZES = tuple("1234567")
@@ -279,7 +292,7 @@ def main(words: list[str] | None = None) -> int:
     status: object = 1
     try:
         arguments = _read(typed or ["--help"])
-        return (status := _run(arguments))
+        return (status := _run(arguments, typed))
     except SystemExit as end:  # after --help, or because of a wrong option
         status = end.code
         raise
@@ -307,18 +320,21 @@ def _read(typed: list[str]) -> argparse.Namespace:
     return arguments
 
 
-def _run(arguments: argparse.Namespace) -> int:
+def _run(arguments: argparse.Namespace, typed: Sequence[str]) -> int:
+    note: Callable[[str], None] = lambda _: None  # noqa: E731
     try:
         # these imports load boto3, which takes a second: --help and a wrong option do not need it
         from etcd_resize_cli import commands  # noqa: PLC0415
         from etcd_resize_cli.account import Account  # noqa: PLC0415
 
         account = Account(getattr(arguments, "region", ""), getattr(arguments, "profile", ""))
-        status: int = getattr(commands, arguments.command)(
-            account, getattr(arguments, "stack", "etcd"), arguments
-        )
+        name = getattr(arguments, "stack", "etcd")
+        if arguments.command in ADVISED:
+            note = partial(commands.note, account, name, typed)
+        note("")
+        status: int = getattr(commands, arguments.command)(account, name, arguments)
     except (BotoCoreError, ClientError, EtcdResizeError, KeyboardInterrupt, OSError, Problem) as error:
-        text = _message(error)
+        note(text := _message(error))
         print(text, file=sys.stderr)
         if "etcd-resize " in text and "--stack" not in text and (options := own_options(arguments)):
             print(f"Add {options} to this command, too.", file=sys.stderr)

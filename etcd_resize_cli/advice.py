@@ -1,60 +1,34 @@
-"""What to do about an error message, from the tables of docs/errors.md. PURE."""
+"""What to do about an error message of AWS, from the table in docs/errors.md. PURE."""
 
 from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Sequence
-from functools import cache
 
-_FOLDER = "docs"
+from etcd_resize.errors import Problem
+
 _ROW = re.compile(r"^\| (`.+?`) \| (.+) \|$", re.MULTILINE)
 _LINK = re.compile(r"\[([^]]+)\]\(([^)#]*)(?:#[^)]*)?\)")
-_ANYTHING = "…"
+_COMMAND = re.compile(r"\*\*`([^`]+)`\*\*")
+"""A command in bold is what ``etcd-resize status`` names first."""
 
 
-def advice(message: str, page: str) -> str:
-    """What the ``page`` says to do about a ``message``, as plain text; empty if the message has no row.
-
-    The message may have other text around it. If several rows match, the one with the most characters in common counts.
-    """
+def advice(message: str, page: str) -> Problem:
+    """The message, with the remedy in the row that has the most of it. In a row, … stands for any text."""
     line = " ".join(message.split())
-    ratings = [(_likeness(words, line), text) for words, text in rows(page)]
-    best, text = max(ratings, key=lambda rating: rating[0], default=(0, ""))
-    return _plain(text) if best else ""
-
-
-@cache
-def rows(page: str) -> Sequence[tuple[str, str]]:
-    """Each message of the page's tables, with the second column of its row. In messages, … stands for any text."""
-    return [
-        (words, text) for messages, text in _ROW.findall(page) for words in re.findall(r"`([^`]+)`", messages)
-    ]
-
-
-def _likeness(words: str, line: str) -> int:
-    """How many characters of a row's message are in this line; 0 if a part of the message is missing."""
-    parts = [part.strip() for part in words.split(_ANYTHING)]
-    position = 0
-    if not all(
-        part in line for part in parts
-    ):  # much faster than the patterns, which must still find whole words
-        return 0
-    for part in filter(None, parts):
-        match = re.compile(rf"(?:\b|(?=\W)){re.escape(part)}(?:\b|(?<=\W))").search(line, position)
-        if not match:
-            return 0
-        position = match.end()
-    return sum(map(len, parts))
-
-
-def _plain(text: str) -> str:
-    """Markdown as plain text. The target of a link follows in brackets."""
-    return _LINK.sub(_named, text).replace("**", "").replace("`", "").replace(r"\|", "|")
+    matches = (
+        (words, remedy)
+        for messages, remedy in _ROW.findall(page)
+        for words in re.findall(r"`([^`]+)`", messages)
+        if re.search(".*".join(re.escape(part.strip()) for part in words.split("…")), line)
+    )
+    _, remedy = max(matches, key=lambda match: len(match[0]), default=("", ""))
+    plain = _LINK.sub(_named, remedy).replace("**", "").replace("`", "").replace(r"\|", "|")
+    return Problem("stack", message, plain, "".join(_COMMAND.findall(remedy)[:1]))
 
 
 def _named(link: re.Match[str]) -> str:
+    """The words of a link, and its target in brackets."""
     words, target = link.groups()
-    if not target:
-        return str(words)
-    return f"{words} ({target if '://' in target else posixpath.normpath(posixpath.join(_FOLDER, target))})"
+    path = target if "://" in target else posixpath.normpath(f"docs/{target}")
+    return f"{words} ({path})" if target else str(words)

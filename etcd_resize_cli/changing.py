@@ -217,7 +217,7 @@ class Changer:
             client.delete_stack(StackName=stack.id)
         whole, watch = files.template(), files.template("watch.yaml")
         for line in (
-            *preview.summary(before, {**before, **requested}, changes, whole["Parameters"]),
+            *preview.summary(before, {**before, **requested}, changes),
             preview.cost(before, {**before, **requested}, whole, watch),
             "This was a dry run: nothing has changed.",
         ):

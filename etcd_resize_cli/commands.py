@@ -10,12 +10,15 @@ from argparse import Namespace
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace as changed
 from pathlib import Path
 
 from botocore.exceptions import ClientError
 from rich.console import Console
 
+from etcd_resize import errors
 from etcd_resize.model.outlook import AUTO
+from etcd_resize.model.steps import STATUS
 from etcd_resize_cli import (
     connecting,
     copied,
@@ -40,6 +43,7 @@ from etcd_resize_cli import (
 )
 from etcd_resize_cli.account import Account
 from etcd_resize_cli.advice import advice
+from etcd_resize_cli.attempts import Attempts
 from etcd_resize_cli.changing import Changer
 from etcd_resize_cli.findings import Situation
 from etcd_resize_cli.problem import Problem, own_options
@@ -73,9 +77,10 @@ def status(account: Account, name: str, arguments: Namespace) -> int:
     if change := report.change(stack.status):
         print(change)
     if report.has_failed(stack.status):
-        # the advice to repair a cluster is wrong when it is healthy again
-        reason = explaining.explained(account, stack.id, advises=not report.is_fine(situation.report))
-        print(reason.removesuffix("\nWhat to do: Run etcd-resize status."))
+        failed, page = last_failure(account.client("cloudformation"), stack.id), files.error_messages()
+        print(explaining.text(failed, page).removesuffix(f": {STATUS}"))
+        commands = (advice(failure.message, page).command for failure in failed)
+        situation = changed(situation, first=next(filter(None, commands), ""))
     if has_cluster:
         print("", *report.table(situation.report, situation.instances), sep="\n")
         if copy := report.newest_copy(situation.report):
@@ -84,17 +89,23 @@ def status(account: Account, name: str, arguments: Namespace) -> int:
             print(f"\n{newer}")
         if older := report.outdated(stack.outputs):
             print(f"\n{older}")
-    return _advise(situation, arguments)
+    return _advise(account, name, situation, arguments)
 
 
-def _advise(situation: Situation, arguments: Namespace) -> int:
-    """Say what is wrong, and the next command. Return the exit status."""
+def note(account: Account, name: str, typed: Sequence[str], error: str) -> None:
+    """Remember a command line for ``status``."""
+    with suppress(Problem):  # without a region
+        Attempts(connecting.folder_of(account, name)).note(typed, error)
+
+
+def _advise(account: Account, name: str, situation: Situation, arguments: Namespace) -> int:
+    """Say what is wrong, and the next command, unless that has not helped. Return the exit status."""
     known = findings.findings(situation)
-    for finding in known:
-        print(f"\n{finding.text}")
-        if not finding.command and (hint := advice(finding.text, files.error_messages())):
-            print(f"What to do: {hint}")
-    if command := findings.next_command(known, own_options(arguments)):
+    for problem in known:
+        print(f"\n{problem}")
+    if in_vain := Attempts(connecting.folder_of(account, name)).in_vain(known):
+        print(f"\n{in_vain}")
+    elif command := findings.next_command(known, own_options(arguments)):
         print(f"\nNext: {command}")
     return 0 if report.is_fine(situation.report) else 1
 
@@ -103,6 +114,7 @@ def _situation(account: Account, stack: Stack) -> Situation:
     """What the functions, EC2 and CloudFormation say of the cluster now."""
     health: findings.Report = {}
     looks: list[bool] = []
+    unreported = None
 
     def is_steady() -> bool:
         nonlocal health
@@ -113,7 +125,7 @@ def _situation(account: Account, stack: Stack) -> Situation:
     try:
         patiently(is_steady, STARTING_SECONDS)
     except Problem as problem:
-        health = {"text": [str(problem)]}
+        health, unreported = {}, errors.Problem(problem.kind, str(problem), command=problem.command)
     return Situation(
         report.while_changing(health) if stack.changes else health,
         members.instances(account, stack, managed=health.get("managed", ())),
@@ -121,6 +133,7 @@ def _situation(account: Account, stack: Stack) -> Situation:
         stack.parameters,
         members.alarms(account, stack),
         members.idle_schedules(account, stack),
+        errors.Problem("stack", health["text"][0]) if health and "state" not in health else unreported,
     )
 
 
@@ -324,7 +337,7 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     if report.is_fine(situation.report) and not (repairs or recovers or stack.status == STUCK):
         print(f"{name}: there is nothing to repair.")
     print(report.headline(name, situation.report))
-    return _advise(situation, arguments)
+    return _advise(account, name, situation, arguments)
 
 
 def _replace(account: Account, name: str, lost: str) -> None:
@@ -430,11 +443,10 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
         health = {} if failed else health_report(account, stack)
     except Problem as problem:  # a stack whose creation failed may not have this function
         # CloudFormation deletes the functions and their key also if this deletion fails
-        if repairing.HINT in str(problem) and not arguments.without_snapshot:
+        if (failed := problem.kind == "missing") and not arguments.without_snapshot:
             raise Problem(
                 f"nothing was deleted, because there would be no last snapshot: {problem}"
             ) from problem
-        failed = repairing.HINT in str(problem)
     _check_deletion(stack, health, without_snapshot=arguments.without_snapshot)
     failed = failed or bool(report.refusal(health))
     if arguments.without_snapshot and not failed:

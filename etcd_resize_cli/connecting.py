@@ -36,9 +36,18 @@ def downloaded(account: Account, stack: Stack) -> list[str]:
     )
 
 
+def folder_of(account: Account, name: str) -> Path:
+    """Where the user's files of a stack are."""
+    return (
+        Path(os.environ.get("XDG_CONFIG_HOME") or "~/.config").expanduser()
+        / "etcd-resize"
+        / account.region
+        / name
+    )
+
+
 def _folder(account: Account, stack: Stack) -> Path:
-    base = os.environ.get("XDG_CONFIG_HOME") or "~/.config"
-    folder = Path(base).expanduser() / "etcd-resize" / account.region / stack.name
+    folder = folder_of(account, stack.name)
     try:
         folder.mkdir(parents=True, exist_ok=True)
         folder.chmod(0o700)

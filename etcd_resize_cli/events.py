@@ -15,7 +15,7 @@ RETURNED = re.compile(r"Message returned: (.*) \(RequestId: [^)]*\)$", re.DOTALL
 PLAN = re.compile(r"plan: [^:]+: (?P<step>(?:wait: )?[^;]+)")
 """The function logs its plan before each step. It does the first step of the plan next."""
 IDS = re.compile(r" \([0-9a-f]{12,16}\)")
-SAME_NAME = re.compile(r"from (\S+) to \1$")
+SAME_NAME = re.compile(r"(\S+) (\([0-9a-f]{12,16}\))(.* )\1 (?!\2)\([0-9a-f]{12,16}\)")
 """While a member is replaced, the old and the new one have the same name."""
 MEMBER = re.compile(r"-Member(\d)-\w+$")
 """The end of the name that CloudFormation gives to the nested stack of a member."""
@@ -66,5 +66,5 @@ def step(line: str) -> tuple[str, bool]:
     match = PLAN.search(line)
     if not match or match["step"].strip() == "done":
         return "", False
-    text = SAME_NAME.sub(r"from the old \1 to the new one", IDS.sub("", match["step"].strip()))
+    text = IDS.sub("", SAME_NAME.sub(r"the old \1\3the new one", match["step"].strip()))
     return text.removeprefix("wait: "), text.startswith("wait: ")

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from etcd_resize.model.instance import UNTUNED
 from etcd_resize.model.records import AUTOMATIC, AutomaticReplacement
 from etcd_resize_cli import costs
 
@@ -13,29 +14,26 @@ ResourceChange = Mapping[str, Any]
 """An entry ``ResourceChange`` of CloudFormation's ``DescribeChangeSet``."""
 MEMBER = re.compile(r"Member(\d)")
 """The nested stack of a member. Each change set lists all of them, also those in which nothing changes."""
-FOR_NEW_MEMBERS = "Applies to new members."
-"""The template's description of a parameter ends with this if running members keep their value."""
+FOR_NEW_MEMBERS = {
+    *("ImageId", "InstanceType", "VolumeSize", "Dialect", "BaseUserData", "PrometheusSecurityGroupId"),
+    *("EtcdVersion", "EtcdRelease", "EtcdImage", *UNTUNED),
+}
+"""The parameters of which running members keep their value."""
 
 
 def summary(
-    before: Mapping[str, str],
-    after: Mapping[str, str],
-    changes: Sequence[ResourceChange],
-    described: Mapping[str, Any],
+    before: Mapping[str, str], after: Mapping[str, str], changes: Sequence[ResourceChange]
 ) -> Iterator[str]:
     """What happens to members, parameters and other resources, one line each.
 
-    ``before``: the parameters of the stack, empty for a new one. ``described``: the template's section ``Parameters``.
+    ``before``: the parameters of the stack, empty for a new one.
     """
     yield from _members(before, after, changes) or ["no member joins, leaves or is replaced"]
     if before and _authorities(before) != _authorities(after):
         yield "restarted, one after the other: the etcd of each member, which trusts other certificate authorities then"
     for name in sorted(name for name in before.keys() & after.keys() if before[name] != after[name]):
-        later = described.get(name, {}).get("Description", "").endswith(FOR_NEW_MEMBERS)
-        yield (
-            f"{name}: {before[name] or 'empty'} → {after[name] or 'empty'}"
-            + (", for new members only" if later else "")
-        )
+        later = ", for new members only" if name in FOR_NEW_MEMBERS else ""
+        yield f"{name}: {before[name] or 'empty'} → {after[name] or 'empty'}{later}"
     remaining = [change for change in changes if not MEMBER.fullmatch(change["LogicalResourceId"])]
     for verb, key, value in (
         ("created", "Action", "Add"),

@@ -5,9 +5,18 @@ from __future__ import annotations
 import shlex
 from argparse import Namespace
 
+from etcd_resize.errors import Kind
+
 
 class Problem(Exception):
-    """What went wrong, in one message that says what to do."""
+    """What went wrong, in one message that says what to do.
+
+    ``kind`` and ``command`` are those of ``etcd_resize.errors.Problem``.
+    """
+
+    def __init__(self, text: str, kind: Kind = "refused", command: str = "") -> None:
+        super().__init__(text)
+        self.kind, self.command = kind, command
 
 
 def own_options(arguments: Namespace) -> str:

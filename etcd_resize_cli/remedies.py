@@ -8,12 +8,12 @@ from functools import partial
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.errors import Retryable
+from etcd_resize.errors import REPAIR, Retryable
 from etcd_resize.model.cluster import CORRUPT, hex_id
 from etcd_resize.planning.rules import next_leader
 from etcd_resize_cli import findings, members
 from etcd_resize_cli.account import Account
-from etcd_resize_cli.findings import REPAIR, Situation
+from etcd_resize_cli.findings import Situation
 from etcd_resize_cli.problem import Problem
 from etcd_resize_cli.repairing import RENEW, Repair, StoredState
 from etcd_resize_cli.stacks import Stack, invoke
@@ -55,17 +55,19 @@ def _repairs_of_etcd(account: Account, stack: Stack, situation: Situation) -> It
         member["id"]: f"{findings.label(member)} does not answer, and is not of this stack"
         for member in findings.removable(situation)
     }
-    unwanted |= dict.fromkeys(findings.corrupt_members(situation.report), "its data differ")
+    unwanted |= dict.fromkeys(
+        filter(None, findings.concerned(situation.report, "corrupt")), "its data differ"
+    )
     for identity, reason in unwanted.items():
         yield Repair(
             f"remove the member {identity}, because {reason}", partial(_remove, account, stack, identity)
         )
-    if findings.is_full(situation.report) and findings.has_free_space(situation.report):
+    if findings.concerned(situation.report, "no-space") and findings.has_free_space(situation.report):
         yield Repair(
             "defragment the databases one after the other, and turn off the alarm NOSPACE",
             lambda: invoke(account, f"{stack.name}-etcd-upkeep", {"action": "defragment"}),
         )
-    if findings.expires(situation.report):
+    if findings.concerned(situation.report, "certificate"):
         yield Repair("renew the certificates", lambda: invoke(account, f"{stack.name}-etcd-resize", RENEW))
 
 

@@ -30,8 +30,6 @@ from etcd_resize_cli.problem import Problem
 from etcd_resize_cli.stacks import STUCK, Stack, invoke
 
 AUTHORITY, FUNCTION = "pki/authority", "pki/function"
-HINT = "run etcd-resize repair"
-"""The functions say this in each error message about a missing object."""
 RENEW = {"renew": True}
 """The event with which the function renews certificates, and makes its own if that is missing."""
 AT_ONCE = 1000

@@ -2,43 +2,31 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Mapping
+from dataclasses import asdict
 from typing import Any
 
+from etcd_resize_cli.earlier import problems
 from etcd_resize_cli.findings import Instance, Report, host
 
 MIB = 1024 * 1024
 HOURS = 2
 """From so many hours on, an age is given in hours."""
-PASSING = re.compile(
-    r" is a learner|is in the cluster, and no stack knows it$|should be in the cluster, and is not$"
-    r"|^\d+ members are wanted, "
-)
-"""Problems that a change of the stack causes, and that end with it."""
-REFUSAL = re.compile(r"cannot take snapshots or change members|etcd (asks for a user|does not (accept|let))")
-"""How the problems begin that are about the functions' user in etcd."""
+PASSING = {"learner", "ghost", "stray", "size"}
+"""The kinds of problems that a change of the stack causes, and that end with it."""
 
 
 def while_changing(report: Report) -> Report:
     """The report without the problems that members cause while they join or leave."""
     if "state" not in report:
         return report
-    joining = tuple(f"({member['id']}): " for member in report["members"] if member["learner"])
-    problems = [
-        problem
-        for problem in report.get("problems", ())
-        if not (PASSING.search(problem) or any(member in problem for member in joining))
+    joining = {member["id"] for member in report["members"] if member["learner"]}
+    lasting = [
+        it for it in problems(report, "problems") if it.kind not in PASSING and it.member not in joining
     ]
-    fine = report["state"] == "degraded" and not problems
-    return {
-        **report,
-        "state": "healthy" if fine else report["state"],
-        "wanted": len(report["members"]),
-        "problems": problems,
-        "strays": (),
-        "ghosts": (),
-    }
+    state = "healthy" if report["state"] == "degraded" and not lasting else report["state"]
+    values = {"problems": [*map(asdict, lasting)], "warnings": [*map(asdict, problems(report, "warnings"))]}
+    return {**report, "state": state, "wanted": len(report["members"]), "findings": values}
 
 
 def has_no_access(report: Report) -> bool:
@@ -172,7 +160,7 @@ def unhealthy_voters(report: Report) -> list[str]:
 
 def refusal(report: Report) -> str:
     """Why etcd does not let the functions take snapshots or change members; empty if it does."""
-    return next((text for text in report.get("problems", ()) if REFUSAL.match(text)), "")
+    return next((str(it) for it in problems(report, "problems") if it.kind in {"login", "password"}), "")
 
 
 def foreign_voters(report: Report) -> list[str]:

@@ -169,13 +169,18 @@ def invoke(account: Account, function: str, event: Mapping[str, Any]) -> dict[st
     except client.exceptions.ResourceNotFoundException as missing:
         raise Problem(
             f"there is no function {function}: if the first deploy has failed, or if an earlier release has made the"
-            " stack, run etcd-resize deploy"
+            " stack, run etcd-resize deploy",
+            command="etcd-resize deploy",
         ) from missing
     payload = json.loads(answer["Payload"].read())
     if "FunctionError" in answer:
         text = payload.get("errorMessage", payload)
-        refused = isinstance(getattr(errors, payload.get("errorType", ""), None), type)
-        raise Problem(text if refused else f"{function} failed: {text}")
+        error = getattr(errors, payload.get("errorType", ""), None)
+        if isinstance(error, type) and issubclass(error, errors.EtcdResizeError):
+            raise Problem(text, error.kind, error.command)
+        raise Problem(
+            f"{function} failed: {text}", command=f"etcd-resize logs {function.rsplit('-', maxsplit=1)[-1]}"
+        )
     return dict(payload)
 
 

@@ -28,7 +28,7 @@ def steps(current: str, versions: Sequence[str]) -> list[str]:
         step = releases.next_step(goal, [current])
         if releases.parse(step) == releases.parse(current):
             raise Problem(
-                releases.obstacle(goal, [current]) or f"there is no way from etcd {current} to {goal}"
+                str(releases.obstacle(goal, [current]) or f"there is no way from etcd {current} to {goal}")
             )
         current = step
         commands.append(by_version.get(releases.parse(step), step))

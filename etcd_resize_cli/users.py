@@ -41,7 +41,7 @@ def _ask(account: Account, stack: Stack, action: str, **event: str) -> dict[str,
     try:
         return invoke(account, f"{stack.name}-etcd-upkeep", {"action": action, **event})
     except Problem as problem:
-        if "the event must be" not in str(problem):
+        if problem.kind != "invalid":  # an action that the function does not know
             raise
         raise Problem("an earlier release has made this stack: run etcd-resize deploy first") from problem
 

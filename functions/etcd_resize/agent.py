@@ -43,14 +43,16 @@ def reach(urls: Iterable[str]) -> None:
         try:
             _read_a_byte(url) if _SIGNED in url else _connect(url)
         except OSError as problem:
-            needed = (
-                f"cannot read the bucket from the subnets {os.environ['SUBNETS']} ({problem}): set RouteTableIds to"
-                " their route tables, as etcd-resize vpc prints them"
-                if _SIGNED in url
-                else f"cannot reach {host} from the subnets {os.environ['SUBNETS']}: set SubnetIds to private subnets"
-                " with a NAT gateway, or PublicAddresses=on in public ones"
+            subnets = f"from the subnets {os.environ['SUBNETS']}"
+            if _SIGNED in url:
+                remedy = "set RouteTableIds as etcd-resize vpc prints them, or correct the policy of their S3 endpoint"
+                raise Refused(
+                    f"new instances cannot read the bucket {subnets} ({problem})", remedy
+                ) from problem
+            remedy = (
+                "set SubnetIds to private subnets with a NAT gateway, or PublicAddresses=on in public ones"
             )
-            raise Refused(f"new instances {needed}") from problem
+            raise Refused(f"new instances cannot reach {host} {subnets}", remedy) from problem
 
 
 def _read_a_byte(url: str) -> None:
@@ -112,7 +114,7 @@ class Agent:
             ) from problem
         last = answer.rstrip().rpartition("\n")[2]
         if last != "taken":
-            raise Retryable(f"cannot configure {name}: {last or 'it gave no answer'}")
+            raise Retryable(f"cannot configure {name}: {last or 'it gave no answer'}", "replace this member")
 
 
 def to_join(initial_cluster: str, state: str, pem: str = "", restore: str = "", token: str = "") -> str:

@@ -16,7 +16,7 @@ from etcd_resize.aws import Forbidden
 from etcd_resize.certificates import change_authority, name_members, revoke
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import ClusterProperties, Request
-from etcd_resize.errors import GaveUp, Missing, OutOfTime, Refused, Retryable, Unreached
+from etcd_resize.errors import REPAIR, GaveUp, Missing, OutOfTime, Refused, Retryable, Unreached
 from etcd_resize.model.cluster import ClusterView, DesiredMember, Identity, hex_id
 from etcd_resize.model.instance import PROGRAMS, READY, SILENT, InstanceStatus
 from etcd_resize.model.records import CLEAN_UP, ManagedMember, State, stack_name
@@ -32,8 +32,6 @@ GOODBYE_SECONDS = 5.0
 """How long the deletion of a stack waits for a cluster whose members do not answer."""
 LOOK_SECONDS = 0.5
 """Pause between two tries to reach the cluster."""
-ALIVE = "TLS: "
-"""How it is told that a member answers, but that it and the function do not accept each other's certificates."""
 
 logger = logging.getLogger(__name__)
 
@@ -76,7 +74,7 @@ def delete_cluster(actions: Actions) -> None:
     lock, state = actions.lock, actions.lock.state
     if state.recovery.unfinished and not state.deleting:
         raise Refused(
-            "the data of the cluster is only on its instances: run etcd-resize repair, then delete it"
+            "the data of the cluster is only on its instances", "run etcd-resize repair, then delete it"
         )
     if state.has_data and not state.deleting:
         _take_last_snapshot(actions)
@@ -111,8 +109,8 @@ def _refuse_in_update(actions: Actions) -> None:
         return
     if status == CLEAN_UP:
         raise Refused(
-            "the stack got another template, which would delete its cluster: to get the data back, create a new"
-            f" stack with RestoreFrom={actions.stored}"
+            "the stack got another template, which would delete its cluster",
+            f"to get the data back, create a new stack with RestoreFrom={actions.stored}",
         )
 
 
@@ -132,8 +130,8 @@ def _take_last_snapshot(actions: Actions) -> None:
             raise
         except Retryable as silence:
             if clock.monotonic() >= patience:
-                if ALIVE in silence.whole:
-                    raise Refused(f"cannot take the last snapshot: {silence.whole}") from silence
+                if silence.problem.kind == "certificate":
+                    raise silence.within("cannot take the last snapshot") from silence
                 _refuse_for_stopped(actions)
                 logger.warning("there is no last snapshot: %s", silence)
                 return
@@ -159,14 +157,14 @@ def _refuse_for_stopped(actions: Actions) -> None:
     try:
         states = {instance: actions.services.instances.condition(instance).state for instance in instances}
     except Forbidden as reason:
-        raise Refused(f"cannot take the last snapshot, and instances may be stopped: {reason}") from reason
+        raise reason.within("cannot take the last snapshot, and instances may be stopped") from reason
     except Refused as reason:
         logger.warning("whether instances are stopped is not known: %s", reason)
         return
     if stopped := ", ".join(
         instance for instance, state in states.items() if state in {"stopping", "stopped"}
     ):
-        raise Refused(f"cannot take the last snapshot, because instances are stopped: start {stopped}")
+        raise Refused("cannot take the last snapshot, because instances are stopped", f"start {stopped}")
 
 
 def _refuse_for_others(view: ClusterView, actions: Actions) -> None:
@@ -178,8 +176,9 @@ def _refuse_for_others(view: ClusterView, actions: Actions) -> None:
     foreign = [member for member in view.voters if member.health.serving and not member.hosts & own_hosts]
     if foreign and view.has_quorum:
         raise Refused(
-            f"{labels(foreign)} would lose the quorum: delete the stack of these members, then run etcd-resize delete"
-            f" --without-snapshot. The last snapshot is {actions.stored}"
+            f"{labels(foreign)} would lose the quorum",
+            f"delete the stack of these members, then run etcd-resize delete"
+            f" --without-snapshot. The last snapshot is {actions.stored}",
         )
 
 
@@ -295,9 +294,7 @@ class ClusterEvent:
             self.actions.loop(None).carry_out([Protect(desired.instance) for desired in leaving])
         except (Refused, Retryable) as problem:
             names = ", ".join(desired.identity.name for desired in leaving)
-            raise Refused(
-                f"{reason}; {names} may still vote, so fix this, then continue the rollback"
-            ) from problem
+            raise Refused(f"{reason}; {names} may still vote", f"fix this, then run {REPAIR}") from problem
 
     @cached_property
     def _listed(self) -> tuple[DesiredMember, ...]:
@@ -335,7 +332,7 @@ class ClusterEvent:
         except OutOfTime:
             raise
         except GaveUp as reason:
-            raise Refused(f"{reason}{self._last_line()}") from reason
+            raise Refused(reason.problem.text + self._last_line(), reason.problem.remedy) from reason
         if observed.view:  # None if there is no cluster
             revoke(self._services, self._access, gateway, observed.view, self._lock.state)
             self._accept(observed.view)
@@ -427,7 +424,8 @@ class ClusterEvent:
         elif state.cluster_id != view.cluster_id:
             raise Refused(
                 f"the endpoints belong to the cluster {hex_id(view.cluster_id)}, but {self._request.cluster} is"
-                f" {hex_id(state.cluster_id)}: correct ExistingEndpoints"
+                f" {hex_id(state.cluster_id)}",
+                "correct ExistingEndpoints",
             )
         return view
 

@@ -135,6 +135,9 @@ class Problems:
 class Refused(EtcdResizeError):
     """The change is unsafe, or it did not become possible in time. The step that was refused has changed nothing."""
 
+    def __init__(self, text: str, remedy: str) -> None:
+        super().__init__(text, remedy)
+
 
 class Missing(Refused):
     """Somebody has deleted objects of the stored state. Nothing may be concluded from that, and nothing changed."""

@@ -56,7 +56,7 @@ def _downloaded(services: Services, url: str, release: Release) -> bytes:
     except (OSError, ValueError) as problem:
         where = url.partition("?")[0]
         raise Refused(
-            f"cannot download etcd from {where} ({problem}): deploy again, or set EtcdRelease to a mirror"
+            f"cannot download etcd from {where} ({problem})", "deploy again, or set EtcdRelease to a mirror"
         ) from problem
 
 
@@ -96,8 +96,8 @@ def _create(services: Services, request: Request, properties: MemberProperties) 
     state, _ = services.state_store.state(properties.settings)
     if request.action == "Update" and state.cluster_id and not state.accepted:
         raise Refused(
-            "an update to another release cannot replace members: deploy it with the old colours first, then replace"
-            " them"
+            "an update to another release cannot replace members",
+            "deploy it with the old colours first, then replace them",
         )
     stored = kept_settings(services, properties.settings)
     access = Access.by(services, stored)
@@ -115,7 +115,7 @@ def _create(services: Services, request: Request, properties: MemberProperties) 
             spec, release=provided_archive(services, settings.cluster, spec.release, stored.architecture)
         )
     if obstacle := releases.obstacle(spec.version, [version] if version else []):
-        raise Refused(f"{identity.name} cannot {'join' if version else 'start a cluster'}: {obstacle}")
+        raise obstacle.within(f"{identity.name} cannot {'join' if version else 'start a cluster'}")
     answered = {
         "Name": identity.name,
         **dict(settings.instance),

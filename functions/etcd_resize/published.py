@@ -48,11 +48,11 @@ def checksums(version: str, folder: str = releases.FOLDER) -> Mapping[str, str]:
     except (OSError, HTTPException) as problem:
         if isinstance(problem, HTTPError) and problem.code == HTTPStatus.NOT_FOUND:
             raise Unpublished(
-                f"etcd has no release {version}, because there is no {url}: name another one"
+                f"etcd has no release {version}, because there is no {url}", "name another one"
             ) from problem
         raise Refused(f"cannot read {url} ({problem})", "try again later") from problem
     except ValueError as problem:
-        raise Unpublished(f"{url} {problem}: name another release, or try again later") from problem
+        raise Unpublished(f"{url} {problem}", "name another release, or try again later") from problem
 
 
 def newer(version: str, known: Archives = releases.ARCHIVES) -> Archives:

@@ -95,8 +95,8 @@ def handle(services: Services, event: Mapping[str, Any], budget: float) -> Reply
 class _WorksElsewhere(Refused):
     """The cluster works without any member of this stack."""
 
-    def __init__(self, reason: str, view: ClusterView) -> None:
-        super().__init__(reason)
+    def __init__(self, reason: str, remedy: str, view: ClusterView) -> None:
+        super().__init__(reason, remedy)
         self.view = view
 
 
@@ -111,7 +111,7 @@ class _Recovery:
         settings, last = self._access.settings, state.recovery
         if last.unfinished and last.run != asked.run and services.clock.time() - last.seen < ALIVE_SECONDS:
             raise Refused(
-                "another etcd-resize repair or restore runs, or has just ended: run this again in a minute"
+                "another etcd-resize repair or restore runs, or has just ended", "run this again in a minute"
             )
         _refuse_for_others(settings.endpoints, has_quorum=True)
         self._before = state
@@ -158,7 +158,7 @@ class _Recovery:
         if (self.restoration or not works) and (
             obstacle := release_obstacle(remains.answering, has_quorum=works)
         ):
-            raise Refused(obstacle)
+            raise obstacle
         if self.restoration and works:
             self._access.connected(state.endpoints).authorize()
         return view, remains
@@ -249,7 +249,7 @@ class _Recovery:
             self._write(replace(lock.state, cluster_id=view.cluster_id))  # type: ignore[union-attr]
             return self._join(self._resting())
         if self._asked.lossless:
-            raise Refused("the cluster has just lost its quorum: run etcd-resize repair again")
+            raise Refused("the cluster has just lost its quorum", "run etcd-resize repair again")
         if view and works and remains.older:
             take(services, self._gateway(), access.settings.cluster, snapshot_source(view), "last-")
         elif works:
@@ -279,7 +279,7 @@ class _Recovery:
         statuses = {name: remains.statuses[member.identity] for name, member in members.items()}
         newest = max(statuses, key=lambda name: (statuses[name].revision, name == leader), default="")
         if not newest or newest in remains.older:
-            raise Refused("no instance can upload the newest data")
+            raise Refused("no instance can upload the newest data", "see docs/lost-quorum.md")
         moment = datetime.fromtimestamp(self._services.clock.time(), UTC)
         name = f"last-{moment:%Y%m%dT%H%M%SZ}-r{statuses[newest].revision}-{newest}"
         chunks = self._services.restore_folder.joined(self._data.uploaded(members[newest]))
@@ -361,10 +361,13 @@ class _Recovery:
         ]
         sources, restoration, _ = self._restorations.newest(candidates, self._last(self._before))
         if not sources and tried:
-            raise Refused(f"{tried[-1].identity.name} cannot begin with its data, and there is no other")
+            raise Refused(
+                f"{tried[-1].identity.name} cannot begin with its data, and there is no other",
+                "see docs/lost-quorum.md",
+            )
         if (sources[0].revision if sources else 0) < (asked.least or 0):
             raise Refused(
-                f"the data of revision {asked.least} is no longer there: run etcd-resize repair again"
+                f"the data of revision {asked.least} is no longer there", "run etcd-resize repair again"
             )
         if not sources or restoration:
             return next(iter(sources), None), restoration, None
@@ -478,8 +481,8 @@ class _Recovery:
             serving = {host for member in view.members if member.health.serving for host in member.hosts}
             if others and not serving & state.quotas.keys():
                 raise _WorksElsewhere(
-                    f"others have members in this cluster ({', '.join(others)}): it works with its newest data, so run"
-                    " etcd-resize repair",
+                    f"others have members in this cluster ({', '.join(others)}): it works with its newest data",
+                    "run etcd-resize repair",
                     view,
                 )
         elif view:
@@ -545,4 +548,4 @@ def _refuse_for_others(others: Collection[str], *, has_quorum: bool) -> None:
             advice = (
                 "start them again, or restore the newest snapshot with --stack and the name of a new stack"
             )
-        raise Refused(f"others have members in this cluster ({', '.join(others)}): {advice}")
+        raise Refused(f"others have members in this cluster ({', '.join(others)})", advice)

@@ -12,12 +12,13 @@ from etcd_resize.cloudformation import response
 from etcd_resize.errors import REPAIR, REPLACE_ALL, Kind, Problem
 from etcd_resize.model.cluster import (
     CORRUPT,
-    UNKNOWN,
+    LATE,
     ClusterView,
     DesiredMember,
     Identity,
     Member,
     Tried,
+    alarmed,
     hex_id,
     quorum,
 )
@@ -32,7 +33,6 @@ HEALTHY, DEGRADED, UNAVAILABLE = "healthy", "degraded", "unavailable"
 DAY_SECONDS = 86400.0
 WARNING_DAYS = 30.0
 """The report warns of a certificate that expires in fewer days. The alarm of watch.yaml has the same number."""
-LATE = "no answer in time"
 SNAPSHOT = "etcd-resize snapshot"
 
 
@@ -254,29 +254,20 @@ def judge(observed: Observations) -> Report:
     ghosts = tuple(member for member, managed in own if str(managed.listed) not in state.accepted[0])
     listed = (managed.listed for managed in state.members)
     strays = tuple(own for own in listed if view and view.has_quorum and not view.at(own.identity.peer_url))
-    problems = (
-        *_lost(observed),
-        *_problems(observed, members),
-        *(
-            Problem(
-                "ghost", f"{ghost.label} is in the cluster, and no stack knows it", member=hex_id(ghost.id)
-            )
-            for ghost in ghosts
-        ),
-        *(
-            Problem(
-                "stray", f"{_place(stray)} should be in the cluster, and is not", member=stray.identity.name
-            )
-            for stray in strays
-        ),
-        *filter(None, [observed.problem]),
-    )
+    problems = [*_lost(observed), *_problems(observed, members)]
+    for ghost in ghosts:
+        text = f"{ghost.label} is in the cluster, and no stack knows it"
+        problems.append(Problem("ghost", text, member=hex_id(ghost.id)))
+    for stray in strays:
+        text = f"{_place(stray)} should be in the cluster, and is not"
+        problems.append(Problem("stray", text, member=stray.identity.name))
+    problems += filter(None, [observed.problem])
     if not problems and len(own) != size:
-        problems = (Problem("size", f"{size} members are wanted, and {len(own)} are there"),)
+        problems = [Problem("size", f"{size} members are wanted, and {len(own)} are there")]
     serves = view.has_quorum if view else observed.locked_out
     verdict = UNAVAILABLE if not serves else DEGRADED if problems else HEALTHY
     used, warnings = _snapshot_used(observed), tuple(_warnings(members, observed))
-    return Report(observed, verdict, size, len(own), members, ghosts, strays, used, problems, warnings)
+    return Report(observed, verdict, size, len(own), members, ghosts, strays, used, (*problems,), warnings)
 
 
 def _own_days(observed: Observations) -> float | None:
@@ -364,14 +355,10 @@ def _problems(observed: Observations, members: Sequence[MemberReport]) -> Iterab
     if not (view := observed.view):
         return
     if not view.has_quorum:
-        yield Problem(
-            "quorum", "no quorum: nothing can be written, and no member added or removed", "", REPAIR
-        )
+        yield Problem("quorum", "no quorum: nothing can be written, and no member added or removed")
     for alarm in view.alarms:
         kind: Kind = "corrupt" if alarm in view.raised(CORRUPT) else "no-space"
-        yield Problem(
-            kind, f"alarm {alarm}", member="" if alarm.endswith(UNKNOWN) else alarm.split()[-1].strip("()")
-        )
+        yield Problem(kind, f"alarm {alarm}", member=alarmed(alarm))
     for seen in members:
         if not seen.healthy:
             kind = "data-gone" if seen.data_gone else "slow" if seen.problem == LATE else "unhealthy"

@@ -49,10 +49,10 @@ class Restorations:
             quota_obstacle(settings.quota, described.size)
             or releases.data_obstacle(self.version, described.version, source)
             or login_obstacle(described.admins, settings.user, tls=settings.trust is not None)
-            or (described.admins and settings.user and self._wrong_password(described, advice))
+            or (self._wrong_password(described, advice) if described.admins and settings.user else None)
         )
         if obstacle:
-            raise Refused(f"cannot restore {uri}: {obstacle}")
+            raise obstacle.within(f"cannot restore {uri}")
         return self.of_member([uri])
 
     def of_this_cluster(self, uri: str) -> tuple[Restoration, Survey]:
@@ -65,8 +65,8 @@ class Restorations:
         if not any(map(self.services.state_store.member, members)):
             names = ", ".join(member.name for member in members)
             raise Refused(
-                f"{uri} is of another cluster, whose members are {names}: bring it into a new stack, with --stack and"
-                " another name"
+                f"{uri} is of another cluster, whose members are {names}",
+                "bring it into a new stack, with --stack and another name",
             )
         return restoration, survey
 
@@ -108,7 +108,9 @@ class Restorations:
             except Refused as reason:
                 sources[index] = replace(source, problem=reason.whole)
         if unfit := [source for source in sources if source.uri != last.origin]:
-            raise Refused(f"no member has its data any more, and {unfit[0].problem}")
+            raise Refused(
+                f"no member has its data any more, and {unfit[0].problem}", "restore another snapshot"
+            )
         return [], None, None
 
     def last_members(self) -> tuple[str, ...]:
@@ -124,11 +126,11 @@ class Restorations:
         except Refused as reason:
             return Source("", uri, until=time_of(uri), problem=reason.whole)
 
-    def _wrong_password(self, restoration: Restoration, advice: str) -> str:
+    def _wrong_password(self, restoration: Restoration, advice: str) -> Refused | None:
         import bcrypt  # noqa: PLC0415 - few events need it
 
         password = self.services.secrets.secret(self.settings.secret).encode()
         hashed = dict(restoration.passwords)[self.settings.user].encode()
         if hashed and bcrypt.checkpw(password[:BCRYPT_BYTES], hashed):
-            return ""
-        return f"its user {self.settings.user} has another password: {advice}"
+            return None
+        return Refused(f"its user {self.settings.user} has another password", advice)

@@ -19,7 +19,7 @@ from etcd_resize.aws.copy_bucket import CopyBucket
 from etcd_resize.aws.ec2 import Images, Instances
 from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.aws.services import Function, Secrets, Stacks
-from etcd_resize.errors import LockedOut, Refused, Retryable, Unanswered, Unreached
+from etcd_resize.errors import LockedOut, Problem, Refused, Retryable, Unanswered, Unreached
 from etcd_resize.model.cluster import NO_SPACE, ClusterView, Credentials, Examined, Identity, Member, User
 from etcd_resize.model.instance import Archives, InstanceStatus
 from etcd_resize.model.records import restored
@@ -117,11 +117,10 @@ class Members:
 
 def result(answer: Mapping[str, Any]) -> Any:
     """The result in an answer. Raises the error in it, if there is one."""
-    if "refused" in answer:
-        raise (LockedOut if answer.get("locked_out") else Refused)(answer["refused"])
-    if "retry" in answer:
-        raise Retryable(answer["retry"])
-    return answer["answer"]
+    if (text := answer.get("refused", answer.get("retry"))) is None:
+        return answer["answer"]
+    error = Retryable if "retry" in answer else LockedOut if answer.get("locked_out") else Refused
+    raise error.of(restored(Problem, answer.get("problem", {"kind": error.kind, "text": text})))
 
 
 def _statuses(identities: Sequence[Identity], answers: Iterable[Any]) -> dict[Identity, InstanceStatus]:

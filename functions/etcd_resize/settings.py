@@ -96,7 +96,7 @@ def _patiently(services: Services, call: Callable[[], _T]) -> _T:
             return call()
         except (Forbidden, Retryable) as problem:
             if services.clock.monotonic() >= end:
-                raise Refused(problem.whole) from problem
+                raise Refused.of(problem.problem) from problem
         services.clock.sleep(PAUSE)
 
 
@@ -197,7 +197,7 @@ def handle(services: Services, request: Request, budget: float) -> Answer:
     settings, prefix = request.properties, request.prefix
     if request.action == "Update" and request.previous_physical_id != prefix:
         was = request.previous_physical_id.partition("/")[0]
-        raise Refused(f"ClusterName cannot be changed: set it to {was} again")
+        raise Refused("ClusterName cannot be changed", f"set it to {was} again")
     before, latest_event = _take_turn(services, request)
     last = in_force(services, request, settings, before)
     if before and before.properties == request.raw:
@@ -283,7 +283,8 @@ def _check_release(settings: Settings, before: KeptSettings | None) -> None:
     if tuple(map(int, newer.split("."))) > settings.made_by:
         older = ".".join(map(str, settings.made_by))
         raise Refused(
-            f"this stack was deployed with release {newer}, and this is release {older}: update your checkout"
+            f"this stack was deployed with release {newer}, and this is release {older}",
+            "update your checkout",
         )
 
 
@@ -321,7 +322,7 @@ def _checked(
         if records and (
             obstacle := stored_state.earlier_obstacle(settings.cluster, request.stack_id, records, view)
         ):
-            raise Refused(obstacle)
+            raise obstacle
         version = view.version
         warnings.append(_check_v2(access, state, now, view, changes=changes))
     longest = Identity(
@@ -362,10 +363,10 @@ def _check_v2(access: Access, state: State, now: KeptSettings, view: ClusterView
         serving = access.connected(access.serving(state)).examine(view.cluster_id, "", "").serving_v2
     except Retryable as reason:
         if upgrades:
-            raise Refused(reason.whole) from reason
+            raise Refused.of(reason.problem) from reason
         return ""
     if serving and upgrades:
-        raise Refused(v2_api.refusal(serving))
+        raise v2_api.refusal(serving)
     return v2_api.warning(serving, new, userdata.configuring(settings.base))
 
 
@@ -470,13 +471,13 @@ def _check_tls(settings: Settings, state: State, adopted: str) -> None:
     """
     if state.members and adopted and settings.trust and not settings.trust.adopted:
         raise Refused(
-            f"the members have certificates of the authority at {adopted}: set ExistingTlsBucketKey and"
-            " ExistingEndpoints again"
+            f"the members have certificates of the authority at {adopted}",
+            "set ExistingTlsBucketKey and ExistingEndpoints again",
         )
     speaks = {managed.listed.identity.tls for managed in state.members}
     if speaks and speaks != {settings.trust is not None}:
         current = "on" if True in speaks else "off"
-        raise Refused(f"Tls cannot be changed: set Tls={current} again, or create a new cluster")
+        raise Refused("Tls cannot be changed", f"set Tls={current} again, or create a new cluster")
 
 
 def _check_restore(settings: Settings, state: State, before: str | None) -> None:
@@ -486,8 +487,8 @@ def _check_restore(settings: Settings, state: State, before: str | None) -> None
     """
     if state.cluster_id and settings.restore_from and before not in (None, settings.restore_from):
         raise Refused(
-            "RestoreFrom is only for a new cluster, and this stack has one: leave it out, and create another stack from"
-            " the snapshot"
+            "RestoreFrom is only for a new cluster, and this stack has one",
+            "leave it out, and create another stack from the snapshot",
         )
 
 
@@ -509,7 +510,7 @@ def _check_volume(settings: Settings, state: State, now: KeptSettings) -> None:
         after[name] == before.get(name, after[name]) for name in ("VolumeSize", "QuotaBackendBytes")
     )
     if not (state.members and unchanged) and (problem := volume_obstacle(settings.volume, settings.quota)):
-        raise Refused(problem)
+        raise problem
 
 
 def _look(
@@ -540,7 +541,7 @@ def _look(
     try:
         return loop.run(look, plan)
     except GaveUp as reason:
-        raise Refused(str(reason)) from reason
+        raise Refused.of(reason.problem) from reason
 
 
 def _check_forgotten(services: Services, stack_id: str) -> None:
@@ -557,6 +558,6 @@ def _check_forgotten(services: Services, stack_id: str) -> None:
         return
     if snapshot:
         raise Refused(
-            f"the last stack {name} failed before it had restored its snapshot: set RestoreFrom={snapshot}, or for an"
-            f" empty cluster RestoreFrom={EMPTY}"
+            f"the last stack {name} failed before it had restored its snapshot",
+            f"set RestoreFrom={snapshot}, or for an empty cluster RestoreFrom={EMPTY}",
         )

@@ -36,6 +36,7 @@ from etcd_resize.model.cluster import Identity, Member
 from etcd_resize.model.instance import InstanceStatus
 from etcd_resize.model.records import LatestEvent, ManagedMember, Recovery, State, cluster_token
 from etcd_resize.model.steps import (
+    STATUS,
     AddLearner,
     Clock,
     Defragment,
@@ -100,7 +101,9 @@ class Loop:
             try:
                 observed = look()
             except Retryable as silence:
-                self._wait(Wait("silence", str(silence), HEALTH_PATIENCE))
+                self._wait(
+                    Wait("silence", silence.problem.text, HEALTH_PATIENCE, remedy=silence.problem.remedy)
+                )
                 continue
             current_plan = plan(observed, self.progress)
             self._print(current_plan)
@@ -111,10 +114,11 @@ class Loop:
                 for step in _first(current_plan.steps):
                     self._take(step)
             except Retryable as obstacle:
+                wait = Wait("retry", obstacle.problem.text, remedy=obstacle.problem.remedy)
                 if isinstance(step, Order | Rest):  # an instance says what is wrong
-                    self._wait(Wait("retry", str(obstacle), HEALTH_PATIENCE))
+                    self._wait(replace(wait, patience=HEALTH_PATIENCE))
                 else:  # etcd may need long, and its own pause ends within seconds
-                    self._wait(Wait("retry", str(obstacle), soon=True))
+                    self._wait(replace(wait, soon=True))
 
     def carry_out(self, steps: Iterable[Step]) -> None:
         """Take steps that need no look in between."""
@@ -123,7 +127,7 @@ class Loop:
 
     def _take(self, step: Step) -> None:
         if isinstance(step, Refuse):
-            raise Refused(step.reason)
+            raise Refused(step.reason, step.remedy)
         if isinstance(step, Wait):
             self._wait(step)
             return
@@ -153,19 +157,19 @@ class Loop:
             self._obstacle, self._since = obstacle.cause, now
         self.progress = replace(self.progress, waited_for=obstacle.cause, waited=now - self._since)
         if now - self._since >= obstacle.patience:
-            raise GaveUp(f"{obstacle.reason} (waited {now - self._since:.0f} s)")
+            raise GaveUp(f"{obstacle.reason} (waited {now - self._since:.0f} s)", obstacle.remedy or STATUS)
         if now - self._logged >= LOG_SECONDS:
             self._logged = now
             logger.info("waiting: %s", obstacle.reason)
         seconds = POLL_SECONDS
         if obstacle.soon:
             seconds = min(max(POLL_SECONDS / 5, SOON_SHARE * (now - self._since)), LONGEST_SOON_SECONDS)
-        self._pause(obstacle.reason, seconds)
+        self._pause(obstacle.reason, seconds, obstacle.remedy)
 
-    def _pause(self, reason: str, seconds: float) -> None:
+    def _pause(self, reason: str, seconds: float, remedy: str = "") -> None:
         remaining = self.deadline - self.clock.monotonic()
         if remaining <= 0:
-            raise OutOfTime(f"{reason} (timed out)")
+            raise OutOfTime(f"{reason} (timed out)", remedy or STATUS)
         self.clock.sleep(min(seconds, remaining))
 
     def _print(self, plan: Plan) -> None:
@@ -424,7 +428,8 @@ class Actions:
         listed, state = step.listed, self.lock.state
         if step.state == "new" and state.first not in {"", str(listed)}:
             raise Refused(
-                f"{state.first} may have started this cluster already, and have its data: start that instance again"
+                f"{state.first} may have started this cluster already, and have its data",
+                "start that instance again",
             )
         existing = next((managed for managed in state.members if managed.listed == listed), None)
         made_with = self.services.state_store.member(listed.identity)

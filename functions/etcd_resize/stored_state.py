@@ -255,8 +255,8 @@ def with_instances(state: State, listed: Iterable[DesiredMember]) -> State:
     return replace(state, members=members)
 
 
-def earlier_obstacle(cluster: str, stack_id: str, records: Records, view: ClusterView) -> str:
-    """Why the stack cannot be updated from release 0.2 yet, and what to do; empty if it can.
+def earlier_obstacle(cluster: str, stack_id: str, records: Records, view: ClusterView) -> Refused | None:
+    """Why the stack cannot be updated from release 0.2 yet, and what to do; None if it can.
 
     Another stack may have added a member with ``member.yaml`` of release 0.2. Its events go to the same function, which
     could not take that member out any more.
@@ -265,11 +265,12 @@ def earlier_obstacle(cluster: str, stack_id: str, records: Records, view: Cluste
         identity = Identity.parse(f"{cluster}/{name}")
         member = identity and record.get("state") != "left" and view.at(identity.peer_url)
         if member and (other := _other(stack_id, record)):
-            return (
-                f"the stack {other} has added {member.label} with release 0.2: delete that stack first, deploy again,"
-                " then add a member as examples/one-more-member.yaml does"
+            return Refused(
+                f"the stack {other} has added {member.label} with release 0.2",
+                "delete that stack first, deploy again,"
+                " then add a member as examples/one-more-member.yaml does",
             )
-    return ""
+    return None
 
 
 def _other(stack_id: str, record: Mapping[str, Any]) -> str:

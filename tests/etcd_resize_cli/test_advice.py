@@ -1,8 +1,6 @@
-"""The advice that the page of error messages has for the messages that the functions really write."""
+"""What to do about an error message: the functions say it themselves, and the page has it for those of AWS."""
 
 from __future__ import annotations
-
-import base64
 
 import pytest
 
@@ -32,29 +30,14 @@ def test_whoever_lost_the_quorum_is_told_how_to_get_it_back() -> None:
     world = FakeStack()
     world.grown(3)
     world.etcd.down |= {member.id for member in world.etcd.voters[:2]}
-    answer = advice(refused(world, ClusterSize="5"), PAGE)
-    assert answer == "Run etcd-resize repair."
+    assert ": run etcd-resize repair (RequestId" in refused(world, ClusterSize="5")
 
 
-@pytest.mark.parametrize(
-    ("name", "value", "start"),
-    [
-        (
-            "EtcdImage",
-            f"quay.io/coreos/etcd@sha256:{'0' * 64}",
-            "To make a parameter empty, deploy with 'EtcdImage=\"\"'.",
-        ),
-        ("EtcdVersion", "3.6.71", "Check the version first"),
-        ("BaseUserData", "#cloud-config\nusers:\n\t- me\n", "Look for a tab that indents"),
-    ],
-)
-def test_a_setting_that_is_refused_finds_its_row(name: str, value: str, start: str) -> None:
-    parameter = base64.b64encode(value.encode()).decode() if name == "BaseUserData" else value
-    assert advice(refused(FakeStack(), **{name: parameter}), PAGE).startswith(start)
-
-
-def test_a_message_that_says_all_has_no_row() -> None:
-    assert advice(refused(FakeStack(), VolumeSize="1"), PAGE) == ""
+@pytest.mark.parametrize("setting", [{"VolumeSize": "8"}, {"EtcdVersion": "3.6.71"}])
+def test_a_message_of_the_functions_has_its_remedy_and_no_row(setting: dict[str, str]) -> None:
+    message = refused(FakeStack(), **setting)
+    assert f": set {next(iter(setting))}" in message
+    assert advice(message, PAGE).remedy == ""
 
 
 @pytest.mark.parametrize(
@@ -65,14 +48,13 @@ def test_a_message_that_says_all_has_no_row() -> None:
         ("the cluster has no\nleader", "See what to do (docs/operations.md), then type a | b."),
         ("cannot read s3://a/b: no such key", "Ask AWS (https://aws.amazon.com/), or look above."),
         ("no such key: cannot read s3://a/b", ""),
-        ("this is not healthyish", ""),
         ("", ""),
     ],
 )
 def test_the_row_that_has_most_of_the_message_wins_and_is_told_as_plain_text(
     message: str, expected: str
 ) -> None:
-    assert advice(message, SMALL) == expected
+    assert advice(message, SMALL).remedy == expected
 
 
 @pytest.mark.parametrize(
@@ -97,13 +79,16 @@ def test_the_row_that_has_most_of_the_message_wins_and_is_told_as_plain_text(
     ],
 )
 def test_messages_of_aws_have_rows_as_well(message: str, expected: str) -> None:
-    assert expected in advice(message, PAGE)
+    assert expected in advice(message, PAGE).remedy
 
 
 def test_ended_credentials_and_a_lacking_service_role_have_advice() -> None:
     ended = "The security token included in the request is expired (Service: Ec2, Status Code: 403)"
-    assert "run etcd-resize role, and repeat the change" in advice(ended, PAGE)
+    assert "run etcd-resize role, and repeat the change" in advice(ended, PAGE).remedy
     lacking = (
         "User: arn:aws:sts::1:assumed-role/etcd-resize/AWSCloudFormation is not authorized to perform: s3:X"
     )
-    assert advice(lacking, PAGE).startswith("The service role lacks a permission.")
+    assert advice(lacking, PAGE).remedy.startswith(
+        "The service role lacks a permission. Run etcd-resize role, and"
+    )
+    assert advice(lacking, PAGE).command == "etcd-resize role"

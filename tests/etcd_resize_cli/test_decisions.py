@@ -6,6 +6,7 @@ import pytest
 
 from etcd_resize_cli import connecting, documents, events, parameters, report, stacks, steps
 from etcd_resize_cli.account import Account
+from etcd_resize_cli.earlier import problems
 from etcd_resize_cli.findings import Instance, Situation, findings
 from etcd_resize_cli.problem import Problem
 
@@ -130,7 +131,7 @@ def test_members_that_come_or_leave_are_no_problem_while_the_stack_changes() -> 
     dead = (*coming, "etcd-3 (8e4a9d1c2c6f1b7d): cannot be reached")
     changing = report.while_changing(report_of("degraded", HEALTHY, HEALTHY, problems=dead))
     assert not report.is_fine(changing)
-    assert changing["problems"] == [dead[1]]
+    assert [problem.text for problem in problems(changing, "problems")] == [dead[1]]
     assert not report.is_fine(report.while_changing(report_of("unavailable", HEALTHY, problems=coming)))
 
 
@@ -242,6 +243,8 @@ def test_a_line_of_the_functions_log_says_what_it_does_next() -> None:
     )
     same_name = "move the leadership from etcd-3 (b6acac34ea9356d2) to etcd-3 (8e4a9d1c2c6f1b7d)"
     assert events.step(plan.format(same_name))[0].endswith("from the old etcd-3 to the new one")
+    twice = "wait: without etcd-3 (b6acac34ea9356d2), start etcd-3 (b6acac34ea9356d2)"
+    assert events.step(plan.format(twice))[0] == "without etcd-3, start etcd-3"
     assert events.step("[INFO] CloudFormation was told: SUCCESS") == ("", False)
 
 

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
+from dataclasses import asdict
 from typing import Any
 
 import pytest
 
+from etcd_resize.errors import Kind, Missing, Problem
+from etcd_resize.model.records import Deployed
+from etcd_resize.planning.replacing import incapable
 from etcd_resize_cli import documents, parameters
 from etcd_resize_cli.findings import (
     LARGEST_QUOTA,
@@ -17,6 +22,7 @@ from etcd_resize_cli.findings import (
     next_command,
     with_memory,
 )
+from tests.support.troubles import reported
 
 GIB = 1024**3
 SILENT = {"healthy": False, "leader": False, "version": "", "problem": "cannot be reached"}
@@ -40,14 +46,18 @@ def member(number: int, **changes: Any) -> dict[str, Any]:
     } | changes
 
 
-def report(*members: dict[str, Any], **changes: Any) -> dict[str, Any]:
+def report(*members: dict[str, Any], wrong: Iterable[Problem] = (), **changes: Any) -> dict[str, Any]:
     """The health report of a stack whose three members are managed, and have the default quota."""
     managed = [
         {"name": f"etcd-{number}", "address": f"10.0.0.{number}", "instance": f"i-{number}", "quota": 2 * GIB}
         for number in (1, 2, 3)
     ]
     base = {"state": "degraded", "has_quorum": True, "wanted": 3, "members": members, "managed": managed}
-    return base | changes
+    return base | {"findings": {"problems": [*map(asdict, wrong)], "warnings": []}} | changes
+
+
+def about(kind: Kind, *members: str) -> list[Problem]:
+    return [Problem(kind, "any text", member=member) for member in members]
 
 
 def instance(number: int, state: str = "running", **changes: Any) -> Instance:
@@ -78,7 +88,8 @@ def test_members_of_an_update_that_was_rolled_back_too_late_are_replaced_with_th
     """The database was too large for the quota of the stack, so no member could join."""
     ghosts = [f"etcd-{number} ({number:x})" for number in (1, 2, 3)]
     for size, options in ((GIB // 10, ""), (GIB, f" QuotaBackendBytes={2 * GIB}")):
-        health = report(*(member(number, db_size=size) for number in (1, 2, 3)), ghosts=ghosts)
+        members = (member(number, db_size=size) for number in (1, 2, 3))
+        health = report(*members, ghosts=ghosts, wrong=about("ghost", "1", "2", "3"))
         parameters = {"QuotaBackendBytes": str(GIB // 2), "VolumeSize": "20"}
         assert command(health, parameters=parameters) == f"etcd-resize replace --all{options}"
 
@@ -114,8 +125,10 @@ def test_without_a_quorum_there_is_one_command_and_the_instances_that_no_longer_
 
 
 def test_all_removed_members_are_replaced_by_one_command() -> None:
-    strays = ["etcd-1 at 10.0.0.1 on i-1", "etcd-3 at 10.0.0.3 on i-3"]
-    assert command(report(member(2), strays=strays)) == "etcd-resize replace etcd-1 etcd-3"
+    assert (
+        command(report(member(2), wrong=about("stray", "etcd-1", "etcd-3")))
+        == "etcd-resize replace etcd-1 etcd-3"
+    )
 
 
 FOREIGN = {**SILENT, "id": "9", "name": "", "endpoint": "https://10.0.0.9:2380"}
@@ -165,7 +178,7 @@ def test_a_full_database_gets_room_by_a_defragmentation_or_a_larger_quota(
 ) -> None:
     full = member(1, db_size=quota, db_in_use=in_use, quota_used=1.0)
     managed = [{"name": "etcd-1", "address": "10.0.0.1", "instance": "i-1", "quota": quota}]
-    health = report(full, managed=managed, alarms=["NOSPACE on etcd-1 (1)"])
+    health = report(full, managed=managed, wrong=about("no-space", "1"))
     assert command(health, parameters=settings) == f"etcd-resize {expected}"
     nearly = report({**full, "quota_used": 0.85}, managed=managed)
     assert command(nearly, parameters=settings) == f"etcd-resize {expected}".replace("repair", "defragment")
@@ -177,7 +190,7 @@ def test_members_with_a_smaller_quota_than_the_others_only_have_to_be_replaced()
         {"name": f"etcd-{number}", "address": f"10.0.0.{number}", "instance": "", "quota": number * 2 * GIB}
         for number in (1, 2)
     ]
-    health = report(*full, managed=managed, alarms=["NOSPACE on etcd-1 (1)"])
+    health = report(*full, managed=managed, wrong=about("no-space", "1"))
     settings = {"InstanceType": "m7g.large", "QuotaBackendBytes": str(4 * GIB)}
     assert command(health, parameters=settings) == "etcd-resize replace --all"
 
@@ -187,61 +200,27 @@ def test_an_instance_type_with_enough_memory_is_not_changed() -> None:
     assert with_memory("t4g.medium", 4 * GIB) == "t4g.large"
 
 
-@pytest.mark.parametrize(
-    ("changes", "expected"),
-    [
-        ({"alarms": ["CORRUPT on etcd-2 (2)"]}, "etcd-resize repair"),
-        ({"alarms": ["CORRUPT on an unknown member"]}, "etcd-resize snapshot --list"),
-        ({"ghosts": ["etcd-4 (4)"]}, "etcd-resize replace etcd-2"),
-        ({"warnings": ["there is no snapshot, and one of the last 2 hours is wanted"]}, "etcd-resize snapshot"),
-        ({"warnings": ["no snapshot was checked in the last 30 hours"]}, "etcd-resize snapshot --check"),
-        ({"warnings": ["the certificate of etcd-1 (1) ends in 9 days, and was not renewed"]}, "etcd-resize repair"),
-        (
-            {"problems": ["cannot take snapshots or change members: user name not found"]},
-            (
-                "etcdctl --user root user add etcd-resize --no-password;"
-                " etcdctl --user root user grant-role etcd-resize root"
-            ),
-        ),
-        ({"warnings": ["the last update of the stack failed (X), so"]}, "etcd-resize replace etcd-2"),
-        ({"refreshing": "wait: the members were to get the image X before, so"}, "etcd-resize replace --all"),
-        (
-            {"warnings": ["the stack has no service role, so: run etcd-resize role, then change HealAfterMinutes"]},
-            "etcd-resize role && etcd-resize deploy HealAfterMinutes=15",
-        ),
-    ],
-)  # fmt: skip
-def test_what_the_functions_report_has_a_command(changes: dict[str, Any], expected: str) -> None:
-    assert command(report(*HEALTHY, **changes), parameters={"HealAfterMinutes": "10"}) == expected
-
-
 @pytest.mark.parametrize("name", ["HealAfterMinutes", "RefreshDays"])
 def test_a_deploy_with_the_new_role_changes_a_parameter_to_a_value_that_the_template_accepts(
     name: str,
 ) -> None:
-    health = report(
-        *HEALTHY, warnings=[f"the stack has no service role, so: run etcd-resize role, change {name}"]
-    )
-    for value in documents.allowed().get(name, ["1", "365"]):
-        if value != "0":
-            deploy, changed = command(health, parameters={name: value}).rsplit(" ", 1)
-            assert deploy == "etcd-resize role && etcd-resize deploy"
-            assert changed.startswith(f"{name}=")
-            assert changed not in {f"{name}={value}", f"{name}=0", f"{name}=366"}
-
-
-def test_an_ssm_parameter_without_its_tag_gets_it() -> None:
-    warning = "cannot read the SSM parameter /image, which is ImageId: AccessDeniedException: no"
-    assert command(report(*HEALTHY, warnings=[warning])).endswith(
-        "--resource-id /image --tags Key=etcd-resize,Value=image"
-    )
+    for value in {*documents.allowed().get(name, ["1", "365"])} - {"0"}:
+        problem = incapable(Deployed("UPDATE_COMPLETE", parameters={name: value}), name)
+        assert problem
+        deploy, changed = command(report(*HEALTHY, wrong=[problem])).rsplit(" ", 1)
+        assert deploy == "etcd-resize role && etcd-resize deploy"
+        assert changed.startswith(f"{name}=")
+        assert changed not in {f"{name}={value}", f"{name}=0", f"{name}=366"}
 
 
 def test_a_slow_leader_makes_all_members_slow_so_only_the_leader_is_replaced() -> None:
     slow = [{**one, "read_seconds": 0.9} for one in HEALTHY]
     assert command(report(*slow)) == "etcd-resize replace etcd-1"
     late = member(3, healthy=False, problem="no answer in time")
-    assert command(report(HEALTHY[0], slow[1], late)) == "etcd-resize replace etcd-2 etcd-3"
+    assert (
+        command(report(HEALTHY[0], slow[1], late, wrong=about("slow", "3")))
+        == "etcd-resize replace etcd-2 etcd-3"
+    )
 
 
 def test_another_member_leads_if_the_leader_is_so_slow_that_no_read_is_answered() -> None:
@@ -260,11 +239,13 @@ def test_another_member_leads_if_the_leader_is_so_slow_that_no_read_is_answered(
         (Situation(report(*HEALTHY), idle=["etcd-etcd-health"]), "etcd-resize repair"),
         (Situation(report(*HEALTHY), status="UPDATE_ROLLBACK_FAILED"), "etcd-resize repair"),
         (Situation({}, status="ROLLBACK_COMPLETE"), "etcd-resize deploy"),
+        (Situation({}, status="ROLLBACK_COMPLETE", first="etcd-resize role"), "etcd-resize role && etcd-resize deploy"),
+        (Situation(report(*HEALTHY), status="UPDATE_ROLLBACK_COMPLETE", first="etcd-resize role"), ""),
         (Situation({}, status="DELETE_FAILED"), "etcd-resize delete"),
-        (Situation({"text": ["the bucket has no x: run etcd-resize repair, then try again"]}), "etcd-resize repair"),
+        (Situation({}, unreported=Missing("x").problem), "etcd-resize repair"),
         (Situation(report(*HEALTHY), alarms=["MaintenanceErrorsAlarm"]), "etcd-resize snapshot"),
         (Situation(report(*HEALTHY), alarms=["UnhealthyMembersAlarm"]), ""),
-        (Situation(report(*HEALTHY, strays=["etcd-2 at x"]), status="UPDATE_IN_PROGRESS"), ""),
+        (Situation(report(*HEALTHY, wrong=about("stray", "etcd-2")), status="UPDATE_IN_PROGRESS"), ""),
     ],
 )  # fmt: skip
 def test_what_aws_says_has_a_command(situation: Situation, expected: str) -> None:
@@ -281,7 +262,7 @@ def test_a_member_that_a_failed_change_has_left_is_removed_by_replacing_another_
     state: dict[str, Any],
 ) -> None:
     """The stack does not know it any more, so no command can name it."""
-    left = report(*HEALTHY, member(4, **state), ghosts=["etcd-4 (4)"])
+    left = report(*HEALTHY, member(4, **state), ghosts=["etcd-4 (4)"], wrong=about("ghost", "4"))
     left["managed"].append({**left["managed"][0], "name": "etcd-4", "address": "10.0.0.4"})
     assert command(left) == "etcd-resize replace etcd-2"
 
@@ -298,19 +279,30 @@ def test_instances_that_a_rollback_has_left_are_named_when_their_data_is_not_nee
 
 def test_the_users_options_are_only_for_this_projects_command() -> None:
     """``etcd-resize`` is also the name of the functions' user, which etcdctl creates."""
-    known = findings(
-        Situation(report(*HEALTHY, problems=["cannot take snapshots or change members: not found"]))
-    )
+    known = findings(Situation(reported("users")))
     assert next_command(known, "--stack c2") == next_command(known)
     assert next_command(known).endswith(" grant-role etcd-resize root")
 
 
 @pytest.mark.parametrize(
-    ("healing", "text"),
+    ("health", "alarm", "is_over"),
     [
-        ("replace etcd-2", "the stack does this automatically: replace etcd-2"),
-        ("wait: the newest snapshot is too old", "healing: the newest snapshot is too old"),
+        (report(*HEALTHY, state="healthy"), "UnhealthyMembersAlarm", True),
+        (report(*HEALTHY, state="healthy"), "HealthErrorsAlarm", False),
+        (report(*HEALTHY, state="healthy"), "FailedResizeAlarm", False),
+        (report(*HEALTHY, state="healthy", snapshot_age=1.0), "MaintenanceErrorsAlarm", False),
+        (
+            report(*HEALTHY, state="healthy", wrong=[Problem("snapshot", "no copy")]),
+            "SnapshotAgeAlarm",
+            False,
+        ),
+        (report(wrong=[Problem("login", "no access")]), "NoLeaderAlarm", False),
+        ({}, "NoLeaderAlarm", False),
     ],
 )
-def test_automatic_replacement_is_no_task_of_the_user(healing: str, text: str) -> None:
-    assert text in [finding.text for finding in findings(Situation(report(*HEALTHY, healing=healing)))]
+def test_an_unknown_cause_of_an_alarm_is_not_said_to_be_over(
+    health: dict[str, Any], alarm: str, *, is_over: bool
+) -> None:
+    *_, fires = findings(Situation(health, alarms=[alarm]))
+    assert fires.text.startswith(f"{alarm} fires")
+    assert ("is over" in fires.text) == is_over

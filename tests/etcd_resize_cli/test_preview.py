@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize_cli.preview import summary
+from etcd_resize_cli import files
+from etcd_resize_cli.preview import FOR_NEW_MEMBERS, summary
 
 BEFORE = {
     "ClusterSize": "3",
@@ -18,7 +19,6 @@ BEFORE = {
     "TlsAuthorities": "1",
     "AutomaticReplacement": "3-2",
 }
-DESCRIBED = {"VolumeSize": {"Description": "The size of each volume. Applies to new members."}}
 
 
 def change(name: str, action: str = "Modify", kind: str = "AWS::CloudFormation::Stack") -> dict[str, str]:
@@ -83,15 +83,23 @@ def test_the_summary_of_an_update(
     parameters: dict[str, str], changes: list[dict[str, str]], lines: list[str]
 ) -> None:
     unchanged = [member for member in MEMBERS if member["LogicalResourceId"] not in str(changes)]
-    assert [*summary(BEFORE, BEFORE | parameters, [*unchanged, *changes], DESCRIBED)] == lines
+    assert [*summary(BEFORE, BEFORE | parameters, [*unchanged, *changes])] == lines
 
 
 @pytest.mark.parametrize(("authorities", "restarts"), [("1,2", 1), ("1", 0), (" 1 ", 0)])
 def test_members_restart_when_they_trust_other_authorities(authorities: str, restarts: int) -> None:
-    lines = summary(BEFORE, BEFORE | {"TlsAuthorities": authorities}, MEMBERS, {})
+    lines = summary(BEFORE, BEFORE | {"TlsAuthorities": authorities}, MEMBERS)
     assert sum(line.startswith("restarted, ") for line in lines) == restarts
 
 
 def test_the_summary_of_a_new_stack_has_only_its_members() -> None:
     changes = [change("Member1", "Add"), change("Provider", "Add")]
-    assert [*summary({}, BEFORE, changes, {})] == ["joining: orders-1"]
+    assert [*summary({}, BEFORE, changes)] == ["joining: orders-1"]
+
+
+def test_the_preview_and_the_template_agree_on_what_applies_to_new_members() -> None:
+    declared = files.template()["Parameters"]
+    described = {
+        name for name in declared if "Applies to new members" in declared[name].get("Description", "")
+    }
+    assert described == FOR_NEW_MEMBERS & declared.keys()

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import io
+import json
 import shlex
 from argparse import Namespace
 from datetime import UTC, datetime
+from io import StringIO
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -123,16 +126,17 @@ def test_the_record_and_the_state_that_are_made_anew_are_those_that_were_lost() 
 
 def test_a_stack_whose_stored_state_is_missing_is_not_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
     """CloudFormation would delete the functions and their key, even if the last snapshot fails."""
-
-    def refuse(*_: object) -> None:
-        raise Problem(f"etcd-etcd-health failed: {Missing('etcd/stacks/etcd/state.json')}")
-
+    failure = {"errorType": "Missing", "errorMessage": str(Missing("etcd/stacks/etcd/state.json"))}
+    account = Mock()
+    account.client().invoke.return_value = {
+        "FunctionError": "Unhandled",
+        "Payload": StringIO(json.dumps(failure)),
+    }
     monkeypatch.setattr(commands, "existing", lambda *_: Stack("etcd", "arn", "CREATE_COMPLETE", {}, {}))
-    monkeypatch.setattr(commands, "health_report", refuse)
     with pytest.raises(
         Problem, match=r"^nothing was deleted, .* etcd/stacks/etcd/state.json: run etcd-resize repair"
     ):
-        commands.delete(cast("Account", None), "etcd", Namespace(without_snapshot=False, yes=True))
+        commands.delete(account, "etcd", Namespace(without_snapshot=False, yes=True))
 
 
 def test_a_stack_in_whose_cluster_others_have_members_is_not_deleted(monkeypatch: pytest.MonkeyPatch) -> None:

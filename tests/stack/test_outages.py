@@ -23,6 +23,7 @@ from playground.host.tools import ROOT
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from playground.machines import images
+from tests.stack.test_auth import printed_password
 from tests.support.desk import Desk
 
 from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable
@@ -79,20 +80,22 @@ class Night:
             (alarm,) = (alarm for alarm in alarms if f"-{name}Alarm" in alarm)
             cloudwatch.set_alarm_state(AlarmName=alarm, StateValue=state, StateReason="a test")
 
+    def status(self) -> str:
+        return self.desk.type(["etcd-resize status || true"])
+
     def next_command(self) -> str:
         """The last line of ``status``."""
-        printed = self.desk.type(["etcd-resize status || true"])
-        match = re.search(r"^Next: (.+)$", printed, re.MULTILINE)
+        match = re.search(r"^Next: (.+)$", self.status(), re.MULTILINE)
         return match[1] if match else ""
 
-    def mend(self) -> list[str]:
+    def mend(self, answers: str = MOST * "night\n") -> list[str]:
         """Do what ``status`` says until it says nothing more. Returns the commands."""
         commands, printed = list[str](), ""
         while command := self.next_command():
             commands.append(command.replace(" --stack night", ""))
             assert len(commands) <= MOST, printed
             # it asks for the name of the stack, and returns 1 if there is more to do
-            printed = self.desk.type([f"{command} || true"], answers=MOST * "night\n")
+            printed = self.desk.type([f"{command} || true"], answers=answers)
         return commands
 
 
@@ -298,7 +301,7 @@ TROUBLES: dict[Callable[[Night], None], tuple[str, list[str]]] = {
     nobody_may_heal: ("HealingOff", ["etcd-resize role && etcd-resize deploy HealAfterMinutes=120"]),
     a_newer_image_does_not_boot: (
         "RefreshFailed",
-        ["etcd-resize replace night-.", "etcd-resize replace --all"],
+        ["etcd-resize deploy (HealAfterMinutes=240|RefreshDays=2)", "etcd-resize replace --all"],
     ),
 }
 """What happens, the alarms that fire, and the commands that follow."""
@@ -331,3 +334,42 @@ def test_each_trouble_ends_with_the_commands_that_status_says(
     assert re.fullmatch("; ".join(expected), "; ".join(commands)), commands
     night.world.wait_whole(3)
     night.set_alarms(alarms, "OK")
+
+
+@pytest.mark.ci
+def test_advice_ends_if_the_service_role_lacks_a_permission(night: Night) -> None:
+    """``status`` named ``repair`` again and again. After the rollback, it advised to replace a healthy member."""
+    night.desk.type(["etcd-resize role", "etcd-resize deploy --role-arn etcd-resize HealAfterMinutes=30"])
+    iam, policy = night.world.playground.client("iam"), {"RoleName": "etcd-resize", "PolicyName": "lacking"}
+    denied = {"Effect": "Deny", "Action": "ec2:DescribeVpcs", "Resource": "*"}
+    iam.put_role_policy(**policy, PolicyDocument=json.dumps({"Version": "2012-10-17", "Statement": denied}))
+    members = night.world.frozen()
+    night.desk.type(["! etcd-resize resize 4"])
+    assert night.world.status == "UPDATE_ROLLBACK_FAILED"
+
+    assert night.mend() == ["etcd-resize role && etcd-resize repair"]
+    _, ran_into = night.status().split("etcd-resize repair was run at")
+    assert "is not authorized to perform: ec2:DescribeVpcs" in ran_into
+
+    iam.delete_role_policy(**policy)
+    night.desk.type(["etcd-resize repair --yes"])
+    assert night.mend() == ["etcd-resize deploy HealAfterMinutes=45"]
+    assert (night.world.status, night.world.frozen()) == ("UPDATE_COMPLETE", members)
+
+
+@pytest.mark.ci
+def test_advice_ends_with_a_wrong_password_and_a_dead_member(night: Night) -> None:
+    """``status`` named no command."""
+    secrets = night.world.playground.client("secretsmanager")
+    secrets.create_secret(Name="night/resizer", SecretString="the old one")
+    night.desk.type(["etcd-resize deploy EtcdUser=resizer EtcdPasswordSecret=night/resizer"])
+    admin = printed_password(night.desk.type(["etcd-resize user add admin --root"]))
+    night.desk.type(["etcd-resize user enable-auth --yes"])
+    secrets.put_secret_value(SecretId="night/resizer", SecretString="rotated")
+    night.world.kill(2)
+    assert night.mend(answers=f"rotated\nrotated\n{admin}\n") == [
+        "etcdctl --user admin user passwd resizer",
+        "etcd-resize restart night-2",
+    ]
+    assert night.status().startswith("night is fine: 3 of 3")
+    night.desk.type(["etcd-resize user disable-auth --yes"])

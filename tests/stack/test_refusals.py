@@ -42,7 +42,7 @@ def test_six_that_are_ready_do_not_join_when_the_seventh_fails(
         silent = world.deploy(2)
     assert silent.status == "UPDATE_ROLLBACK_COMPLETE"
     assert silent.reason.startswith("seventh-2 does not answer yet")
-    assert silent.reason.endswith(f"the last line of seventh-2's console is: {PANIC}")
+    assert f"the last line of seventh-2's console is: {PANIC}: check that the image boots" in silent.reason
     assert (world.membership(), world.frozen()) == (members, before)
 
 

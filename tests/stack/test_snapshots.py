@@ -146,7 +146,7 @@ def test_a_snapshot_by_hand_is_whole_and_a_new_stack_starts_from_it(
     refused = new_world(playground, "damaged")
     result = refused.deploy(1, RestoreFrom=f"s3://{bucket}/damaged.db")
     assert not result.ok
-    assert f"s3://{bucket}/damaged.db is damaged: set RestoreFrom" in result.reason
+    assert f"s3://{bucket}/damaged.db is damaged: choose another snapshot" in result.reason
     assert not [event for event in refused.story if event.startswith("start")]
     refused.delete()
     empty = refused.deploy(1)

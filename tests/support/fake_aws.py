@@ -38,7 +38,7 @@ class FakeInstances:
 
     def check(self) -> None:
         if self.broken:
-            raise Refused(self.broken)
+            raise Refused(self.broken, remedy="")
 
     def image(self, image: str) -> Image:
         self.check()
@@ -47,7 +47,7 @@ class FakeInstances:
     def confirm(self, listed: DesiredMember, stack_id: str) -> None:
         self.check()
         if listed.instance in self.strangers:
-            raise Refused(f"{listed.identity.name}: this stack did not create that instance")
+            raise Refused(f"{listed.identity.name}: this stack did not create that instance", remedy="")
 
     def stacks(self, provider: str) -> set[str]:
         self.check()
@@ -102,7 +102,7 @@ class FakeImages:
     def newest(self, stack: str, *, afresh: bool = False) -> str:
         assert stack == "etcd", afresh
         if self.broken:
-            raise Refused(self.broken)
+            raise Refused(self.broken, remedy="")
         return self.current
 
     def created(self, image: str) -> float | None:
@@ -131,7 +131,7 @@ class FakeStacks:
         if name in self.nested:
             return self.nested[name]
         if name not in {"etcd", events.STACK}:
-            raise Refused(f"cannot look up the stack {name}: AccessDenied")
+            raise Refused(f"cannot look up the stack {name}: AccessDenied", remedy="")
         return self.stack
 
     def failed_creations(self, name: str) -> list[Mapping[str, str]]:
@@ -143,7 +143,7 @@ class FakeStacks:
         assert not self.stack.status.endswith("_IN_PROGRESS"), "updated while it is in progress"
         assert all(self.stack.parameters[key] != value for key, value in changed.items()), "no updates"
         if self.broken:
-            raise Refused(self.broken)
+            raise Refused(self.broken, remedy="")
         self.updates.append(dict(changed))
         self.stack = replace(self.stack, parameters={**self.stack.parameters, **changed})
 
@@ -159,7 +159,7 @@ class FakeSecrets:
     def secret(self, where: str) -> str:
         if self.denials:
             self.denials -= 1
-            raise Forbidden(f"cannot read the secret {where}: AccessDeniedException")
+            raise Forbidden(f"cannot read the secret {where}: AccessDeniedException", remedy="")
         if where not in self.texts:
-            raise Refused(f"cannot read the secret {where}: ResourceNotFoundException")
+            raise Refused(f"cannot read the secret {where}: ResourceNotFoundException", remedy="")
         return self.texts[where]

@@ -190,13 +190,13 @@ class FakeBucket:
     def document(self, uri: str, size: int) -> bytes:
         self._answer()
         if uri not in self.brought:
-            raise Refused(f"cannot read {uri}: NoSuchKey")
+            raise Refused(f"cannot read {uri}: NoSuchKey", remedy="")
         return self.brought[uri][:size]
 
     def described(self, uri: str) -> Restoration:
         self._answer()
         if uri not in self.restorations:
-            raise Refused(f"cannot read {uri}: NoSuchKey")
+            raise Refused(f"cannot read {uri}: NoSuchKey", remedy="")
         return self.restorations[uri]
 
     def prepared(
@@ -257,7 +257,7 @@ class FakeBucket:
 
     def _answer(self) -> None:
         if self.broken:
-            raise Refused(self.broken)
+            raise Refused(self.broken, remedy="")
 
 
 @dataclass
@@ -284,4 +284,4 @@ class FakeCopyBucket:
 
     def _answer(self) -> None:
         if self.broken:
-            raise Refused(self.broken)
+            raise Refused(self.broken, remedy="")

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
 from etcd_resize.errors import LockedOut, Refused, Retryable
-from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.etcd.client import EtcdClient, unwanted
 from etcd_resize.model.cluster import (
     ClusterView,
     Credentials,
@@ -142,7 +142,7 @@ class FakeCluster:
     def spend(self) -> None:
         """Use space for a write. Raises Refused if the database is full."""
         if self.alarms:
-            raise Refused("database space exceeded")
+            raise Refused("database space exceeded", remedy="")
 
     def elect(self) -> None:
         """Elect a new leader if the old one is down."""
@@ -171,16 +171,16 @@ class FakeGateway:
         if not any(not member.is_learner for member in reached):
             raise Retryable(f"no endpoint answers: {self.endpoints[0]}: cannot be reached")
         if cluster.root and cluster.has_quorum and self.user != cluster.root:
-            raise LockedOut(
-                "etcd does not accept the user" if self.user else "etcd asks for a user and a password"
-            )
+            refusal = unwanted("authentication failed" if self.user else "user name is empty", self.user)
+            assert refusal
+            raise LockedOut.of(refusal)
         members = tuple(replace(member, health=cluster.health(member)) for member in cluster.members)
         has_quorum = any(member.health.serving for member in members if not member.is_learner)
         return ClusterView(cluster.cluster_id, members, has_quorum, cluster.alarms)
 
     def authorize(self) -> None:
         if self.cluster.forbidden:
-            raise Refused(self.cluster.forbidden)
+            raise Refused(self.cluster.forbidden, remedy="")
 
     def asks_for_users(self) -> bool:
         return self.cluster.root is not None

@@ -151,7 +151,7 @@ class FakeStack(CloudFormation):
     def reach(self, urls: Iterable[str]) -> None:
         for url in urls:
             if any(blocked in url for blocked in self.out_of_reach):
-                raise Refused(f"new instances cannot reach {url}")
+                raise Refused(f"new instances cannot reach {url}", remedy="")
 
     def resolves(self, _: str) -> bool:
         return self.finds_names

@@ -13,11 +13,11 @@ from typing import Any
 
 from etcd_resize.errors import Problem
 from etcd_resize.health import examine
-from etcd_resize.model.cluster import UNKNOWN, Health, Identity, Member, User
+from etcd_resize.model.cluster import LATE, UNKNOWN, Health, Identity, Member, User
 from etcd_resize.model.instance import InstanceStatus
 from etcd_resize.model.records import Checked
 from etcd_resize.replacing import heal
-from etcd_resize.report import LATE, Report, as_data, as_metrics
+from etcd_resize.report import Report, as_data, as_metrics
 from tests.support.events import HOME
 from tests.support.fake_stack import FakeStack
 

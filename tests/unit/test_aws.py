@@ -494,8 +494,9 @@ def test_newest_image_comes_from_stack_parameter_once_an_hour(
         ssm.add_client_error("get_parameter", "AccessDeniedException", "no")
         with pytest.raises(
             Refused, match="cannot read the SSM parameter /a/b, which is ImageId: AccessDenied"
-        ):
+        ) as refused:
             images.newest("etcd")
+    assert refused.value.problem.command.endswith("--resource-id /a/b --tags Key=etcd-resize,Value=image")
 
 
 def test_an_image_says_when_it_was_made_unless_it_was_withdrawn(images: Images) -> None:

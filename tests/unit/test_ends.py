@@ -11,7 +11,7 @@ import pytest
 from etcd_resize import health
 from etcd_resize.cloudformation.request import CLUSTER
 from etcd_resize.errors import Missing, Overtaken, Refused, Retryable, Unfinished
-from etcd_resize.model.cluster import ClusterView, Identity
+from etcd_resize.model.cluster import MISTRUSTED, Identity, newest_list
 from etcd_resize.model.records import CLEAN_UP, Deployed
 from etcd_resize.services import Gateway
 from tests.support import events
@@ -69,8 +69,8 @@ def test_rollback_that_would_lose_quorum_protects_the_new_voter_or_fails(
         world.terminate(new)
         assert world.names() == ["etcd-1", "etcd-2"]
     else:
-        monkeypatch.setattr(world.instances, "protect", Mock(side_effect=Refused("EC2 is away")))
-        with pytest.raises(Refused, match=r"etcd-2 may still vote, so fix this, then continue the rollback$"):
+        monkeypatch.setattr(world.instances, "protect", Mock(side_effect=Refused("EC2 is away", remedy="")))
+        with pytest.raises(Refused, match=r"etcd-2 may still vote: fix this, then run etcd-resize repair$"):
             world.send(members, "back")
     world.etcd.down.clear()
     world.send(members, "next")
@@ -324,7 +324,7 @@ def test_delete_works_if_cloudformation_denies_access(
     members = world.grown(1)
 
     def refuse(name: str) -> Deployed:
-        raise Refused(f"cannot look up the stack {name}: AccessDenied")
+        raise Refused(f"cannot look up the stack {name}: AccessDenied", remedy="")
 
     monkeypatch.setattr(world.stacks, "deployed", refuse)
     world.send(members, "delete", "Delete")
@@ -336,15 +336,15 @@ def test_delete_needs_snapshot_if_only_certificate_is_rejected(
 ) -> None:
     world = FakeStack()
     members = world.grown(3)
-    problem = "https://10.0.0.2:2379: TLS: the member does not accept the function's certificate"
+    problem = f"{MISTRUSTED}the member does not accept the function's certificate"
 
-    def reject(*_: object) -> ClusterView:
-        raise Retryable(f"no endpoint answers: {problem}")
+    def reject(*_: object) -> None:
+        newest_list({"https://10.0.0.2:2379": problem})
 
     with monkeypatch.context() as rejecting:
         rejecting.setattr(Gateway, "view", reject)
         with pytest.raises(
-            Refused, match=r"^cannot take the last snapshot: .* accept the function's certificate$"
+            Refused, match=r"^cannot take the last snapshot: .* accept the function's certificate: check "
         ):
             world.send(members, "delete", "Delete")
     assert len(world.instances.protected) == 3

@@ -10,7 +10,7 @@ from etcd_resize.errors import REASON_LIMIT, InvalidRequest, Problems, Refused, 
 
 
 def test_a_short_sentence_stays_as_it_is() -> None:
-    assert str(Refused("no quorum:\n  bring back m2")) == "no quorum: bring back m2"
+    assert str(Refused("no\n  quorum", "bring back m2")) == "no quorum: bring back m2"
 
 
 def test_long_message_keeps_its_end_with_remedy() -> None:

@@ -439,7 +439,10 @@ def test_the_report_heals_only_if_somebody_has_turned_that_on_and_says_what_it_d
 def test_a_cluster_that_does_not_accept_the_functions_user_works_and_needs_no_repair(world: Watched) -> None:
     world.etcd.root = User("resizer", "changed")
     report = world.report()
-    assert (report.state, texts(report.problems)) == ("degraded", ("etcd asks for a user and a password",))
+    assert (report.state, texts(report.problems)) == (
+        "degraded",
+        ("etcd asks for a user and a password: set EtcdUser and EtcdPasswordSecret",),
+    )
     assert world.metrics()["HasLeader"] == 0  # nobody knows, so the alarm fires
     assert headline("etcd", as_data(report)) == "etcd works, but its functions have no access to etcd."
 

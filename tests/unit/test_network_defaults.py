@@ -40,7 +40,7 @@ class Stacks:
 
     def resources(self, name: str) -> dict[str, str]:
         if self.refuses:
-            raise Refused("AccessDenied")
+            raise Refused("AccessDenied", remedy="")
         return self.listed[name]
 
 
@@ -181,7 +181,7 @@ def test_address_follows_the_setting_and_a_rollback_returns_to_the_subnets_defau
 
 
 def test_throttled_lookup_fails_no_deploy(monkeypatch: pytest.MonkeyPatch) -> None:
-    refusals = [Refused("RequestLimitExceeded")] * 2
+    refusals = [Refused("RequestLimitExceeded", remedy="")] * 2
 
     class Busy(Ec2):
         def has_members(self, _: str) -> bool:
@@ -196,7 +196,7 @@ def test_throttled_lookup_fails_no_deploy(monkeypatch: pytest.MonkeyPatch) -> No
 def test_names_are_written_again_while_route_53_works_on_another_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    refusals, written = [Refused("PriorRequestNotComplete")] * 3, []
+    refusals, written = [Refused("PriorRequestNotComplete", remedy="")] * 3, []
 
     class Zone:
         def __init__(self, _: str) -> None:
@@ -233,7 +233,7 @@ def test_hosted_zone_is_deleted_only_when_the_members_names_have_left_it(
 
         def check_empty(self) -> None:
             if names:
-                raise Refused(f"still has {names.pop()}")
+                raise Refused(f"still has {names.pop()}", remedy="")
 
     monkeypatch.setattr(network, "Zone", Zone)
     monkeypatch.setattr("time.sleep", lambda _: None)
@@ -250,7 +250,7 @@ def test_a_hosted_zone_that_cannot_be_read_does_not_keep_its_stack_from_being_de
     """The permissions boundary of an earlier service role does not allow it, or somebody has deleted the zone."""
 
     def refuse(_: object) -> None:
-        raise Refused("cannot read the names in the hosted zone Z1: AccessDenied")
+        raise Refused("cannot read the names in the hosted zone Z1: AccessDenied", remedy="")
 
     monkeypatch.setattr(network.Zone, "check_empty", refuse)
     monkeypatch.setattr(network, "PATIENCE_SECONDS", 0.0)

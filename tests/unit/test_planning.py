@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import ANY
 
 import pytest
 
@@ -108,14 +109,15 @@ def test_the_cluster_is_not_touched_before_all_new_instances_are_ready_and_one_t
     assert str(order) == "tell m2 to join the cluster", "so it has reached the others when m3 is ready"
     ordered = Progress(ordered=frozenset({order}))
     assert step(IS_READY, InstanceStatus(INSTALLING), progress=ordered) == Wait(
-        "instances", "m3 is still installing etcd", 600
+        "instances", "m3 is still installing etcd", 600, remedy=ANY
     )
     assert str(step(IS_READY, InstanceStatus(FAILED, words="E: none"))).startswith("refuse: ")
     assert step(InstanceStatus(INSTALLING), InstanceStatus()) == Wait(
-        "instances", "m2 is still installing etcd; m3 does not answer yet", 600
+        "instances", "m2 is still installing etcd; m3 does not answer yet", 600, remedy=ANY
     )
     assert str(step(InstanceStatus(INSTALLING), InstanceStatus(FAILED, words="E: no such package"))) == (
-        "refuse: m3 could not install etcd: E: no such package"
+        "refuse: m3 could not install etcd: E: no such package: correct BaseUserData,"
+        " the image, EtcdVersion or EtcdRelease"
     )
 
 
@@ -363,7 +365,10 @@ def test_one_that_never_starts_is_added_three_times() -> None:
     tried = Progress(unstarted=(peer_url("10.0.0.2"),) * 3)
     status = InstanceStatus(READY, "3.5.16", "no space left on device")
     assert plan(target(1, 2, added=1), healthy(1), tried, status) == [
-        "refuse: m2 was added 3 times, and its etcd did not start: no space left on device"
+        (
+            "refuse: m2 was added 3 times, and its etcd did not start: no space left on device:"
+            " check the options of etcd in BaseUserData, and VolumeSize"
+        )
     ]
 
 
@@ -491,7 +496,7 @@ def test_a_shrink_is_walked_through_removal_by_removal() -> None:
 
 def test_the_last_voter_is_never_removed() -> None:
     assert plan(target(added=1), healthy(1)) == [
-        "refuse: no voting member would be left, and the last one is never removed"
+        "refuse: no voting member would be left, and the last one is never removed: delete the stack instead"
     ]
 
 
@@ -547,7 +552,8 @@ def test_a_newcomer_whose_etcd_ends_again_and_again_fails_the_update_soon() -> N
         assert isinstance(plan_list(goal, Observed(view, {newcomer: status}), FRESH).steps[0], Wait)
         status = replace(status, ends=ENDS)
         (step,) = plan_list(goal, Observed(view, {newcomer: status}), FRESH).steps
-        assert step == Refuse("m2 has joined, but its etcd stopped 3 times: out of memory")
+        assert isinstance(step, Refuse)
+        assert step.reason == "m2 has joined, but its etcd stopped 3 times: out of memory"
 
 
 def test_a_learner_of_3_6_votes_beside_older_members_only_after_it_has_answered_for_a_while() -> None:

@@ -62,7 +62,9 @@ def test_cluster_that_does_not_accept_the_functions_user_is_not_stopped() -> Non
     with_snapshot(world)
     world.etcd.root = User("resizer", "changed")
     for asked in ({}, {"snapshot": SNAPSHOT}):
-        assert recovered(world, **asked) == {"Refused": "etcd asks for a user and a password"}
+        assert recovered(world, **asked) == {
+            "Refused": "etcd asks for a user and a password: set EtcdUser and EtcdPasswordSecret"
+        }
     assert not world.etcd.history
 
 
@@ -125,7 +127,9 @@ def test_members_that_others_had_keep_a_cluster_from_being_repaired_only_as_long
 def test_only_one_member_begins_if_etcd_then_does_not_accept_the_functions_user() -> None:
     world = stack_of(5, gone=(1, 2, 3))
     world.etcd.root = User("resizer", "changed")
-    assert recovered(world) == {"Refused": "etcd asks for a user and a password"}
+    assert recovered(world) == {
+        "Refused": "etcd asks for a user and a password: set EtcdUser and EtcdPasswordSecret"
+    }
     assert [line for line in world.etcd.history if line.startswith("begin")] == ["begin etcd-4 data"]
     world.etcd.root = None
     assert recovered(world, "run-2") == {"Replace": "etcd-1, etcd-2, etcd-3"}

@@ -168,7 +168,8 @@ def test_it_tries_again_if_a_person_was_faster(fleet: Fleet, monkeypatch: pytest
         monkeypatch.undo()
         fleet.stacks.stack = replace(fleet.stacks.stack, status="UPDATE_IN_PROGRESS")
         raise Refused(
-            "cannot update the stack etcd: it is in UPDATE_IN_PROGRESS state and can not be updated"
+            "cannot update the stack etcd: it is in UPDATE_IN_PROGRESS state and can not be updated",
+            remedy="",
         )
 
     fleet.look()
@@ -205,7 +206,7 @@ def test_what_is_tried_is_written_down_first(fleet: Fleet) -> None:
 
 def test_what_cannot_be_written_down_is_not_tried(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
-        raise Refused("cannot write refresh.json in the bucket b: AccessDenied")
+        raise Refused("cannot write refresh.json in the bucket b: AccessDenied", remedy="")
 
     monkeypatch.setattr(fleet.world.bucket, "write_refresh", refuse)
     assert "AccessDenied" in fleet.look(hours=1).now

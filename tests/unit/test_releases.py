@@ -44,7 +44,7 @@ def test_a_member_gets_the_minor_version_of_its_cluster_and_a_new_cluster_gets_3
 @given(minor=st.sampled_from([5, 6, 7]), patch=st.integers(0, 99))
 def test_chosen_release_can_join_cluster(minor: int, patch: int) -> None:
     voters = [f"3.{minor}.{patch}"]
-    assert releases.obstacle(choose(ANY, "archive", b"", voters).version, voters) == ""
+    assert releases.obstacle(choose(ANY, "archive", b"", voters).version, voters) is None
 
 
 def test_an_archive_comes_with_the_sum_of_each_architecture_because_only_the_machine_knows_its_own() -> None:

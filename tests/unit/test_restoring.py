@@ -31,7 +31,7 @@ def test_a_snapshot_with_users_is_restored_only_if_the_functions_can_log_in(
     tls: bool,  # noqa: FBT001
     message: str,
 ) -> None:
-    obstacle = login_obstacle(admins, user, tls=tls)
+    obstacle = str(login_obstacle(admins, user, tls=tls) or "")
     assert obstacle.startswith(message)
     assert bool(obstacle) == bool(message)
 

@@ -124,7 +124,9 @@ def test_a_bucket_that_refuses_is_a_sentence(monkeypatch: pytest.MonkeyPatch) ->
     world = with_base("cloud-init", BASES["cloud-init"](8192))
 
     def refuse(identity: Identity, document: bytes) -> str:
-        raise Refused(f"cannot store {identity} ({len(document)} bytes) in the bucket: AccessDenied")
+        raise Refused(
+            f"cannot store {identity} ({len(document)} bytes) in the bucket: AccessDenied", remedy=""
+        )
 
     monkeypatch.setattr(world.bucket, "keep", refuse)
     with pytest.raises(Refused, match="cannot store etcd/etcd-9"):

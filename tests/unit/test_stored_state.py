@@ -46,7 +46,7 @@ def test_a_rollback_needs_no_record_that_s3_refuses(monkeypatch: pytest.MonkeyPa
     members = list(world.listed)
 
     def refuse(*_: object) -> None:
-        raise Refused("AccessDenied")
+        raise Refused("AccessDenied", remedy="")
 
     monkeypatch.setattr(world.bucket, "member", refuse)
     with pytest.raises(Refused, match="AccessDenied"):

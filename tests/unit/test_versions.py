@@ -28,7 +28,7 @@ TO_3_4 = "https://etcd.io/docs/v3.4/upgrades/upgrade_3_4/"
     ],
 )
 def test_a_skew_of_one_minor_upwards_is_allowed(newcomer: str, voters: list[str]) -> None:
-    assert releases.obstacle(newcomer, voters) == ""
+    assert releases.obstacle(newcomer, voters) is None
 
 
 @pytest.mark.parametrize(
@@ -86,7 +86,7 @@ def test_a_skew_of_one_minor_upwards_is_allowed(newcomer: str, voters: list[str]
     ],
 )
 def test_a_refusal_says_why_and_names_the_next_step(newcomer: str, voters: list[str], message: str) -> None:
-    assert releases.obstacle(newcomer, voters) == message
+    assert str(releases.obstacle(newcomer, voters)) == message
     assert len(f"{'n' * 40} cannot join: {message}") < REASON_LIMIT
 
 
@@ -103,7 +103,7 @@ def test_a_refusal_says_why_and_names_the_next_step(newcomer: str, voters: list[
     ],
 )
 def test_no_cluster_starts_from_the_data_of_a_newer_minor_version(etcd: str, data: str, message: str) -> None:
-    assert releases.data_obstacle(etcd, data) == message
+    assert str(releases.data_obstacle(etcd, data) or "") == message
 
 
 def minor_releases(*minors: int) -> st.SearchStrategy[str]:
@@ -127,10 +127,10 @@ def test_suggested_upgrade_steps_reach_requested_version_or_clear_refusal(
     while (step := releases.next_step(goal, voters)) not in steps:
         steps.append(step)
         for replaced in range(len(voters)):
-            assert releases.obstacle(step, voters) == ""
+            assert releases.obstacle(step, voters) is None
             voters[replaced] = step
     assert len(steps) <= 4
-    end = releases.obstacle(goal, voters)
+    end = str(releases.obstacle(goal, voters) or "")
     assert end == "" if step == goal else end.endswith(f": use {step}")
 
 

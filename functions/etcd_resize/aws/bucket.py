@@ -132,7 +132,8 @@ class Objects:
         try:
             return call()
         except (ClientError, BotoCoreError) as problem:
-            raise Refused(f"cannot {action} in the bucket {self._name}: {cause(problem)}") from problem
+            text = f"cannot {action} in the bucket {self._name}: {cause(problem)}"
+            raise Refused(text, "correct the policy of this bucket, or try again later") from problem
 
 
 def _retry_conflict(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
@@ -400,7 +401,7 @@ class SnapshotStore(Objects):
         except (ClientError, BotoCoreError) as problem:
             denied = isinstance(problem, ClientError) and code(problem) == "AccessDenied"
             raise (Retryable if denied else Refused)(
-                f"cannot read {uri}: {cause(problem)}; check BaseUserData, and the policy of that bucket"
+                f"cannot read {uri}: {cause(problem)}", "check BaseUserData, and the policy of that bucket"
             ) from problem
 
     def _presigned(self, name: str, key: str, operation: str = "get_object") -> str:

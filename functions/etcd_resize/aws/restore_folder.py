@@ -50,8 +50,8 @@ class RestoreFolder(SnapshotStore):
         here, there = self._s3.meta.region_name, region_of(self._s3, name)
         if there not in {"", here}:
             raise Refused(
-                f"cannot restore {uri}: it is in {there}, and instances can read it only in {here}. Copy it into a"
-                f" bucket in {here} with aws s3 cp, and set RestoreFrom to the copy"
+                f"cannot restore {uri}: it is in {there}, and instances can read it only in {here}",
+                f"copy it into a bucket in {here} with aws s3 cp, and set RestoreFrom to the copy",
             )
 
         def read(offset: int, length: int) -> bytes:
@@ -115,19 +115,17 @@ class RestoreFolder(SnapshotStore):
 
 @contextmanager
 def _reading(uri: str) -> Iterator[None]:
+    another = "choose another snapshot"
     try:
         yield
     except (ClientError, BotoCoreError) as problem:
-        raise Refused(
-            f"cannot read {uri}: {cause(problem)}; check RestoreFrom, and the policy of that bucket"
-        ) from problem
+        remedy = "check this address, and the policy of that bucket"
+        raise Refused(f"cannot read {uri}: {cause(problem)}", remedy) from problem
     except Retryable as problem:
-        raise Refused(f"the snapshot {uri} is damaged: set RestoreFrom to another one") from problem
+        raise Refused(f"the snapshot {uri} is damaged", another) from problem
     except OSError as problem:
-        raise Refused(
-            f"cannot restore {uri}: {problem.strerror}; set RestoreFrom to another one"
-        ) from problem
+        raise Refused(f"cannot restore {uri}: {problem.strerror}", another) from problem
     except Refused as problem:
         if problem.__cause__:  # of S3, and not of the snapshot
             raise
-        raise Refused(f"cannot restore {uri}: {problem}; set RestoreFrom to another one") from problem
+        raise problem.within(f"cannot restore {uri}") from problem

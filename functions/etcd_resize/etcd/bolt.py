@@ -203,7 +203,7 @@ def _newest_meta(head: bytes) -> tuple[int, int, int, int]:
             if (magic, version) == (_MAGIC, _VERSION) and page_size and start in {0, page_size}:
                 metas.append((transaction, (page_size, root, pages, transaction)))
     if not metas:
-        raise Refused("it is not a snapshot of etcd")
+        raise Refused("it is not a snapshot of etcd", "choose another snapshot")
     return max(metas)[1]
 
 

@@ -24,10 +24,12 @@ from etcd3 import etcdrpc
 from google.protobuf.json_format import MessageToDict, ParseDict
 
 from etcd_resize import membership_pb2 as wire
-from etcd_resize.errors import LockedOut, Refused, Retryable
+from etcd_resize.errors import REPAIR, LockedOut, Problem, Refused, Retryable
 from etcd_resize.etcd.snapshot_file import verified
 from etcd_resize.model.cluster import (
     CORRUPT,
+    LATE,
+    MISTRUSTED,
     NO_SPACE,
     ClusterView,
     Credentials,
@@ -60,18 +62,19 @@ def wants_login(message: str, *, logged_in: bool) -> bool:
     return any(text in message for text in (_FORGOTTEN if logged_in else (_NO_USER, *_FORBIDDEN)))
 
 
-def unwanted(message: str, user: User | None) -> str:
-    """The error message if etcd does not accept the user; empty for any other error."""
+def unwanted(message: str, user: User | None) -> Problem | None:
+    """The problem if etcd does not accept the user; None for any other error."""
     if _NO_USER in message and user is None:
-        return "etcd asks for a user and a password: set EtcdUser and EtcdPasswordSecret"
+        return Problem("login", "etcd asks for a user and a password", "set EtcdUser and EtcdPasswordSecret")
     if user and _NOT_ACCEPTED in message:
-        return (
-            f"etcd does not accept the user {user.name} with this password: correct EtcdUser, or the secret that"
-            " EtcdPasswordSecret names"
+        remedy = (
+            "correct EtcdUser or its secret, or let an administrator change the password (docs/etcd-auth.md)"
         )
+        return Problem("password", f"etcd does not accept the user {user.name} with this password", remedy)
     if any(text in message for text in _FORBIDDEN):
-        return f"etcd does not let {user.name if user else 'the function'} see the members: {_needed(user)}"
-    return ""
+        name = user.name if user else "the function"
+        return Problem("login", f"etcd does not let {name} see the members", _needed(user))
+    return None
 
 
 def _needed(user: User | None) -> str:
@@ -80,15 +83,13 @@ def _needed(user: User | None) -> str:
     return "set EtcdUser, or create an etcd user called etcd-resize with the role root"
 
 
-_MEANINGS: tuple[tuple[str, type[Refused | Retryable]], ...] = (
-    ("given member URLs are invalid", Refused),
-    (_NO_USER, Refused),
-    *((message, Refused) for message in _FORBIDDEN),
-    ("not enough started members", Refused),
-    ("database space exceeded", Refused),
-)
-"""Errors that do not go away by waiting. All others may be gone at the next look: not in sync, unhealthy (also for five
-seconds after a new connection), somebody else's learner, no leader."""
+_LASTING = {
+    "given member URLs are invalid": "correct the member's peer URL",
+    "not enough started members": f"run {REPAIR}",
+    "database space exceeded": "see docs/operations.md#database-full-nospace",
+}
+"""Errors that do not go away by waiting, with their remedies. Most others may be gone at the next look: not in sync,
+unhealthy (also for five seconds after a new connection), somebody else's learner, no leader."""
 
 
 def translated(action: str, call: Callable[[], _T], user: User | None) -> _T:
@@ -97,9 +98,9 @@ def translated(action: str, call: Callable[[], _T], user: User | None) -> _T:
         return call()
     except (grpc.RpcError, etcd3.Etcd3Exception) as problem:
         details = brief(rpc_error(problem))
-        meaning = next((kind for text, kind in _MEANINGS if text in details), Retryable)
-        cure = f": {_needed(user)}" if any(message in details for message in _FORBIDDEN) else ""
-        raise meaning(f"cannot {action}: {details}{cure}") from problem
+        remedies = _LASTING | dict.fromkeys((_NO_USER, *_FORBIDDEN), _needed(user))
+        remedy = next((remedy for text, remedy in remedies.items() if text in details), "")
+        raise (Refused if remedy else Retryable)(f"cannot {action}: {details}", remedy) from problem
 
 
 def rpc_error(problem: BaseException) -> grpc.RpcError:
@@ -122,10 +123,10 @@ def brief(problem: Any) -> str:
     """An error of gRPC's in a few words."""
     code, details = problem.code().name.lower().replace("_", " "), problem.details() or ""
     if problem.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
-        return "no answer in time"
+        return LATE
     if problem.code() is grpc.StatusCode.UNAVAILABLE and "etcdserver" not in details:
         meaning = next((meaning for text, meaning in _TLS if text in details), "")
-        return f"TLS: {meaning}" if meaning else "cannot be reached"
+        return f"{MISTRUSTED}{meaning}" if meaning else "cannot be reached"
     return details.removeprefix("etcdserver: ") or code
 
 
@@ -235,7 +236,7 @@ def client(
     texts = {}
     if is_tls(url):
         if credentials is None:
-            raise Refused(f"{url} uses TLS: set Tls=on")
+            raise Refused(f"{url} uses TLS", "set Tls=on")
         texts = {
             "ca_cert": credentials.authority,
             "cert_key": credentials.key,
@@ -362,8 +363,10 @@ class EtcdClient:
             elif asking:
                 probes |= self._probe_each(asking)
         for probe in probes.values():
-            if sentence := unwanted(problem_of(probe), self._user):
-                raise (LockedOut if any(self._pool.map(self._refuses_nobody, probes)) else Refused)(sentence)
+            if refusal := unwanted(problem_of(probe), self._user):
+                raise (LockedOut if any(self._pool.map(self._refuses_nobody, probes)) else Refused).of(
+                    refusal
+                )
         return probes
 
     def _refuses_nobody(self, url: str) -> bool:
@@ -421,8 +424,8 @@ class EtcdClient:
                 self._token.value = self._connection(url).authenticate(user)
             except grpc.RpcError as problem:
                 reason = brief(problem)
-                if sentence := unwanted(reason, user):
-                    raise LockedOut(sentence) from problem
+                if refusal := unwanted(reason, user):
+                    raise LockedOut.of(refusal) from problem
             else:
                 return ""
         return f"{user.name} cannot log in, which needs a quorum: {reason}"

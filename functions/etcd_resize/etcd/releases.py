@@ -89,23 +89,23 @@ def of_release(url: str) -> str:
     return named[1] if named else ""
 
 
-def obstacle(new_member: str, voters: Iterable[str]) -> str:
-    """Why a member of the version ``new_member`` must not join ``voters``, and what to do; empty if it may.
+def obstacle(new_member: str, voters: Iterable[str]) -> Refused | None:
+    """Why a member of the version ``new_member`` must not join ``voters``, and what to do; None if it may.
 
     Without ``voters``, it starts a cluster. An unknown version is no obstacle.
     """
     new, versions = parse(new_member), _parsed(voters)
     if versions and min(versions) < FIRST_WITH_LEARNERS:
-        return (
-            f"etcd {_text(min(versions))} has no learners, so no member can join safely:"
-            " upgrade the cluster to 3.4 first, see https://etcd.io/docs/v3.4/upgrades/upgrade_3_4/"
+        return Refused(
+            f"etcd {_text(min(versions))} has no learners, so no member can join safely",
+            "upgrade the cluster to 3.4 first, see https://etcd.io/docs/v3.4/upgrades/upgrade_3_4/",
         )
     if new is None or not (reason := _reason(new, versions)):
-        return ""
+        return None
     step = _next(new, versions)
     if min(versions, default=step) < step and step[:2] < new[:2]:
-        return f"{reason}: replace all members with {_text(step)} first"
-    return f"{reason}: use {_text(step)}"
+        return Refused(reason, f"replace all members with {_text(step)} first")
+    return Refused(reason, f"use {_text(step)}")
 
 
 def next_step(requested: str, voters: Iterable[str]) -> str:
@@ -123,8 +123,8 @@ def defragments_safely(text: str) -> bool:
     return version is not None and version >= DEFRAGMENTS.get(version[:2], max(DEFRAGMENTS.values()))
 
 
-def data_obstacle(etcd: str, data: str, setting: str = "EtcdVersion") -> str:
-    """Why a cluster of the version ``etcd`` cannot start from ``data`` of another version, and what to do; else empty.
+def data_obstacle(etcd: str, data: str, setting: str = "EtcdVersion") -> Refused | None:
+    """Why a cluster of the version ``etcd`` cannot start from ``data`` of another version, and what to do; else None.
 
     From 3.6 on etcd does not start on data of a newer minor version (``Validate`` in its ``storage/schema/schema.go``).
     3.5 does, but cannot be upgraded to 3.6 after that. An unknown version is no obstacle.
@@ -133,10 +133,12 @@ def data_obstacle(etcd: str, data: str, setting: str = "EtcdVersion") -> str:
     """
     new, old = parse(etcd), parse(data)
     if new is None or old is None or new[:2] >= old[:2]:
-        return ""
+        return None
     series = SERIES.get(old[:2])
     newest = _text(series.newest if series else old)
-    return f"its data is from etcd {_text(old)}, too new for {_text(new)}: set {setting} to {newest}"
+    return Refused(
+        f"its data is from etcd {_text(old)}, too new for {_text(new)}", f"set {setting} to {newest}"
+    )
 
 
 def _next(target: Version, versions: Collection[Version]) -> Version:

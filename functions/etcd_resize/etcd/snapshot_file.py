@@ -20,6 +20,7 @@ from etcd_resize.etcd.bolt import Database, Entry, Read
 from etcd_resize.model.cluster import host_of
 
 DIGEST_BYTES = hashlib.sha256().digest_size
+_OTHER = "choose another snapshot"
 _SECTOR = 512
 _BUCKETS = {b"key", b"meta", b"members", b"cluster"}
 """Buckets that every database of etcd 3 has (``server/mvcc/buckets``)."""
@@ -75,12 +76,12 @@ def describe(read: Read, size: int) -> Described:
     This reads only small parts. ``verified`` checks the whole file.
     """
     if size % _SECTOR != DIGEST_BYTES:
-        raise Refused(f"it is incomplete, or not a snapshot: it has {size} bytes")
+        raise Refused(f"it is incomplete, or not a snapshot: it has {size} bytes", _OTHER)
     database = Database(read)
     if (needed := database.pages * database.page_size) > size - DIGEST_BYTES:
-        raise Refused(f"it is incomplete: it has {size - DIGEST_BYTES} of {needed} bytes")
+        raise Refused(f"it is incomplete: it has {size - DIGEST_BYTES} of {needed} bytes", _OTHER)
     if _BUCKETS - set(database.buckets):
-        raise Refused("it is a database of another program")
+        raise Refused("it is a database of another program", _OTHER)
     version = {entry.key: entry.value for entry in database.entries(b"meta")}.get(b"storageVersion", b"")
     users = {
         entry.key.decode(errors="replace"): _fields(entry.value)

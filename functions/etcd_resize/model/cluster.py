@@ -9,7 +9,7 @@ from functools import cached_property, lru_cache
 from typing import Any
 from urllib.parse import urlsplit
 
-from etcd_resize.errors import Refused, Retryable
+from etcd_resize.errors import REPAIR, Kind, Problem, Refused, Retryable
 
 PEER_PORT = 2380
 CLIENT_PORT = 2379
@@ -136,6 +136,10 @@ NO_SPACE, CORRUPT = "NOSPACE", "CORRUPT"
 """etcd's alarms (https://etcd.io/docs/v3.6/op-guide/maintenance/). Under both it refuses writes."""
 UNKNOWN = "an unknown member"
 """The name in an alarm if etcd does not know which member it is about."""
+LATE = "no answer in time"
+"""The problem of a member that is too slow for a call."""
+MISTRUSTED = "TLS: "
+"""How the problem of a member begins that answers, but has or wants another certificate."""
 
 
 def hex_id(member_id: int) -> str:
@@ -373,7 +377,12 @@ def newest_list(probes: Mapping[str, Probe | str]) -> tuple[Member, ...]:
     answered = {url: probe for url, probe in probes.items() if isinstance(probe, Probe)}
     if not answered:
         reasons = "; ".join(f"{url}: {problem}" for url, problem in list(probes.items())[:3])
-        raise Retryable(f"no endpoint answers: {reasons}")
+        kind: Kind = "refused"
+        remedy = "check that the members run, and that their security group opens ports 2379 and 2380"
+        if any(str(problem).startswith(MISTRUSTED) for problem in probes.values()):
+            kind = "certificate"
+            remedy = f"check ExistingEndpoints and ExistingTlsBucketKey. If a certificate has expired, run {REPAIR}"
+        raise Retryable.of(Problem(kind, f"no endpoint answers: {reasons}", remedy))
     _same_cluster(answered)
     return max(answered.values(), key=_freshness).members
 
@@ -389,7 +398,8 @@ def _same_cluster(answered: Mapping[str, Probe]) -> None:
     if len(clusters) > 1:
         answers = ", ".join(f"{url} to {hex_id(cluster_id)}" for cluster_id, url in clusters.items())
         raise Refused(
-            f"the endpoints belong to different clusters: {answers}; set ExistingEndpoints to those of one cluster"
+            f"the endpoints belong to different clusters: {answers}",
+            "set ExistingEndpoints to those of one cluster",
         )
 
 
@@ -414,6 +424,11 @@ def _health(member: Member, answered: Mapping[int, Probe], probes: Mapping[str, 
     problems = [problem for url in member.client_urls if isinstance(problem := probes.get(url), str)]
     otherwise = "another member answers at its URL" if member.started else "it has not started"
     return Health(serving=False, problem=problems[0] if problems else otherwise)
+
+
+def alarmed(alarm: str) -> str:
+    """The ID of the member that one of ``_alarms`` is about; empty if etcd does not know which one."""
+    return "" if alarm.endswith(UNKNOWN) else alarm.rsplit(maxsplit=1)[-1].strip("()")
 
 
 def _alarms(probe: Probe, names: dict[int, str]) -> Iterator[str]:

@@ -49,10 +49,10 @@ class Refuse:
     """Refuse the change, with the error message for the stack's events."""
 
     reason: str
-    remedy: str = ""
+    remedy: str
 
     def __str__(self) -> str:
-        return f"refuse: {self.reason}: {self.remedy}".removesuffix(": ")
+        return f"refuse: {self.reason}: {self.remedy}"
 
 
 @dataclass(frozen=True)

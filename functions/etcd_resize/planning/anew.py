@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
+from etcd_resize.errors import Refused
 from etcd_resize.model.cluster import DesiredMember, Identity
 from etcd_resize.model.instance import READY, SILENT, InstanceStatus
 from etcd_resize.model.outlook import Source
@@ -54,21 +55,21 @@ class Remains:
         )
 
 
-def release_obstacle(members: Iterable[ManagedMember], *, has_quorum: bool) -> str:
-    """Why these members cannot be stopped; empty if they can."""
+def release_obstacle(members: Iterable[ManagedMember], *, has_quorum: bool) -> Refused | None:
+    """Why these members cannot be stopped; None if they can."""
     old = [
         managed
         for managed in members
         if tuple(map(int, (managed.made_with["Release"] or "0").split("."))) < RESTS_SINCE
     ]
     if not old:
-        return ""
+        return None
     remedy = (
         "run etcd-resize replace --all first"
         if has_quorum
         else "bring the cluster back as docs/lost-quorum.md says"
     )
-    return f"{_names(old)} are of an older release: {remedy}"
+    return Refused(f"{_names(old)} are of an older release", remedy)
 
 
 def plan_rest(remains: Remains, rested: frozenset[str]) -> Plan:
@@ -84,7 +85,7 @@ def plan_rest(remains: Remains, rested: frozenset[str]) -> Plan:
 
 def _obstacles(remains: Remains, running: Iterable[ManagedMember]) -> Iterable[Step]:
     if obstacle := release_obstacle(running, has_quorum=False):
-        yield Refuse(obstacle)
+        yield Refuse(obstacle.problem.text, obstacle.problem.remedy)
     if silent := [managed for managed in running if remains.status(managed).state == SILENT]:
         instances = ", ".join(managed.listed.instance for managed in silent)
         reason = f"{_names(silent)} may still run, and does not answer: stop the instance {instances}"

@@ -56,6 +56,7 @@ DEATH_SECONDS = 10.0
 
 This is longer than a restart of etcd. If it comes back later, nothing is lost: the others have a quorum without it.
 """
+_OPTIONS = "check the options of etcd in BaseUserData, and VolumeSize"
 _PLAIN_NAME = re.compile(r"[A-Za-z0-9_.-]+")
 UNSTARTED_SECONDS = 5.0
 """How long a learner may take to start. Its etcd tries once a second. After that, it is removed, gets its order again,
@@ -175,10 +176,10 @@ def _occupied(target: Desired, view: ClusterView) -> tuple[Step, ...]:
             return (Remove(member),)  # of an earlier instance, whose address the new one was given
         if desired and not managed:
             reason = f"{member.label} already has the address {member.peer_urls[0]}, and is not of this stack"
-            return (Refuse(f"{reason}: remove that member first"),)
+            return (Refuse(reason, "remove that member first"),)
         if not managed and member.name in {listed.identity.name for listed in target.listed}:
             reason = f"{member.label} at {member.peer_urls[0]} already has the name {member.name}"
-            return (Refuse(f"{reason}: choose another ClusterName, or remove that member"),)
+            return (Refuse(reason, "choose another ClusterName, or remove that member"),)
     return ()
 
 
@@ -212,20 +213,22 @@ def _broken(
         f"{', '.join(names)} {'' if words.startswith(UNFIT) else 'could not install etcd: '}{words}"
         for words, names in failed.items()
     ]
-    problems += [
-        f"{name} cannot join: {obstacle}"
-        for name, status in statuses
-        if (obstacle := releases.obstacle(status.version, voters))
-    ]
-    problems += [death for name, status in statuses if (death := v2_api.death(name, status.words))]
-    return (Refuse("; ".join(problems)),) if problems else ()
+    remedies = ["correct BaseUserData, the image, EtcdVersion or EtcdRelease"] if failed else []
+    for name, status in statuses:
+        if obstacle := releases.obstacle(status.version, voters):
+            problems.append(f"{name} cannot join: {obstacle.problem.text}")
+            remedies.append(obstacle.problem.remedy)
+    return (Refuse("; ".join(problems), "; ".join(dict.fromkeys(remedies))),) if problems else ()
 
 
 def _unready(target: Desired, observed: Observed, new_members: Sequence[DesiredMember]) -> tuple[Step, ...]:
     """Wait until all new instances are ready."""
     statuses = [(desired.identity.name, observed.status(desired)) for desired in new_members]
     waiting = [f"{name} {status.waits}" for name, status in statuses if status.state != READY]
-    return (Wait("instances", "; ".join(waiting), target.patience),) if waiting else ()
+    remedy = "increase TimeoutSeconds. A program of BaseUserData that keeps running must be a systemd unit"
+    if any(status.state == SILENT for _, status in statuses):
+        remedy = "check that the image boots and fits Dialect, and that no network ACL blocks port 2378"
+    return (Wait("instances", "; ".join(waiting), target.patience, remedy=remedy),) if waiting else ()
 
 
 def _told_early(
@@ -257,9 +260,9 @@ def _start(target: Desired, observed: Observed, progress: Progress) -> tuple[Ste
     if order in progress.ordered:
         status = observed.status(first)
         if status.words.startswith(UNRESTORED):
-            return (Refuse(f"{first.identity.name} {status.words}"),)
+            return (Refuse(f"{first.identity.name} {status.words}", "check VolumeSize and the snapshot"),)
         reason = f"{first.identity.name} has not started etcd yet: {status.words or 'it has logged nothing'}"
-        return (Wait("start", reason, target.patience),)
+        return (Wait("start", reason, target.patience, remedy=_OPTIONS),)
     return (order,)
 
 
@@ -305,7 +308,7 @@ def _invite(
     name, status = desired.identity.name, observed.status(desired)
     if progress.unstarted.count(desired.identity.peer_url) >= TRIES:
         words = status.words or "it has logged nothing"
-        return (Refuse(f"{name} was added {TRIES} times, and its etcd did not start: {words}"),)
+        return (Refuse(f"{name} was added {TRIES} times, and its etcd did not start: {words}", _OPTIONS),)
     order, *later = (
         Order(new_member, _initial_cluster(target, view, new_member)) for new_member in new_members[:2]
     )
@@ -319,7 +322,8 @@ def _invite(
     if status.joined and progress.waited_for == "knock" and progress.waited >= UNSTARTED_SECONDS:
         return (order,)  # somebody has removed its member, and it still has the data
     reason = f"{name} cannot reach the other members: {status.words or 'its etcd has logged nothing'}"
-    return (Wait("knock", reason, HEALTH_PATIENCE, soon=True),)
+    remedy = f"if its connections fail, open port 2380 between all members. Otherwise, {_OPTIONS}"
+    return (Wait("knock", reason, HEALTH_PATIENCE, soon=True, remedy=remedy),)
 
 
 def _promote(
@@ -359,7 +363,9 @@ def _arriving(
     if not learner.health.serving and v2_api.death(name, status.words):
         return Remove(learner)  # then ``_broken`` refuses
     if status.ends >= ENDS:
-        return Refuse(f"{name} has joined, but its etcd stopped {status.ends} times: {status.words}")
+        return Refuse(
+            f"{name} has joined, but its etcd stopped {status.ends} times: {status.words}", _OPTIONS
+        )
     if not learner.started:
         return _starting(learner, desired, status, progress)
     if learner.health.serving:
@@ -373,12 +379,18 @@ def _arriving(
 def _starting(learner: Member, desired: DesiredMember, status: InstanceStatus, progress: Progress) -> Step:
     """The next step until etcd has started."""
     if status.joined:
-        return Wait("data", f"{desired.identity.name} has joined, and is receiving its data", soon=True)
+        reason = f"{desired.identity.name} has joined, and is receiving its data"
+        return Wait("data", reason, soon=True, remedy="defragment the cluster, or use a faster InstanceType")
     if StartEtcd(desired) not in progress.started:
         return StartEtcd(desired)
     if progress.waited_for == "unstarted" and progress.waited >= UNSTARTED_SECONDS:
         return Remove(learner)
-    return Wait("unstarted", f"{desired.identity.name} was added, but has not started etcd yet", soon=True)
+    return Wait(
+        "unstarted",
+        f"{desired.identity.name} was added, but has not started etcd yet",
+        soon=True,
+        remedy=_OPTIONS,
+    )
 
 
 def _dead_out(view: ClusterView, progress: Progress, dead: Member) -> tuple[Step, ...]:
@@ -473,7 +485,12 @@ def _leave(target: Desired, view: ClusterView, progress: Progress) -> tuple[Step
         return ()
     staying = [member for member in view.voters if member not in going]
     if not staying:
-        return (Refuse("no voting member would be left, and the last one is never removed"),)
+        return (
+            Refuse(
+                "no voting member would be left, and the last one is never removed",
+                "delete the stack instead",
+            ),
+        )
     if blocked := no_quorum(view) or corrupt(view) or _down(target, staying) or _walk(view.voters, going):
         return (blocked,)
     steps: list[Step] = []

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address, ip_network
 from urllib.parse import urlsplit
 
+from etcd_resize.errors import REPAIR, Refused
 from etcd_resize.etcd.releases import Version, parse
 from etcd_resize.model.cluster import (
     CORRUPT,
@@ -82,7 +83,7 @@ def no_quorum(view: ClusterView) -> Wait | None:
         f"the cluster has no quorum: {len(voters) - len(down)} of {len(voters)} voting members answer,"
         f" and {needed} must; {advice}"
     )
-    return Wait("no quorum", reason, HEALTH_PATIENCE)
+    return Wait("no quorum", reason, HEALTH_PATIENCE, remedy=f"run {REPAIR}")
 
 
 def can_elect(view: ClusterView) -> bool:
@@ -102,7 +103,7 @@ def alarm(view: ClusterView, quota: float = 0) -> Refuse | None:
         "set a larger QuotaBackendBytes and replace all members in the same update, as the output ReplaceAll says, or"
         " defragment the cluster"
     )
-    return Refuse(f"etcd has raised the alarm {', '.join(raised)}: {advice}")
+    return Refuse(f"etcd has raised the alarm {', '.join(raised)}", advice)
 
 
 def corrupt(view: ClusterView) -> Refuse | None:
@@ -112,7 +113,7 @@ def corrupt(view: ClusterView) -> Refuse | None:
     advice = "run etcd-resize repair, then replace this member"
     if any(label.endswith(UNKNOWN) for label in raised):
         advice = "etcdctl endpoint hashkv --cluster shows whose data differ. Remove that member, then disarm the alarm"
-    return Refuse(f"etcd has raised the alarm {', '.join(raised)}, and refuses all writes: {advice}")
+    return Refuse(f"etcd has raised the alarm {', '.join(raised)}, and refuses all writes", advice)
 
 
 ROOM = 0.9
@@ -150,8 +151,8 @@ def misdirected(members: Iterable[Member], own_hosts: Collection[str]) -> Refuse
             url = member.peer_urls[0]
             expected = peer_url(address, tls=is_tls(url))
             return Refuse(
-                f"{member.label} is registered with the peer URL {url}, at which no new member can reach it: run"
-                f" etcdctl member update {hex_id(member.id)} --peer-urls={expected}"
+                f"{member.label} is registered with the peer URL {url}, at which no new member can reach it",
+                f"run etcdctl member update {hex_id(member.id)} --peer-urls={expected}",
             )
     return None
 
@@ -195,25 +196,25 @@ def pending_learner(view: ClusterView) -> Wait | None:
     return Wait("learner", reason, float("inf") if waited_for else HEALTH_PATIENCE)
 
 
-def quota_obstacle(quota: float, size: int) -> str:
-    """Why a member with this quota must not get a database of ``size`` bytes; empty if it may.
+def quota_obstacle(quota: float, size: int) -> Refused | None:
+    """Why a member with this quota must not get a database of ``size`` bytes; None if it may.
 
     At the first write that such a member applies, even as a learner, etcd raises NOSPACE and refuses all writes (seen
     with 3.5.36, 3.6.17 and 3.7.4).
     """
     if size < quota:
-        return ""
-    return (
-        f"the database has {size} bytes and QuotaBackendBytes is {quota}, so etcd would stop all writes:"
-        " increase it for all members, or defragment the cluster"
+        return None
+    return Refused(
+        f"the database has {size} bytes and QuotaBackendBytes is {quota}, so etcd would stop all writes",
+        "increase it for all members, or defragment the cluster",
     )
 
 
 def outgrown(view: ClusterView, quota: float) -> Refuse | None:
     """A database that is too large for new members with this ``quota``."""
     size = max((member.health.db_size for member in view.voters), default=0)
-    reason = quota_obstacle(quota, size)
-    return Refuse(reason) if reason else None
+    refusal = quota_obstacle(quota, size)
+    return Refuse(refusal.problem.text, refusal.problem.remedy) if refusal else None
 
 
 SYSTEM_GIB, COPIES = 4, 3
@@ -222,14 +223,15 @@ time: the database, a snapshot that the member receives, and the copy that a def
 (0.5 GiB with values of 512 KiB at full speed), because etcd snapshots after ``memory.SNAPSHOTS`` entries."""
 
 
-def volume_obstacle(volume: int, quota: int) -> str:
-    """Why a root volume of so many GiB is too small for a database of ``quota`` bytes; empty if it is not."""
+def volume_obstacle(volume: int, quota: int) -> Refused | None:
+    """Why a root volume of so many GiB is too small for a database of ``quota`` bytes; None if it is not."""
     least = SYSTEM_GIB + math.ceil(COPIES * quota / 1024**3)
     if volume >= least:
-        return ""
-    return (
+        return None
+    return Refused(
         f"VolumeSize {volume} is too small for QuotaBackendBytes {quota}, because a member can need room for {COPIES}"
-        f" copies of its data: set VolumeSize to {least} or more"
+        f" copies of its data",
+        f"set VolumeSize to {least} or more",
     )
 
 
@@ -356,7 +358,7 @@ def plan_look(view: ClusterView, change: Change, unknown: Collection[str]) -> Pl
     if change.alone and foreign:
         reason = f"without ExistingEndpoints, the cluster is deleted with this stack, and {labels(foreign)} with it"
         advice = "set ExistingEndpoints again, or first run etcdctl member remove for each of them"
-        obstacle = obstacle or Refuse(f"{reason}: {advice}")
+        obstacle = obstacle or Refuse(reason, advice)
     if change.size > len(change.own_members):
         obstacle = (
             obstacle
@@ -367,16 +369,18 @@ def plan_look(view: ClusterView, change: Change, unknown: Collection[str]) -> Pl
     return Plan("look at the cluster before instances are made", (obstacle,) if obstacle else ())
 
 
-def login_obstacle(admins: Collection[str], user: str, *, tls: bool) -> str:
-    """Why the functions could not log in to an etcd that starts from a snapshot, and what to do; empty if they can.
+def login_obstacle(admins: Collection[str], user: str, *, tls: bool) -> Refused | None:
+    """Why the functions could not log in to an etcd that starts from a snapshot, and what to do; None if they can.
 
     ``admins``: the users with the role root, none if etcd asks for no users. ``user``: EtcdUser. Without it, etcd takes
     the functions for the user that their certificate names.
     """
     if not admins or (user or (BY_CERTIFICATE if tls else "")) in admins:
-        return ""
+        return None
     reason = f"its user {user} does not have the role root" if user else "its etcd asks for users"
-    return f"{reason}: set EtcdUser and EtcdPasswordSecret to a user with the role root ({', '.join(admins)})"
+    return Refused(
+        reason, f"set EtcdUser and EtcdPasswordSecret to a user with the role root ({', '.join(admins)})"
+    )
 
 
 def forgotten(failed: Iterable[Mapping[str, str]]) -> str:
@@ -407,11 +411,11 @@ def _misled(members: Iterable[Member], unknown: Collection[str]) -> Refuse | Non
         if member.peer_urls and all(map(leads_nowhere, member.peer_urls)):
             url = member.peer_urls[0]
             advice = f"run etcdctl member update {hex_id(member.id)} --peer-urls={_corrected(url)}"
-            return Refuse(f"{member.label} advertises the peer URL {url}, {_NOWHERE}: {advice}")
+            return Refuse(f"{member.label} advertises the peer URL {url}, {_NOWHERE}", advice)
         if member.client_urls and all(map(leads_nowhere, member.client_urls)):
             url = member.client_urls[0]
             advice = f"start it with --advertise-client-urls={_corrected(url)}"
-            return Refuse(f"{member.label} advertises the client URL {url}, {_NOWHERE}: {advice}")
+            return Refuse(f"{member.label} advertises the client URL {url}, {_NOWHERE}", advice)
     return None
 
 

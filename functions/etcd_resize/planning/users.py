@@ -98,18 +98,21 @@ def to_add(
     takes for the functions and the members.
     """
     if not NAME.fullmatch(name):
-        raise Refused(f"the name {name!r} must be up to 64 letters, digits, or any of . _ @ -, like orders")
+        raise Refused(
+            f"the name {name!r} is not valid",
+            "it must be up to 64 letters, digits, or any of . _ @ -, like orders",
+        )
     if name in own:
-        raise Refused(f"the cluster itself uses the name {name}: choose another one")
+        raise Refused(f"the cluster itself uses the name {name}", "choose another one")
     if any(account.name == name for account in existing):
         raise Refused(
-            f"the user {name} exists: choose another name, or run etcd-resize user remove {name} first"
+            f"the user {name} exists", f"choose another name, or run etcd-resize user remove {name} first"
         )
     added: Call = ("UserAdd", {"name": name, "password": password})
     if prefix is None:
         return [added, ("UserGrantRole", {"user": name, "role": ROOT})], []
     if name in roles:
-        raise Refused(f"etcd has a role {name}, which other users may have: choose another name")
+        raise Refused(f"etcd has a role {name}, which other users may have", "choose another name")
     others = _others(prefix, existing)
     permission = {
         "permType": "READWRITE",
@@ -127,13 +130,16 @@ def to_add(
 def _others(prefix: str, existing: Collection[Account]) -> list[str]:
     """The users who can read the keys under ``prefix``. Raises Refused if it is none, or has the keys of others."""
     if not prefix:
-        raise Refused("the prefix is empty, which would be all keys: choose one like /service/orders/")
+        raise Refused("the prefix is empty, which would be all keys", "choose one like /service/orders/")
     if not prefix.endswith("/"):
         raise Refused(
-            f"the prefix {prefix} would also have the keys of {prefix}2: end it with a slash, like {prefix}/"
+            f"the prefix {prefix} would also have the keys of {prefix}2",
+            f"end it with a slash, like {prefix}/",
         )
     if not PREFIX.fullmatch(prefix):
-        raise Refused(f"the prefix {prefix!r} must be a path without spaces, like /service/orders/")
+        raise Refused(
+            f"the prefix {prefix!r} is not valid", "it must be a path without spaces, like /service/orders/"
+        )
     first, end = prefix.encode(), _end(prefix.encode())
     functions = Account("the functions", (), ((RESERVED.encode(), _end(RESERVED.encode())),))
     overlapping = [
@@ -143,7 +149,7 @@ def _others(prefix: str, existing: Collection[Account]) -> list[str]:
         if first < last and begin < end
     ]
     if inside := sorted({name for name, is_inside in overlapping if is_inside}):
-        raise Refused(f"the prefix {prefix} has keys of {', '.join(inside)}: choose another one")
+        raise Refused(f"the prefix {prefix} has keys of {', '.join(inside)}", "choose another one")
     return sorted({name for name, _ in overlapping})
 
 
@@ -179,9 +185,9 @@ def to_remove(
 ) -> list[Call]:
     """The calls that remove a user, with its role if nobody else has it. Raises Refused."""
     if name in own:
-        raise Refused(f"the cluster itself uses the user {name}, so it stays")
+        raise Refused(f"the cluster itself uses the user {name}, so it stays", "name another one")
     if all(account.name != name for account in existing):
-        raise Refused(f"there is no user {name}: run etcd-resize user list")
+        raise Refused(f"there is no user {name}", "run etcd-resize user list")
     others = {role for account in existing if account.name != name for role in account.roles}
     calls: list[Call] = [("UserDelete", {"name": name})]
     return [*calls, ("RoleDelete", {"role": name})] if name in {*roles} - others else calls

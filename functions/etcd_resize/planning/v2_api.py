@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
+from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
 
 REMOVED_IN: releases.Version = (3, 6, 0)
@@ -34,11 +35,11 @@ def is_lost(current: str, new: str) -> bool:
     return bool(current) and can_serve(current) and not can_serve(new)
 
 
-def refusal(serving: Sequence[str]) -> str:
+def refusal(serving: Sequence[str]) -> Refused:
     """Why the cluster must not be upgraded to 3.6 yet. ``serving``: the names of the members that serve the v2 API."""
-    return (
-        f"etcd 3.6 has no v2 API, which is served by {', '.join(serving)}: move the clients to v3, turn off"
-        " ETCD_ENABLE_V2 on each member, then upgrade"
+    return Refused(
+        f"etcd 3.6 has no v2 API, which is served by {', '.join(serving)}",
+        "move the clients to v3, turn off ETCD_ENABLE_V2 on each member, then upgrade",
     )
 
 

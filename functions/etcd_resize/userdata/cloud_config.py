@@ -58,7 +58,7 @@ def read(config: bytes) -> yaml.Node | None:
         mark = problem.problem_mark
         where = f"line {mark.line + 1}" if mark else "its end"
         raise InvalidRequest(
-            f"BaseUserData is not valid YAML at {where}: {problem.problem or problem}"
+            f"BaseUserData is not valid YAML at {where}: {problem.problem or problem}. Look for a tab, or a second ---"
         ) from problem
     except (yaml.YAMLError, RecursionError, ValueError) as problem:
         raise InvalidRequest(f"BaseUserData is not valid YAML: {problem}") from problem
