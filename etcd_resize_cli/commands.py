@@ -68,7 +68,7 @@ def status(account: Account, name: str, arguments: Namespace) -> int:
         prefixes.show(account, stack, as_data=arguments.json)
         return 0
     if arguments.json:
-        health = health_report(account, stack)
+        health = health_report(account, stack, test_write=True)
         print(json.dumps(health, indent=2))
         return 0 if report.is_fine(health) else 1
     has_cluster = bool(stack.outputs) and stack.status != "DELETE_IN_PROGRESS"

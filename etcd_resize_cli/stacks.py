@@ -184,6 +184,9 @@ def invoke(account: Account, function: str, event: Mapping[str, Any]) -> dict[st
     return dict(payload)
 
 
-def health_report(account: Account, stack: Stack) -> dict[str, Any]:
-    """The health report. The function changes nothing for it, unless release 0.4 or older has deployed the stack."""
-    return invoke(account, f"{stack.name}-etcd-health", {"action": "look"})
+def health_report(account: Account, stack: Stack, *, test_write: bool = False) -> dict[str, Any]:
+    """The health report. The function changes nothing for it, unless release 0.4 or older has deployed the stack.
+
+    ``test_write``: it writes its own key through each member, for ``write_seconds``.
+    """
+    return invoke(account, f"{stack.name}-etcd-health", {"action": "look", "test_write": test_write})

@@ -190,7 +190,8 @@ def handler(event: object, context: Any) -> dict[str, Any]:
     limit = snapshot_limit(os.environ["SNAPSHOT_RATE"], int(os.environ["SNAPSHOT_MAX_AGE_HOURS"]))
     check_limit = CHECK_HOURS * 3600.0 if os.environ["SNAPSHOT_CHECK"] == "on" else None
     world, prefix = real_services(), os.environ["HOME_OF_STACK"]
-    report = examine(world, prefix, limit, check_limit, read_only=read_only)
+    writes = isinstance(event, Mapping) and bool(event.get("test_write"))
+    report = examine(world, prefix, limit, check_limit, read_only=read_only and not writes)
     if report is None:
         return {"text": ["the cluster is not complete yet"]}
     if minutes := int(os.environ["HEAL_AFTER_MINUTES"]):

@@ -27,6 +27,7 @@ PAGE = blocks("docs/operations.md")
 (CREATE_STAGING,) = inline("docs/operations.md", "etcd-resize deploy --stack")
 LOGS = inline("docs/errors.md", "etcd-resize logs")
 SAVE = inline("docs/operations.md", "etcdctl snapshot")
+(ONE_ENDPOINT,) = inline("docs/operations.md", "ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*}")
 STAGING = "etcd-staging"
 SETUP, UNDELETED = "Set up etcdctl", "Deletion fails"
 REPLACED = "etcd: UPDATE_COMPLETE"
@@ -84,6 +85,17 @@ def test_health_is_told_as_text_and_as_data(world: Namesake, capsys: pytest.Capt
     assert report["wanted"] == report["present"] == 3
     playground.restart(member(world, "etcd-2"))
     world.wait_whole(3)
+
+
+def test_status_as_data_has_the_duration_of_a_write_through_each_member(desk: Desk) -> None:
+    members = json.loads(desk.type(["etcd-resize status --json"]))["members"]
+    assert [type(member["write_seconds"]) for member in members] == [float] * 3
+
+
+def test_etcdctl_takes_one_endpoint_after_connect(desk: Desk) -> None:
+    assert "Snapshot saved" in desk.type([*PAGE[SETUP][0], ONE_ENDPOINT])
+    flag = desk.type([*PAGE[SETUP][0], "! etcdctl --cacert=ca.pem member list"])
+    assert "conflicting environment variable" in flag
 
 
 def test_command_prints_logs_of_functions(desk: Desk) -> None:
