@@ -20,7 +20,6 @@ NOT_TYPED = {
     "aws ec2 create-default-subnet": "the playground's account has a default subnet in each zone",
     "butane --strict": "no package here has Butane; Ignition's own program judges the documents",
     "etcdctl member remove": "it needs the ID of a member; the tests remove members by the same call",
-    "etcdctl member update": "an error message names it with its values, and a unit test reads that",
     "make bench": "it measures for a quarter of an hour",
     "make lock": "it takes what the package index has that day",
     "make proto": "it needs packages that nothing else does",
