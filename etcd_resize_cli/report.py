@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any
 
@@ -180,7 +180,19 @@ def bucket_then(report: Report) -> str:
             "stays, but gets no last snapshot, because the cluster does not answer.\nIf you need its newest data, run"
             " etcd-resize restart first, with the names of its members."
         )
-    return "stays, and gets a last snapshot."
+    return "stays, and gets a last snapshot. No client is stopped for it, so it lacks what clients write after that."
+
+
+def snapshot_obstacle(report: Report, stopped: Sequence[str]) -> str:
+    """Why the function would refuse to delete the cluster, and what to do; empty if it would not.
+
+    ``stopped``: the members whose instances are stopped.
+    """
+    if report.get("recovering"):
+        return "a repair or a restore has not ended. Run etcd-resize repair"
+    if stopped and report.get("state") == "unavailable":
+        return f"stopped instances may have the newest data. Run etcd-resize restart {' '.join(stopped)}"
+    return refusal(report)
 
 
 def resized(before: int, after: int) -> str:

@@ -162,13 +162,17 @@ def test_status_names_members_with_earlier_settings(outputs: dict[str, str]) -> 
     )
 
 
+def test_deletion_that_the_function_would_refuse_is_refused_before_the_question() -> None:
+    assert "etcd-resize repair" in report.snapshot_obstacle({**report_of("degraded"), "recovering": True}, [])
+    assert "etcd-resize restart etcd-2" in report.snapshot_obstacle(report_of("unavailable"), ["etcd-2"])
+    assert not report.snapshot_obstacle(report_of("degraded"), ["etcd-2"])
+    assert not report.snapshot_obstacle(report_of("unavailable"), [])
+
+
 def test_whoever_deletes_a_cluster_that_does_not_answer_reads_that_it_gets_no_last_snapshot() -> None:
     """Perhaps its instances are only stopped, and still have the data."""
-    assert (
-        report.bucket_then(report_of("degraded"))
-        == report.bucket_then({})
-        == "stays, and gets a last snapshot."
-    )
+    assert report.bucket_then(report_of("degraded")) == report.bucket_then({})
+    assert report.bucket_then({}).startswith("stays, and gets a last snapshot. No client is stopped")
     assert "no last snapshot, because the cluster does not answer" in report.bucket_then(
         report_of("unavailable")
     )

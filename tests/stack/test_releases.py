@@ -11,12 +11,15 @@ from pathlib import Path
 
 import pytest
 
+from etcd_resize.etcd.client import client
 from playground.client.account import Deployment
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.connections import Connections
 from playground.load.world import World
 from scripts.interface import files
+from tests.support.desk import Desk
+from tests.support.keys import keys
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 
@@ -103,8 +106,8 @@ def test_a_cluster_its_settings_its_snapshots_and_another_stack_s_member_stay(
         template=release.template,
     )
     assert deployment.ok, deployment.reason
-    with closing(Connections(world.client_bundle)) as client:
-        client.put(world.endpoints[0], b"kept", b"by the snapshot", 5)
+    with closing(Connections(world.client_bundle)) as connections:
+        connections.put(world.endpoints[0], b"kept", b"by the snapshot", 5)
     taken = playground.run("sh", "-c", playground.outputs(older)["SnapshotCommand"], timeout=60).stdout
     (snapshot,) = re.findall(r"s3://[^\"]+", taken)
     added = one_more(release, world, more)
@@ -144,5 +147,29 @@ def test_a_cluster_its_settings_its_snapshots_and_another_stack_s_member_stay(
 
     restored = new_world(playground, "restored")
     restored.resize(1, RestoreFrom=snapshot)
-    with closing(Connections(restored.client_bundle)) as client:
-        assert client.read(restored.endpoints[0], b"k", b"l", 5) == {b"kept": b"by the snapshot"}
+    with closing(Connections(restored.client_bundle)) as connections:
+        assert connections.read(restored.endpoints[0], b"k", b"l", 5) == {b"kept": b"by the snapshot"}
+
+
+def test_restore_works_with_older_instances_or_is_refused_without_a_trace(
+    release: Release, new_world: NewWorld, tmp_path: Path
+) -> None:
+    playground, world = release.playground, new_world(release.playground, f"back{release.number[2]}")
+    subnets = ",".join(playground.subnets_with_nat)
+    given = {**world.patience, "ClusterName": world.stack, "ClusterSize": "1", "SubnetIds": subnets}
+    assert playground.deploy(world.stack, given, template=release.template).ok
+    with client(world.endpoints[0], world.client_bundle(), timeout=10) as etcd:
+        etcd.put("k/lock", "a", etcd.lease(300))
+        etcd.put("kept", "a")
+    taken = playground.run("sh", "-c", playground.outputs(world.stack)["SnapshotCommand"], timeout=60).stdout
+    restore, desk = f"etcd-resize restore {re.findall(r's3://[^ ]+db', taken)[0]}", Desk(world, tmp_path)
+    if release.number >= "0.5":
+        assert "Its functions cannot revoke leases" in desk.type([f"{restore} --dry-run"])
+    assert playground.deploy(world.stack, {"ClusterSize": "1"}).ok
+    if release.number < "0.5":
+        printed = desk.type([f"! {restore}"], answers=f"{world.stack}\n")
+        assert ("run etcd-resize replace --all" in printed, "Type the name" in printed) == (True, False)
+        desk.type(["etcd-resize replace --all"])
+    printed = desk.type([restore], answers=f"{world.stack}\n").partition("Type the name")[0]
+    assert ("is taken while clients still write" in printed) == (release.number == "0.5.0")
+    assert keys(world) == {b"kept"}

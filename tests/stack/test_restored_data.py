@@ -46,7 +46,8 @@ def etcd_of(request: pytest.FixtureRequest, playground: Playground) -> dict[str,
     if request.param not in playground.etcds:
         pytest.skip(f"etcd {request.param} is not here: make etcd-versions")
     if request.param == images.BOOKWORM.etcd:
-        return {"ImageId": images.BOOKWORM.parameter(), "EtcdVersion": "distribution"}
+        subnets = ",".join(playground.subnets_with_nat)  # to download Debian's package
+        return {"ImageId": images.BOOKWORM.parameter(), "EtcdVersion": "distribution", "SubnetIds": subnets}
     return {"EtcdVersion": playground.etcd_version(request.param)}
 
 
