@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -43,6 +43,7 @@ OWN_NAME = re.compile(r"-[1-7]$")
 """The end of the names of a stack's members. Those that other stacks add with its function have other names."""
 LARGEST_QUOTA = 8 * 1024**3
 """The largest QuotaBackendBytes that the template accepts."""
+OFF, GONE = {"stopping", "stopped"}, {"shutting-down", TERMINATED}
 ROOMY = 0.75
 """A defragmentation is enough if the database then fills less than this part of its quota. Below NEARLY_FULL, so that
 the alarm ends."""
@@ -78,7 +79,7 @@ class Situation:
     instances: Collection[Instance] = ()
     status: str = "UPDATE_COMPLETE"
     """The status of the stack."""
-    parameters: Mapping[str, str] | None = None
+    parameters: Mapping[str, str] = field(default_factory=dict)
     """Those of the stack."""
     alarms: Collection[str] = ()
     """The short names of the CloudWatch alarms that fire."""
@@ -103,18 +104,6 @@ class Situation:
         """Whether the member belongs to the stack. Functions of release 0.4 and older do not say it."""
         managed = self.report.get("managed")
         return not managed or host(member) in {own["address"] for own in managed}
-
-    def leaves(self, member: Mapping[str, Any]) -> bool:
-        """Whether the next change of the stack removes the member, which an earlier one has left in the cluster."""
-        return member["id"] in concerned(self.report, "ghost")
-
-    def instance(self, member: Mapping[str, Any]) -> Instance | None:
-        """The instance of a member."""
-        return next((instance for instance in self.instances if instance.address == host(member)), None)
-
-    def parameter(self, name: str, default: str = "") -> str:
-        """The value of a parameter of the stack."""
-        return (self.parameters or {}).get(name, default)
 
 
 def concerned(report: Report, kind: Kind) -> list[str]:
@@ -188,20 +177,14 @@ def _quorum(situation: Situation) -> Iterator[Problem]:
         text = f"the leader {' '.join(names)} works too slowly, so clients cannot write"
         yield Problem("slow", f"{text}. Its volume may be slow", command=REPAIR)
         return
-    gone = [instance.member for instance in situation.instances if _is_gone(instance)]
-    off = [f"{instance.member} ({instance.state})" for instance in situation.instances if _is_off(instance)]
+    gone = [instance.member for instance in situation.instances if instance.state in GONE]
+    off = [
+        f"{instance.member} ({instance.state})" for instance in situation.instances if instance.state in OFF
+    ]
     text = "the cluster has no quorum, so clients cannot write"
     text += f". The instances of {', '.join(gone)} no longer exist" if gone else ""
     text += f". These instances do not run: {', '.join(off)}" if off else ""
     yield Problem("quorum", text, command=REPAIR)
-
-
-def _is_off(instance: Instance | None) -> bool:
-    return instance is not None and instance.state in {"stopping", "stopped"}
-
-
-def _is_gone(instance: Instance | None) -> bool:
-    return instance is not None and instance.state in {"shutting-down", TERMINATED}
 
 
 def _corrupt(situation: Situation) -> Iterator[Problem]:
@@ -251,13 +234,13 @@ def _larger(situation: Situation, quota: int) -> Iterator[str]:
 
     None if the stack has them already, and only its members are older.
     """
-    wanted = int(situation.parameter("QuotaBackendBytes", str(quota)))
+    wanted = int(situation.parameters.get("QuotaBackendBytes", str(quota)))
     if wanted <= quota:
         wanted = min(2 * quota, LARGEST_QUOTA)
         yield f"QuotaBackendBytes={wanted}"
-    if larger := with_memory(situation.parameter("InstanceType"), wanted):
+    if larger := with_memory(situation.parameters.get("InstanceType", ""), wanted):
         yield f"InstanceType={larger}"
-    volume = int(situation.parameter("VolumeSize", "20"))
+    volume = int(situation.parameters.get("VolumeSize", "20"))
     if volume_obstacle(volume, wanted):
         fits = next(size for size in range(volume, 100) if not volume_obstacle(size, wanted))
         yield f"VolumeSize={fits}"
@@ -286,7 +269,7 @@ def removable(situation: Situation) -> list[Mapping[str, Any]]:
 
     In a cluster that the stack has joined, a member that was healthy once belongs to somebody who may start it again.
     """
-    shared = bool(situation.parameter("ExistingEndpoints"))
+    shared = bool(situation.parameters.get("ExistingEndpoints"))
     return [member for member in _strangers(situation) if not (shared and member["name"])]
 
 
@@ -313,54 +296,41 @@ def _stack(situation: Situation) -> Iterator[Problem]:
 def _down(situation: Situation) -> Iterator[Problem]:
     """Members that a restart of their instances may bring back. That is the last thing to do without a quorum."""
     if down := _dead(situation, lost=False):
-        yield Problem("unhealthy", _sentence(situation, down), "", f"etcd-resize restart {' '.join(down)}")
+        yield Problem("unhealthy", ". ".join(down.values()), "", f"etcd-resize restart {' '.join(down)}")
 
 
-def _dead(situation: Situation, *, lost: bool) -> list[str]:
-    down = (member for member in situation.members if _is_down(situation, member))
-    return [member["name"] for member in down if _is_lost(situation, member) == lost]
+def _dead(situation: Situation, *, lost: bool) -> dict[str, str]:
+    """Why members are down, by name. ``lost``: those which no restart can help, or one has not helped; or the others.
 
-
-def _is_down(situation: Situation, member: Mapping[str, Any]) -> bool:
-    """Whether the member does not answer, or ends in this moment, because somebody has just stopped its instance."""
-    instance = situation.instance(member)
-    ends = _is_off(instance) or _is_gone(instance)
-    joins = situation.changes and member["learner"]
-    is_dead = not (member["healthy"] or joins or member in slow_members(situation.report))
-    return member in _staying(situation) and (ends or is_dead)
-
-
-def _is_lost(situation: Situation, member: Mapping[str, Any]) -> bool:
-    """Whether no restart can help, or one has not helped."""
-    instance = situation.instance(member)
+    A member whose instance somebody has just stopped may still answer.
+    """
+    reasons, slow = {}, slow_members(situation.report)
     least, most = RESTART_SECONDS
-    was_restarted = instance is not None and instance.state == "running" and least < instance.restarted < most
-    return member["id"] in concerned(situation.report, "data-gone") or _is_gone(instance) or was_restarted
-
-
-def _sentence(situation: Situation, names: Sequence[str]) -> str:
-    """Why these members are down."""
-    reasons = []
-    for member in situation.members:
-        if member["name"] in names:
-            instance = situation.instance(member)
-            state = f", and its instance {instance.id} is {instance.state}" if instance else ""
-            reasons.append(f"{member['name']} is not healthy: {member['problem'] or 'it stops'}{state}")
-    return ". ".join(reasons)
+    for member in _staying(situation):
+        instance = next((it for it in situation.instances if it.address == host(member)), None)
+        state, restarted = (instance.state, instance.restarted) if instance else ("", most)
+        joins = situation.changes and member["learner"]
+        is_down = state in OFF | GONE or not (member["healthy"] or joins or member in slow)
+        is_lost = state in GONE or member["id"] in concerned(situation.report, "data-gone")
+        if is_down and lost == (is_lost or (state == "running" and least < restarted < most)):
+            its = f", and its instance {instance.id} is {state}" if instance else ""
+            reasons[member["name"]] = (
+                f"{member['name']} is not healthy: {member['problem'] or 'it stops'}{its}"
+            )
+    return reasons
 
 
 def _absent(situation: Situation) -> Iterator[Problem]:
     """Members that only a replacement brings back, or that must leave."""
     if situation.changes:
         return
-    lost, removed = _dead(situation, lost=True), sorted(concerned(situation.report, "stray"))
+    reasons = _dead(situation, lost=True)
+    reasons |= {name: f"{name} was removed from the cluster" for name in concerned(situation.report, "stray")}
     learners = [member["name"] for member in _staying(situation) if member["learner"] and member["healthy"]]
-    reasons = [_sentence(situation, lost)] if lost else []
-    reasons += [f"{name} was removed from the cluster" for name in removed]
-    reasons += [f"{name} is still a learner, so it has no vote" for name in learners]
+    reasons |= {name: f"{name} is still a learner, so it has no vote" for name in learners}
     if reasons:
-        names = sorted({*lost, *removed, *learners})
-        yield Problem("stray", ". ".join(reasons), command=f"etcd-resize replace {' '.join(names)}")
+        command = f"etcd-resize replace {' '.join(sorted(reasons))}"
+        yield Problem("stray", ". ".join(reasons.values()), command=command)
     if ghosts := situation.report.get("ghosts"):
         text = f"{', '.join(ghosts)} should have left the cluster. The next change of the stack removes it"
         yield Problem("ghost", text, command=_replace_any(situation))
@@ -368,7 +338,7 @@ def _absent(situation: Situation) -> Iterator[Problem]:
 
 def _outgrown(situation: Situation) -> Iterator[Problem]:
     """An upgrade has failed after the old members had left, so its rollback could only keep the new ones."""
-    wanted = releases.parse(situation.parameter("EtcdVersion"))
+    wanted = releases.parse(situation.parameters.get("EtcdVersion", ""))
     versions = {member["version"] for member in situation.members if situation.is_own(member)} - {""}
     lowest = min(versions, key=lambda version: releases.parse(version) or (), default="")
     runs = releases.parse(lowest)
@@ -379,7 +349,8 @@ def _outgrown(situation: Situation) -> Iterator[Problem]:
 
 def _staying(situation: Situation) -> list[Mapping[str, Any]]:
     """The members of the stack that its next change keeps."""
-    return [member for member in filter(situation.is_own, situation.members) if not situation.leaves(member)]
+    ghosts = concerned(situation.report, "ghost")
+    return [member for member in situation.members if situation.is_own(member) and member["id"] not in ghosts]
 
 
 def _replace_any(situation: Situation) -> str:
@@ -405,7 +376,7 @@ def left_over(situation: Situation) -> list[Instance]:
     return [
         instance
         for instance in situation.instances
-        if instance.address not in known and OWN_NAME.search(instance.member) and not _is_gone(instance)
+        if instance.address not in known and OWN_NAME.search(instance.member) and instance.state not in GONE
     ]
 
 

@@ -80,7 +80,7 @@ ONLY_PRINTED = {
 
 @pytest.mark.parametrize("trouble", TROUBLES)
 def test_sentences_of_release_0_5_are_understood_or_printed(trouble: str) -> None:
-    """The command of that release reads the same sentences, so this also fails if they change."""
+    """Its functions write the same sentences, as the next test shows."""
     report = reported(trouble)
     earlier = {name: value for name, value in report.items() if name != "findings"}
     known = findings(Situation(earlier))
@@ -90,3 +90,32 @@ def test_sentences_of_release_0_5_are_understood_or_printed(trouble: str) -> Non
         assert {*report["problems"], *report["warnings"]} <= {*map(str, known)}
     else:
         assert next_command(known) == TROUBLES[trouble][1]
+
+
+OF_0_5 = """
+import json, sys
+from etcd_resize_cli import findings, report
+assert hasattr(findings, "COVERED") and hasattr(report, "REFUSAL"), findings.__file__
+situations = [findings.Situation(health, parameters=parameters) for health, parameters in json.load(sys.stdin)]
+json.dump([(findings.next_command(findings.findings(it)), report.refusal(it.report)) for it in situations], sys.stdout)
+"""
+
+
+def test_the_command_of_release_0_5_understands_these_functions(tmp_path: Path) -> None:
+    """It reads the sentences of the report. If you reword one that it needs, it loses that advice."""
+    subprocess.run(["tar", "-xf", ROOT / "tests/releases/0.5.0.tar.gz", "-C", tmp_path], check=True)
+    reports = {trouble: reported(trouble) for trouble in TROUBLES}
+    parameters = {**PARAMETERS, "HealAfterMinutes": "10", "EtcdUser": "resizer"}
+    printed = subprocess.check_output(
+        [sys.executable, "-c", OF_0_5],
+        input=json.dumps([(report, parameters) for report in reports.values()]).encode(),
+        cwd=tmp_path,
+        env={**os.environ, "PYTHONPATH": "functions"},
+    )
+    otherwise = {
+        "users": TROUBLES["no root"][1],
+        "password": "",
+        "failed update": "etcd-resize replace etcd-2",
+    }
+    for (trouble, report), (command, refused) in zip(reports.items(), json.loads(printed), strict=True):
+        assert (command, refused) == (otherwise.get(trouble, TROUBLES[trouble][1]), refusal(report)), trouble

@@ -353,7 +353,7 @@ def test_advice_ends_if_the_service_role_lacks_a_permission(night: Night) -> Non
 
     iam.delete_role_policy(**policy)
     night.desk.type(["etcd-resize repair --yes"])
-    assert night.mend() == ["etcd-resize deploy HealAfterMinutes=45"]
+    assert night.mend() == ["etcd-resize role && etcd-resize deploy HealAfterMinutes=45"]
     assert (night.world.status, night.world.frozen()) == ("UPDATE_COMPLETE", members)
 
 
