@@ -9,6 +9,7 @@ import json
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
+from functools import cache
 from typing import Any
 
 from etcd_resize.errors import Problem
@@ -178,6 +179,7 @@ TROUBLES: Mapping[str, tuple[Callable[[Watched], object], str]] = {
 """What happens, and the next command."""
 
 
+@cache
 def reported(trouble: str) -> dict[str, Any]:
     """The health function's answer after it, with healing."""
     world = Watched(settings={"Tls": "on"} if trouble == "users" else {})
