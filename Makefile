@@ -11,6 +11,7 @@ MAKEFLAGS += --no-print-directory
 INSTALLER := .tools/uv/bin/uv
 PY  := .venv/bin/python
 SAM := .tools/sam/bin/sam
+PREPACK := .tools/sam/bin/python -m scripts.prepack
 ETCD = $$(cat .tools/python) -m scripts.tools.etcd
 SOURCES := etcd_resize_cli functions layers playground tests scripts bench
 TEMPLATES := template.yaml member.yaml watch.yaml network.yaml role.yaml $(wildcard examples/*.yaml)
@@ -208,6 +209,7 @@ build: .tools/sam/stamp ## sam build: the function and its layers, ready for sam
 	@echo "build: the functions and their packages"
 	@# sam's output is shown only after a failure. Its advice is sam deploy --guided, which writes the size into samconfig.toml
 	@output=$$($(SAM) build 2>&1) || { echo "$$output"; exit 1; }
+	@$(PREPACK) .aws-sam/run-make-build-first/template.yaml
 	@echo "build: ready. Create or update the cluster with sam deploy, as README.md says."
 
 .PHONY: release
@@ -246,7 +248,7 @@ promises: .venv/stamp ## make faults on the newest etcd, and write its figures i
 	@$(PY) -m playground.faults.promises build/faults/result.json
 
 .PHONY: bench
-bench: tools ## measure how long it takes to add members while clients write, beside a bare script; 14 minutes, on a quiet machine
+bench: tools ## measure how long it takes to add members while clients write, beside a bare script, and sam beside etcd-resize; 18 minutes, on a quiet machine
 	@$(PY) -m bench
 
 .PHONY: bench-page

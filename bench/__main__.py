@@ -16,8 +16,9 @@ from typing import Any
 
 from rich.console import Console
 
-from bench.figures import result
-from bench.page import lines
+from bench.commands import measured as measured_commands
+from bench.figures import of_commands, result
+from bench.page import tables
 from bench.rounds import measured
 from playground.client import commands
 from playground.client.local import Playground
@@ -34,22 +35,33 @@ def conduct(chosen: argparse.Namespace, console: Console) -> int:
     tell = with_seconds(console)
     shutil.rmtree(chosen.directory, ignore_errors=True)
     growths: list[dict[str, Any]] = []
+    resizes: list[dict[str, Any]] = []
     tell("building the stack")
     with Playground(chosen.directory / "aws", network=chosen.network, port=chosen.port) as playground:
         playground.build()
-        playground.package()
+        for resize in measured_commands(playground, chosen.commands) if chosen.commands else ():
+            resizes.append(resize)
+            tell(
+                "round {round}, by {way}: {seconds:.1f} s, {processor_seconds:.1f} s of a processor".format(
+                    **resize
+                )
+            )
+        if chosen.rounds:
+            playground.package()
         for growth in measured(playground, chosen.directory, dict(chosen.rounds), tell):
             growths.append(growth)
             words = "{megabytes} MB, round {round}, by the {way}: {seconds:.1f} s, longest write {longest_write:.2f} s"
             tell(words.format(**growth))
         etcd = playground.version
     output = result(growths) | {"day": time.strftime("%Y-%m-%d"), "machine": machine(), "etcd": etcd}
+    output["commands"] = of_commands(resizes) if resizes else None
     chosen.result.parent.mkdir(parents=True, exist_ok=True)
     chosen.result.write_text(json.dumps(output, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
     shutil.rmtree(chosen.directory)
-    console.print("", *lines(output), "", sep="\n", highlight=False, markup=False, soft_wrap=True)
+    for table in tables(output).values():
+        console.print("", *table, "", sep="\n", highlight=False, markup=False, soft_wrap=True)
     tell(f"written: {chosen.result}")
-    return 0 if all(row["reached"] for row in output["growths"]) else 1
+    return 0 if all(row["reached"] for row in (*output["growths"], output["commands"]) if row) else 1
 
 
 def with_seconds(console: Console) -> Callable[[str], None]:
@@ -75,7 +87,7 @@ def machine() -> str:
 def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m bench",
-        description="Measure how long the stack takes to add members, beside a bare script.",
+        description="Measure how long the stack takes to add members, and how long each command takes to resize.",
         epilog="Exit status: 0 if every goal is reached, 1 otherwise.",
         formatter_class=argparse.ArgumentDefaultsHelpFormatter,
     )
@@ -83,10 +95,17 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--rounds",
         type=_rounds,
-        nargs="+",
+        nargs="*",
         default=[(50, 5), (2000, 5)],
         metavar="MEGABYTES=ROUNDS",
         help="how often each way grows a cluster with so much data",
+    )
+    parser.add_argument(
+        "--commands",
+        type=int,
+        default=3,
+        metavar="ROUNDS",
+        help="how often sam deploy and etcd-resize resize each change a cluster from 1 to 2 members and back",
     )
     parser.add_argument(
         "--directory", type=Path, default=built / "run", help="where all of it lies meanwhile"

@@ -10,6 +10,10 @@ SCRIPT, STACK = "script", "stack"
 """The two ways to add members."""
 FACTOR = 1.15
 """How many times as long as the script the stack may take."""
+SAM, OWN = "sam deploy", "etcd-resize resize"
+"""The two commands that resize a cluster."""
+SAM_FACTOR = 1.35
+"""How many times as long as the project's own command sam may take."""
 
 
 def result(measured: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
@@ -23,6 +27,24 @@ def result(measured: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
             _row([growth for growth in measured if growth["megabytes"] == megabytes]) for megabytes in amounts
         ],
         "measured": list(measured),
+    }
+
+
+def of_commands(measured: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """The medians of both commands, and the ratio of their times."""
+    ways = {
+        way: {
+            field: round(median(turn[field] for turn in measured if turn["way"] == way), 2)
+            for field in ("seconds", "processor_seconds")
+        }
+        for way in (SAM, OWN)
+    }
+    ratio = round(ways[SAM]["seconds"] / ways[OWN]["seconds"], 2)
+    return {
+        "ways": ways,
+        "rounds": len(measured) // len(ways),
+        "ratio": ratio,
+        "reached": ratio <= SAM_FACTOR,
     }
 
 

@@ -7,12 +7,13 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from bench.figures import FACTOR
+from bench.figures import FACTOR, SAM_FACTOR
 from playground.host import tools
 
 PAGE = tools.ROOT / "docs/bench.md"
 RESULT = tools.ROOT / "build/bench/result.json"
 BEGIN, END = "<!-- figures: written by make bench-page -->", "<!-- end of the figures -->"
+COMMANDS = "<!-- figures of the commands: written by make bench-page -->"
 GOALS = (
     f"The goals: the stack takes at most {FACTOR:g} times as long as the script, and the median of its longest writes"
     " is not above the script's."
@@ -42,26 +43,51 @@ def lines(result: Mapping[str, Any]) -> list[str]:
         )
         for row in result["growths"]
     ]
+    return _table(result, HEAD, rows, GOALS)
+
+
+def command_lines(result: Mapping[str, Any]) -> list[str]:
+    """The table of the commands, in Markdown."""
+    commands = result["commands"]
+    rows = [
+        (f"`{way}`", str(commands["rounds"]), f"{row['seconds']:.1f}", f"{row['processor_seconds']:.1f}")
+        for way, row in commands["ways"].items()
+    ]
+    goal = f"sam takes **{commands['ratio']:.2f}** times as long. The goal is at most {SAM_FACTOR:g}."
+    return _table(result, ("command", "rounds", "1 → 2 → 1, s", "its processor time, s"), rows, goal)
+
+
+def _table(
+    result: Mapping[str, Any], head: Sequence[str], rows: Sequence[Sequence[str]], goal: str
+) -> list[str]:
     return [
         f"Measured on {result['day']} with etcd {result['etcd']}, on {result['machine']}. Figures are medians.",
         "",
-        *(f"| {' | '.join(row)} |" for row in (HEAD, ["---"] * len(HEAD), *rows)),
+        *(f"| {' | '.join(row)} |" for row in (head, ["---"] * len(head), *rows)),
         "",
-        GOALS,
+        goal,
     ]
 
 
-def put(text: str, made: Sequence[str]) -> str:
-    """The page's text, with these lines between its two marks."""
-    before, _, rest = text.partition(BEGIN)
+def tables(result: Mapping[str, Any]) -> dict[str, list[str]]:
+    """The tables of what was measured, by the mark after which each stands on the page."""
+    parts = ((BEGIN, "growths", lines), (COMMANDS, "commands", command_lines))
+    return {mark: table(result) for mark, part, table in parts if result.get(part)}
+
+
+def put(text: str, made: Sequence[str], begin: str = BEGIN) -> str:
+    """The page's text, with these lines between two of its marks."""
+    before, _, rest = text.partition(begin)
     _, _, after = rest.partition(END)
-    return "\n".join([before + BEGIN, "", *made, "", END + after])
+    return "\n".join([before + begin, "", *made, "", END + after])
 
 
 def main() -> int:
     """Replace the figures on the page, and leave its other text as it is."""
-    result = json.loads(RESULT.read_text(encoding="utf-8"))
-    PAGE.write_text(put(PAGE.read_text(encoding="utf-8"), lines(result)), encoding="utf-8")
+    text = PAGE.read_text(encoding="utf-8")
+    for mark, table in tables(json.loads(RESULT.read_text(encoding="utf-8"))).items():
+        text = put(text, table, mark)
+    PAGE.write_text(text, encoding="utf-8")
     return 0
 
 

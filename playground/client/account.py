@@ -14,6 +14,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Mapping
@@ -353,7 +354,7 @@ class Account(Stacks):
         return self._packaged or self.directory / "build/template.yaml"
 
     def build(self, template: Path = tools.ROOT / "template.yaml") -> None:
-        """Run `sam build`."""
+        """Run `sam build`, and prepare the build for `sam deploy`, as `make build` does."""
         if not template.exists():
             raise PlaygroundError(f"There is no {template} to build.")
         self._packaged = None
@@ -361,6 +362,7 @@ class Account(Stacks):
         self.run(
             "sam", "build", "--template-file", str(template), "--build-dir", build, timeout=COMMAND_SECONDS
         )
+        self.run(sys.executable, "-m", "scripts.prepack", str(self.built_template), timeout=COMMAND_SECONDS)
 
     def package(self) -> None:
         """Run `sam package` on what was built. Then sam does not package it again for each new stack."""

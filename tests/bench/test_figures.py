@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from bench.figures import SCRIPT, STACK, result
-from bench.page import BEGIN, END, PAGE, lines, put
+from bench.figures import OWN, SAM, SCRIPT, STACK, of_commands, result
+from bench.page import BEGIN, COMMANDS, END, PAGE, lines, put, tables
 
 
 def measured(way: str, *growths: tuple[float, float], megabytes: int = 50) -> list[dict[str, Any]]:
@@ -41,3 +41,20 @@ def test_the_page_has_the_figures_between_its_marks_and_keeps_the_rest() -> None
     assert row in written
     assert written.partition(BEGIN)[0] == page.partition(BEGIN)[0]
     assert written.partition(END)[2] == page.partition(END)[2] != ""
+
+
+@pytest.mark.parametrize(("seconds", "reached"), [(27, True), (27.2, False)])
+def test_a_run_of_the_commands_alone_replaces_only_their_table(*, seconds: float, reached: bool) -> None:
+    commands = of_commands(
+        [
+            {"way": SAM, "seconds": seconds, "processor_seconds": 8},
+            {"way": OWN, "seconds": 20, "processor_seconds": 2},
+        ]
+    )
+    assert commands["reached"] is reached
+    about = {"commands": commands, "day": "2026-12-20", "machine": "2 cores", "etcd": "3.6.17"}
+    ((mark, table),) = tables(result([]) | about).items()
+    page = PAGE.read_text(encoding="utf-8")
+    before, _, after = put(page, table, mark).partition(COMMANDS)
+    assert before == page.partition(COMMANDS)[0] != page
+    assert f"| `sam deploy` | 1 | {seconds:.1f} | 8.0 |" in after

@@ -59,7 +59,7 @@ def test_a_pull_discards_the_build_for_every_sam_and_the_users_hooks_stay(tmp_pa
     origin.clone(clone)
     own = clone / ".git/hooks/post-checkout"
     own.write_text("the user's", encoding="utf-8")
-    run(clone, "make", "--old-file", ".tools/sam/stamp", "build", "SAM=true")
+    run(clone, "make", "--old-file", ".tools/sam/stamp", "build", "SAM=true", "PREPACK=true")
     build(clone)
     (origin.folder / SOURCE).write_text("changed", encoding="utf-8")
     origin.commit()
