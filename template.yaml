@@ -16,11 +16,11 @@ Metadata:
     ReadmeUrl: README.md
     Labels: [etcd, cloudformation, custom-resource]
     SemanticVersion: 0.4.0
-  cfn-lint: {config: {ignore_checks: [W2001]}} # an unused parameter, TlsGeneration; test_template.py looks at the others
+  cfn-lint: {config: {ignore_checks: [W2001]}} # unused parameters, TlsGeneration and ManagedBy; test_template.py looks at the others
   AWS::CloudFormation::Interface:
     ParameterGroups:
       - Label: {default: Cluster}
-        Parameters: [ClusterSize, ClusterName, ExistingEndpoints, ExistingSecurityGroupId]
+        Parameters: [ClusterSize, ClusterName, ExistingEndpoints, ExistingSecurityGroupId, ManagedBy]
       - Label: {default: Replace members}
         Parameters: [Members, Replace1, Replace2, Replace3, Replace4, Replace5, Replace6, Replace7, AutomaticReplacement]
       - Label: {default: Network}
@@ -137,6 +137,11 @@ Parameters:
     Description: >-
       The security group of the existing cluster. The stack allows its members to connect to the new ones. Before you
       deploy, open ports 2379 and 2380 in that group for the addresses of your subnets.
+  ManagedBy:
+    Type: String
+    Default: ''
+    AllowedValues: ['', terraform]
+    Description: With terraform, the command etcd-resize warns before each change that the next terraform apply would undo.
   EtcdUser:
     Type: String
     Default: ''

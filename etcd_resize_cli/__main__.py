@@ -115,6 +115,9 @@ def parser() -> argparse.ArgumentParser:
         return subparser
 
     _take_reports(command("status", "check the cluster, and name the next command if something is wrong"))
+    _take_regions(
+        command("list", "show all clusters of the region, each with its health and its next command")
+    )
     deploy = command("deploy", "create a cluster, or update it to this release")
     resize = command("resize", "change the number of members")
     resize.add_argument("size", type=_size, metavar="SIZE", help="from 1 to 7")
@@ -165,14 +168,15 @@ def parser() -> argparse.ArgumentParser:
         help="after a deletion that failed: delete without the last snapshot",
     )
     vpc = command("vpc", "print the parameters of a VPC for a new cluster")
-    vpc.add_argument("vpc", nargs="?", default="", metavar="VPC-ID", help="(default: the default VPC)")
+    terraform = command("terraform", "upload the release, and print the stack's configuration for Terraform")
+    for in_vpc in (vpc, terraform):
+        in_vpc.add_argument("vpc", nargs="?", default="", metavar="VPC-ID", help="(default: the default VPC)")
     vpc.add_argument("--instance-type", default="", help="of the members")
     role = command(
         "role", "create or update the account's service role, with which CloudFormation changes stacks"
     )
     _take_actions(role)
-    user_data = command("user-data", "print the UserData that an instance would get; this works offline")
-    user_data.add_argument(
+    command("user-data", "print the UserData that an instance would get; this works offline").add_argument(
         "words", nargs="*", metavar="FILE|NAME=VALUE", help="your document, and parameters"
     )
     for name, example in (
@@ -209,6 +213,12 @@ def _take_reports(status: argparse.ArgumentParser) -> None:
         action="store_true",
         help="show what the keys under each prefix take, the largest first",
     )
+
+
+def _take_regions(listing: argparse.ArgumentParser) -> None:
+    """Add the options of ``etcd-resize list``."""
+    listing.add_argument("--all-regions", action="store_true", help="show the clusters of all regions")
+    listing.add_argument("--json", action="store_true", help="print them as data")
 
 
 def _take_users(user: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
@@ -332,7 +342,8 @@ def _run(arguments: argparse.Namespace, typed: Sequence[str]) -> int:
         if arguments.command in ADVISED:
             note = partial(commands.note, account, name, typed)
         note("")
-        status: int = getattr(commands, arguments.command)(account, name, arguments)
+        function = "list_clusters" if arguments.command == "list" else arguments.command  # Python has a list
+        status: int = getattr(commands, function)(account, name, arguments)
     except (BotoCoreError, ClientError, EtcdResizeError, KeyboardInterrupt, OSError, Problem) as error:
         note(text := _message(error))
         print(text, file=sys.stderr)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 from datetime import UTC, datetime
 from functools import cache, cached_property
 from typing import Any
@@ -29,7 +30,7 @@ class Account:
         named = region or os.environ.get("AWS_REGION") or None
         self._profile = profile
         self._session = boto3.Session(profile_name=profile or None, region_name=named)
-        self.client = cache(self._client)
+        self._cached, self._making = cache(self._client), threading.Lock()
 
     @property
     def region(self) -> str:
@@ -38,7 +39,12 @@ class Account:
             raise Problem("no region is set: run aws configure, or add an option like --region eu-central-1")
         return str(self._session.region_name)
 
-    def _client(self, service: str, region: str = "") -> Any:
+    def client(self, service: str, region: str = "") -> Any:
+        """The client for a service. Threads may share it, but not the session that makes it."""
+        with self._making:
+            return self._cached(service, region)
+
+    def _client(self, service: str, region: str) -> Any:
         where = region or self.region
         if service == "lambda":
             return kept_alive(self._session.client(service, region_name=where, config=ONCE))

@@ -10,7 +10,7 @@ from typing import Any
 from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
-from etcd_resize_cli import files, networks, parameters, preview
+from etcd_resize_cli import files, hcl, networks, parameters, preview
 from etcd_resize_cli.account import Account
 from etcd_resize_cli.explaining import explained
 from etcd_resize_cli.problem import Problem
@@ -140,6 +140,7 @@ class Changer:
     ) -> Stack | None:
         client = self.account.client("cloudformation")
         unchanged = set(declared) & set(stack.parameters if stack else ()) - set(requested)
+        request = {**template, **self._options(stack.options if stack else template)}
         change_set = client.create_change_set(
             StackName=self.name,
             ChangeSetName=f"etcd-resize-{time.time_ns()}",
@@ -149,7 +150,7 @@ class Changer:
                 *({"ParameterKey": name, "ParameterValue": value} for name, value in requested.items()),
                 *({"ParameterKey": name, "UsePreviousValue": True} for name in sorted(unchanged)),
             ],
-            **{**template, **self._options(stack.options if stack else template)},
+            **request,
         )
         changing = find(self.account, change_set["StackId"])
         assert changing  # noqa: S101 - its change set was just made
@@ -168,6 +169,8 @@ class Changer:
             raise Problem(reason) from error
         if plan:
             self.say(plan)
+        if stack and (warning := hcl.undone(self.name, stack.parameters, requested, request)):
+            self.say(warning)
         if self.dry_run:
             self._preview(changing, change_set["Id"], stack.parameters if stack else {}, requested)
             return None

@@ -10,13 +10,11 @@ from argparse import Namespace
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import replace as changed
 from pathlib import Path
 
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize import errors
 from etcd_resize.model.outlook import AUTO
 from etcd_resize.model.steps import STATUS
 from etcd_resize_cli import (
@@ -26,7 +24,9 @@ from etcd_resize_cli import (
     explaining,
     files,
     findings,
+    hcl,
     lines,
+    listing,
     members,
     networks,
     parameters,
@@ -35,6 +35,8 @@ from etcd_resize_cli import (
     repairing,
     report,
     service_roles,
+    situations,
+    stacks,
     steps,
     surveying,
     upgrading,
@@ -42,7 +44,6 @@ from etcd_resize_cli import (
     users,
 )
 from etcd_resize_cli.account import Account
-from etcd_resize_cli.advice import advice
 from etcd_resize_cli.attempts import Attempts
 from etcd_resize_cli.changing import Changer
 from etcd_resize_cli.findings import Situation
@@ -50,12 +51,11 @@ from etcd_resize_cli.problem import Problem, own_options
 from etcd_resize_cli.reasons import is_over, last_failure
 from etcd_resize_cli.recovery import Recovery, confirm
 from etcd_resize_cli.stacks import STUCK, Stack, at_rest, deletable, existing, find, health_report, invoke
+from etcd_resize_cli.terraform import configuration
 from etcd_resize_cli.watching import Watcher, patiently
 
 HEALTHY_SECONDS = 300.0
 """How long a member may take to be healthy after its instance was restarted."""
-STARTING_SECONDS = 10.0
-"""How long a member may answer late after a start or an election."""
 PARAMETER = re.compile(r"[A-Z]\w+=")
 OF_DELETED_STACK = copied.OF_LOST_STACK - {*networks.OF_VPC, "SnapshotCopyBucket"}
 """Parameters that have no meaning for a new stack in the same VPC."""
@@ -63,25 +63,26 @@ OF_DELETED_STACK = copied.OF_LOST_STACK - {*networks.OF_VPC, "SnapshotCopyBucket
 
 def status(account: Account, name: str, arguments: Namespace) -> int:
     """Say whether the cluster is fine, show its members, and say what to do next."""
-    stack = existing(account, name)
     if arguments.by_prefix:
-        prefixes.show(account, stack, as_data=arguments.json)
+        prefixes.show(account, existing(account, name), as_data=arguments.json)
         return 0
     if arguments.json:
-        health = health_report(account, stack, test_write=True)
+        health = health_report(account, existing(account, name), test_write=True)
         print(json.dumps(health, indent=2))
         return 0 if report.is_fine(health) else 1
-    has_cluster = bool(stack.outputs) and stack.status != "DELETE_IN_PROGRESS"
-    situation = _situation(account, stack) if has_cluster else Situation({}, status=stack.status)
-    print(report.headline(name, situation.report) if has_cluster else f"{name} has no cluster now.")
+    stack = stacks.named(account, name)
+    with ThreadPoolExecutor() as pool:
+        checked = pool.submit(stacks.check, account, stack)
+        try:
+            situation, failed = situations.of_stack(account, stack)
+        finally:
+            checked.result()  # this is the cause of each other error
+    print(report.headline(name, situation.report) if stack.has_cluster else f"{name} has no cluster now.")
     if change := report.change(stack.status):
         print(change)
     if report.has_failed(stack.status):
-        failed, page = last_failure(account.client("cloudformation"), stack.id), files.error_messages()
-        print(explaining.text(failed, page).removesuffix(f": {STATUS}"))
-        commands = (advice(failure.message, page).command for failure in failed)
-        situation = changed(situation, first=next(filter(None, commands), ""))
-    if has_cluster:
+        print(explaining.text(failed, files.error_messages()).removesuffix(f": {STATUS}"))
+    if stack.has_cluster:
         print("", *report.table(situation.report, situation.instances), sep="\n")
         if copy := report.newest_copy(situation.report):
             print(f"\n{copy}")
@@ -90,6 +91,11 @@ def status(account: Account, name: str, arguments: Namespace) -> int:
         if older := report.outdated(stack.outputs):
             print(f"\n{older}")
     return _advise(account, name, situation, arguments)
+
+
+def list_clusters(account: Account, _: str, arguments: Namespace) -> int:
+    """Show the clusters of a region, or of all."""
+    return 0 if listing.show(account, arguments) else 1
 
 
 def note(account: Account, name: str, typed: Sequence[str], error: str) -> None:
@@ -108,33 +114,6 @@ def _advise(account: Account, name: str, situation: Situation, arguments: Namesp
     elif command := findings.next_command(known, own_options(arguments)):
         print(f"\nNext: {command}")
     return 0 if report.is_fine(situation.report) else 1
-
-
-def _situation(account: Account, stack: Stack) -> Situation:
-    """What the functions, EC2 and CloudFormation say of the cluster now."""
-    health: findings.Report = {}
-    looks: list[bool] = []
-    unreported = None
-
-    def is_steady() -> bool:
-        nonlocal health
-        health = health_report(account, stack)
-        looks.append(not (findings.slow_leader(health) or findings.slow_members(health)))
-        return all(looks[-2:])  # a member with a slow volume sometimes answers soon
-
-    try:
-        patiently(is_steady, STARTING_SECONDS)
-    except Problem as problem:
-        health, unreported = {}, errors.Problem(problem.kind, str(problem), command=problem.command)
-    return Situation(
-        report.while_changing(health) if stack.changes else health,
-        members.instances(account, stack, managed=health.get("managed", ())),
-        stack.status,
-        stack.parameters,
-        members.alarms(account, stack),
-        members.idle_schedules(account, stack),
-        errors.Problem("stack", health["text"][0]) if health and "state" not in health else unreported,
-    )
 
 
 def deploy(account: Account, name: str, arguments: Namespace) -> int:
@@ -195,7 +174,7 @@ def _expect_healthy(account: Account, stack: Stack) -> None:
         return not down
 
     with suppress(Problem), _console().status("checking the members"):  # the update does not need this report
-        patiently(all_answer, STARTING_SECONDS)
+        patiently(all_answer, situations.STARTING_SECONDS)
     if down:
         raise Problem(
             f"no member can join, because these are not healthy: {', '.join(down)}. Run etcd-resize status"
@@ -312,7 +291,7 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
         at_rest(stack)
     stored = repairing.examine(account, stack)
     # without its stored state, nothing is known of the cluster
-    repairs = stored.repairs or tuple(remedies.repairs(account, stack, _situation(account, stack)))
+    repairs = stored.repairs or tuple(remedies.repairs(account, stack, situations.of_cluster(account, stack)))
     repairs += tuple(remedies.retries(account, stack))
     for repair_step in repairs:
         print(f"- {repair_step.description}")
@@ -333,7 +312,7 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     if stack.status == STUCK:
         _continue_rollback(account, stack)
     _replace(account, name, lost)
-    situation = _situation(account, existing(account, stack.id))
+    situation = situations.of_cluster(account, existing(account, stack.id))
     if report.is_fine(situation.report) and not (repairs or recovers or stack.status == STUCK):
         print(f"{name}: there is nothing to repair.")
     print(report.headline(name, situation.report))
@@ -462,7 +441,8 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
             if stack.was_created
             else f"This deletes what is left of {name}, whose first deploy failed."
         )
-        + ("\nThe last cluster in the VPC deletes the S3 endpoint that clusters share." if shares else ""),
+        + ("\nThe last cluster in the VPC deletes the S3 endpoint that clusters share." if shares else "")
+        + (f"\n{hcl.RECREATES}" if stack.parameters.get(hcl.MANAGED_BY) else ""),
         highlight=False,
     )
     if not arguments.yes:
@@ -505,6 +485,12 @@ def vpc(account: Account, name: str, arguments: Namespace) -> int:
     print(*notes, sep="\n", end="\n" if notes else "", file=sys.stderr)
     defaults |= service_roles.boundary(account, name)
     print(*(f"{key}={value}" for key, value in defaults.items()))
+    return 0
+
+
+def terraform(account: Account, name: str, arguments: Namespace) -> int:
+    """Print the configuration for ``etcd-resize terraform > etcd.tf``."""
+    print(configuration(account, name, arguments.vpc, lambda text: print(text, file=sys.stderr)))
     return 0
 
 

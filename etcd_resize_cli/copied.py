@@ -15,6 +15,7 @@ from etcd_resize.copies import AUTHORITY, PARAMETERS, SNAPSHOTS
 from etcd_resize.model.records import AUTOMATIC, MEMBERS
 from etcd_resize_cli import documents, networks
 from etcd_resize_cli.account import Account
+from etcd_resize_cli.hcl import MANAGED_BY
 from etcd_resize_cli.problem import Problem
 
 SNAPSHOT = re.compile(rf"(?P<folder>.*/|){SNAPSHOTS}(?:last-)?(?P<time>[0-9]{{8}}T[0-9]{{6}}Z)-[^/]*")
@@ -25,6 +26,7 @@ MARKERS = {"Members", AUTOMATIC, *(f"Replace{number}" for number in MEMBERS)}
 OF_LOST_STACK = {
     *networks.OF_VPC,
     *MARKERS,
+    MANAGED_BY,
     *("ExistingEndpoints", "ExistingTlsBucketKey", "RestoreFrom", "RestoreLeases", "SnapshotCopyBucket"),
 }
 """Parameters that have no meaning for the new stack."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -22,6 +22,8 @@ INCOMPLETE = {"CREATE_FAILED", "DELETE_FAILED"}
 """The statuses of a stack that can only be deleted, and whose members may still have data."""
 STUCK = "UPDATE_ROLLBACK_FAILED"
 """The status of a stack that takes no update before its rollback has ended."""
+CLUSTER = "Custom::EtcdCluster"
+"""The type of resource that makes a stack a cluster."""
 OPTIONS = ("RoleARN", "Tags", "NotificationARNs")
 """What a stack has besides its parameters. An update keeps these options."""
 
@@ -49,6 +51,11 @@ class Stack:
     def was_created(self) -> bool:
         """Whether it may have data."""
         return self.status not in {IN_REVIEW, *NEVER_CREATED}
+
+    @property
+    def has_cluster(self) -> bool:
+        """Whether its creation has ended, and its deletion has not begun."""
+        return bool(self.outputs) and self.status != "DELETE_IN_PROGRESS"
 
     @property
     def cluster(self) -> str:
@@ -84,6 +91,12 @@ def find(account: Account, name: str) -> Stack | None:
         raise
 
 
+def every(account: Account) -> Iterator[Stack]:
+    """All stacks of the region, also nested ones, without those that have only a change set."""
+    for page in account.client("cloudformation").get_paginator("describe_stacks").paginate():
+        yield from (stack for stack in map(_read, page["Stacks"]) if stack.status != IN_REVIEW)
+
+
 def failed_creation(account: Account, name: str) -> Stack | None:
     """The last stack of this name if its creation failed and it is deleted."""
     failed = next(map(_read, failed_creations(account.client("cloudformation"), name)), None)
@@ -107,13 +120,18 @@ def _read(described: Mapping[str, Any]) -> Stack:
 
 def existing(account: Account, name: str) -> Stack:
     """The stack of a cluster. Raises Problem if it does not exist, or is not a cluster."""
+    check(account, stack := named(account, name))
+    return stack
+
+
+def named(account: Account, name: str) -> Stack:
+    """The stack, which may be no cluster. Raises Problem if it does not exist."""
     stack = find(account, name)
     if stack is None or stack.status == IN_REVIEW:
         raise Problem(
             f"there is no stack {name} in {account.region}: check --stack and --region. To create it, run etcd-resize"
             " deploy"
         )
-    check(account, stack)
     return stack
 
 
@@ -155,7 +173,7 @@ def check(account: Account, stack: Stack) -> None:
     The template shows this, also while the stack is created, or after its creation has failed.
     """
     summary = account.client("cloudformation").get_template_summary(StackName=stack.id)
-    if "Custom::EtcdCluster" not in summary["ResourceTypes"]:
+    if CLUSTER not in summary["ResourceTypes"]:
         raise Problem(
             f"the stack {stack.name} is not an etcd cluster of this project: choose another --stack"
         )

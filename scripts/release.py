@@ -149,7 +149,7 @@ def notes(checkout: Path = ROOT) -> str:
         f"# etcd-resize {version(checkout)}\n\n"
         "To create or to update a cluster with the command `etcd-resize`, install the wheel in this folder:\n"
         "`pip install ./etcd_resize-*.whl`, then `etcd-resize deploy ClusterSize=3`.\n\n"
-        "For the AWS console, Terraform or the CDK, type `sh upload.sh BUCKET` in this folder, with the name of a\n"
+        "For the AWS console or your own template, type `sh upload.sh BUCKET` in this folder, with the name of a\n"
         "bucket of yours. It copies the release into the bucket, and says what to do next.\n"
         f"{changes.get(version(checkout), '')}"
     )

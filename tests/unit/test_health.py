@@ -470,7 +470,8 @@ def test_status_command_changes_nothing(
         health.handler({}, context)
     world.clock.now += 60
     stack = Stack("etcd", "", "UPDATE_COMPLETE", {}, {"ClientEndpoints": ""})
-    monkeypatch.setattr(commands, "existing", lambda *_: stack)
+    monkeypatch.setattr(stacks, "named", lambda *_: stack)
+    monkeypatch.setattr(stacks, "check", lambda *_: None)
     monkeypatch.setattr(stacks, "invoke", lambda _, __, event: health.handler(event, context))
     for name in ("instances", "alarms", "idle_schedules"):
         monkeypatch.setattr(members, name, lambda *_, **__: [])

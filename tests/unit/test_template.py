@@ -429,7 +429,7 @@ def test_every_parameter_is_described_and_grouped() -> None:
 def test_each_parameter_has_effect_except_legacy_one() -> None:
     parameters = set(TEMPLATE["Parameters"])
     used = {*references([TEMPLATE[part] for part in ("Conditions", "Resources", "Outputs")], parameters)}
-    assert parameters - used == {"TlsGeneration"}
+    assert parameters - used == {"TlsGeneration", "ManagedBy"}, "the command reads the latter"
 
 
 def test_a_nested_stack_is_given_only_parameters_it_has_and_all_it_needs() -> None:
