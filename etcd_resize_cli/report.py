@@ -6,12 +6,11 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict
 from typing import Any
 
+from etcd_resize_cli import cells
 from etcd_resize_cli.earlier import problems
 from etcd_resize_cli.findings import Instance, Report, host
 
 MIB = 1024 * 1024
-HOURS = 2
-"""From so many hours on, an age is given in hours."""
 PASSING = {"learner", "ghost", "stray", "size"}
 """The kinds of problems that a change of the stack causes, and that end with it."""
 
@@ -85,10 +84,7 @@ def table(report: Report, instances: Collection[Instance]) -> list[str]:
         (instance.member, absent, "", "", "", instance.address, _described(instance))
         for instance in by_address.values()
     ]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return [
-        "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows
-    ]
+    return cells.aligned(rows)
 
 
 def _described(instance: Instance) -> str:
@@ -117,8 +113,7 @@ def newest_copy(report: Report) -> str:
     """How old the newest copy in another region or account is; empty if there is none."""
     if (seconds := report.get("copy_age")) is None:
         return ""
-    age = f"{seconds / 60:.0f} minutes" if seconds < HOURS * 3600 else f"{seconds / 3600:.0f} hours"
-    return f"The newest copy of a snapshot in another region or account is {age} old."
+    return f"The newest copy of a snapshot in another region or account is {cells.age(seconds)} old."
 
 
 def newer_etcd(report: Report) -> str:

@@ -116,7 +116,7 @@ def test_every_command_of_etcd_resize_is_taken_and_has_parameters_of_the_templat
     assert len(typed) > 30
     parameters = _parameters("README.md")
     for page, command in typed:
-        words = shlex.split(command)[1:]
+        words = shlex.split(command.partition(" > ")[0])[1:]
         only_named = words[1:] == []  # as in "run etcd-resize restart"
         assert is_accepted(parser(), [*words, "--help"] if only_named else words), f"{page}: {command}"
         named = {word.partition("=")[0] for word in words if re.match(r"[A-Z]\w+=", word)}
