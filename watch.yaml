@@ -116,10 +116,9 @@ Resources:
         Variables:
           BUCKET: !Ref Bucket
           INSIDE: !Ref Inside
-          HOME_OF_STACK: !Ref Settings
+          STATE_PREFIX: !Ref Settings
           SNAPSHOT_RATE: !Ref SnapshotRate
           SNAPSHOT_MAX_AGE_HOURS: !Ref SnapshotMaxAgeHours
-          STACK: !Ref Stack
           SNAPSHOT_CHECK: !If [ChecksSnapshots, 'on', 'off']
           METRICS: !Ref CloudWatchMetrics
           HEAL_AFTER_MINUTES: !Ref HealAfterMinutes
@@ -271,7 +270,7 @@ Resources:
         Variables:
           BUCKET: !Ref Bucket
           INSIDE: !Ref Inside
-          HOME_OF_STACK: !Ref Settings
+          STATE_PREFIX: !Ref Settings
 
   MaintenanceLog:
     Type: AWS::Logs::LogGroup
@@ -382,7 +381,7 @@ Resources:
       Environment:
         Variables:
           BUCKET: !Ref Bucket
-          HOME_OF_STACK: !Ref Settings
+          STATE_PREFIX: !Ref Settings
       Events:
         EveryDay:
           Type: Schedule

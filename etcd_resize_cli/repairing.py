@@ -73,7 +73,7 @@ class StoredState:
     def __init__(self, account: Account, stack: Stack) -> None:
         self._account, self._stack = account, stack
         self._s3, self._bucket = account.client("s3"), stack.output("SnapshotsBucket")
-        self._home = f"{stack.cluster}/stacks/{stack.name}"
+        self._prefix = f"{stack.cluster}/stacks/{stack.name}"
 
     def repairs(self) -> Iterator[Repair]:
         """What is missing or wrong."""
@@ -104,7 +104,7 @@ class StoredState:
 
     def _rebuilt(self) -> Iterator[Repair]:
         """The objects of which there is no right version."""
-        settings, state = f"{self._home}/settings.json", f"{self._home}/state.json"
+        settings, state = f"{self._prefix}/settings.json", f"{self._prefix}/state.json"
         if not self._restorable(settings):
             yield Repair(f"write {settings} again, from the parameters of the stack", self._rebuild_settings)
         for listed in self._listed:
@@ -297,7 +297,7 @@ class StoredState:
 
         A release before 0.5 wrote an empty one when it deleted the stack of a cluster whose state was missing.
         """
-        history = self._histories.get(f"{self._home}/state.json")
+        history = self._histories.get(f"{self._prefix}/state.json")
         for version in history.versions if history else ():
             state = restored(State, json.loads(self._read(history.key, version.id)))  # type: ignore[union-attr]
             if state.members and state.stack_id == self._stack.id:
@@ -305,11 +305,11 @@ class StoredState:
         return ""
 
     def _restore_state(self) -> None:
-        key = f"{self._home}/state.json"
+        key = f"{self._prefix}/state.json"
         self._write(key, json.loads(self._read(key, self._right_state)))
 
     def _settings(self) -> KeptSettings:
-        return restored(KeptSettings, json.loads(self._read(f"{self._home}/settings.json")))
+        return restored(KeptSettings, json.loads(self._read(f"{self._prefix}/settings.json")))
 
     @cached_property
     def _properties(self) -> dict[str, Any]:
@@ -345,7 +345,7 @@ class StoredState:
             architecture=image["Architecture"],
             documents=self._documents(properties["BaseUserData"]),
         )
-        self._write(f"{self._home}/settings.json", asdict(stored))
+        self._write(f"{self._prefix}/settings.json", asdict(stored))
         self._look_again()
 
     def _documents(self, address: str) -> tuple[tuple[str, str], ...]:
@@ -408,7 +408,7 @@ class StoredState:
             if (serial := rebuilding.serial(self._statuses[desired.identity].certificate))
         }
         state = rebuilding.state(self._stack.id, listed, made_with, protected, serials, view)
-        self._write(f"{self._home}/state.json", asdict(state))
+        self._write(f"{self._prefix}/state.json", asdict(state))
 
     def _look_again(self) -> None:
         """Forget the versions that were listed before something was written."""

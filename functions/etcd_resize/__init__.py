@@ -11,7 +11,7 @@ Start at ``provider``, which has a table of the events. The first modules call t
     certificates, replacing      renewal, and replacements that the stack begins itself
     copies                       snapshots and certificates in another region
     steps                        carries out a plan, one step at a time
-    stored_state, services       the stack's objects in its bucket, and everything else that is outside of the function
+    stack, services              the cluster of one stack, and everything that is outside of the function
     authority, pki, agent, aws   certificates, instances, AWS
     published                    releases of etcd that are newer than this one
     planning, report             the decisions, without I/O

@@ -16,12 +16,11 @@ from etcd_resize.authority import CertificateAuthority
 from etcd_resize.errors import EtcdResizeError, OutOfTime, Refused, Retryable
 from etcd_resize.model.cluster import ClusterView, Identity, Member, host_of
 from etcd_resize.model.instance import REVOKED_KEY
-from etcd_resize.model.records import State
 from etcd_resize.model.steps import Certify, Restart
 from etcd_resize.planning.maintenance import MemberTrust, plan_authorities
 from etcd_resize.services import Answer, Gateway, Services
+from etcd_resize.stack import Stack, rolls_back
 from etcd_resize.steps import Actions
-from etcd_resize.stored_state import Access, rolls_back
 
 EVENT_SECONDS = 3600.0
 """CloudFormation waits so long for an event of ``Cluster``, which may be changing the members meanwhile."""
@@ -38,10 +37,11 @@ def renew(services: Services) -> Answer:
     hour.
     """
     problems, renewed = [], {}
-    for prefix in services.state_store.homes():
+    for prefix in services.state_store.prefixes():
+        stack = Stack(services, prefix)
         try:
-            renewed[prefix] = ", ".join(_renew(services, prefix))
-            _copy(services, prefix)
+            renewed[prefix] = ", ".join(_renew(stack))
+            _copy(stack)
         except EtcdResizeError as problem:
             logger.warning("the certificates of %s are not renewed or not copied: %s", prefix, problem)
             problems.append(problem)
@@ -50,21 +50,20 @@ def renew(services: Services) -> Answer:
     return renewed
 
 
-def _copy(services: Services, prefix: str) -> None:
-    stored, (state, _) = services.state_store.settings(prefix), services.state_store.state(prefix)
-    if stored and state.accepted and not state.deleting:
-        copies.write_identity(services, stored, state)
+def _copy(stack: Stack) -> None:
+    if (state := stack.state).accepted and not state.deleting:
+        copies.write_identity(stack, state)
 
 
-def _renew(services: Services, prefix: str) -> list[str]:
+def _renew(stack: Stack) -> list[str]:
+    services, prefix = stack.services, stack.prefix
     state, version = services.state_store.state(prefix)
     if not state.members or state.deleting:
         return []
     if not state.settled and services.clock.time() - state.turn.since < EVENT_SECONDS:
         logger.info("%s is being changed: its certificates are for the next hour", prefix)
         return []
-    authority = Access.kept(services, prefix).authority
-    if authority is None:
+    if not (authority := stack.authority):
         return []
     authority.credentials(renew=True)
     shown = _shown(services, (managed.listed.identity for managed in state.members))
@@ -76,29 +75,21 @@ def _renew(services: Services, prefix: str) -> list[str]:
     return [identity.name for identity in received if certificates[identity] != shown[identity]]
 
 
-def certify_names(
-    services: Services, authority: CertificateAuthority, members: Iterable[Identity]
-) -> list[Identity]:
-    """Renew the certificates of these members if they lack names; the members that have all names now."""
-    certificates = _renewed(authority, _shown(services, members))
-    return _hand_out(services, authority.revoked(), certificates) if certificates else []
-
-
-def revoke(services: Services, access: Access, gateway: Gateway, view: ClusterView, state: State) -> None:
+def revoke(stack: Stack, gateway: Gateway, view: ClusterView) -> None:
     """Revoke the certificates of members that ``view`` does not have any more.
 
     An instance that does not take the list now gets it within the hour.
     """
-    out = [managed for managed in state.members if view.at(managed.listed.identity.peer_url) is None]
+    out = [managed for managed in stack.state.members if view.at(managed.listed.identity.peer_url) is None]
     certificates = dict(certificate for managed in out for certificate in managed.certificates)
-    authority = access.authority
+    services, authority = stack.services, stack.authority
     if not authority or not certificates:
         return
     try:
         revoked = authority.revoke(
             certificates | authority.renewals(managed.listed.identity for managed in out)
         )
-        members = [identity_of(access.settings.cluster, member) for member in view.members]
+        members = [identity_of(stack.cluster, member) for member in view.members]
         _hand_out(services, revoked, _shown(services, members))
         gateway.publish(REVOKED_KEY, revoked)
     except (Refused, Retryable) as reason:
@@ -145,15 +136,15 @@ def change_authority(actions: Actions) -> None:
 
     Nothing refuses a rollback. What it leaves half done, the next update does.
     """
-    access, lock = actions.access, actions.lock
-    trust, authority, state = access.settings.trust, access.authority, lock.state
+    stack, lock = actions.stack, actions.stack.lock
+    trust, authority, state = stack.settings.trust, stack.authority, lock.state
     if trust is None or authority is None or (trust.authorities == state.authorities and not state.between):
         return
     lock.write(replace(state, settled=False, between=True))
-    gateway = access.connected(state.endpoints)
-    change = AuthorityChange(actions.services, authority, actions.request.cluster, gateway)
+    gateway = stack.connected(state.endpoints)
+    change = AuthorityChange(stack, authority, gateway)
     loop = actions.loop(gateway, {Certify: change.certify, Restart: change.restart})
-    stabilization = access.settings.stabilization
+    stabilization = stack.settings.stabilization
     try:
         actions.run(
             loop, change.look, lambda trusts, progress: plan_authorities(*trusts, stabilization, progress)
@@ -161,13 +152,13 @@ def change_authority(actions: Actions) -> None:
     except OutOfTime:
         raise
     except Refused as reason:
-        if trust.authorities != state.authorities and not rolls_back(actions.services, actions.request, None):
+        if trust.authorities != state.authorities and not rolls_back(stack.services, actions.request, None):
             raise
         logger.warning("the rollback leaves some members with other authorities: %s", reason)
         return
     lock.write(replace(lock.state, settled=True, authorities=trust.authorities, between=False))
     try:  # the next hour may be too late: clients of a lost region trust only the new authority
-        _copy(actions.services, actions.request.prefix)
+        _copy(stack)
     except EtcdResizeError as problem:
         logger.warning("the authorities are not copied yet: %s", problem)
 
@@ -175,16 +166,14 @@ def change_authority(actions: Actions) -> None:
 class AuthorityChange:
     """The change from one certificate authority to another."""
 
-    def __init__(
-        self, services: Services, authority: CertificateAuthority, cluster: str, gateway: Gateway
-    ) -> None:
-        self._members, self._authority = services.members, authority
-        self._cluster, self._gateway = cluster, gateway
+    def __init__(self, stack: Stack, authority: CertificateAuthority, gateway: Gateway) -> None:
+        self._members, self._cluster = stack.services.members, stack.cluster
+        self._authority, self._gateway = authority, gateway
 
     def look(self) -> tuple[ClusterView, dict[int, MemberTrust]]:
         """The cluster, and what the instances say of their members' certificates, by the ID of the member."""
         view = self._gateway.view()
-        members = {member.id: self._identity(member) for member in view.members}
+        members = {member.id: identity_of(self._cluster, member) for member in view.members}
         statuses = self._members.ask(members.values())
         expected = self._authority.certificate()
         return view, {
@@ -204,25 +193,23 @@ class AuthorityChange:
         self._order(step.member, self._authority.vouched())
 
     def _order(self, member: Member, authorities: str) -> None:
-        identity = self._identity(member)
+        identity = identity_of(self._cluster, member)
         shown = self._members.ask([identity])[identity].certificate
         certificate = self._authority.renewed(identity, shown)
         self._members.order(identity, certificate + self._authority.revoked() + authorities)
 
-    def _identity(self, member: Member) -> Identity:
-        return identity_of(self._cluster, member)
 
-
-def name_members(actions: Actions) -> bool:
+def name_members(stack: Stack) -> bool:
     """Renew the certificates that lack the members' names in DNS; whether all have them then.
 
     Such a member is one of release 0.2, or was down at the last update.
     """
-    state, domain, authority = actions.lock.state, actions.access.settings.domain, actions.access.authority
+    state, domain, authority = stack.state, stack.settings.domain, stack.authority
     lacking = [managed.listed.identity for managed in state.members if managed.made_with["Domain"] != domain]
     if not authority or not lacking:
         return True
-    named = certify_names(actions.services, authority, lacking)
+    certificates = _renewed(authority, _shown(stack.services, lacking))
+    named = _hand_out(stack.services, authority.revoked(), certificates) if certificates else []
     members = tuple(
         replace(managed, settings=tuple({**managed.made_with, "Domain": domain}.items()))
         if managed.listed.identity in named
@@ -230,5 +217,5 @@ def name_members(actions: Actions) -> bool:
         for managed in state.members
     )
     if named:
-        actions.lock.write(replace(state, members=members))
+        stack.lock.write(replace(state, members=members))
     return len(named) == len(lacking)

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
 
-from etcd_resize import stored_state
+from etcd_resize import takeover
 from etcd_resize.aws import Forbidden
 from etcd_resize.certificates import change_authority, name_members, revoke
 from etcd_resize.cloudformation import response
@@ -19,14 +19,14 @@ from etcd_resize.cloudformation.request import ClusterProperties, Request
 from etcd_resize.errors import REPAIR, GaveUp, Missing, OutOfTime, Refused, Retryable, Unreached
 from etcd_resize.model.cluster import ClusterView, DesiredMember, Identity, hex_id
 from etcd_resize.model.instance import PROGRAMS, READY, SILENT, InstanceStatus
-from etcd_resize.model.records import CLEAN_UP, ManagedMember, State, stack_name
+from etcd_resize.model.records import CLEAN_UP, ManagedMember, State
 from etcd_resize.model.steps import Protect
 from etcd_resize.planning import resize
 from etcd_resize.planning.resize import Desired, Observed
 from etcd_resize.planning.rules import HEALTH_PATIENCE, Progress, labels
 from etcd_resize.services import Answer, Gateway, Services
-from etcd_resize.steps import Actions, Lock
-from etcd_resize.stored_state import Access
+from etcd_resize.stack import Stack
+from etcd_resize.steps import Actions
 
 GOODBYE_SECONDS = 5.0
 """How long the deletion of a stack waits for a cluster whose members do not answer."""
@@ -36,18 +36,19 @@ LOOK_SECONDS = 0.5
 logger = logging.getLogger(__name__)
 
 
-def find_members(services: Services, request: Request) -> None:
+def find_members(stack: Stack, request: Request) -> None:
     """If the state was deleted from the bucket, write it again, with the members that the event lists.
 
     CloudFormation deletes the instances also after a refusal, unless EC2 protects them. Raises Missing, and all of them
     are protected, if no last snapshot can be taken because of other objects that were deleted.
     """
-    state, version = services.state_store.state(request.prefix)
+    services = stack.services
+    state, version = services.state_store.state(stack.prefix)
     if not version:
+        stored = services.state_store.settings(stack.prefix)
+        tls = bool(stored and dict(stored.properties).get("Tls") == "on")
         named = (DesiredMember.parse(str(text)) for text in dict(request.raw).get("Members", ()))
-        listed = tuple(
-            desired.of(request.cluster, tls=_is_tls(services, request)) for desired in named if desired
-        )
+        listed = tuple(desired.of(stack.cluster, tls=tls) for desired in named if desired)
         members = tuple(ManagedMember(desired, protected=True) for desired in listed)
         state = State(
             request.stack_id, accepted=(tuple(map(str, listed)),) if listed else (), members=members
@@ -56,7 +57,7 @@ def find_members(services: Services, request: Request) -> None:
     if not state.members or state.deleting:
         return
     try:
-        stored_state.check_for_snapshot(services, request.prefix)
+        stack.check_for_snapshot()
     except Missing:
         for managed in state.members:
             with suppress(Refused):  # it may be gone
@@ -64,14 +65,9 @@ def find_members(services: Services, request: Request) -> None:
         raise
 
 
-def _is_tls(services: Services, request: Request) -> bool:
-    stored = services.state_store.settings(request.prefix)
-    return bool(stored and dict(stored.properties).get("Tls") == "on")
-
-
 def delete_cluster(actions: Actions) -> None:
     """Raises Refused, and all instances stay protected, if a last snapshot cannot be taken of a healthy cluster."""
-    lock, state = actions.lock, actions.lock.state
+    stack, state = actions.stack, actions.stack.state
     if state.recovery.unfinished and not state.deleting:
         raise Refused(
             "the data of the cluster is only on its instances", "run etcd-resize repair, then delete it"
@@ -79,15 +75,15 @@ def delete_cluster(actions: Actions) -> None:
     if state.has_data and not state.deleting:
         _take_last_snapshot(actions)
         _refuse_in_update(actions)
-    lock.write(replace(lock.state, deleting=True))
-    protects = actions.access.settings.protect  # the stored state may lack a protection
+    stack.lock.write(replace(stack.state, deleting=True))
+    protects = stack.settings.protect  # the stored state may lack a protection
     protected = [
         managed.listed.instance
         for managed in state.members
         if managed.protected or (protects and managed.listed.instance)
     ]
     for instance in protected:
-        actions.services.instances.unprotect(instance)
+        stack.services.instances.unprotect(instance)
     actions.wait_until_free(protected)
 
 
@@ -97,11 +93,11 @@ def _refuse_in_update(actions: Actions) -> None:
     CloudFormation deletes the rest all the same, but EC2 keeps the instances, which are protected. This is only for the
     stack that has the function. A stack that uses the function of another one may remove its cluster.
     """
-    name = stack_name(actions.request.stack_id)
+    name = actions.stack.name
     if not str(dict(actions.request.raw).get("ServiceToken", "")).endswith(f":{name}-etcd-resize"):
         return
     try:
-        status = actions.services.stacks.deployed(name).status
+        status = actions.stack.services.stacks.deployed(name).status
     except Forbidden:
         raise
     except Refused as reason:
@@ -120,9 +116,9 @@ def _take_last_snapshot(actions: Actions) -> None:
     Raises Unreached if nobody could ask the cluster, and Refused if it may be healthy: only the certificates are
     wrong, or instances are stopped.
     """
-    clock = actions.services.clock
+    clock = actions.stack.services.clock
     patience = clock.monotonic() + GOODBYE_SECONDS
-    gateway = actions.access.connected(actions.lock.state.endpoints)
+    gateway = actions.stack.connected(actions.stack.state.endpoints)
     while True:
         try:
             view = gateway.view()
@@ -132,7 +128,7 @@ def _take_last_snapshot(actions: Actions) -> None:
             if clock.monotonic() >= patience:
                 if silence.problem.kind == "certificate":
                     raise silence.within("cannot take the last snapshot") from silence
-                _refuse_for_stopped(actions)
+                _refuse_for_stopped(actions.stack)
                 logger.warning("there is no last snapshot: %s", silence)
                 return
             clock.sleep(LOOK_SECONDS)
@@ -143,19 +139,19 @@ def _take_last_snapshot(actions: Actions) -> None:
     except GaveUp as reason:
         if _has_quorum(gateway):
             raise
-        _refuse_for_stopped(actions)
+        _refuse_for_stopped(actions.stack)
         logger.warning("there is no last snapshot: %s", reason)
     _refuse_for_others(view, actions)
 
 
-def _refuse_for_stopped(actions: Actions) -> None:
+def _refuse_for_stopped(stack: Stack) -> None:
     """Raise Refused if instances are stopped: started again, their members may have the newest data.
 
     An outage of EC2 does not keep anybody from deleting the stack, but a missing permission does.
     """
-    instances = [managed.listed.instance for managed in actions.lock.state.members if managed.listed.instance]
+    instances = [managed.listed.instance for managed in stack.state.members if managed.listed.instance]
     try:
-        states = {instance: actions.services.instances.condition(instance).state for instance in instances}
+        states = {instance: stack.services.instances.condition(instance).state for instance in instances}
     except Forbidden as reason:
         raise reason.within("cannot take the last snapshot, and instances may be stopped") from reason
     except Refused as reason:
@@ -172,7 +168,7 @@ def _refuse_for_others(view: ClusterView, actions: Actions) -> None:
 
     CloudFormation deletes the functions all the same, so the last snapshot is taken before.
     """
-    own_hosts = actions.lock.state.quotas.keys()
+    own_hosts = actions.stack.state.quotas.keys()
     foreign = [member for member in view.voters if member.health.serving and not member.hosts & own_hosts]
     if foreign and view.has_quorum:
         raise Refused(
@@ -202,26 +198,21 @@ def handle(services: Services, request: Request, budget: float) -> Answer:
 
     Raises Refused with the reason for the stack's events; Overtaken or Unfinished if nobody is to be answered.
     """
-    deadline = services.clock.monotonic() + budget
-    latest_event = Lock(services.state_store, request, services.clock.time())
-    try:
-        return _handle_in_turn(services, request, latest_event, deadline)
-    except Refused:
-        latest_event.end()
-        raise
-
-
-def _handle_in_turn(services: Services, request: Request, latest_event: Lock, deadline: float) -> Answer:
-    if request.action == "Delete" and not latest_event.state.members:
+    deadline, stack = services.clock.monotonic() + budget, Stack(services, request.prefix)
+    lock = stack.take_lock(request)
+    if request.action == "Delete" and not lock.state.members:
         return {}
-    access = Access.kept(services, request.prefix)
-    event = ClusterEvent(Actions(services, request, access, latest_event, deadline))
-    if request.action != "Delete":
-        return event.reach_list()
-    if access.settings.endpoints and event.has_others():  # the cluster stays, without this stack's members
-        event.resize(HEALTH_PATIENCE)
-    else:
-        delete_cluster(event.actions)
+    try:
+        event = ClusterEvent(Actions(stack, request, deadline))
+        if request.action != "Delete":
+            return event.reach_list()
+        if stack.settings.endpoints and event.has_others():  # the cluster stays, without this stack's members
+            event.resize(HEALTH_PATIENCE)
+        else:
+            delete_cluster(event.actions)
+    except Refused:
+        lock.end()
+        raise
     return {}
 
 
@@ -229,9 +220,8 @@ class ClusterEvent:
     """One event that holds the lock."""
 
     def __init__(self, actions: Actions) -> None:
-        self.actions = actions
-        self._services, self._request, self._access = actions.services, actions.request, actions.access
-        self._clock, self._lock, self._settings = self._services.clock, actions.lock, self._access.settings
+        self.actions, self._stack, self._request = actions, actions.stack, actions.request
+        self._services, self._settings = self._stack.services, self._stack.settings
         self._asked_at = float("-inf")
         self._silent: list[Identity] = []
         """Members that were not in the cluster at the last look, or were not healthy."""
@@ -239,9 +229,9 @@ class ClusterEvent:
 
     def has_others(self) -> bool:
         """Whether an existing cluster may have members that are not of this stack. None are left after a migration."""
-        state = self._lock.state
+        state = self._stack.state
         try:
-            view = self._access.connected(self._access.serving(state)).view()
+            view = self._stack.gateway(state).view()
         except Retryable:
             return True  # nobody knows
         return not view.has_quorum or any(not member.hosts & state.quotas.keys() for member in view.members)
@@ -253,7 +243,7 @@ class ClusterEvent:
         of it. CloudFormation terminates instances next, so EC2 then protects those of members that may still vote, also
         with ProtectMachines=false.
         """
-        state, now = self._lock.state, tuple(map(str, self._listed))
+        state, now = self._stack.state, tuple(map(str, self._listed))
         if (
             state.recovery.unfinished
         ):  # then this is a rollback, and the command that stopped the members goes on
@@ -265,7 +255,7 @@ class ClusterEvent:
         self._rollback = state.accepted[:1] == (now,) or (now in state.accepted and not shrinks)
         if state.accepted[:1] == (now,) and state.settled and not state.others:
             self.actions.loop(None).carry_out(resize.plan_protection(self._target(0), Progress()))
-            self._lock.write(replace(self._lock.state, settled=True, digest=self._digest))
+            self._stack.lock.write(replace(self._stack.state, settled=True, digest=self._digest))
         else:
             self._resize_or_roll_back(now)
         change_authority(self.actions)
@@ -278,15 +268,15 @@ class ClusterEvent:
             if not self._rollback:
                 raise
             leaving = [
-                managed.listed for managed in self._lock.state.members if str(managed.listed) not in now
+                managed.listed for managed in self._stack.state.members if str(managed.listed) not in now
             ]
             if not self._settings.protect:
                 self._keep(leaving, reason)
             logger.warning("the rollback leaves the cluster as it is: %s", reason)
             # the health report then says which members are not those of the stack
-            state = self._lock.state
+            state = self._stack.state
             accepted = (now, *(text for text in state.accepted if text != now))[:2]
-            self._lock.write(replace(state, accepted=accepted, settled=False))
+            self._stack.lock.write(replace(state, accepted=accepted, settled=False))
 
     def _keep(self, leaving: Sequence[DesiredMember], reason: Refused) -> None:
         """Protect the instances that CloudFormation terminates next. They may have the only data."""
@@ -302,7 +292,7 @@ class ClusterEvent:
         properties = self._request.properties
         members = properties.members if isinstance(properties, ClusterProperties) else ()
         return tuple(
-            desired.of(self._request.cluster, tls=self._settings.trust is not None) for desired in members
+            desired.of(self._stack.cluster, tls=self._settings.trust is not None) for desired in members
         )
 
     @property
@@ -317,11 +307,12 @@ class ClusterEvent:
 
         ``patience``: how many seconds new instances may take, from the first run of the event on.
         """
-        patience -= self._clock.time() - self._lock.state.turn.since
-        if (named := stored_state.with_instances(self._lock.state, self._listed)) != self._lock.state:
-            self._lock.write(named)
+        patience -= self._services.clock.time() - self._stack.state.turn.since
+        if (named := takeover.with_instances(self._stack.state, self._listed)) != self._stack.state:
+            self._stack.lock.write(named)
         self.actions.wait_for_others()
-        gateway = self._connected()
+        first = (desired.identity.client_url for desired in self._listed[:1])  # of a new cluster
+        gateway = self._stack.gateway(self._stack.state, *first)
         loop = self.actions.loop(gateway)
         try:
             observed = self.actions.run(
@@ -334,17 +325,12 @@ class ClusterEvent:
         except GaveUp as reason:
             raise Refused(reason.problem.text + self._last_line(), reason.problem.remedy) from reason
         if observed.view:  # None if there is no cluster
-            revoke(self._services, self._access, gateway, observed.view, self._lock.state)
+            revoke(self._stack, gateway, observed.view)
             self._accept(observed.view)
         self.actions.wait_until_free(loop.progress.released)
 
-    def _connected(self) -> Gateway:
-        """A gateway to the known members, or to the first one of a new cluster. etcd lists the others."""
-        first = tuple(desired.identity.client_url for desired in self._listed[:1])
-        return self._access.connected((*self._access.serving(self._lock.state), *first))
-
     def _target(self, patience: float) -> Desired:
-        state = self._lock.state
+        state = self._stack.state
         # release 0.2 did not protect instances from being stopped, so its members are protected once more
         rejoins = state.has_data and not state.accepted and self._settings.protect
         return Desired(
@@ -369,7 +355,7 @@ class ClusterEvent:
 
         After a rollback, these can be old instances, with a smaller quota than the stack has now.
         """
-        state = self._lock.state
+        state = self._stack.state
         returning = [
             ManagedMember(desired, settings=record.settings).quota
             for desired in self._listed
@@ -380,7 +366,7 @@ class ClusterEvent:
 
     def _look(self, gateway: Gateway) -> Observed:
         """The cluster, and what the instances say whose members are not in it, or are not healthy yet."""
-        now = self._clock.monotonic()
+        now = self._services.clock.monotonic()
         due = now - self._asked_at >= ASK_SECONDS
         # an instance that is ready has nothing new to say until it is its turn
         identities = [
@@ -409,7 +395,7 @@ class ClusterEvent:
 
         ``identities``: the instances that are asked at the same time.
         """
-        state = self._lock.state
+        state = self._stack.state
         try:
             view, statuses = gateway.look(identities)
         except Unreached:
@@ -420,10 +406,10 @@ class ClusterEvent:
             return None
         self.actions.statuses |= statuses
         if not state.cluster_id:
-            self._lock.write(replace(state, cluster_id=view.cluster_id))
+            self._stack.lock.write(replace(state, cluster_id=view.cluster_id))
         elif state.cluster_id != view.cluster_id:
             raise Refused(
-                f"the endpoints belong to the cluster {hex_id(view.cluster_id)}, but {self._request.cluster} is"
+                f"the endpoints belong to the cluster {hex_id(view.cluster_id)}, but {self._stack.cluster} is"
                 f" {hex_id(state.cluster_id)}",
                 "correct ExistingEndpoints",
             )
@@ -444,8 +430,8 @@ class ClusterEvent:
 
     def _accept(self, view: ClusterView) -> None:
         """Write down that the list is reached, and forget the members that have left."""
-        state, now = self._lock.state, tuple(map(str, self._listed))
-        self._lock.write(
+        state, now = self._stack.state, tuple(map(str, self._listed))
+        self._stack.lock.write(
             replace(
                 state,
                 members=tuple(
@@ -463,7 +449,7 @@ class ClusterEvent:
     def _answer(self) -> Answer:
         """The cluster as it was when the list was reached, and which members have other settings than the stack."""
         is_named = self._is_named()
-        state = self._lock.state
+        state = self._stack.state
         attributes = {**dict(self._settings.described), "Release": PROGRAMS}
         answered = {**dict(state.answer), "Outdated": response.outdated(state, attributes)}
         if is_named:
@@ -474,7 +460,7 @@ class ClusterEvent:
         """Whether DNS knows the members, and every member's certificate has its names."""
         domain = self._settings.domain
         try:
-            return name_members(self.actions) and bool(domain) and self._services.members.resolves(domain)
+            return name_members(self._stack) and bool(domain) and self._services.members.resolves(domain)
         except Retryable as reason:  # the members are right, so this must not roll the update back
             logger.warning("the outputs have addresses until the next update: %s", reason)
             return False

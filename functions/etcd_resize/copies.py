@@ -12,12 +12,10 @@ import logging
 from dataclasses import replace
 
 from etcd_resize import userdata
-from etcd_resize.cloudformation.request import Settings
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import releases
-from etcd_resize.model.records import Copied, KeptSettings, State, stack_name
-from etcd_resize.services import Services
-from etcd_resize.stored_state import Access
+from etcd_resize.model.records import Copied, State, stack_name
+from etcd_resize.stack import Stack
 
 SNAPSHOTS, PARAMETERS, AUTHORITY = "snapshots/", "parameters.json", "authority.json"
 """In the folder of a stack: its snapshots, its parameters, and with TLS the certificate authority."""
@@ -31,27 +29,28 @@ def folder_of(stack_id: str) -> str:
     return f"{account}/{region}/{stack_name(stack_id)}/"
 
 
-def write_identity(services: Services, stored: KeptSettings, state: State) -> None:
+def write_identity(stack: Stack, state: State) -> None:
     """Write all that a new cluster needs besides a snapshot, to be the same for its clients."""
-    access = Access.by(services, stored)
-    if not access.settings.copy_bucket:
+    services, stored = stack.services, stack.stored
+    if not stack.settings.copy_bucket:
         return
-    bucket, folder = services.copies(access.settings.copy_bucket), folder_of(stored.stack_id)
+    bucket, folder = services.copies(stack.settings.copy_bucket), folder_of(stored.stack_id)
     parameters = services.stacks.deployed(stored.stack_id).parameters
     defaults = {
-        "Domain": access.settings.domain or "off",  # otherwise, it has the name of the stack
+        "Domain": stack.settings.domain or "off",  # otherwise, it has the name of the stack
         # or an etcd that may not read this data
-        "EtcdVersion": _version(access.settings, stored, state.version),
+        "EtcdVersion": _version(stack, state.version),
     }
     missing = {name: value for name, value in defaults.items() if not parameters.get(name)}
     document = json.dumps({**parameters, **missing}, indent=1, sort_keys=True)
     bucket.write(f"{folder}{PARAMETERS}", document.encode())
-    if access.authority:
-        bucket.write(f"{folder}{AUTHORITY}", access.authority.exported(state.members))
+    if stack.authority:
+        bucket.write(f"{folder}{AUTHORITY}", stack.authority.exported(state.members))
 
 
-def _version(settings: Settings, stored: KeptSettings, voters: str) -> str:
+def _version(stack: Stack, voters: str) -> str:
     """The etcd of the next member; empty for that of the image. ``voters``: the version of the cluster."""
+    settings, stored = stack.settings, stack.stored
     configured = userdata.configuring(settings.base)
     installs = userdata.RENDERERS[settings.dialect].installs
     version = releases.choose(settings.version, installs, configured, [voters]).version
@@ -60,16 +59,16 @@ def _version(settings: Settings, stored: KeptSettings, voters: str) -> str:
     return f"{version}#sha256={checksum}" if checksum and version not in releases.ARCHIVES else version
 
 
-def copy_snapshot(services: Services, prefix: str, stored: KeptSettings, snapshot: str) -> None:
+def copy_snapshot(stack: Stack, snapshot: str) -> None:
     """Copy the snapshot at this URI. If this fails, the health report says so: the snapshot is good."""
-    name, begin = Access.by(services, stored).settings.copy_bucket, services.clock.time()
+    services, name, begin = stack.services, stack.settings.copy_bucket, stack.services.clock.time()
     if not name:
         return
-    key = f"{folder_of(stored.stack_id)}{SNAPSHOTS}{snapshot.rpartition('/')[2]}"
+    key = f"{folder_of(stack.stored.stack_id)}{SNAPSHOTS}{snapshot.rpartition('/')[2]}"
     try:
         services.copies(name).copy(snapshot, key)
         copied = Copied(name, begin)
     except (Refused, Retryable) as problem:
         logger.warning("%s", problem)
-        copied = replace(services.state_store.copied(prefix, name), problem=problem.whole)
-    services.state_store.write_copied(prefix, copied)
+        copied = replace(services.state_store.copied(stack.prefix, name), problem=problem.whole)
+    services.state_store.write_copied(stack.prefix, copied)

@@ -18,7 +18,6 @@ from typing import Any
 from aws_lambda_powertools import Logger
 from aws_lambda_powertools.metrics import EphemeralMetrics
 
-from etcd_resize import stored_state
 from etcd_resize.authority import kept_until
 from etcd_resize.errors import EtcdResizeError, LockedOut, Missing, Problem, Refused, Unreached
 from etcd_resize.etcd import releases
@@ -39,18 +38,17 @@ from etcd_resize.report import (
     snapshot_limit,
 )
 from etcd_resize.services import Gateway, Services, real_services
-from etcd_resize.stored_state import Access
+from etcd_resize.stack import Stack
 
 
 def examine(
-    services: Services,
-    prefix: str,
+    stack: Stack,
     snapshot_limit: float | None = None,
     check_limit: float | None = None,
     *,
     read_only: bool = False,
 ) -> Report | None:
-    """The report of a stack's cluster; None before the stack is complete. ``prefix``: of its stored state.
+    """The report of a stack's cluster; None before the stack is complete.
 
     ``snapshot_limit``: seconds that the newest snapshot may be old, None for any; ``check_limit``: the same of the last
     check of a snapshot. ``read_only``: members are only read, and no write shows whether they accept one.
@@ -58,87 +56,78 @@ def examine(
     Raises Refused when the bucket cannot be read, and Unreached if the function inside the VPC does not answer. A
     cluster that does not answer is a report.
     """
-    state, stored = stored_state.read(services, prefix)
+    services, cluster, state = stack.services, stack.cluster, stack.read()
     if not state.accepted:
         return None
-    cluster = prefix.partition("/")[0]
     snapshot = services.snapshots.newest(cluster)
     observed = Observations(
         cluster,
         services.clock.time(),
         state,
-        size=_size(services, prefix),
+        size=_size(stack),
         snapshot_at=snapshot[0] if snapshot else None,
         snapshot=snapshot[1] if snapshot else "",
         snapshot_limit=snapshot_limit,
-        checked=None if check_limit is None else _checked(services, prefix),
+        checked=None if check_limit is None else _checked(stack),
         check_limit=check_limit,
         shown_until=kept_until(services.key_store, cluster),
+        quota=stack.settings.quota,
     )
-    access = Access.by(services, stored)
-    if bucket := access.settings.copy_bucket:
-        observed = replace(observed, copied=services.state_store.copied(prefix, bucket))
-    gateway = access.connected(access.serving(state))
-    observed = _examine(
-        gateway, replace(observed, quota=access.settings.quota), "" if read_only else HEALTH_KEY
-    )
+    if bucket := stack.settings.copy_bucket:
+        observed = replace(observed, copied=services.state_store.copied(stack.prefix, bucket))
+    observed = _examine(stack.gateway(state), observed, "" if read_only else HEALTH_KEY)
     if (problem := observed.problem) and problem.kind in {"login", "password"}:
-        observed = replace(observed, problem=replace(problem, command=_login(problem, access)))
-    if (view := observed.view) and access.settings.version.name != releases.DISTRIBUTION:
+        observed = replace(observed, problem=replace(problem, command=_login(problem, stack)))
+    if (view := observed.view) and stack.settings.version.name != releases.DISTRIBUTION:
         known = {**releases.ARCHIVES, **services.published(view.version)}
         observed = replace(observed, newer_etcd=releases.newest_patch(view.version, known))
-    return judge(
-        _with_images(services, prefix, replace(observed, gone=_members_without_data(services, observed)))
-    )
+    return judge(_with_images(stack, replace(observed, gone=_members_without_data(services, observed))))
 
 
-def _login(problem: Problem, access: Access) -> str:
+def _login(problem: Problem, stack: Stack) -> str:
     """The command that lets etcd accept the functions. Without TLS, a person must choose their user."""
-    etcdctl, user = "etcdctl --user root user", access.settings.user
+    etcdctl, user = "etcdctl --user root user", stack.settings.user
     if problem.kind == "password":
         return f"etcdctl --user admin user passwd {user}"
     if user:
         return f"{etcdctl} grant-role {user} root"
     create = f"{etcdctl} add etcd-resize --no-password; {etcdctl} grant-role etcd-resize root"
-    return create if access.settings.trust else ""
+    return create if stack.settings.trust else ""
 
 
-def _size(services: Services, prefix: str) -> int:
+def _size(stack: Stack) -> int:
     """ClusterSize, which the cluster does not have after a rollback that has skipped the resource ``Cluster``.
 
     0 during an update, and if CloudFormation does not say it.
     """
     try:
-        stack = services.stacks.deployed(prefix.rpartition("/")[2])
+        deployed = stack.services.stacks.deployed(stack.name)
     except Refused:
         return 0
-    return int(stack.parameters.get("ClusterSize", 0)) if stack.status.endswith("_COMPLETE") else 0
+    return int(deployed.parameters.get("ClusterSize", 0)) if deployed.status.endswith("_COMPLETE") else 0
 
 
-def _checked(services: Services, prefix: str) -> Checked | None:
+def _checked(stack: Stack) -> Checked | None:
     """The last check of a snapshot. If somebody has deleted its result, it may have failed, and is too old to count."""
     try:
-        return services.state_store.checked(prefix)
+        return stack.services.state_store.checked(stack.prefix)
     except Missing:
         return Checked(0.0, "")
 
 
-def _with_images(services: Services, prefix: str, observed: Observations) -> Observations:
+def _with_images(stack: Stack, observed: Observations) -> Observations:
     """``observed`` with what AWS says of the members' images.
 
     If AWS does not answer, the report is made without that.
     """
+    images = stack.services.images
     try:
         created = {
-            managed.image: services.images.created(managed.image)
-            for managed in observed.state.members
-            if managed.image
+            member.image: images.created(member.image) for member in observed.state.members if member.image
         }
         observed = replace(observed, images=created)
-        newest = services.images.newest(prefix.rpartition("/")[2])
-        return replace(
-            observed, newest_image=newest, images={**created, newest: services.images.created(newest)}
-        )
+        newest = images.newest(stack.name)
+        return replace(observed, newest_image=newest, images={**created, newest: images.created(newest)})
     except Refused as reason:
         return replace(observed, images_unknown=reason.problem)
 
@@ -186,29 +175,24 @@ NAMESPACE = "EtcdResize"
 def handler(event: object, context: Any) -> dict[str, Any]:
     """Lambda's entry point. Raises Refused when the bucket cannot be read."""
     read_only = isinstance(event, Mapping) and event.get("action") == LOOK
-    stack = os.environ["STACK"]
+    stack = Stack(real_services(), os.environ["STATE_PREFIX"])
     limit = snapshot_limit(os.environ["SNAPSHOT_RATE"], int(os.environ["SNAPSHOT_MAX_AGE_HOURS"]))
     check_limit = CHECK_HOURS * 3600.0 if os.environ["SNAPSHOT_CHECK"] == "on" else None
-    world, prefix = real_services(), os.environ["HOME_OF_STACK"]
     writes = isinstance(event, Mapping) and bool(event.get("test_write"))
-    report = examine(world, prefix, limit, check_limit, read_only=read_only and not writes)
+    report = examine(stack, limit, check_limit, read_only=read_only and not writes)
     if report is None:
         return {"text": ["the cluster is not complete yet"]}
     if minutes := int(os.environ["HEAL_AFTER_MINUTES"]):
-        report = replace(
-            report, healing=heal(world, prefix, stack, report, minutes * 60.0, read_only=read_only)
-        )
+        report = replace(report, healing=heal(stack, report, minutes * 60.0, read_only=read_only))
     if days := int(os.environ["REFRESH_DAYS"]):
         hour = os.environ["REFRESH_HOUR"]
-        report = replace(
-            report, refreshing=refresh(world, prefix, stack, report, days, hour, read_only=read_only)
-        )
+        report = replace(report, refreshing=refresh(stack, report, days, hour, read_only=read_only))
     if not read_only:
-        _log(report, stack, context.aws_request_id)
+        _log(report, stack.name, context.aws_request_id)
         metrics = as_metrics(report)
         sent = metrics if os.environ["METRICS"] == "all" else alarming(metrics)
         for member, its in groupby(sent, key=lambda metric: metric.member):
-            _emit(stack, member, list(its))
+            _emit(stack.name, member, list(its))
     return {"text": as_text(report), **as_data(report)}
 
 

@@ -11,16 +11,15 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from etcd_resize import copies, steps, stored_state
+from etcd_resize import copies, steps
 from etcd_resize.errors import EtcdResizeError, GaveUp, InvalidRequest, Refused, Retryable
 from etcd_resize.model.cluster import ClusterView, User
-from etcd_resize.model.records import KeptSettings
 from etcd_resize.model.steps import Defragment, Disarm, Plan, Snapshot
 from etcd_resize.planning import maintenance, users
 from etcd_resize.planning.rules import BY_CERTIFICATE, Progress
-from etcd_resize.services import Answer, Gateway, Services, budget_of, real_services
+from etcd_resize.services import Answer, Gateway, budget_of, real_services
+from etcd_resize.stack import Stack
 from etcd_resize.steps import Loop
-from etcd_resize.stored_state import Access
 
 logger = logging.getLogger(__name__)
 
@@ -29,11 +28,7 @@ logger = logging.getLogger(__name__)
 class Maintained:
     """The cluster that an action maintains."""
 
-    services: Services
-    prefix: str
-    """Prefix of the stack's stored state in the bucket."""
-    stored: KeptSettings
-    access: Access
+    stack: Stack
     gateway: Gateway
     deadline: float
     """In the clock's monotonic seconds."""
@@ -45,29 +40,25 @@ class Maintained:
         try:
             return self.gateway.view()
         except Retryable:
-            state, _ = self.services.state_store.state(self.prefix)
-            self.gateway = self.access.connected(self.access.serving(state))
+            self.gateway = self.stack.gateway(self.stack.state)
             return self.gateway.view()
 
 
-def maintain(services: Services, prefix: str, event: object, budget: float) -> dict[str, Any]:
+def maintain(stack: Stack, event: object, budget: float) -> dict[str, Any]:
     """Do what ``{"action": …}`` asks for; the result. ``budget``: seconds that are left.
 
-    ``prefix``: of the stack's stored state in the bucket. Raises InvalidRequest for another event, and what the
-    action raises.
+    Raises InvalidRequest for another event, and what the action raises.
     """
     asked: Mapping[str, Any] = event if isinstance(event, Mapping) else {}
     action = asked.get("action")
     if not isinstance(action, str) or action not in ACTIONS:
         raise InvalidRequest(f'the event must be {{"action": …}} with one of {", ".join(ACTIONS)}')
-    state, stored = stored_state.read(services, prefix)
+    state = stack.read()
     if not state.has_data:
         return {"Nothing": "the cluster is not complete yet"}
-    logger.info("%s of %s", action, prefix)
-    access = Access.by(services, stored)
-    gateway = access.connected(access.serving(state))
-    deadline = services.clock.monotonic() + budget
-    return ACTIONS[action](Maintained(services, prefix, stored, access, gateway, deadline, asked))
+    logger.info("%s of %s", action, stack.prefix)
+    gateway = stack.gateway(state)
+    return ACTIONS[action](Maintained(stack, gateway, stack.services.clock.monotonic() + budget, asked))
 
 
 def snapshot(of: Maintained) -> Answer:
@@ -75,31 +66,25 @@ def snapshot(of: Maintained) -> Answer:
     answered: Answer = {}
 
     def take(step: Snapshot) -> None:
-        answered["Snapshot"] = steps.take(
-            of.services,
-            of.gateway,
-            of.access.settings.cluster,
-            step.source,
-            comparable=maintenance.may_pause(step.source),
-        )
+        comparable = maintenance.may_pause(step.source)
+        answered["Snapshot"] = steps.take(of.stack, of.gateway, step.source, comparable=comparable)
         answered["Source"] = step.source.name
 
-    Loop({Snapshot: take}, of.services.clock, of.deadline).run(of.look, maintenance.plan_snapshot)
-    copies.copy_snapshot(of.services, of.prefix, of.stored, answered["Snapshot"])
+    Loop({Snapshot: take}, of.stack.services.clock, of.deadline).run(of.look, maintenance.plan_snapshot)
+    copies.copy_snapshot(of.stack, answered["Snapshot"])
     return answered
 
 
 def defragment(of: Maintained) -> Answer:
     """Defragment one member after the other, the leader last."""
-    state, _ = of.services.state_store.state(of.prefix)
-    return _defragment(of, partial(maintenance.plan_defragmentation, quotas=state.quotas))
+    return _defragment(of, partial(maintenance.plan_defragmentation, quotas=of.stack.state.quotas))
 
 
 def tidy(of: Maintained) -> Answer:
     """Defragment the members for which it is worth it, if nothing is in the way."""
 
     def plan(view: ClusterView, progress: Progress) -> Plan:
-        state, _ = of.services.state_store.state(of.prefix)  # a resize may begin at any time
+        state = of.stack.state  # a resize may begin at any time
         return maintenance.plan_tidying(view, progress, quotas=state.quotas, resizing=not state.settled)
 
     return _defragment(of, plan)
@@ -112,7 +97,7 @@ def _defragment(of: Maintained, plan: Callable[[ClusterView, Progress], Plan]) -
     slowest one needed.
     """
     sizes: dict[str, int] = {}
-    longest, clock = 0.0, of.services.clock
+    longest, clock = 0.0, of.stack.services.clock
 
     def defragment_one(step: Defragment) -> None:
         nonlocal longest
@@ -154,7 +139,7 @@ def _accounts(of: Maintained) -> tuple[list[users.Account], list[str]]:
 
 def _own_names(of: Maintained) -> set[str]:
     """The names that etcd takes for the functions and the members, and its own user."""
-    settings = of.access.settings
+    settings = of.stack.settings
     return {users.ROOT, BY_CERTIFICATE, RESCUER, f"{settings.cluster}-member", settings.user}
 
 
@@ -202,14 +187,14 @@ def remove_user(of: Maintained) -> Answer:
 
 def enable_authentication(of: Maintained) -> Answer:
     """Let etcd ask for users. If it then does not accept the functions, this is undone."""
-    settings = of.access.settings
+    settings = of.stack.settings
     functions = settings.user or (BY_CERTIFICATE if settings.trust else "")
     if not functions:
         raise Refused("without TLS, the functions need a user", "set EtcdUser and EtcdPasswordSecret first")
     if of.gateway.asks_for_users():
         return {"Authentication": "enabled"}
     rescuer = User(RESCUER, secrets.token_hex())
-    password = of.services.secrets.secret(settings.secret) if settings.user else secrets.token_hex()
+    password = of.stack.services.secrets.secret(settings.secret) if settings.user else secrets.token_hex()
     accounts, _ = _accounts(of)
     calls = [
         *([("UserDelete", {"name": RESCUER})] if any(user.name == RESCUER for user in accounts) else []),
@@ -222,12 +207,11 @@ def enable_authentication(of: Maintained) -> Answer:
     try:
         of.gateway.auth(("UserList", {}), changes=False)
     except EtcdResizeError as problem:
-        state, _ = of.services.state_store.state(of.prefix)
-        of.access.connected(state.endpoints, user=rescuer).auth(("AuthDisable", {}), changes=False)
+        of.stack.connected(of.stack.state.endpoints, user=rescuer).auth(("AuthDisable", {}), changes=False)
         raise problem.within(
             "authentication is disabled again, because the functions were refused"
         ) from problem
-    of.services.clock.sleep(LOGIN_SECONDS)
+    of.stack.services.clock.sleep(LOGIN_SECONDS)
     with suppress(Retryable):  # nobody knows its password
         of.gateway.auth(("UserDelete", {"name": RESCUER}))
     return {"Authentication": "enabled"}
@@ -255,4 +239,4 @@ ACTIONS: dict[str, Callable[[Maintained], dict[str, Any]]] = {
 
 def handler(event: object, context: Any) -> dict[str, Any]:
     """Lambda's entry point: ``{"action": "snapshot"}`` or ``{"action": "defragment"}``."""
-    return maintain(real_services(), os.environ["HOME_OF_STACK"], event, budget_of(context))
+    return maintain(Stack(real_services(), os.environ["STATE_PREFIX"]), event, budget_of(context))

@@ -1,6 +1,6 @@
 """``Custom::EtcdMember``: writes the UserData of a new instance. It changes no cluster.
 
-Instances get etcd's archive from the stack's bucket, so they need no internet access.
+Instances get etcd's archive from the stack's bucket, so they need no internet stack.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 
-from etcd_resize import stored_state, userdata
+from etcd_resize import userdata
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import MemberProperties, Request, Settings
 from etcd_resize.errors import InvalidRequest, Missing, Refused
@@ -19,7 +19,7 @@ from etcd_resize.model.instance import PROGRAMS, ROOT_DEVICE, EtcdSource, Member
 from etcd_resize.model.records import MemberRecord, cluster_token
 from etcd_resize.planning.rules import client_settings, log_settings
 from etcd_resize.services import Answer, Services
-from etcd_resize.stored_state import Access, kept_settings
+from etcd_resize.stack import Stack, record_key
 
 logger = logging.getLogger(__name__)
 
@@ -70,13 +70,12 @@ def handle(services: Services, request: Request) -> Answer:
     record = services.state_store.member(properties.identity)
     if record and _is_answered_again(record, request):
         return {"RootDevice": ROOT_DEVICE, **dict(record.answer)}  # release 0.2 did not answer it
-    state, _ = services.state_store.state(properties.settings)
+    stack = Stack(services, properties.settings)
+    state = stack.state
     stays = properties.identity in {previous, *(managed.listed.identity for managed in state.members)}
     if request.action == "Update" and stays and not (record and record.answer):
-        raise Missing(
-            stored_state.record_key(properties.identity)
-        )  # other UserData would restart its instance
-    return _create(services, request, properties)
+        raise Missing(record_key(properties.identity))  # other UserData would restart its instance
+    return _create(stack, request, properties)
 
 
 def _is_answered_again(record: MemberRecord, request: Request) -> bool:
@@ -92,24 +91,20 @@ def _is_answered_again(record: MemberRecord, request: Request) -> bool:
     return record.state != "left" or str(request.previous_identity) == request.physical_id
 
 
-def _create(services: Services, request: Request, properties: MemberProperties) -> Answer:
-    state, _ = services.state_store.state(properties.settings)
+def _create(stack: Stack, request: Request, properties: MemberProperties) -> Answer:
+    services, state = stack.services, stack.state
     if request.action == "Update" and state.cluster_id and not state.accepted:
         raise Refused(
             "an update to another release cannot replace members",
             "deploy it with the old colours first, then replace them",
         )
-    stored = kept_settings(services, properties.settings)
-    access = Access.by(services, stored)
-    settings = access.settings
-    identity = Identity(
-        settings.cluster, properties.identity.name, properties.identity.address, settings.trust is not None
-    )
+    stored, settings = stack.stored, stack.settings
+    identity = replace(properties.identity, cluster=stack.cluster, tls=settings.trust is not None)
     token = cluster_token(settings.cluster, stored.stack_id)
     version = state.version or stored.version
-    spec = spec_of(access, identity, token, version)
-    spec = replace(spec, uploads=services.restore_folder.uploads(settings.cluster))
-    spec = replace(spec, accepted=True, lenient=stored.lenient)
+    spec = spec_of(stack, identity, token, version)
+    uploads = services.restore_folder.uploads(settings.cluster)
+    spec = replace(spec, accepted=True, lenient=stored.lenient, uploads=uploads)
     if spec.release and not settings.release:
         spec = replace(
             spec, release=provided_archive(services, settings.cluster, spec.release, stored.architecture)
@@ -135,9 +130,9 @@ def _create(services: Services, request: Request, properties: MemberProperties) 
     return answered
 
 
-def spec_of(access: Access, identity: Identity, token: str, version: str) -> MemberSpec:
+def spec_of(stack: Stack, identity: Identity, token: str, version: str) -> MemberSpec:
     """All that the instance must be told. ``version``: of the etcd in the cluster, empty for a new cluster."""
-    settings, authority = access.settings, access.authority
+    settings, authority = stack.settings, stack.authority
     configured = userdata.configuring(settings.base)
     etcd = etcd_of(settings, version or None)
     metrics = (("ETCD_LISTEN_METRICS_URLS", metrics_url(identity.address)),) if settings.prometheus else ()

@@ -13,9 +13,9 @@ from etcd_resize.model.cluster import DesiredMember
 from etcd_resize.model.instance import InstanceStatus, Upload
 from etcd_resize.model.steps import Plan, Wait
 from etcd_resize.planning.rules import HEALTH_PATIENCE
-from etcd_resize.services import COPY_SECONDS, Services
+from etcd_resize.services import COPY_SECONDS
+from etcd_resize.stack import Stack
 from etcd_resize.steps import Loop
-from etcd_resize.stored_state import Access
 
 UPLOAD_REMEDY = "check that its subnet may write to the bucket. For a repair, --leases keep needs no upload"
 
@@ -26,8 +26,7 @@ logger = logging.getLogger(__name__)
 class MemberData:
     """Orders that change neither the stored state nor the data. Every method raises Refused if it fails."""
 
-    services: Services
-    access: Access
+    stack: Stack
     stack_id: str
     deadline: float
     """In the clock's monotonic seconds."""
@@ -40,7 +39,7 @@ class MemberData:
         """The URIs of the parts of a snapshot of the member's database, into which etcd must not write meanwhile."""
         name = uuid4().hex
         logger.info("%s uploads its data", member.identity.name)
-        parts = self.services.restore_folder.invite(self.access.settings.cluster, name)
+        parts = self.stack.services.restore_folder.invite(self.stack.cluster, name)
         upload = self._send(member, name, [url for _, url in parts])
         if not upload.parts:
             raise Refused(f"{member.identity.name} cannot upload its data: {upload.problem}", UPLOAD_REMEDY)
@@ -60,26 +59,26 @@ class MemberData:
             wait = Wait("upload", f"{who} has not uploaded its data yet", COPY_SECONDS, soon=True)
             return Plan(goal, () if upload.name == name else (wait,))
 
-        loop = Loop({}, self.services.clock, self.deadline)
+        loop = Loop({}, self.stack.services.clock, self.deadline)
         return loop.run(lambda: self._status(member).upload, plan) or Upload()
 
     def _status(self, member: DesiredMember) -> InstanceStatus:
-        return self.services.members.ask([member.identity])[member.identity]
+        return self.stack.services.members.ask([member.identity])[member.identity]
 
     def _proof(self, member: DesiredMember) -> str:
         """With TLS, an order has a certificate of the instance. A new one would have to be written down."""
-        if not self.access.authority:
+        if not self.stack.authority:
             return ""
-        self.services.instances.confirm(member, self.stack_id)
-        return self._status(member).certificate + self.access.authority.revoked()
+        self.stack.services.instances.confirm(member, self.stack_id)
+        return self._status(member).certificate + self.stack.authority.revoked()
 
     def _order(self, member: DesiredMember, text: str) -> None:
         """These orders do no harm twice, so they are repeated for a while."""
-        clock = self.services.clock
+        clock = self.stack.services.clock
         end = clock.monotonic() + HEALTH_PATIENCE
         while True:
             try:
-                return self.services.members.order(member.identity, text)
+                return self.stack.services.members.order(member.identity, text)
             except Retryable as reason:
                 if clock.monotonic() >= end:
                     raise Refused.of(reason.problem) from reason

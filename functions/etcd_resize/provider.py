@@ -19,19 +19,20 @@ import gc
 import logging
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from crhelper import CfnResource
 
-from etcd_resize import cluster, member, recovery, settings, stored_state
+from etcd_resize import cluster, member, recovery, settings
 from etcd_resize.certificates import renew
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import CLUSTER, MEMBER, SETTINGS, Request, answerable, parse
 from etcd_resize.cluster import find_members
 from etcd_resize.errors import BUG, EtcdResizeError, InvalidRequest, Overtaken, Refused, Unfinished
-from etcd_resize.model.records import RECOVER
+from etcd_resize.model.records import RECOVER, State
 from etcd_resize.services import Answer, Services, budget_of, real_services
+from etcd_resize.stack import Stack, rolls_back
 
 logger = logging.getLogger(__name__)
 
@@ -47,40 +48,38 @@ def dispatch(services: Services, request: Request, budget: float) -> Answer:
     if request.resource == MEMBER:
         return member.handle(services, request)
     if request.resource == CLUSTER:
+        stack = Stack(services, request.prefix)
         if request.action == "Delete":
-            find_members(services, request)
-        else:
-            _check_cluster(services, request)
+            find_members(stack, request)
+        elif not _may_change(stack, request):
+            stack.read()  # a rollback adds no new member, so it needs less
         return cluster.handle(services, request, budget)
     logger.info("nothing to delete: its member left when the list of members was made true")
     return {}
 
 
-def _check_cluster(services: Services, request: Request) -> None:
-    """Raise Refused if the members cannot be changed. A rollback adds no new member, so it needs less."""
+def _may_change(stack: Stack, request: Request) -> bool:
+    """Whether the stored state allows a change. If it does not, this raises Refused, except in a rollback."""
     try:
-        stored_state.check_for_change(services, request.prefix)
-    except Refused:
-        if not stored_state.rolls_back(services, request, None):
+        stack.check_for_change()
+    except Refused as reason:
+        if not rolls_back(stack.services, request, None):
             raise
-        stored_state.read(services, request.prefix)
+        logger.warning("the rollback goes on, although %s", reason)
+        return False
+    return True
 
 
 def _handle_settings(services: Services, request: Request, budget: float) -> Answer:
     """The settings come first in each deploy. So with them, the stored state begins, and a deploy without it ends."""
-    if request.action == "Create":
-        answer = settings.handle(services, request, budget)
-        stored_state.begin(services, request.prefix, request.stack_id)
-        return answer
-    if request.action == "Update" and request.previous_physical_id == request.prefix:
-        try:
-            stored_state.check_for_change(services, request.prefix)
-        except Refused as reason:
-            if not stored_state.rolls_back(services, request, None):
-                raise
-            logger.warning("the rollback changes nothing: %s", reason)
-            return settings.unchanged(services, request)
-    return settings.handle(services, request, budget)
+    updates = request.action == "Update" and request.previous_physical_id == request.prefix
+    if updates and not _may_change(Stack(services, request.prefix), request):
+        return settings.unchanged(services, request)
+    answer = settings.handle(services, request, budget)
+    if request.action == "Create" and not services.state_store.state(request.prefix)[1]:
+        with suppress(Overtaken):  # then another event has written one
+            services.state_store.write_state(request.prefix, State(stack_id=request.stack_id), "")
+    return answer
 
 
 RENEW = {"renew": True}

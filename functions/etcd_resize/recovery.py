@@ -20,7 +20,6 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any
 
-from etcd_resize import stored_state
 from etcd_resize.agent import BUMP
 from etcd_resize.cloudformation.request import CLUSTER, ClusterProperties, Request
 from etcd_resize.cloudformation.response import attributes
@@ -36,8 +35,8 @@ from etcd_resize.planning.anew import Remains, dated, newest_first, plan_rest, r
 from etcd_resize.planning.rules import HEALTH_PATIENCE, snapshot_source
 from etcd_resize.restorations import Restorations
 from etcd_resize.services import Gateway, Services
-from etcd_resize.steps import Actions, Lock, take
-from etcd_resize.stored_state import Access
+from etcd_resize.stack import Stack
+from etcd_resize.steps import Actions, take
 
 ALIVE_SECONDS = 60.0
 """A command whose function has given no sign of life for so long has ended."""
@@ -105,19 +104,18 @@ class _Recovery:
 
     def __init__(self, services: Services, asked: Asked, deadline: float) -> None:
         self._services, self._asked, self._deadline = services, asked, deadline
-        state, kept = stored_state.read(services, asked.stack)
-        stored_state.check_for_change(services, asked.stack, recovers=True)
-        self._access = Access.by(services, kept)
-        settings, last = self._access.settings, state.recovery
+        self._stack = Stack(services, asked.stack)
+        state = self._stack.check_for_change(recovers=True)
+        settings, last = self._stack.settings, state.recovery
         if last.unfinished and last.run != asked.run and services.clock.time() - last.seen < ALIVE_SECONDS:
             raise Refused(
                 "another etcd-resize repair or restore runs, or has just ended", "run this again in a minute"
             )
         _refuse_for_others(settings.endpoints, has_quorum=True)
         self._before = state
-        self._data = MemberData(services, self._access, state.stack_id, deadline)
+        self._data = MemberData(self._stack, state.stack_id, deadline)
         self._restorations = Restorations(
-            services, settings, state.version or kept.version, asked.leases, surveys=asked.check
+            services, settings, state.version or self._stack.stored.version, asked.leases, surveys=asked.check
         )
         self._stopped = set(last.paused)
         """The instances whose etcd ran until this command, or the interrupted one, stopped it."""
@@ -145,9 +143,7 @@ class _Recovery:
             return plain(
                 {"Outlook": replace(outlook, has_quorum=True) if resumes else self._compared(remains)}
             )
-        asks = (
-            self._access.connected(state.endpoints).asks_for_users() if works else self._access.settings.user
-        )
+        asks = self._stack.connected(state.endpoints).asks_for_users() if works else self._stack.settings.user
         users = "replaced" if self.restoration.admins else "disabled" if asks else ""
         return plain({"Revision": str(self.restoration.revision), "Users": users, "Outlook": outlook})
 
@@ -160,7 +156,7 @@ class _Recovery:
         ):
             raise obstacle
         if self.restoration and works:
-            self._access.connected(state.endpoints).authorize()
+            self._stack.connected(state.endpoints).authorize()
         return view, remains
 
     def _compared(self, remains: Remains) -> Outlook:
@@ -200,14 +196,14 @@ class _Recovery:
         }
 
     def _last(self, state: State) -> Recovery:
-        snapshots = self._services.snapshots.all_uris(self._access.settings.cluster)
+        snapshots = self._services.snapshots.all_uris(self._stack.cluster)
         return dated(state.recovery, snapshots, self._services.clock.time())
 
     # --- what changes something ---
 
     def run(self) -> Reply:
         """All steps, or what the command must do first. After a refusal, another command can begin at once."""
-        services, elsewhere = self._services, None
+        elsewhere = None
         try:
             self._ready(self._before)
         except _WorksElsewhere as reason:
@@ -215,8 +211,8 @@ class _Recovery:
                 raise
             elsewhere = reason.view
         request = self._request(self._before, ())
-        lock = Lock(services.state_store, request, services.clock.time())
-        self._actions = Actions(services, request, self._access, lock, self._deadline)
+        lock = self._stack.take_lock(request)
+        self._actions = Actions(self._stack, request, self._deadline)
         self._actions.wait_for_others()
         self._before = state = lock.state
         if elsewhere:  # nothing begins anew, and the next update finds the cluster there
@@ -236,7 +232,7 @@ class _Recovery:
             raise
 
     def _bring_back(self) -> Reply:
-        services, access, lock = self._services, self._access, self._actions.lock
+        lock = self._stack.lock
         last = self._last(lock.state)
         if last.paused and not self.restoration and self._undo():  # a restore was interrupted before it began
             return {"Replace": self._absent(self._view(lock.state))}
@@ -251,7 +247,7 @@ class _Recovery:
         if self._asked.lossless:
             raise Refused("the cluster has just lost its quorum", "run etcd-resize repair again")
         if view and works and remains.older:
-            take(services, self._gateway(), access.settings.cluster, snapshot_source(view), "last-")
+            take(self._stack, self._gateway(), snapshot_source(view), "last-")
         elif works:
             running = (managed for managed in remains.answering if not remains.status(managed).resting)
             last = replace(
@@ -283,14 +279,12 @@ class _Recovery:
         moment = datetime.fromtimestamp(self._services.clock.time(), UTC)
         name = f"last-{moment:%Y%m%dT%H%M%SZ}-r{statuses[newest].revision}-{newest}"
         chunks = self._services.restore_folder.joined(self._data.uploaded(members[newest]))
-        uri = self._services.snapshots.store(
-            self._access.settings.cluster, name, chunks, statuses[newest].version
-        )
+        uri = self._services.snapshots.store(self._stack.cluster, name, chunks, statuses[newest].version)
         logger.info("snapshot from %s: %s", newest, uri)
 
     def _undo(self) -> bool:
         """Let the members that were stopped serve again, and write the state of before. False if that is unsafe."""
-        before, lock = self._before, self._actions.lock
+        before, lock = self._before, self._stack.lock
         if before.recovery.unfinished and not before.recovery.paused:
             return False
         remains = self._look()
@@ -331,7 +325,7 @@ class _Recovery:
                 source, restoration, owner = self._newest(remains, tried)
                 if not source or (self._asked.least is None and not self._with_data(remains)):
                     if not source and not self._undo():  # nothing can begin, and the stack can be deleted
-                        state = self._actions.lock.state
+                        state = self._stack.state
                         self._write(replace(state, recovery=replace(state.recovery, unfinished=False)))
                     return {"NoData": source.uri if source else ""}
             candidates = [owner] if owner else [desired for desired in resting if desired not in tried]
@@ -344,7 +338,7 @@ class _Recovery:
                 raise
             except Refused as reason:
                 tried.append(candidates[0])
-                if len(tried) == len(resting) or self._actions.lock.state.cluster_id:
+                if len(tried) == len(resting) or self._stack.state.cluster_id:
                     raise
                 logger.warning("%s, so another member begins", reason)
             remains = self._stop()
@@ -383,7 +377,7 @@ class _Recovery:
         self, remains: Remains, restoration: Restoration | None, first: list[DesiredMember]
     ) -> None:
         """Write down who begins, before its order is sent: so there are never two."""
-        state = self._actions.lock.state
+        state = self._stack.state
         source = restoration.revision if restoration else remains.statuses[first[0].identity].revision
         revisions = (status.revision for status in remains.statuses.values())
         revision = max(*revisions, state.recovery.revision, source) + BUMP
@@ -409,16 +403,16 @@ class _Recovery:
         The last lists that CloudFormation has sent stay, for a rollback, and so do the members that are off: the next
         update releases their instances.
         """
-        before = self._actions.lock.state
+        before = self._stack.state
         event = ClusterEvent(replace(self._actions, request=self._request(before, listed)))
         stopping = self._services.clock.time() - before.turn.since  # may have taken minutes
         try:
-            event.resize(self._access.settings.timeout + stopping)
+            event.resize(self._stack.settings.timeout + stopping)
         except Refused as reason:
-            if not self._actions.lock.state.cluster_id:
+            if not self._stack.state.cluster_id:
                 raise
             logger.warning("the cluster works, but not all have joined: %s", reason)
-        state = self._actions.lock.state
+        state = self._stack.state
         off = tuple(managed for managed in before.members if managed.listed not in listed)
         joined = tuple(managed for managed in state.members if managed not in off)
         recovery = replace(state.recovery, unfinished=False)
@@ -444,7 +438,7 @@ class _Recovery:
         return self._actions.run(loop, self._look, lambda remains, _: plan_rest(remains, frozenset(rested)))
 
     def _look(self) -> Remains:
-        remains = self._remains(self._actions.lock.state)
+        remains = self._remains(self._stack.state)
         self._actions.statuses |= remains.statuses
         self._sign()
         return remains
@@ -494,12 +488,12 @@ class _Recovery:
     def _endpoints_of_snapshot(self) -> list[str]:
         """Where the members answered that the cluster had when the snapshot, or else the newest one, was taken."""
         members = self.restoration.members if self.restoration else self._restorations.last_members()
-        tls = self._access.settings.trust is not None
+        tls = self._stack.settings.trust is not None
         return [client_url(text.partition("@")[2], tls=tls) for text in members]
 
     def _cluster_at(self, endpoints: Iterable[str]) -> ClusterView | None:
         try:
-            return self._access.connected(endpoints).view()
+            return self._stack.connected(endpoints).view()
         except LockedOut:
             raise
         except (Refused, Retryable) as reason:
@@ -507,11 +501,11 @@ class _Recovery:
             return None
 
     def _gateway(self) -> Gateway:
-        return self._access.connected(self._actions.lock.state.endpoints)
+        return self._stack.connected(self._stack.state.endpoints)
 
     def _absent(self, view: ClusterView | None) -> str:
         """The names of the stack's members that are not in the cluster, or are not healthy."""
-        members = [managed.listed.identity for managed in self._actions.lock.state.members]
+        members = [managed.listed.identity for managed in self._stack.state.members]
         seen = {identity: view and view.at(identity.peer_url) for identity in members}
         return ", ".join(
             sorted(
@@ -523,17 +517,17 @@ class _Recovery:
 
     def _write(self, state: State) -> None:
         now = self._services.clock.time()
-        self._actions.lock.write(replace(state, recovery=replace(state.recovery, seen=now)))
+        self._stack.lock.write(replace(state, recovery=replace(state.recovery, seen=now)))
 
     def _sign(self) -> None:
         """Give a sign of life, so that no other command begins meanwhile."""
-        state = self._actions.lock.state
+        state = self._stack.state
         if self._services.clock.time() - state.recovery.seen > SIGN_SECONDS:
             self._write(state)
 
     def _request(self, state: State, listed: tuple[DesiredMember, ...]) -> Request:
         """The request, in the form of an event of ``Cluster``: then a later event of CloudFormation stops it."""
-        cluster = self._access.settings.cluster
+        cluster = self._stack.cluster
         properties = ClusterProperties(cluster, listed, state.digest)
         raw = (("ClusterName", cluster),)
         run = self._asked.run

@@ -12,6 +12,7 @@ from dataclasses import replace
 from etcd_resize.errors import InvalidRequest, Problem, Refused
 from etcd_resize.member import etcd_of
 from etcd_resize.model.cluster import ClusterView
+from etcd_resize.model.records import Deployed
 from etcd_resize.model.steps import Reboot, Replace, ReplaceAll, Start, Step, Wait
 from etcd_resize.planning.replacing import (
     WISH,
@@ -22,13 +23,13 @@ from etcd_resize.planning.replacing import (
     failed,
     incapable,
     is_hour,
+    next_replacement,
     outages,
     plan_healing,
     plan_refresh,
 )
 from etcd_resize.report import Activity, Report
-from etcd_resize.services import Services
-from etcd_resize.stored_state import Access, automatic_replacement, with_published
+from etcd_resize.stack import Stack
 
 logger = logging.getLogger(__name__)
 ANOTHER = Wait("another", "another report has just looked after this")
@@ -49,14 +50,13 @@ def _attempted(report: Report, act: Callable[[ClusterView], Activity], *, alarm:
         return Activity(refused.problem, (refused.problem,), alarm)
 
 
-def heal(
-    services: Services, prefix: str, stack: str, report: Report, patience: float, *, read_only: bool = False
-) -> Activity:
+def heal(stack: Stack, report: Report, patience: float, *, read_only: bool = False) -> Activity:
     """Begin the first step of ``plan_healing``.
 
     ``report``: the cluster just now. ``patience``: seconds after which a dead member is replaced. ``read_only``: return
     the step, but do not begin it and write nothing.
     """
+    services, prefix = stack.services, stack.prefix
 
     def act(view: ClusterView) -> Activity:
         now, before = services.clock.time(), services.state_store.outages(prefix)
@@ -71,7 +71,7 @@ def heal(
                 for desired in desired_members
             },
             outages={outage.instance: outage for outage in current.members},
-            stack=services.stacks.deployed(stack),
+            stack=services.stacks.deployed(stack.name),
             snapshot_used=report.snapshot_used,
         )
         plan = plan_healing(healing, patience)
@@ -88,7 +88,7 @@ def heal(
             return Activity(ANOTHER)
         if step and not read_only:
             logger.info("%s", plan)
-            _begin(services, prefix, stack, step, healing)
+            _begin(stack, step, healing)
         ending = tuple(
             Problem(
                 "instance",
@@ -103,51 +103,48 @@ def heal(
     return _attempted(report, act, alarm=True)
 
 
-def _begin(services: Services, prefix: str, stack: str, step: Step, healing: HealingState) -> None:
+def _begin(stack: Stack, step: Step, healing: HealingState) -> None:
     if isinstance(step, Start):
-        services.instances.start(step.listed.instance)
+        stack.services.instances.start(step.listed.instance)
     elif isinstance(step, Reboot):
-        services.instances.reboot(step.listed.instance)
+        stack.services.instances.reboot(step.listed.instance)
     elif isinstance(step, Replace):
         name = step.listed.identity.name
-        changed = automatic_replacement(services, prefix, healing.stack, int(name.rpartition("-")[2]))
-        services.stacks.update(stack, changed, f"heal-{name}-{healing.now:.0f}")
+        changed = automatic_replacement(stack, healing.stack, int(name.rpartition("-")[2]))
+        stack.services.stacks.update(stack.name, changed, f"heal-{name}-{healing.now:.0f}")
 
 
-def _release(services: Services, prefix: str, version: str) -> str:
+def automatic_replacement(stack: Stack, deployed: Deployed, *members: int) -> dict[str, str]:
+    """The changed parameter with which the stack replaces the members of these numbers, or all if there are none."""
+    stack.read()  # an update may have changed the markers since the report
+    return next_replacement(deployed.parameters, stack.stored.markers, members)
+
+
+def _release(stack: Stack, version: str) -> str:
     """The release of etcd that new members get; empty if the settings name it. ``version``: of the cluster."""
-    settings = Access.kept(services, prefix).settings
+    settings = stack.settings
     if settings.version.name or settings.release or settings.image:
         return ""
-    published = {**settings.version.published, **services.published(version)}
     try:
-        return etcd_of(with_published(settings, published), version).version
+        return etcd_of(stack.with_newest(version), version).version
     except InvalidRequest as reason:
         logger.warning("%s", reason)
         return ""
 
 
-def refresh(
-    services: Services,
-    prefix: str,
-    stack: str,
-    report: Report,
-    days: int,
-    hour: str,
-    *,
-    read_only: bool = False,
-) -> Activity:
+def refresh(stack: Stack, report: Report, days: int, hour: str, *, read_only: bool = False) -> Activity:
     """Replace all members if ``plan_refresh`` says so; it is not waited for.
 
     ``report``: the cluster just now. ``days``: how old the image of a member may become. ``hour``: of the week, in
     which the members are replaced. ``read_only``: return the step, but do not begin it and write nothing.
     """
+    services, prefix = stack.services, stack.prefix
 
     def act(view: ClusterView) -> Activity:
         # before the stack: else an update that begins now looks like one that failed
         last = services.state_store.refresh(prefix)
         now, managed_members = services.clock.time(), report.observed.state.members
-        newest = services.images.newest(stack, afresh=is_hour(now, hour))
+        newest = services.images.newest(stack.name, afresh=is_hour(now, hour))
         refreshing = RefreshState(
             now=now,
             view=view,
@@ -157,9 +154,9 @@ def refresh(
                 image: services.images.created(image)
                 for image in {newest, *(desired.image for desired in managed_members)} - {""}
             },
-            stack=services.stacks.deployed(stack),
+            stack=services.stacks.deployed(stack.name),
             last=last,
-            release=_release(services, prefix, view.version),
+            release=_release(stack, view.version),
             snapshot_used=report.snapshot_used,
             healing=report.healing.now if report.healing else "",
         )
@@ -170,11 +167,11 @@ def refresh(
             if not services.state_store.write_refresh(prefix, attempt(refreshing)):
                 return Activity(ANOTHER)
             logger.info("%s", plan)
-            replacement = automatic_replacement(services, prefix, refreshing.stack)
+            replacement = automatic_replacement(stack, refreshing.stack)
             try:
-                services.stacks.update(stack, replacement, f"refresh-{now:.0f}")
+                services.stacks.update(stack.name, replacement, f"refresh-{now:.0f}")
             except Refused:
-                changed = services.stacks.deployed(stack)
+                changed = services.stacks.deployed(stack.name)
                 waits = busy(changed)
                 if not waits or replacement.items() <= changed.parameters.items():
                     raise

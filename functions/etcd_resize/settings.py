@@ -16,7 +16,7 @@ from dataclasses import replace
 from functools import cache
 from typing import TypeVar
 
-from etcd_resize import copies, member, stored_state, userdata
+from etcd_resize import copies, member, takeover, userdata
 from etcd_resize.aws import Forbidden
 from etcd_resize.cloudformation.forms import replacements
 from etcd_resize.cloudformation.request import Request, Settings, settings_of
@@ -25,7 +25,7 @@ from etcd_resize.etcd import releases
 from etcd_resize.member import spec_of
 from etcd_resize.model.cluster import ClusterView, Identity
 from etcd_resize.model.instance import Archives, Image, MemberSpec
-from etcd_resize.model.records import KeptSettings, LatestEvent, Markers, State, child_of, stack_name
+from etcd_resize.model.records import KeptSettings, LockRecord, Markers, State, child_of, stack_name
 from etcd_resize.model.steps import Plan
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.replacing import (
@@ -47,8 +47,8 @@ from etcd_resize.planning.rules import (
 )
 from etcd_resize.restorations import Restorations
 from etcd_resize.services import Answer, Services
-from etcd_resize.steps import Loop, next_lock
-from etcd_resize.stored_state import Access, rolls_back, with_published
+from etcd_resize.stack import Stack, next_lock, rolls_back, with_published
+from etcd_resize.steps import Loop
 from etcd_resize.userdata import user_document
 
 PATIENCE, PAUSE = 20.0, 4.0
@@ -85,8 +85,8 @@ def _read(services: Services, address: str) -> bytes:
     return _patiently(services, lambda: services.snapshots.document(address, user_document.LIMIT + 1))
 
 
-def _patiently(services: Services, call: Callable[[], _T]) -> _T:
-    """The result of ``call``, which raises Retryable or Forbidden while it has no permission.
+def _patiently(services: Services, call: Callable[[], _T], refusal: type[Refused] = Forbidden) -> _T:
+    """The result of ``call``, which raises Retryable or ``refusal`` while it has no permission.
 
     Raises Refused after a while.
     """
@@ -94,7 +94,7 @@ def _patiently(services: Services, call: Callable[[], _T]) -> _T:
     while True:
         try:
             return call()
-        except (Forbidden, Retryable) as problem:
+        except (refusal, Retryable) as problem:
             if services.clock.monotonic() >= end:
                 raise Refused.of(problem.problem) from problem
         services.clock.sleep(PAUSE)
@@ -158,14 +158,9 @@ def _existing_markers(services: Services, request: Request) -> dict[int, str]:
 
 
 def _marker(services: Services, stack: str) -> str:
-    end = services.clock.monotonic() + PATIENCE
-    while True:
-        try:
-            return services.stacks.deployed(stack).parameters.get(MARKER, "blue")
-        except Refused:
-            if services.clock.monotonic() >= end:
-                raise
-        services.clock.sleep(PAUSE)
+    return _patiently(services, lambda: services.stacks.deployed(stack), Refused).parameters.get(
+        MARKER, "blue"
+    )
 
 
 PACKAGES = {
@@ -198,18 +193,18 @@ def handle(services: Services, request: Request, budget: float) -> Answer:
     if request.action == "Update" and request.previous_physical_id != prefix:
         was = request.previous_physical_id.partition("/")[0]
         raise Refused("ClusterName cannot be changed", f"set it to {was} again")
-    before, latest_event = _take_turn(services, request)
+    before, lock = _take_lock(services, request)
     last = in_force(services, request, settings, before)
     if before and before.properties == request.raw:
         # this is a repeated event, or the rollback of an update that was refused here
         now = replace(before, markers=last)
-        _establish(Access(services, settings), rolls_back=True)
+        _establish(Stack(services, prefix, settings), rolls_back=True)
     elif before and rolls_back(services, request, before):
         now = replace(before, properties=request.raw, before=before.properties)
         running = {name: sums for name, sums in before.published.items() if name == before.version}
         now = replace(now, published=running, warnings=())
         now = replace(now, markers=rolled_back(before.markers_before, last, settings), markers_before=last)
-        _establish(Access(services, settings), rolls_back=True)
+        _establish(Stack(services, prefix, settings), rolls_back=True)
     else:
         _check_release(settings, before)
         now = KeptSettings(request.stack_id, request.raw, before.properties if before else ())
@@ -218,8 +213,8 @@ def handle(services: Services, request: Request, budget: float) -> Answer:
         now = replace(now, merged_document=merged_document(before))
         now = replace(now, published=before.published if before else {})
         settings = settings_of(dict(request.raw), now.documents)
-        now = _checked(services, request, settings, now, budget)
-    _write(services, prefix, replace(now, turn=latest_event))
+        now = _checked(Stack(services, prefix, settings), request, now, budget)
+    _write(services, prefix, replace(now, turn=lock))
     return _answer(request, settings, now.markers, now.warnings)
 
 
@@ -249,20 +244,20 @@ def internet_need(document: bytes) -> str:
     return next((text for text in matches if not _INSIDE.search(text)), "")
 
 
-def _take_turn(services: Services, request: Request) -> tuple[KeptSettings | None, LatestEvent]:
+def _take_lock(services: Services, request: Request) -> tuple[KeptSettings | None, LockRecord]:
     """The settings before this Update, None if there are none, and the lock of this event.
 
     CloudFormation sends the event of a rollback while the function of the cancelled update may still run. So the lock
-    is written down first, and the older event can write no more. Raises Overtaken if this event had its turn before.
+    is written down first, and the older event can write no more. Raises Overtaken if this event had the lock before.
     """
     while True:
         stored = services.state_store.settings(request.prefix)
         if stored is None or stored.stack_id != request.stack_id:  # of an earlier stack with this name
-            return None, next_lock(LatestEvent(), request.event, services.clock.time())
-        latest_event = next_lock(stored.turn, request.event, services.clock.time())
-        stored = replace(stored, turn=latest_event)
+            return None, next_lock(LockRecord(), request.event, services.clock.time())
+        lock = next_lock(stored.turn, request.event, services.clock.time())
+        stored = replace(stored, turn=lock)
         if services.state_store.write_settings(request.prefix, stored):
-            return stored if request.action == "Update" else None, latest_event
+            return stored if request.action == "Update" else None, lock
 
 
 def _write(services: Services, prefix: str, now: KeptSettings) -> None:
@@ -288,16 +283,13 @@ def _check_release(settings: Settings, before: KeptSettings | None) -> None:
         )
 
 
-def _checked(
-    services: Services, request: Request, settings: Settings, now: KeptSettings, budget: float
-) -> KeptSettings:
+def _checked(stack: Stack, request: Request, now: KeptSettings, budget: float) -> KeptSettings:
     """``now`` with what the checks found out. Raises Refused or InvalidRequest for settings that cannot work."""
+    services, settings = stack.services, stack.settings
     state, read = services.state_store.state(request.prefix)
-    records = stored_state.earlier_records(services, request, settings, state)
+    records = takeover.earlier_records(services, request, settings, state)
     if records:
-        state = replace(
-            stored_state.earlier_state(settings.cluster, request.stack_id, records), turn=state.turn
-        )
+        state = replace(takeover.earlier_state(settings.cluster, request.stack_id, records), turn=state.turn)
     before = dict(now.before)
     _check_tls(
         settings, state, before.get("ExistingTlsBucketKey", "") if before.get("ExistingEndpoints") else ""
@@ -308,37 +300,38 @@ def _checked(
     _check_restore(settings, state, dict(now.before).get("RestoreFrom"))
     if request.action == "Create" and not (dict(now.properties)["RestoreFrom"] or settings.endpoints):
         _check_forgotten(services, request.stack_id)
-    access = _access(services, settings)
+    stack.stored = now
+    _check_credentials(stack)
     if settings.copy_bucket not in {"", before.get("SnapshotCopyBucket")}:
-        _check_copies(services, now, state)
-    version, warnings = "", [access.authority.warning() if access.authority else ""]
+        _check_copies(stack, state)
+    version, warnings = "", [stack.authority.warning() if stack.authority else ""]
     if state.begins_anew:
         version = state.version
     elif state.members or settings.endpoints:
         joined = bool(dict(now.before).get("ExistingEndpoints"))
         changes = settings.size != len(state.members) or now.markers.current != now.markers_before.current
         alone = joined and not settings.endpoints
-        view = _look(services, access, state, budget, alone=alone, changes=changes)
+        view = _look(stack, state, budget, alone=alone, changes=changes)
         if records and (
-            obstacle := stored_state.earlier_obstacle(settings.cluster, request.stack_id, records, view)
+            obstacle := takeover.earlier_obstacle(settings.cluster, request.stack_id, records, view)
         ):
             raise obstacle
         version = view.version
-        warnings.append(_check_v2(access, state, now, view, changes=changes))
+        warnings.append(_check_v2(stack, state, now, view, changes=changes))
     longest = Identity(
         settings.cluster, f"{settings.cluster}-7", "255.255.255.255", settings.trust is not None
     )
     now = replace(now, published=_published(services, settings, now, version))
-    access.settings = with_published(settings, now.published)
+    stack.settings = with_published(settings, now.published)
     # release 0.2 took the document, but did not keep it
-    spec = replace(spec_of(access, longest, "", version), accepted=bool(records))
-    _check_document(services, settings, spec, version, now)
+    spec = replace(spec_of(stack, longest, "", version), accepted=bool(records))
+    _check_document(stack, spec, version)
     services.members.reach(_sources(services, settings, spec, image))
     if settings.restore_from and not state.cluster_id:
         restorations = Restorations(services, settings, spec.version, settings.restore_leases)
         now = replace(now, restoration=restorations.of_snapshot(settings.restore_from)[0])
     if records:
-        stored_state.take_over(services, request.prefix, state, read)
+        takeover.take_over(services, request.prefix, state, read)
         now = replace(now, merged_document=dict(now.properties)["BaseUserData"])
     now = replace(now, version=version, warnings=tuple(filter(None, warnings)))
     for warning in now.warnings:
@@ -346,12 +339,12 @@ def _checked(
     return now
 
 
-def _check_v2(access: Access, state: State, now: KeptSettings, view: ClusterView, *, changes: bool) -> str:
+def _check_v2(stack: Stack, state: State, now: KeptSettings, view: ClusterView, *, changes: bool) -> str:
     """Raise Refused for an upgrade that ends the v2 API while a member serves it. Returns a warning, or nothing.
 
     The replacement of single members, as by healing, is no upgrade unless the same update chooses another etcd.
     """
-    settings, before, after = access.settings, dict(now.before), dict(now.properties)
+    settings, before, after = stack.settings, dict(now.before), dict(now.properties)
     chooses = any(before.get(name) != after[name] for name in ("EtcdVersion", "EtcdRelease", "EtcdImage"))
     if not v2_api.can_serve(view.version) or not (changes or chooses):
         return ""
@@ -360,7 +353,7 @@ def _check_v2(access: Access, state: State, now: KeptSettings, view: ClusterView
         chooses or settings.size > len(state.members) or _replaces_all(now, settings.size)
     )
     try:
-        serving = access.connected(access.serving(state)).examine(view.cluster_id, "", "").serving_v2
+        serving = stack.gateway(state).examine(view.cluster_id, "", "").serving_v2
     except Retryable as reason:
         if upgrades:
             raise Refused.of(reason.problem) from reason
@@ -397,49 +390,44 @@ def _published(services: Services, settings: Settings, now: KeptSettings, versio
     return published
 
 
-def _check_document(
-    services: Services, settings: Settings, spec: MemberSpec, version: str, now: KeptSettings
-) -> None:
+def _check_document(stack: Stack, spec: MemberSpec, version: str) -> None:
     """Raise InvalidRequest if the user's own UserData has mistakes. What an earlier release accepted may stay."""
+    settings = stack.settings
     try:
         userdata.render(settings.dialect, spec, settings.base)
     except InvalidRequest as problem:
-        earlier_problems = _problems_before(services, spec.identity, version, now) if now.before else ()
+        earlier_problems = _problems_before(stack, spec.identity, version) if stack.stored.before else ()
         if new := [text for text in problem.problems if text not in earlier_problems]:
             raise InvalidRequest(*new) from problem
         logger.warning("%s", problem.whole)
         userdata.render(settings.dialect, replace(spec, accepted=True), settings.base)
 
 
-def _problems_before(
-    services: Services, member: Identity, version: str, now: KeptSettings
-) -> tuple[str, ...]:
+def _problems_before(stack: Stack, member: Identity, version: str) -> tuple[str, ...]:
     """The mistakes in the UserData that the stack had until now."""
     try:
-        before = settings_of(dict(now.before), now.documents)
-        spec = spec_of(Access(services, before), member, "", version)
+        before = settings_of(dict(stack.stored.before), stack.stored.documents)
+        spec = spec_of(Stack(stack.services, stack.prefix, before), member, "", version)
         userdata.render(before.dialect, spec, before.base)
     except InvalidRequest as problem:
         return problem.problems
     return ()
 
 
-def _access(services: Services, settings: Settings) -> Access:
-    """How to reach the cluster. Raises Refused if the password or the authority's certificate cannot be read."""
-    if settings.user:
-        _patiently(services, lambda: services.secrets.secret(settings.secret))
-    access = Access(services, settings)
-    _establish(access)
-    if access.authority:
-        access.authority.certificate()
-    return access
+def _check_credentials(stack: Stack) -> None:
+    """Raise Refused if the password or the authority's certificate cannot be read."""
+    if stack.settings.user:
+        _patiently(stack.services, lambda: stack.services.secrets.secret(stack.settings.secret))
+    _establish(stack)
+    if stack.authority:
+        stack.authority.certificate()
 
 
-def _establish(access: Access, *, rolls_back: bool = False) -> None:
+def _establish(stack: Stack, *, rolls_back: bool = False) -> None:
     """Create missing certificate authorities. An existing cluster has one already, which only its owner can change."""
-    if access.authority and not access.settings.endpoints:
+    if stack.authority and not stack.settings.endpoints:
         try:
-            access.authority.establish()
+            stack.authority.establish()
         except Refused as reason:
             if not rolls_back:
                 raise
@@ -492,12 +480,11 @@ def _check_restore(settings: Settings, state: State, before: str | None) -> None
         )
 
 
-def _check_copies(services: Services, now: KeptSettings, state: State) -> None:
+def _check_copies(stack: Stack, state: State) -> None:
     """Raise Refused if snapshots cannot be copied. Later, a bucket that fails must not prevent a change."""
-    bucket = services.copies(dict(now.properties)["SnapshotCopyBucket"])
-    account = now.stack_id.split(":")[4]
-    _patiently(services, lambda: bucket.check(account))
-    _patiently(services, lambda: copies.write_identity(services, now, state))
+    bucket, account = stack.services.copies(stack.settings.copy_bucket), stack.stored.stack_id.split(":")[4]
+    _patiently(stack.services, lambda: bucket.check(account))
+    _patiently(stack.services, lambda: copies.write_identity(stack, state))
 
 
 def _check_volume(settings: Settings, state: State, now: KeptSettings) -> None:
@@ -513,14 +500,12 @@ def _check_volume(settings: Settings, state: State, now: KeptSettings) -> None:
         raise problem
 
 
-def _look(
-    services: Services, access: Access, state: State, budget: float, *, alone: bool, changes: bool
-) -> ClusterView:
+def _look(stack: Stack, state: State, budget: float, *, alone: bool, changes: bool) -> ClusterView:
     """The cluster. Raises Refused if it cannot be changed now, so that no instance is made in vain.
 
     ``changes``: whether members join or leave, for which the functions need etcd's role root.
     """
-    settings = access.settings
+    services, settings = stack.services, stack.settings
     change = Change(settings.size, settings.quota, frozenset(state.quotas), alone)
     hosts = settings.base.decode(errors="replace")  # it may write names into /etc/hosts
     resolves = cache(lambda name: name in hosts or services.members.resolves(name))
@@ -529,7 +514,7 @@ def _look(
         return plan_look(view, change, {name for name in names(view, change) if not resolves(name)})
 
     patience = min(budget, HEALTH_PATIENCE, settings.timeout)
-    gateway = access.connected(access.serving(state), renew=True)
+    gateway = stack.gateway(state, renew=True)
 
     def look() -> ClusterView:
         view = gateway.view()

@@ -26,7 +26,6 @@ from pathlib import Path
 from typing import Any
 
 from etcd_resize import member, userdata
-from etcd_resize.cloudformation.request import Settings
 from etcd_resize.errors import EtcdResizeError, Refused
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.snapshot_file import disable_users, revisions
@@ -34,7 +33,7 @@ from etcd_resize.model.records import Checked, Contents, Stored
 from etcd_resize.planning.maintenance import difference, fuller
 from etcd_resize.planning.users import Usage, by_prefix, rows, taken, to_compare
 from etcd_resize.services import Answer, Services, budget_of, real_services
-from etcd_resize.stored_state import Access
+from etcd_resize.stack import Stack
 from etcd_resize.userdata.on_instance.install_etcd import unpack
 
 COPIES, RESERVE_BYTES = 2, 400 * 10**6
@@ -196,19 +195,19 @@ _SEE = "see docs/operations.md#snapshot-check-fails"
 logger = logging.getLogger(__name__)
 
 
-def check(services: Services, prefix: str, budget: float) -> Answer:
+def check(stack: Stack, budget: float) -> Answer:
     """Check it, and write the result into the stored state, for the health report. ``budget``: seconds that are left.
 
     Raises Refused if the snapshot is not good, or could not be checked.
     """
-    settings = Access.kept(services, prefix).settings
+    services, settings = stack.services, stack.settings
     stored = services.snapshots.last(settings.cluster)
     if stored is None:
         return {"Nothing": "there is no snapshot yet"}
     begin, failure = services.clock.monotonic(), None
     checked = Checked(0.0, stored.uri)
     try:
-        checked = replace(checked, keys=_keys(services, settings, stored, begin + budget))
+        checked = replace(checked, keys=_keys(stack, stored, begin + budget))
         if before := fuller(services.snapshots.all_uris(settings.cluster)):
             raise Refused(
                 f"the cluster has lost data that {before} still has",
@@ -218,19 +217,19 @@ def check(services: Services, prefix: str, budget: float) -> Answer:
         failure = error
     seconds = round(services.clock.monotonic() - begin, 1)
     checked = replace(checked, at=services.clock.time(), problem=str(failure or ""), seconds=seconds)
-    services.state_store.write_checked(prefix, checked)
+    services.state_store.write_checked(stack.prefix, checked)
     logger.info("checked: %s", checked)
     if failure:
         raise failure.within(stored.uri)
     return {"Checked": stored.uri, "Keys": str(checked.keys), "Seconds": str(seconds)}
 
 
-def _keys(services: Services, settings: Settings, stored: Stored, deadline: float) -> int:
+def _keys(stack: Stack, stored: Stored, deadline: float) -> int:
     """How many keys it has. Raises Refused with what is wrong with it."""
-    installs = userdata.RENDERERS[settings.dialect].installs
-    written = stored.contents
-    published = {**settings.version.published, **services.published(stored.version)}
-    release = releases.reading(stored.version, replace(settings.version, published=published), installs)
+    services, settings, written = stack.services, stack.with_newest(stored.version), stored.contents
+    release = releases.reading(
+        stored.version, settings.version, userdata.RENDERERS[settings.dialect].installs
+    )
     with tempfile.TemporaryDirectory(prefix="snapshot-") as folder:
         prefix = Path(folder)
         room(prefix, stored.size)
@@ -244,12 +243,12 @@ def _keys(services: Services, settings: Settings, stored: Stored, deadline: floa
     return contents.keys
 
 
-def usage(services: Services, prefix: str) -> dict[str, Any]:
+def usage(stack: Stack) -> dict[str, Any]:
     """What the keys under each prefix take in the newest snapshot, and by how much that has grown."""
-    snapshots = to_compare(services.snapshots.all_uris(prefix.partition("/")[0]))
+    snapshots = to_compare(stack.services.snapshots.all_uris(stack.cluster))
     if not snapshots:
         raise Refused("there is no snapshot yet", "run etcd-resize snapshot")
-    now, *earlier = (_usage(services, uri) for uri in snapshots)
+    now, *earlier = (_usage(stack.services, uri) for uri in snapshots)
     return {
         "Snapshots": [f"{taken(uri):%Y-%m-%d %H:%M} UTC" for uri in snapshots],
         "Prefixes": rows(now, *earlier or [now])[:MOST_PREFIXES],
@@ -266,6 +265,7 @@ def _usage(services: Services, uri: str) -> dict[str, Usage]:
 
 def handler(event: object, context: Any) -> dict[str, Any]:
     """Lambda's entry point: ``{"action": "prefixes"}``. Every other event asks for the check."""
+    stack = Stack(real_services(), os.environ["STATE_PREFIX"])
     if isinstance(event, Mapping) and event.get("action") == "prefixes":
-        return usage(real_services(), os.environ["HOME_OF_STACK"])
-    return check(real_services(), os.environ["HOME_OF_STACK"], budget_of(context))
+        return usage(stack)
+    return check(stack, budget_of(context))

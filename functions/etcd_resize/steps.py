@@ -3,28 +3,21 @@
 ``Loop`` is the only loop of the package. It knows no resource and no rule. It knows how long to wait, and then refuses
 with the last reason for waiting. ``Actions`` has the steps of a resize: in etcd, on instances, in EC2 and in the
 bucket. What the next event must know is written down before each step.
-
-``Lock`` lets only the newest event change a cluster. CloudFormation sends the event of a rollback while the function of
-the cancelled update may still run, and Lambda runs an event again that did not end. So the stored state names the event
-that holds the lock, and is written only over what was read. An older event stops before its next step.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from itertools import takewhile
 from typing import Any, TypeAlias, TypeVar
 
 from etcd_resize.agent import OWN_DATA, to_join, to_rest, to_start
-from etcd_resize.aws.bucket import StateStore
 from etcd_resize.cloudformation.request import Request
 from etcd_resize.errors import (
     GaveUp,
-    Missing,
     OutOfTime,
     Overtaken,
     Refused,
@@ -34,7 +27,7 @@ from etcd_resize.errors import (
 )
 from etcd_resize.model.cluster import Identity, Member
 from etcd_resize.model.instance import InstanceStatus
-from etcd_resize.model.records import LatestEvent, ManagedMember, Recovery, State, cluster_token
+from etcd_resize.model.records import ManagedMember, Recovery, cluster_token
 from etcd_resize.model.steps import (
     STATUS,
     AddLearner,
@@ -59,7 +52,7 @@ from etcd_resize.model.steps import (
 )
 from etcd_resize.planning.rules import HEALTH_PATIENCE, Progress
 from etcd_resize.services import COPY_SECONDS, Gateway, Services
-from etcd_resize.stored_state import Access, kept_settings
+from etcd_resize.stack import Stack
 
 POLL_SECONDS = 0.1
 """Pause between two looks."""
@@ -226,28 +219,21 @@ LOOK_SECONDS = 5.0
 """Between two looks whether a copy has arrived whose answer was lost."""
 
 
-def take(
-    services: Services,
-    gateway: Gateway,
-    cluster: str,
-    source: Member,
-    mark: str = "",
-    *,
-    comparable: bool = False,
-) -> str:
+def take(stack: Stack, gateway: Gateway, source: Member, mark: str = "", *, comparable: bool = False) -> str:
     """Copy the data of ``source`` into the bucket; the URI of the snapshot.
 
     Its name has the time, a revision that it contains, and the member. The bucket deletes old snapshots whose names
     begin with the time, so a ``mark`` in front keeps one for ever. ``comparable``: also write down what is in it, for
     which the member reads its whole database.
     """
-    until = services.clock.monotonic() + COPY_SECONDS
-    moment = datetime.fromtimestamp(services.clock.time(), UTC)
+    clock = stack.services.clock
+    until = clock.monotonic() + COPY_SECONDS
+    moment = datetime.fromtimestamp(clock.time(), UTC)
     begin = f"{mark}{moment:%Y%m%dT%H%M%SZ}"
     try:
-        where = gateway.copy(cluster, begin, source, comparable=comparable)
+        where = gateway.copy(stack.cluster, begin, source, comparable=comparable)
     except Unanswered:
-        if not (arrived := _arrived(services, cluster, begin, until)):
+        if not (arrived := _arrived(stack.services, stack.cluster, begin, until)):
             raise
         where = arrived
     logger.info("snapshot from %s: %s", source.label, where)
@@ -271,69 +257,6 @@ def _arrived(services: Services, cluster: str, begin: str, until: float) -> str:
 MAX_ATTEMPTS = 3
 """How often Lambda runs an event that does not end
 (https://docs.aws.amazon.com/lambda/latest/dg/invocation-async-error-handling.html)."""
-REMEMBERED = 20
-"""How many earlier events are remembered. Lambda runs an event again within an hour, and a resize has only a few
-events."""
-
-
-class Lock:
-    """A lock with fencing: only the newest event may change a cluster. The lock also holds the cluster's state."""
-
-    interrupts: bool
-    """The previous event, or a change that it requested, may still be running."""
-    unanswered: bool = False
-    """The response to a change of this event was lost."""
-
-    def __init__(self, state_store: StateStore, request: Request, now: float) -> None:
-        """Take the lock from the event that has it. Raises Overtaken if a later event has had the lock since.
-
-        Raises Missing for the update of a cluster whose state somebody has deleted: its members would be strangers.
-        """
-        self._state_store, self._prefix = state_store, request.prefix
-        while True:
-            state, version = state_store.state(self._prefix)
-            if request.action == "Update" and not version:
-                raise Missing(f"{self._prefix}/state.json")
-            if state.stack_id not in {"", request.stack_id}:  # of an earlier stack of this name
-                state = State(turn=state.turn, members=state.members)
-            latest_event = next_lock(state.turn, request.event, now)
-            over = state.settled or state.turn.ended
-            self.interrupts = state.turn.event not in {"", request.event} and not over
-            self.state = replace(state, stack_id=request.stack_id, turn=latest_event)
-            try:
-                self._version = state_store.write_state(self._prefix, self.state, version)
-            except Overtaken:  # another event wrote in between
-                continue
-            return
-
-    def check(self) -> None:
-        """Before each change. Raises Overtaken if another event holds the lock, Missing if the state was deleted."""
-        version = self._state_store.state(self._prefix)[1]
-        if not version:
-            raise Missing(f"{self._prefix}/state.json")
-        if version != self._version:
-            raise Overtaken(f"a later event changes the cluster of {self._prefix} now")
-
-    def write(self, state: State) -> None:
-        """Keep the state. Raises Overtaken, and writes nothing, if another event holds the lock."""
-        self._version = self._state_store.write_state(self._prefix, state, self._version)
-        self.state = state
-
-    def end(self) -> None:
-        """Write down that a refused event changes nothing any more, so that its rollback need not wait for that."""
-        if not self.unanswered:
-            with suppress(Overtaken, Refused):  # then the rollback waits
-                self.write(replace(self.state, turn=replace(self.state.turn, ended=True)))
-
-
-def next_lock(before: LatestEvent, event: str, now: float) -> LatestEvent:
-    """The event that holds the lock now. Raises Overtaken for an event that a later one has replaced."""
-    if event in before.past:
-        raise Overtaken("this event was replaced by a later one before")
-    if event == before.event:
-        return replace(before, life=before.life + 1, ended=False)
-    past = (before.event, *before.past)[:REMEMBERED] if before.event else before.past
-    return LatestEvent(event, 1, now, past)
 
 
 CHANGE_SECONDS = 11.0
@@ -347,10 +270,9 @@ RELEASE_SECONDS = 40.0
 class Actions:
     """The actions of one event."""
 
-    services: Services
+    stack: Stack
+    """It holds the lock."""
     request: Request
-    access: Access
-    lock: Lock
     deadline: float
     """In the clock's monotonic seconds."""
     statuses: dict[Identity, InstanceStatus] = field(default_factory=dict)
@@ -378,79 +300,79 @@ class Actions:
                 Snapshot: lambda step: self._snapshot(gateway, step),
                 Disarm: lambda _: gateway.disarm(),
             }
-        in_turn = {kind: self._in_turn(action) for kind, action in actions.items()}
-        return Loop(in_turn, self.services.clock, self.deadline)
+        locked = {kind: self._locked(action) for kind, action in actions.items()}
+        return Loop(locked, self.stack.services.clock, self.deadline)
 
     def run(self, loop: Loop, look: Callable[[], Sight], plan: Callable[[Sight, Progress], Plan]) -> Sight:
         """Pursue a plan. What this run of the event cannot finish, Lambda's next run of it does."""
         try:
             return loop.run(look, plan)
         except OutOfTime as reason:
-            if self.lock.state.turn.life < MAX_ATTEMPTS:
+            if self.stack.state.turn.life < MAX_ATTEMPTS:
                 raise Unfinished(str(reason)) from reason
             raise
 
     def wait_for_others(self) -> None:
         """Wait until a change has ended that an interrupted event has asked for."""
-        if self.lock.interrupts:
-            self.services.clock.sleep(CHANGE_SECONDS)
-            self.lock.interrupts = False
+        if self.stack.lock.interrupts:
+            self.stack.services.clock.sleep(CHANGE_SECONDS)
+            self.stack.lock.interrupts = False
 
     def wait_until_free(self, instances: Iterable[str]) -> None:
         """Wait until EC2 shows that these instances may be terminated: CloudFormation does it next."""
-        clock = self.services.clock
+        clock = self.stack.services.clock
         patience = clock.monotonic() + RELEASE_SECONDS
         for instance in instances:
-            while self.services.instances.is_protected(instance) and clock.monotonic() < patience:
+            while self.stack.services.instances.is_protected(instance) and clock.monotonic() < patience:
                 clock.sleep(1)
 
-    def _in_turn(self, action: Action) -> Action:
+    def _locked(self, action: Action) -> Action:
         """The same action, but only while this event holds the lock.
 
         The stored state says first that something is being changed.
         """
 
         def taken(step: object) -> None:
-            if self.lock.state.settled:
-                self.lock.write(replace(self.lock.state, settled=False))
+            if self.stack.state.settled:
+                self.stack.lock.write(replace(self.stack.state, settled=False))
             else:
-                self.lock.check()
+                self.stack.lock.check()
             try:
                 action(step)
             except Unanswered:
-                self.lock.unanswered = True
+                self.stack.lock.unanswered = True
                 raise
 
         return taken
 
     def _order(self, step: Order) -> None:
         """Write down the new member, then tell its instance which cluster to join."""
-        listed, state = step.listed, self.lock.state
+        listed, state = step.listed, self.stack.state
         if step.state == "new" and state.first not in {"", str(listed)}:
             raise Refused(
                 f"{state.first} may have started this cluster already, and have its data",
                 "start that instance again",
             )
         existing = next((managed for managed in state.members if managed.listed == listed), None)
-        made_with = self.services.state_store.member(listed.identity)
+        made_with = self.stack.services.state_store.member(listed.identity)
         managed = existing or ManagedMember(listed, settings=made_with.settings if made_with else ())
         managed, pem = self._certified(managed)
         restore = token = ""
         if step.state == "new":
             restore, token = self._beginning(state.recovery)
             state = replace(state, first=str(listed))
-        self.lock.write(state.with_member(managed))
+        self.stack.lock.write(state.with_member(managed))
         if status := self.statuses.get(listed.identity):
             self.statuses[listed.identity] = replace(status, words="")  # from before this order
         order = to_join(step.initial_cluster, step.state, pem, restore, token)
-        self.services.members.order(listed.identity, order)
+        self.stack.services.members.order(listed.identity, order)
 
     def _certified(self, managed: ManagedMember) -> tuple[ManagedMember, str]:
         """The member with a new certificate, which an order must contain, and the revocation list."""
-        authority, listed = self.access.authority, managed.listed
+        authority, listed = self.stack.authority, managed.listed
         if not authority:
             return managed, ""
-        self.services.instances.confirm(listed, self.request.stack_id)
+        self.stack.services.instances.confirm(listed, self.request.stack_id)
         signed = authority.sign(listed.identity, self.statuses.get(listed.identity, InstanceStatus()).key)
         pem = self._sent[listed.identity] = signed.certificate + authority.revoked()
         return replace(managed, certificates=(*managed.certificates, (signed.serial, signed.expires))), pem
@@ -459,33 +381,33 @@ class Actions:
         """The data that the first member of a cluster begins with, and the cluster token if it is not the usual one."""
         restoration, token, bump = recovery.restoration, "", ""
         if recovery.number:
-            token = cluster_token(self.request.cluster, self.request.stack_id, recovery.number)
+            token = cluster_token(self.stack.cluster, self.request.stack_id, recovery.number)
             bump = f" {recovery.bump}"
         else:
-            restoration = kept_settings(self.services, self.request.prefix).restoration
+            restoration = self.stack.stored.restoration
         if restoration:
-            return f"{self.services.snapshots.lend(restoration.uri)} {restoration.sha256}{bump}", token
+            return f"{self.stack.services.snapshots.lend(restoration.uri)} {restoration.sha256}{bump}", token
         return f"{OWN_DATA}{bump}" if recovery.number else "", token
 
     def rest(self, step: Rest) -> None:
         """Let an instance stop its etcd."""
-        state = self.lock.state
+        state = self.stack.state
         managed, pem = self._certified(
             next(managed for managed in state.members if managed.listed == step.listed)
         )
-        self.lock.write(state.with_member(managed))
-        self.services.members.order(step.listed.identity, to_rest(pem))
+        self.stack.lock.write(state.with_member(managed))
+        self.stack.services.members.order(step.listed.identity, to_rest(pem))
 
     def _add(self, gateway: Gateway, step: AddLearner) -> None:
-        state = self.lock.state
+        state = self.stack.state
         if step.identity.address in state.recovery.discarded:  # its instance has put that data aside
             discarded = tuple(
                 address for address in state.recovery.discarded if address != step.identity.address
             )
-            self.lock.write(replace(state, recovery=replace(state.recovery, discarded=discarded)))
+            self.stack.lock.write(replace(state, recovery=replace(state.recovery, discarded=discarded)))
         gateway.add_learner(step.identity.peer_url)
         try:
-            self.lock.check()
+            self.stack.lock.check()
         except Overtaken:  # a later event may have looked at the cluster before the add
             if added := gateway.view().at(step.identity.peer_url):
                 gateway.remove(added)
@@ -495,20 +417,22 @@ class Actions:
         """This only saves time: an instance that does not hear it starts its etcd by itself."""
         identity = step.listed.identity
         try:
-            self.services.members.order(identity, to_start(self._sent.get(identity, "")))
+            self.stack.services.members.order(identity, to_start(self._sent.get(identity, "")))
         except Retryable as reason:
             logger.info("%s", reason)
 
     def _snapshot(self, gateway: Gateway, step: Snapshot) -> None:
         mark = "last-" if step.last else ""
-        self.stored = take(self.services, gateway, self.request.cluster, step.source, mark)
+        self.stored = take(self.stack, gateway, step.source, mark)
 
     def _protect(self, instance: str, *, protected: bool) -> None:
-        change = self.services.instances.protect if protected else self.services.instances.unprotect
+        change = (
+            self.stack.services.instances.protect if protected else self.stack.services.instances.unprotect
+        )
         change(instance)
-        state = self.lock.state
+        state = self.stack.state
         members = (
             replace(managed, protected=protected) if managed.listed.instance == instance else managed
             for managed in state.members
         )
-        self.lock.write(replace(state, members=tuple(members)))
+        self.stack.lock.write(replace(state, members=tuple(members)))

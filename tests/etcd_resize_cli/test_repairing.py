@@ -85,8 +85,8 @@ def test_the_settings_are_made_of_the_template_and_the_parameters_of_the_stack()
 def test_the_record_and_the_state_that_are_made_anew_are_those_that_were_lost() -> None:
     world = FakeStack(settings={"Tls": "on"})
     world.resize(2)
-    services, before = world.services(), world.bucket.states[events.HOME][0]
-    settings = settings_of(dict(world.bucket.kept_settings[events.HOME].properties))
+    services, before = world.services(), world.bucket.states[events.PREFIX][0]
+    settings = settings_of(dict(world.bucket.kept_settings[events.PREFIX].properties))
     records = {}
     for member in before.members:
         known_as = services.state_store.member(member.listed.identity)

@@ -172,7 +172,7 @@ def no_alarm() -> bool:
 def test_the_answer_is_told(answers: Answers, run: Callable[..., None]) -> None:
     run(answers.server.server_port, 30)
     (answer,) = answers.taken
-    assert (answer["Status"], answer["PhysicalResourceId"]) == ("SUCCESS", events.HOME)
+    assert (answer["Status"], answer["PhysicalResourceId"]) == ("SUCCESS", events.PREFIX)
     assert answer["Data"]["Digest"]
 
 
@@ -249,7 +249,7 @@ def test_lambda_s_time_runs_out_while_the_service_works(
     run(answers.server.server_port, 2, world)
     first = answers.taken[0]
     assert (first["Status"], first["Reason"]) == ("FAILED", "Execution timed out")
-    assert first["PhysicalResourceId"] == events.HOME
+    assert first["PhysicalResourceId"] == events.PREFIX
 
 
 def test_a_resize_that_needs_longer_than_lambda_gives_is_answered_by_its_third_life(

@@ -10,9 +10,10 @@ import pytest
 
 from etcd_resize.health import examine
 from etcd_resize.model.cluster import HEALTH_KEY, hex_id
+from etcd_resize.stack import Stack
 from tests.support.by_hand import outside_of
 from tests.support.etcd import HandMade
-from tests.support.events import HOME
+from tests.support.events import PREFIX
 from tests.support.fake_clock import FakeClock
 
 pytestmark = pytest.mark.integration
@@ -21,7 +22,7 @@ pytestmark = pytest.mark.integration
 def test_a_report_of_three_one_of_which_dies(hand_made: Callable[[int], HandMade], etcd: Path) -> None:
     cluster = hand_made(3)
     services = outside_of(cluster, FakeClock())
-    whole = examine(services, HOME)
+    whole = examine(Stack(services, PREFIX))
     assert whole
     assert [member.healthy for member in whole.members] == [True] * 3
     assert [member.leads for member in whole.members].count(True) == 1
@@ -33,7 +34,7 @@ def test_a_report_of_three_one_of_which_dies(hand_made: Callable[[int], HandMade
     assert _keys(cluster.endpoints[0], etcd) == [HEALTH_KEY]
     follower = next(member.member.name for member in whole.members if not member.leads)
     cluster.named(follower).kill()
-    less = examine(services, HOME)
+    less = examine(Stack(services, PREFIX))
     assert less
     assert [member.member.name for member in less.members if not member.healthy] == [follower]
     dead = next(member for member in less.members if member.member.name == follower)

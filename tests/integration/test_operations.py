@@ -14,9 +14,10 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.maintenance import maintain
 from etcd_resize.model.cluster import HEALTH_KEY, Identity, Member
 from etcd_resize.model.instance import MemberSpec
+from etcd_resize.stack import Stack
 from tests.support.by_hand import outside_of
 from tests.support.etcd import Etcd, HandMade, started_with, wait_healthy
-from tests.support.events import HOME
+from tests.support.events import PREFIX
 from tests.support.pages import blocks
 
 pytestmark = pytest.mark.integration
@@ -77,7 +78,7 @@ def test_a_defragmentation_makes_every_database_smaller_and_the_leader_goes_last
     compact = [line for line in NO_SPACE if "defrag" not in line and "disarm" not in line]
     run("\n".join(compact), etcd.parent, leader.client_urls[0])
     before = sizes(gateway)
-    report = maintain(outside_of(cluster), HOME, {"action": "defragment"}, 60)
+    report = maintain(Stack(outside_of(cluster), PREFIX), {"action": "defragment"}, 60)
     after = sizes(gateway)
     gateway.close()
     assert all(after[name] < size / 4 for name, size in before.items())

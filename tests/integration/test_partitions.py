@@ -193,9 +193,9 @@ def heal(bucket: FakeBucket, instances: FakeInstances, minutes: int) -> tuple[st
     services, healing = played_aws(bucket, instances, clock), ""
     for _ in range(minutes):
         clock.now += 60
-        report = examine(services, events.HOME)
+        report = examine(stack.Stack(services, events.PREFIX))
         assert report
-        healing = replacing.heal(services, events.HOME, "etcd", report, 3600.0).now
+        healing = replacing.heal(stack.Stack(services, events.PREFIX), report, 3600.0).now
     return healing, instances.power_actions
 
 

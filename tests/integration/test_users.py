@@ -19,7 +19,7 @@ from etcd_resize.maintenance import maintain
 from etcd_resize.model.cluster import DesiredMember, Identity
 from etcd_resize.model.records import KeptSettings, ManagedMember, State
 from etcd_resize.services import Services
-from etcd_resize.stored_state import Access
+from etcd_resize.stack import Stack
 from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.observer import is_whole
@@ -61,7 +61,7 @@ class Cluster:
             for name, address in names.items()
         )
         accepted = (tuple(str(member.listed) for member in members),)
-        bucket.write_state(events.HOME, State(events.STACK, accepted=accepted, members=members), "")
+        bucket.write_state(events.PREFIX, State(events.STACK, accepted=accepted, members=members), "")
         self.set(bucket)
         credentials = {"authority": shown.authority, "certificate": shown.certificate, "key": shown.key}
         bucket.write("etcd", "pki/function", json.dumps(credentials).encode())
@@ -69,20 +69,20 @@ class Cluster:
 
     def set(self, bucket: FakeBucket, **settings: str) -> None:
         """Deploy these settings."""
-        bucket.kept_settings[events.HOME] = KeptSettings(
+        bucket.kept_settings[events.PREFIX] = KeptSettings(
             events.STACK, tuple({**events.SETTINGS, "Tls": "on", **settings}.items())
         )
 
     def maintain(self, action: str, **event: str) -> dict[str, Any]:
-        return maintain(self.services, events.HOME, {"action": action, **event}, 60.0)
+        return maintain(Stack(self.services, events.PREFIX), {"action": action, **event}, 60.0)
 
     def add(self, name: str, prefix: str) -> dict[str, Any]:
         return self.maintain("add-user", user=name, prefix=prefix, password=PASSWORD)
 
     def serves(self) -> bool:
         """Whether all members are healthy, as the functions see them."""
-        state, _ = self.services.state_store.state(events.HOME)
-        gateway = Access.kept(self.services, events.HOME).connected(state.endpoints)
+        state, _ = self.services.state_store.state(events.PREFIX)
+        gateway = Stack(self.services, events.PREFIX).connected(state.endpoints)
         try:
             return is_whole(gateway.view(), 3)
         except Retryable:

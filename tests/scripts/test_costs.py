@@ -13,7 +13,6 @@ from etcd_resize_cli import costs as model
 from etcd_resize_cli.templates import Loader
 from playground.host.tools import ROOT
 from scripts.pages import costs
-from tests.support.events import HOME
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_stack import FakeStack
 
@@ -92,7 +91,7 @@ def test_a_report_asks_for_no_more_than_the_page_says(monkeypatch: pytest.Monkey
             return real(self, *of)  # type: ignore[operator]
 
         monkeypatch.setattr(FakeBucket, name, counted)
-    assert examine(world.services(), HOME, check_limit=1.0)
+    assert examine(world.stack(), check_limit=1.0)
     assert requests["newest"] == model.LISTS
     assert requests["read"] == model.DECRYPTS
     assert requests.total() == model.READS + model.LISTS

@@ -18,7 +18,7 @@ from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.errors import Overtaken, Refused, Retryable
 from etcd_resize.model.cluster import DesiredMember, Identity
 from etcd_resize.model.instance import Restoration
-from etcd_resize.model.records import KeptSettings, LatestEvent, ManagedMember, MemberRecord, State
+from etcd_resize.model.records import KeptSettings, LockRecord, ManagedMember, MemberRecord, State
 from etcd_resize.network import pursue
 from etcd_resize.planning.network import plan_release, plan_use
 from playground.client.local import Playground
@@ -27,13 +27,13 @@ from tests.support.fake_bucket import FakeBucket
 pytestmark = pytest.mark.stack
 
 WHO = Identity("etcd", "etcd-2", "10.0.0.2")
-HOME = "etcd/stacks/etcd"
+PREFIX = "etcd/stacks/etcd"
 RECORD = MemberRecord("added", "request", (("Name", "etcd-2"), ("UserData", "e30=")), (("VolumeSize", "20"),))
 OURS = ManagedMember(
     DesiredMember(WHO, "i-1"), protected=True, certificates=(("ab", 1.5),), settings=RECORD.settings
 )
 STATE = State(
-    "arn:stack", LatestEvent("event", 2, 1.5, ("past",)), 2**63, "first", (("b",), ("a",)), members=(OURS,)
+    "arn:stack", LockRecord("event", 2, 1.5, ("past",)), 2**63, "first", (("b",), ("a",)), members=(OURS,)
 )
 
 
@@ -60,24 +60,24 @@ def test_what_was_recorded_comes_back(bucket: Any) -> None:
 
 
 def test_the_state_of_a_cluster_is_written_over_what_was_read_alone(bucket: Any) -> None:
-    assert bucket.state(HOME) == (State(), "")
-    first = bucket.write_state(HOME, STATE, "")
-    assert bucket.state(HOME) == (STATE, first)
+    assert bucket.state(PREFIX) == (State(), "")
+    first = bucket.write_state(PREFIX, STATE, "")
+    assert bucket.state(PREFIX) == (STATE, first)
     with pytest.raises(Overtaken):
-        bucket.write_state(HOME, State("another"), "")  # read before there was a state
-    second = bucket.write_state(HOME, replace(STATE, settled=True), first)
+        bucket.write_state(PREFIX, State("another"), "")  # read before there was a state
+    second = bucket.write_state(PREFIX, replace(STATE, settled=True), first)
     with pytest.raises(Overtaken):
-        bucket.write_state(HOME, State("another"), first)
-    assert bucket.state(HOME) == (replace(STATE, settled=True), second)
+        bucket.write_state(PREFIX, State("another"), first)
+    assert bucket.state(PREFIX) == (replace(STATE, settled=True), second)
 
 
 def test_settings_come_back_with_the_snapshot_that_is_restored(bucket: Any) -> None:
-    assert bucket.settings(HOME) is None
+    assert bucket.settings(PREFIX) is None
     stored = KeptSettings(
         "arn", (("Tls", "on"),), (("Tls", "off"),), "3.6.17", Restoration("s3://a/b", "5c", 9)
     )
-    bucket.write_settings(HOME, stored)
-    assert bucket.settings(HOME) == stored
+    bucket.write_settings(PREFIX, stored)
+    assert bucket.settings(PREFIX) == stored
 
 
 def test_what_is_kept_is_replaced_only_as_it_was_read(bucket: Any) -> None:

@@ -118,6 +118,6 @@ def outside_of(made: HandMade, clock: Clock = time) -> Services:
         accepted=(tuple(map(str, members)),),
         members=tuple(map(ManagedMember, members)),
     )
-    bucket.write_state(events.HOME, state, "")
-    bucket.write_settings(events.HOME, KeptSettings(events.STACK, tuple(events.SETTINGS.items())))
+    bucket.write_state(events.PREFIX, state, "")
+    bucket.write_settings(events.PREFIX, KeptSettings(events.STACK, tuple(events.SETTINGS.items())))
     return played_aws(bucket, FakeInstances(), clock)

@@ -14,6 +14,7 @@ from etcd_resize.cloudformation.request import CLUSTER, MEMBER, SETTINGS, parse
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.model.cluster import Identity
 from etcd_resize.services import Answer, Services
+from etcd_resize.stack import Stack
 from playground.client.account import Deployment
 from tests.support import events
 from tests.support.fake_aws import FakeImages, FakeInstances, FakeSecrets, FakeStacks
@@ -72,6 +73,10 @@ class CloudFormation:
         """The names of the voters, once all are healthy."""
         raise NotImplementedError
 
+    def stack(self) -> Stack:
+        """The cluster, as a function sees it that is invoked now."""
+        return Stack(self.services(), events.PREFIX)
+
     # --- what a user does ---
 
     def deploy(self, size: int, **parameters: str) -> Deployment:
@@ -107,7 +112,7 @@ class CloudFormation:
         self.send(self.listed, action="Delete")
         before, self.listed = self.listed, []
         self.clean_up(before)
-        self._event("Delete", SETTINGS, events.SETTINGS | self.settings, events.HOME)
+        self._event("Delete", SETTINGS, events.SETTINGS | self.settings, events.PREFIX)
         self.digest = ""
 
     def protected(self) -> list[str]:
@@ -120,7 +125,7 @@ class CloudFormation:
     def set(self, action: str = "Update", **changes: str) -> Answer:
         """Send an event of the resource ``Settings``."""
         self.settings = self.settings | changes
-        answer = self._event(action, SETTINGS, events.SETTINGS | self.settings, events.HOME)
+        answer = self._event(action, SETTINGS, events.SETTINGS | self.settings, events.PREFIX)
         self.digest = answer.get("Digest", self.digest)
         return answer
 

@@ -12,7 +12,7 @@ _ARN = "arn:aws:cloudformation:eu-west-1:000000000000:stack"
 STACK = f"{_ARN}/etcd/4f2f7e10-0000-0000-0000-000000000000"
 FUNCTION = "arn:aws:lambda:eu-west-1:000000000000:function:etcd-etcd-resize"
 IMAGE = "ami-0123456789abcdef0"
-HOME = "etcd/stacks/etcd"
+PREFIX = "etcd/stacks/etcd"
 """Where the journal keeps the files of STACK."""
 
 SETTINGS = {
@@ -71,7 +71,7 @@ def member_properties(identity: Identity, **changes: str) -> dict[str, Any]:
         "ClusterName": identity.cluster,
         "Name": identity.name,
         "Address": identity.address,
-        "Settings": HOME,
+        "Settings": PREFIX,
         **changes,
     }
 

@@ -64,72 +64,72 @@ class FakeBucket:
 
     # --- the journal ---
 
-    def homes(self) -> list[str]:
+    def prefixes(self) -> list[str]:
         self._answer()
         return [*self.states]
 
-    def state(self, home: str) -> tuple[State, str]:
+    def state(self, prefix: str) -> tuple[State, str]:
         self._answer()
-        return self.states.get(home, (State(), ""))
+        return self.states.get(prefix, (State(), ""))
 
-    def write_state(self, home: str, state: State, version: str) -> str:
-        if self.state(home)[1] != version:
+    def write_state(self, prefix: str, state: State, version: str) -> str:
+        if self.state(prefix)[1] != version:
             raise Overtaken("another one has written")
         written = f"v{next(self.numbers)}"
-        self.states[home] = (state, written)
+        self.states[prefix] = (state, written)
         return written
 
-    def settings(self, home: str) -> KeptSettings | None:
+    def settings(self, prefix: str) -> KeptSettings | None:
         self._answer()
-        self.settings_read[home] = self.kept_settings.get(home)
-        return self.settings_read[home]
+        self.settings_read[prefix] = self.kept_settings.get(prefix)
+        return self.settings_read[prefix]
 
-    def write_settings(self, home: str, settings: KeptSettings) -> bool:
+    def write_settings(self, prefix: str, settings: KeptSettings) -> bool:
         self._answer()
-        if self.kept_settings.get(home) != self.settings_read.get(home):
+        if self.kept_settings.get(prefix) != self.settings_read.get(prefix):
             return False
-        self.kept_settings[home] = self.settings_read[home] = settings
+        self.kept_settings[prefix] = self.settings_read[prefix] = settings
         return True
 
-    def checked(self, home: str) -> Checked | None:
+    def checked(self, prefix: str) -> Checked | None:
         self._answer()
-        return self.checks.get(home)
+        return self.checks.get(prefix)
 
-    def write_checked(self, home: str, checked: Checked) -> None:
+    def write_checked(self, prefix: str, checked: Checked) -> None:
         self._answer()
-        self.checks[home] = checked
+        self.checks[prefix] = checked
 
-    def copied(self, home: str, bucket: str) -> Copied:
+    def copied(self, prefix: str, bucket: str) -> Copied:
         self._answer()
-        copied = self.copies.get(home, Copied())
+        copied = self.copies.get(prefix, Copied())
         return copied if copied.bucket == bucket else Copied(bucket)
 
-    def write_copied(self, home: str, copied: Copied) -> None:
+    def write_copied(self, prefix: str, copied: Copied) -> None:
         self._answer()
-        self.copies[home] = copied
+        self.copies[prefix] = copied
 
-    def outages(self, home: str) -> Outages:
+    def outages(self, prefix: str) -> Outages:
         self._answer()
-        self.looked[home] = self.down.get(home, Outages())
-        return self.looked[home]
+        self.looked[prefix] = self.down.get(prefix, Outages())
+        return self.looked[prefix]
 
-    def write_outages(self, home: str, outages: Outages) -> bool:
+    def write_outages(self, prefix: str, outages: Outages) -> bool:
         self._answer()
-        if self.down.get(home, Outages()) != self.looked.get(home):
+        if self.down.get(prefix, Outages()) != self.looked.get(prefix):
             return False
-        self.down[home] = outages
+        self.down[prefix] = outages
         return True
 
-    def refresh(self, home: str) -> Refresh:
+    def refresh(self, prefix: str) -> Refresh:
         self._answer()
-        self.refreshes_read[home] = self.refreshes.get(home, Refresh())
-        return self.refreshes_read[home]
+        self.refreshes_read[prefix] = self.refreshes.get(prefix, Refresh())
+        return self.refreshes_read[prefix]
 
-    def write_refresh(self, home: str, refresh: Refresh) -> bool:
+    def write_refresh(self, prefix: str, refresh: Refresh) -> bool:
         self._answer()
-        if self.refreshes.get(home, Refresh()) != self.refreshes_read.get(home):
+        if self.refreshes.get(prefix, Refresh()) != self.refreshes_read.get(prefix):
             return False
-        self.refreshes[home] = refresh
+        self.refreshes[prefix] = refresh
         return True
 
     def member(self, identity: Identity) -> MemberRecord | None:

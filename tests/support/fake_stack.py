@@ -31,8 +31,6 @@ from etcd_resize.model.instance import (
 )
 from etcd_resize.model.outlook import Survey
 from etcd_resize.services import Answer, Members, Services
-from etcd_resize.stored_state import Access
-from tests.support import events
 from tests.support.cloudformation import CloudFormation, instance_of
 from tests.support.fake_bucket import FakeCopyBucket
 from tests.support.fake_clock import FakeClock
@@ -176,7 +174,7 @@ class FakeStack(CloudFormation):
         if version != DISTRIBUTION:
             machine.version = version
         if self.tls:  # as in its UserData
-            machine.authorities = Access.kept(self.services(), events.HOME).authority.certificate()  # type: ignore[union-attr]
+            machine.authorities = self.stack().authority.certificate()  # type: ignore[union-attr]
         if self.fails:
             self.broken[instance] = self.fails
         return str(DesiredMember(identity, instance))

@@ -16,7 +16,7 @@ SNAPSHOT = "s3://bucket/etcd/snapshots/20261221T000000Z-r50-etcd-1.db"
 
 def recovered(world: FakeStack, run: str = "run-1", **asked: Any) -> dict[str, Any]:
     """Ask the function to bring the cluster back."""
-    return recovery.handle(world.services(), {"stack": events.HOME, "run": run, **asked}, 800)
+    return recovery.handle(world.services(), {"stack": events.PREFIX, "run": run, **asked}, 800)
 
 
 def stack_of(size: int = 3, *, dead: tuple[int, ...] = (), gone: tuple[int, ...] = ()) -> FakeStack:

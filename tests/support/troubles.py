@@ -19,7 +19,7 @@ from etcd_resize.model.instance import InstanceStatus
 from etcd_resize.model.records import Checked
 from etcd_resize.replacing import heal
 from etcd_resize.report import Report, as_data, as_metrics
-from tests.support.events import HOME
+from tests.support.events import PREFIX
 from tests.support.fake_stack import FakeStack
 
 DAY = 86400
@@ -36,7 +36,7 @@ class Watched(FakeStack):
         self.list = self.grown(size)
 
     def report(self, limit: float | None = None, check_limit: float | None = None) -> Report:
-        report = examine(self.services(), HOME, limit, check_limit)
+        report = examine(self.stack(), limit, check_limit)
         assert report
         return report
 
@@ -54,8 +54,8 @@ class Watched(FakeStack):
 
     def change_state(self, **changes: Any) -> None:
         """Change what the stored state says of the cluster."""
-        state, version = self.bucket.states[HOME]
-        self.bucket.states[HOME] = replace(state, **changes), version
+        state, version = self.bucket.states[PREFIX]
+        self.bucket.states[PREFIX] = replace(state, **changes), version
 
     def certificates_end(self, *days: float) -> None:
         """Let the members' certificates expire in so many days."""
@@ -64,7 +64,7 @@ class Watched(FakeStack):
 
     def change_member(self, name: str, **changes: Any) -> None:
         """Change what the stored state says of a member."""
-        members = self.bucket.states[HOME][0].members
+        members = self.bucket.states[PREFIX][0].members
         self.change_state(
             members=tuple(
                 replace(member, **changes) if member.listed.identity.name == name else member
@@ -112,11 +112,11 @@ def passes_days(world: Watched) -> None:
 
 
 def check_fails(world: Watched) -> None:
-    world.bucket.checks[HOME] = Checked(world.clock.now, "s3://b/k", problem="its keys differ")
+    world.bucket.checks[PREFIX] = Checked(world.clock.now, "s3://b/k", problem="its keys differ")
 
 
 def has_little_memory(world: Watched) -> None:
-    settings = world.bucket.states[HOME][0].members[0].settings
+    settings = world.bucket.states[PREFIX][0].members[0].settings
     world.change_member("etcd-1", settings=(*settings, ("QuotaBackendBytes", str(4 * 1024**3))))
 
 
@@ -187,9 +187,7 @@ def reported(trouble: str) -> dict[str, Any]:
     world.stacks.stack = replace(world.stacks.stack, parameters=parameters)
     TROUBLES[trouble][0](world)
     report = world.report(DAY, 5 * DAY)
-    return as_data(
-        replace(report, healing=heal(world.services(), HOME, "etcd", report, 600.0, read_only=True))
-    )
+    return as_data(replace(report, healing=heal(world.stack(), report, 600.0, read_only=True)))
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ from etcd_resize.certificates import renew
 from etcd_resize.errors import EtcdResizeError, Refused
 from etcd_resize.model.cluster import Identity
 from tests.support.cloudformation import instance_of
-from tests.support.events import HOME
+from tests.support.events import PREFIX
 from tests.support.fake_clock import FakeClock
 from tests.unit.test_killed import Fate, Killed, Mortal
 
@@ -142,7 +142,7 @@ def test_authority_rotation_completes_after_crash_at_any_change(step: str) -> No
         except Killed:
             world.clock.sleep(60)
             world.send(world.list, "event")
-        state, _ = world.bucket.state(HOME)
+        state, _ = world.bucket.state(PREFIX)
         assert (state.settled, state.authorities) == (True, tuple(map(int, step.split(","))))
         assert {machine.authorities for machine in world.machines.values()} == {world.bundle("ca.pem")}
         return world.fate.changes_made
@@ -234,7 +234,7 @@ def test_hourly_renewal_uses_current_authority() -> None:
     world.change("1,2")
     before = world.signers()
     world.clock.now += 4000
-    assert renew(world.services()) == {HOME: ""}
+    assert renew(world.services()) == {PREFIX: ""}
     assert world.signers() == before
 
 

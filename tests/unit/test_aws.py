@@ -20,22 +20,22 @@ from botocore.response import StreamingBody
 from botocore.stub import Stubber
 from urllib3.util import connection
 
-from etcd_resize import stored_state
+from etcd_resize import takeover
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.aws.ec2 import Images, Instances, Zone
 from etcd_resize.aws.services import Function, Secrets, Stacks
 from etcd_resize.errors import Missing, Overtaken, Refused, Unanswered, Unreached
 from etcd_resize.model.cluster import DesiredMember, Identity
 from etcd_resize.model.instance import TERMINATED, Condition, Image
-from etcd_resize.model.records import Deployed, LatestEvent, ManagedMember, Outage, Outages, Refresh, State
+from etcd_resize.model.records import Deployed, LockRecord, ManagedMember, Outage, Outages, Refresh, State
 from etcd_resize.planning.network import records
-from tests.support.events import HOME, STACK, nested
+from tests.support.events import PREFIX, STACK, nested
 
 MEMBER = Identity("etcd", "etcd-1", "10.0.0.5")
 ENTRY = DesiredMember(MEMBER, "i-0123456789abcdef0")
 STATE = State(
     STACK,
-    LatestEvent("event", 2, 1000.5, ("before",)),
+    LockRecord("event", 2, 1000.5, ("before",)),
     cluster_id=2**63 + 1,
     first=str(ENTRY),
     accepted=((str(ENTRY),),),
@@ -93,15 +93,15 @@ def written(s3: Stubber, key: str, **condition: str) -> dict[str, Any]:
 
 def test_a_write_that_comes_too_late_is_overtaken_unless_it_was_its_own(bucket: Bucket, s3: Stubber) -> None:
     """If S3's answer is lost, boto3 writes again. S3 refuses this, because the first write has changed the object."""
-    sent = written(s3, f"{HOME}/state.json", IfMatch='"1"')
-    bucket.write_state(HOME, STATE, '"1"')
+    sent = written(s3, f"{PREFIX}/state.json", IfMatch='"1"')
+    bucket.write_state(PREFIX, STATE, '"1"')
     s3.add_client_error("put_object", "PreconditionFailed")
     s3.add_response("get_object", {"Body": body(sent["body"]), "ETag": '"own"'})
-    assert bucket.write_state(HOME, STATE, '"1"') == '"own"'
+    assert bucket.write_state(PREFIX, STATE, '"1"') == '"own"'
     s3.add_client_error("put_object", "PreconditionFailed")
     s3.add_response("get_object", {"Body": body(sent["body"]), "ETag": '"other"'})
     with pytest.raises(Overtaken):
-        bucket.write_state(HOME, replace(STATE, settled=False), '"1"')
+        bucket.write_state(PREFIX, replace(STATE, settled=False), '"1"')
 
 
 class _Aws(BaseHTTPRequestHandler):
@@ -151,13 +151,13 @@ def test_conflicting_write_is_retried(answering: list[tuple[int, str]]) -> None:
     """An event that took a conflict for a later event would end without an answer to CloudFormation."""
     conflict = 409, "ConditionalRequestConflict"
     answering += [conflict, conflict, (200, "")]
-    assert Bucket("b").write_state(HOME, STATE, '"1"') == '"2"'
+    assert Bucket("b").write_state(PREFIX, STATE, '"1"') == '"2"'
     answering += [conflict, (412, "PreconditionFailed")]
     with pytest.raises(Overtaken):
-        Bucket("b").write_state(HOME, STATE, '"1"')
+        Bucket("b").write_state(PREFIX, STATE, '"1"')
     answering += [conflict] * 100
     with pytest.raises(Refused, match="ConditionalRequestConflict"):
-        Bucket("b").write_state(HOME, STATE, '"1"')
+        Bucket("b").write_state(PREFIX, STATE, '"1"')
 
 
 def test_call_that_ec2_throttles_is_retried_for_some_seconds(answering: list[tuple[int, str]]) -> None:
@@ -179,7 +179,7 @@ def test_a_state_of_another_release_is_read_as_far_as_it_goes(bucket: Bucket, s3
     """The state of an older release lacks newer fields. That of a newer release has fields that are unknown here."""
     stored = json.dumps({"cluster_id": 7, "of_a_later_release": {"a": 1}}).encode()
     s3.add_response("get_object", {"Body": body(stored), "ETag": '"1"'})
-    assert bucket.state(HOME)[0] == State(cluster_id=7)
+    assert bucket.state(PREFIX)[0] == State(cluster_id=7)
 
 
 def test_deleted_object_differs_from_missing_one(bucket: Bucket, s3: Stubber) -> None:
@@ -198,51 +198,51 @@ def test_a_deleted_result_is_not_taken_for_none(
     marked = {"HTTPHeaders": {"x-amz-delete-marker": "true"}}
     s3.add_client_error("get_object", "NoSuchKey", response_meta=marked)
     with pytest.raises(Missing):
-        read(bucket, HOME)
+        read(bucket, PREFIX)
 
 
 def test_a_state_that_is_deleted_while_it_changes_is_missing(bucket: Bucket, s3: Stubber) -> None:
     s3.add_client_error("put_object", "NoSuchKey")
     with pytest.raises(Missing, match="run etcd-resize repair"):
-        bucket.write_state(HOME, STATE, '"1"')
+        bucket.write_state(PREFIX, STATE, '"1"')
 
 
 def test_outages_come_back_as_they_were_and_there_are_none_before(bucket: Bucket, s3: Stubber) -> None:
     s3.add_client_error("get_object", "NoSuchKey")
-    assert bucket.outages(HOME) == Outages()
+    assert bucket.outages(PREFIX) == Outages()
     outages = Outages((Outage("i-1", 1000.5), Outage("i-2", 2000.0, revived=True)), 2060.0)
-    sent = written(s3, f"{HOME}/outages.json", IfNoneMatch="*")
-    assert bucket.write_outages(HOME, outages)
+    sent = written(s3, f"{PREFIX}/outages.json", IfNoneMatch="*")
+    assert bucket.write_outages(PREFIX, outages)
     s3.add_response("get_object", {"Body": body(sent["body"]), "ETag": '"1"'})
-    assert bucket.outages(HOME) == outages
+    assert bucket.outages(PREFIX) == outages
     s3.add_client_error("put_object", "PreconditionFailed")
     s3.add_response("get_object", {"Body": body(sent["body"]), "ETag": '"2"'})
-    assert not bucket.write_outages(HOME, replace(outages, seen=2120.0))
+    assert not bucket.write_outages(PREFIX, replace(outages, seen=2120.0))
 
 
 def test_refresh_record_survives_round_trip(bucket: Bucket, s3: Stubber) -> None:
     s3.add_client_error("get_object", "NoSuchKey")
-    assert bucket.refresh(HOME) == Refresh()
+    assert bucket.refresh(PREFIX) == Refresh()
     tried = Refresh("ami-1", 1000.5, ("i-1", "i-2"))
-    sent = written(s3, f"{HOME}/refresh.json", IfNoneMatch="*")
-    assert bucket.write_refresh(HOME, tried)
+    sent = written(s3, f"{PREFIX}/refresh.json", IfNoneMatch="*")
+    assert bucket.write_refresh(PREFIX, tried)
     s3.add_response("get_object", {"Body": body(sent["body"]), "ETag": '"1"'})
-    assert bucket.refresh(HOME) == tried
+    assert bucket.refresh(PREFIX) == tried
     s3.add_client_error("put_object", "PreconditionFailed")
     s3.add_response("get_object", {"Body": body(sent["body"]), "ETag": '"2"'})
-    assert not bucket.write_refresh(HOME, replace(tried, at=2000.0))
+    assert not bucket.write_refresh(PREFIX, replace(tried, at=2000.0))
 
 
 def test_lost_answer_of_s3_write_counts_as_written(bucket: Bucket, s3: Stubber) -> None:
     """boto3 writes again, and S3 refuses this: the first write has changed the version."""
     s3.add_client_error("get_object", "NoSuchKey")
-    assert bucket.refresh(HOME) == Refresh()
+    assert bucket.refresh(PREFIX) == Refresh()
     tried = Refresh("ami-1", 1000.5, ("i-1", "i-2"))
-    sent = written(s3, f"{HOME}/refresh.json", IfNoneMatch="*")
-    assert bucket.write_refresh(HOME, tried)
+    sent = written(s3, f"{PREFIX}/refresh.json", IfNoneMatch="*")
+    assert bucket.write_refresh(PREFIX, tried)
     s3.add_client_error("put_object", "PreconditionFailed")
     s3.add_response("get_object", {"Body": body(sent["body"]), "ETag": '"1"'})
-    assert bucket.write_refresh(HOME, tried)
+    assert bucket.write_refresh(PREFIX, tried)
 
 
 def test_stored_state_of_release_0_2_is_read(bucket: Bucket, s3: Stubber) -> None:
@@ -271,12 +271,12 @@ def test_stored_state_of_release_0_2_is_read(bucket: Bucket, s3: Stubber) -> Non
     reads("etcd/members/etcd-1@10.0.0.5.json", member)
     records = bucket.earlier("etcd")
     assert records
-    assert (stored_state.earlier_size(records, STACK), stored_state.earlier_size(records, nested(1))) == (
+    assert (takeover.earlier_size(records, STACK), takeover.earlier_size(records, nested(1))) == (
         1,
         0,
     )
-    assert stored_state.earlier_size(({**records[0], "stack_id": ""}, records[1]), STACK) == 1
-    state = stored_state.earlier_state("etcd", STACK, records)
+    assert takeover.earlier_size(({**records[0], "stack_id": ""}, records[1]), STACK) == 1
+    state = takeover.earlier_state("etcd", STACK, records)
     (managed,) = state.members
     assert (state.cluster_id, state.has_data, managed.listed, managed.protected) == (7, True, ENTRY, True)
     assert (managed.listed.identity.tls, managed.certificates) == (True, (("ab", 2000.5),))
@@ -290,7 +290,7 @@ def test_stored_state_of_release_0_2_is_read(bucket: Bucket, s3: Stubber) -> Non
 def test_a_bucket_that_cannot_be_used_is_a_sentence(bucket: Bucket, s3: Stubber) -> None:
     s3.add_client_error("get_object", "AccessDenied", "no right")
     with pytest.raises(Refused, match=r"cannot read etcd/stacks/etcd/state.json.*AccessDenied: no right"):
-        bucket.state(HOME)
+        bucket.state(PREFIX)
 
 
 # --- EC2 ---

@@ -41,7 +41,7 @@ NASTY: list[Callable[[random.Random], Any]] = [
     lambda _: "\0",
     lambda _: "a\nExecStart=/bin/sh -c evil\n",
     lambda _: '"; rm -rf / #',
-    lambda _: "$(reboot)`reboot`${HOME}%n%%",
+    lambda _: "$(reboot)`reboot`${PREFIX}%n%%",
     lambda _: "- !!python/object/apply:os.system [reboot]",
     lambda _: "\u202egnp.exe \U0001f4a5 é\ud800",
     lambda dice: "".join(chr(dice.randrange(1, 0xD7FF)) for _ in range(dice.randrange(1, 40))),
@@ -74,7 +74,7 @@ def good(dice: random.Random) -> dict[str, Any]:
     action = dice.choice(["Create", "Update", "Delete"])
     request = event(action, resource, dict(properties))
     if action != "Create":
-        request["PhysicalResourceId"] = dice.choice([str(IDENTITY), "etcd/cluster", events.HOME, "made-up"])
+        request["PhysicalResourceId"] = dice.choice([str(IDENTITY), "etcd/cluster", events.PREFIX, "made-up"])
     request["ResponseURL"] = f"https://127.0.0.1:9/answer?{SECRET}"
     return request
 

@@ -17,7 +17,7 @@ from etcd_resize.authority import CLIENT_FILES
 from etcd_resize.certificates import renew
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable
 from etcd_resize.model.cluster import Identity
-from tests.support.events import HOME
+from tests.support.events import PREFIX
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import Etcd
 from tests.support.tls import Issuer
@@ -174,9 +174,9 @@ def test_no_renewal_during_resize() -> None:
     world = Cluster()
     before = world.shown()
     world.clock.now += YEAR
-    state, version = world.bucket.states[HOME]
+    state, version = world.bucket.states[PREFIX]
     changing = replace(state, settled=False, turn=replace(state.turn, since=world.clock.now))
-    world.bucket.states[HOME] = changing, version
+    world.bucket.states[PREFIX] = changing, version
     world.later(60)
     assert world.shown() == before
     world.later(3600)
@@ -254,8 +254,8 @@ def test_failed_renewal_of_one_stack_does_not_block_others() -> None:
     """One function renews the certificates of several stacks."""
     world = Cluster()
     before = world.shown()
-    state, version = world.bucket.states.pop(HOME)
-    world.bucket.states = {"etcd/stacks/broken": (state, version), HOME: (state, version)}
+    state, version = world.bucket.states.pop(PREFIX)
+    world.bucket.states = {"etcd/stacks/broken": (state, version), PREFIX: (state, version)}
     with pytest.raises(Refused, match=r"the bucket has no etcd/stacks/broken/settings\.json"):
         world.later(YEAR)
     assert world.shown() != before

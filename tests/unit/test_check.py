@@ -15,7 +15,7 @@ from etcd_resize.model.records import Checked, Contents, Stored
 from etcd_resize.planning import maintenance
 from etcd_resize.report import CHECK_HOURS, Report, alarming, as_metrics
 from etcd_resize.snapshot_check import check
-from tests.support.events import HOME
+from tests.support.events import PREFIX
 from tests.support.fake_etcd import SERVING
 from tests.support.fake_stack import FakeStack
 from tests.support.troubles import texts
@@ -89,7 +89,7 @@ def test_a_lonely_member_with_much_data_is_not_paused_to_compare_it() -> None:
 def test_a_cluster_without_a_snapshot_has_nothing_to_check() -> None:
     world = FakeStack()
     world.grown(1)
-    assert check(world.services(), HOME, 60.0) == {"Nothing": "there is no snapshot yet"}
+    assert check(world.stack(), 60.0) == {"Nothing": "there is no snapshot yet"}
     assert world.bucket.checks == {}
 
 
@@ -98,8 +98,8 @@ def test_snapshot_problem_is_stored_and_raised() -> None:
     world.grown(1)
     world.bucket.stored["etcd"] = Stored("s3://b/etcd/snapshots/1.db", 10**18, "3.6.17", WRITTEN)
     with pytest.raises(Refused, match=r"^s3://b/etcd/snapshots/1.db: it has 1000000000000000000 bytes, and"):
-        check(world.services(), HOME, 60.0)
-    assert world.bucket.checks[HOME].problem.startswith("it has 1000000000000000000 bytes")
+        check(world.stack(), 60.0)
+    assert world.bucket.checks[PREFIX].problem.startswith("it has 1000000000000000000 bytes")
 
 
 def test_lower_revision_is_reported_before_last_good_snapshot_expires(
@@ -114,11 +114,11 @@ def test_lower_revision_is_reported_before_last_good_snapshot_expires(
     world.bucket.snapshots += [before, good]
     world.bucket.stored["etcd"] = Stored(good, 1, "3.6.17", WRITTEN)
     monkeypatch.setattr(snapshot_check, "_keys", lambda *_: 7)
-    assert check(world.services(), HOME, 60.0)["Keys"] == "7"
+    assert check(world.stack(), 60.0)["Keys"] == "7"
     world.bucket.snapshots.append(empty)
     with pytest.raises(Refused, match=rf"the cluster has lost data that {good} still has"):
-        check(world.services(), HOME, 60.0)
-    assert "still has: move that snapshot" in world.bucket.checks[HOME].problem
+        check(world.stack(), 60.0)
+    assert "still has: move that snapshot" in world.bucket.checks[PREFIX].problem
 
 
 def test_a_snapshot_of_a_cluster_that_was_deleted_is_not_compared() -> None:
@@ -133,21 +133,21 @@ def test_the_report_warns_of_a_check_that_failed_or_that_did_not_come() -> None:
     world.grown(3)
 
     def report(limit: float | None = LIMIT) -> Report:
-        report = examine(world.services(), HOME, check_limit=limit)
+        report = examine(world.stack(), check_limit=limit)
         assert report
         return report
 
     def sent() -> set[str]:
         return {metric.name for metric in alarming(as_metrics(report()))}
 
-    world.clock.now = world.bucket.states[HOME][0].turn.since + LIMIT
+    world.clock.now = world.bucket.states[PREFIX][0].turn.since + LIMIT
     assert texts(report().warnings) == ()
     world.clock.now += 1
     assert texts(report().warnings) == (f"no snapshot was checked in the last {CHECK_HOURS} hours",)
     assert "SnapshotUnchecked" in sent()
     assert texts(report(None).warnings) == ()
-    world.bucket.checks[HOME] = Checked(world.clock.now, "s3://b/k", keys=7)
+    world.bucket.checks[PREFIX] = Checked(world.clock.now, "s3://b/k", keys=7)
     assert (texts(report().warnings), sent()) == ((), {"HasLeader"})
-    world.bucket.checks[HOME] = Checked(world.clock.now, "s3://b/k", problem="its keys differ")
+    world.bucket.checks[PREFIX] = Checked(world.clock.now, "s3://b/k", problem="its keys differ")
     assert texts(report().warnings) == ("the check of s3://b/k failed: its keys differ",)
     assert "SnapshotUnchecked" in sent()

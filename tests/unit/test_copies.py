@@ -17,7 +17,7 @@ from etcd_resize.health import examine
 from etcd_resize.maintenance import maintain
 from etcd_resize.model.instance import Restoration
 from etcd_resize.report import as_metrics
-from tests.support.events import HOME
+from tests.support.events import PREFIX
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import FakeStack
@@ -34,11 +34,11 @@ def copying(**settings: str) -> FakeStack:
 
 def snapshot(world: FakeStack) -> dict[str, str]:
     world.bucket.stored_at = world.clock.now
-    return maintain(world.services(), HOME, {"action": "snapshot"}, 60.0)
+    return maintain(world.stack(), {"action": "snapshot"}, 60.0)
 
 
 def warnings(world: FakeStack) -> tuple[str, ...]:
-    report = examine(world.services(), HOME, 2 * HOUR)
+    report = examine(world.stack(), 2 * HOUR)
     assert report
     return texts(report.warnings)
 
@@ -46,7 +46,7 @@ def warnings(world: FakeStack) -> tuple[str, ...]:
 def test_a_restored_cluster_has_the_same_authority_and_revokes_the_members_of_the_lost_one() -> None:
     lost = copying()
     lost.grown(2)
-    first, second = lost.bucket.state(HOME)[0].members
+    first, second = lost.bucket.state(PREFIX)[0].members
     renew(lost.services())
     authority = lost.copy_bucket.documents[f"{FOLDER}authority.json"]
     copy = "copies/authority.json"
@@ -88,7 +88,7 @@ def test_a_snapshot_is_copied_with_the_parameters_of_its_stack() -> None:
         "a new cluster may get a version that cannot read the data"
     )
     world.clock.now += HOUR
-    report = examine(world.services(), HOME, 2 * HOUR)
+    report = examine(world.stack(), 2 * HOUR)
     assert report
     assert report.observed.copy_age == pytest.approx(HOUR, abs=60)
 
@@ -101,7 +101,7 @@ def test_a_copy_that_fails_is_a_warning_and_no_failed_snapshot() -> None:
     world.clock.now += 3 * HOUR
     assert snapshot(world)["Snapshot"]
     assert warnings(world) == ("the newest snapshot was not copied: cannot copy: AccessDenied",)
-    report = examine(world.services(), HOME, 2 * HOUR)
+    report = examine(world.stack(), 2 * HOUR)
     assert report
     (used,) = (metric.value for metric in as_metrics(report) if metric.name == "SnapshotAgeUsed")
     assert used > 100  # raises the alarm

@@ -131,7 +131,7 @@ def test_members_with_a_small_quota_stay_out_of_a_larger_cluster() -> None:
     """After the rollback, the next update replaced the members by the old ones, and etcd refused all writes."""
     world, _ = replaced_in_full_cluster(SMALL + 1)
     members = [*world.etcd.members]
-    report = health.examine(world.services(), events.HOME)
+    report = health.examine(world.stack())
     assert report
     assert len(report.ghosts) == 3
     refused = world.deploy(4)
@@ -270,12 +270,12 @@ def test_members_leave_one_after_another_with_time_for_their_clients() -> None:
 def test_missing_state_refuses_changes() -> None:
     world = FakeStack()
     world.grown(2)
-    lost = world.bucket.states.pop(events.HOME)
+    lost = world.bucket.states.pop(events.PREFIX)
     advice = "the bucket has no etcd/stacks/etcd/state.json: run etcd-resize repair"
     with pytest.raises(Refused, match=advice):
         world.send([*world.listed, world.launch("etcd-3")], "grow")
     assert world.bucket.states == {}
-    world.bucket.states[events.HOME] = lost
+    world.bucket.states[events.PREFIX] = lost
     world.resize(3)
 
 
@@ -283,7 +283,7 @@ def test_delete_without_state_takes_last_snapshot() -> None:
     """The function took the cluster for an empty one, and reported success."""
     world = FakeStack()
     members = world.grown(3)
-    del world.bucket.states[events.HOME]
+    del world.bucket.states[events.PREFIX]
     world.send(members, "delete", "Delete")
     assert world.bucket.snapshots[-1].startswith("etcd/last-")
     assert world.instances.protected == set()
@@ -401,10 +401,10 @@ def test_repeated_event_of_deleted_namesake_changes_nothing() -> None:
         "Create", CLUSTER, events.cluster_properties(members), physical_id="etcd/cluster", stack_id=later
     )
     world.handle(request)
-    state = world.bucket.states[events.HOME]
+    state = world.bucket.states[events.PREFIX]
     with pytest.raises(Overtaken):
         world.send(members, "delete", "Delete")
-    assert world.bucket.states[events.HOME] == state
+    assert world.bucket.states[events.PREFIX] == state
 
 
 @pytest.mark.parametrize("made_up", ["stack-Cluster-1RXMQ5GKK8CDT", "etcd/cluster"])

@@ -145,10 +145,10 @@ def test_the_cluster_of_others_belongs_to_the_stack_only_when_their_members_are_
 def test_no_stack_takes_the_quorum_from_members_that_others_have_added_to_its_cluster() -> None:
     world = FakeStack(existing=EXISTING)
     members = world.grown(3)
-    stored = world.bucket.kept_settings[events.HOME]
+    stored = world.bucket.kept_settings[events.PREFIX]
     own = tuple((name, "" if name == "ExistingEndpoints" else value) for name, value in stored.properties)
     # as if this stack had created the cluster
-    world.bucket.kept_settings[events.HOME] = replace(stored, properties=own)
+    world.bucket.kept_settings[events.PREFIX] = replace(stored, properties=own)
     # CloudFormation then deletes the functions all the same, so nothing can take this snapshot later
     with pytest.raises(Refused, match=r"^pg1 .*, pg3 .* would lose the quorum: .* snapshot is etcd/last-"):
         world.send(members, "delete", "Delete")

@@ -135,7 +135,7 @@ def test_another_stack_that_adds_a_member_to_that_cluster_does_not_take_its_memb
     world.bucket.before = {**cluster, "stack_id": other if since_0_2 else ""}, records
     endpoint = world.etcd.members[0].client_urls[0]
     world.set(action="Create", ExistingEndpoints=endpoint)
-    assert world.bucket.states[events.HOME][0].members == ()
+    assert world.bucket.states[events.PREFIX][0].members == ()
     more = world.launch("more")
     world.send([more], "create", "Create")
     assert world.names() == ["etcd-1", "more"]
@@ -147,7 +147,7 @@ def test_a_cluster_of_release_0_1_is_taken_over_by_its_own_stack() -> None:
     cluster, members = world.bucket.before
     world.bucket.before = {name: value for name, value in cluster.items() if name != "stack_id"}, members
     world.set(action="Create")
-    assert len(world.bucket.states[events.HOME][0].members) == 3
+    assert len(world.bucket.states[events.PREFIX][0].members) == 3
 
 
 def test_another_colour_in_the_same_update_is_refused() -> None:
@@ -223,7 +223,7 @@ def test_after_a_rollback_and_a_resize_by_the_old_release_its_records_count_agai
     world = Updated()
     world.set(action="Create")
     world.send(world.list, "first")
-    assert world.bucket.states[events.HOME][0].accepted
+    assert world.bucket.states[events.PREFIX][0].accepted
     # a later step of the update fails, the stack rolls back, and release 0.2 adds a member
     more = world.launch("etcd-4")
     identity = world.machines[more.rpartition("/")[2]].identity
@@ -250,8 +250,8 @@ def test_a_cluster_that_was_resized_since_the_update_keeps_its_own_state() -> No
     world.set(ClusterSize="4")
     more = [*world.list, world.launch("etcd-4")]
     world.send(more, "grow")
-    state = world.bucket.states[events.HOME][0]
+    state = world.bucket.states[events.PREFIX][0]
     world.set(Release="0.4.0", ClusterSize="4")
-    assert world.bucket.states[events.HOME][0] == state
+    assert world.bucket.states[events.PREFIX][0] == state
     world.send(more, "next")
     assert world.names() == ["etcd-1", "etcd-2", "etcd-3", "etcd-4"]

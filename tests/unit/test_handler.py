@@ -58,7 +58,7 @@ def listed(members: list[str], action: str = "Update") -> dict[str, Any]:
 def test_response_has_attributes_and_stable_physical_id(aws: Lambda) -> None:
     aws.run(event("Create", SETTINGS, events.SETTINGS))
     (answer,) = aws.answers
-    assert (answer["Status"], answer["PhysicalResourceId"]) == ("SUCCESS", events.HOME)
+    assert (answer["Status"], answer["PhysicalResourceId"]) == ("SUCCESS", events.PREFIX)
     assert {"Digest", "Domain"} <= set(answer["Data"])
 
 

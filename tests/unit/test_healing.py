@@ -14,7 +14,7 @@ from etcd_resize.model.records import Deployed, Outage
 from etcd_resize.model.steps import Wait
 from etcd_resize.replacing import heal
 from etcd_resize.report import Activity
-from tests.support.events import HOME
+from tests.support.events import PREFIX
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import FakeStack
 from tests.support.troubles import texts
@@ -59,15 +59,13 @@ class Ward:
         """Run the report once a minute. Returns what the last one did."""
         for _ in range(minutes):
             self.world.clock.now += 60
-            report = examine(self.world.services(), HOME)
+            report = examine(self.world.stack())
             assert report
-            healing = heal(
-                self.world.services(), HOME, "etcd", replace(report, snapshot_used=snapshot_used), PATIENCE
-            )
+            healing = heal(self.world.stack(), replace(report, snapshot_used=snapshot_used), PATIENCE)
         return healing
 
     def outages(self) -> tuple[Outage, ...]:
-        return self.world.bucket.outages(HOME).members
+        return self.world.bucket.outages(PREFIX).members
 
 
 @pytest.fixture
@@ -77,7 +75,7 @@ def ward() -> Ward:
 
 def test_healthy_cluster_is_left_alone(ward: Ward) -> None:
     assert ward.look() == Activity()
-    assert HOME not in ward.world.bucket.down
+    assert PREFIX not in ward.world.bucket.down
 
 
 # --- starting and restarting an instance ---

@@ -23,7 +23,7 @@ from etcd_resize_cli.account import Account
 from etcd_resize_cli.findings import Situation, findings, next_command
 from etcd_resize_cli.report import headline
 from etcd_resize_cli.stacks import Stack
-from tests.support.events import HOME
+from tests.support.events import PREFIX
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_etcd import SERVING
 from tests.support.fake_stack import FakeStack
@@ -38,7 +38,7 @@ def world() -> Watched:
 
 
 def test_a_cluster_that_is_not_complete_has_no_report() -> None:
-    assert examine(FakeStack().services(), HOME) is None
+    assert examine(FakeStack().stack()) is None
 
 
 def test_a_healthy_cluster_is_told_in_the_words_of_etcdctl(world: Watched) -> None:
@@ -271,7 +271,7 @@ def test_a_snapshot_may_be_twice_as_old_as_its_schedule_s_interval(
 
 
 def test_a_snapshot_that_is_overdue_is_warned_of_and_one_that_never_came_as_well(world: Watched) -> None:
-    created_at = world.bucket.states[HOME][0].turn.since
+    created_at = world.bucket.states[PREFIX][0].turn.since
 
     def age_and_warnings() -> tuple[float, tuple[str, ...]]:
         report = world.report(7200)
@@ -325,7 +325,7 @@ def test_the_function_answers_the_report_and_logs_metrics_and_a_line_a_member(
     world: Watched, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     environment = {
-        "STACK": "prod", "HOME_OF_STACK": HOME, "SNAPSHOT_RATE": "rate(1 hour)", "SNAPSHOT_MAX_AGE_HOURS": "0",
+        "STATE_PREFIX": PREFIX, "SNAPSHOT_RATE": "rate(1 hour)", "SNAPSHOT_MAX_AGE_HOURS": "0",
         "METRICS": "all", "SNAPSHOT_CHECK": "on", "HEAL_AFTER_MINUTES": "0", "REFRESH_DAYS": "0",
     }  # fmt: skip
     for name, value in environment.items():
@@ -348,7 +348,7 @@ def test_the_function_answers_the_report_and_logs_metrics_and_a_line_a_member(
     (cluster,) = [line for line in metrics if "Member" not in line]
     (described,) = cluster["_aws"]["CloudWatchMetrics"]
     assert (described["Namespace"], described["Dimensions"]) == ("EtcdResize", [["Stack"]])
-    assert (cluster["Stack"], cluster["MembersUnhealthy"]) == ("prod", [1.0])
+    assert (cluster["Stack"], cluster["MembersUnhealthy"]) == ("etcd", [1.0])
     assert {line["Member"]: line["Healthy"] for line in metrics if "Member" in line} == {
         "etcd-1": [1.0],
         "etcd-2": [1.0],
@@ -356,7 +356,7 @@ def test_the_function_answers_the_report_and_logs_metrics_and_a_line_a_member(
     }
     messages = [line for line in lines if "_aws" not in line]
     assert {(line["stack"], line["cluster"], line["request"]) for line in messages} == {
-        ("prod", "etcd", "r-2")
+        ("etcd", "etcd", "r-2")
     }
     assert [(line["member"], line["level"]) for line in messages if "member" in line] == [
         ("etcd-1", "INFO"),
@@ -383,7 +383,7 @@ def test_cloudwatch_gets_one_metric_while_all_is_well_and_another_one_only_while
         "MembersOff": 1,
         "EtcdAlarms": 1,
         "QuotaUsed": 100,
-        "SnapshotAgeUsed": pytest.approx(100 * (world.clock.now - world.bucket.states[HOME][0].turn.since)),
+        "SnapshotAgeUsed": pytest.approx(100 * (world.clock.now - world.bucket.states[PREFIX][0].turn.since)),
         "CertificateDays": 29,
     }
     world.etcd.down |= {member.id for member in world.etcd.members}
@@ -391,8 +391,8 @@ def test_cloudwatch_gets_one_metric_while_all_is_well_and_another_one_only_while
 
 
 def test_the_function_of_a_cluster_that_is_not_complete_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("STACK", "HOME_OF_STACK", "SNAPSHOT_RATE"):
-        monkeypatch.setenv(name, HOME)
+    for name in ("STATE_PREFIX", "SNAPSHOT_RATE"):
+        monkeypatch.setenv(name, PREFIX)
     monkeypatch.setenv("SNAPSHOT_MAX_AGE_HOURS", "0")
     monkeypatch.setenv("SNAPSHOT_CHECK", "off")
     monkeypatch.setattr(health, "real_services", FakeStack().services)
@@ -402,8 +402,7 @@ def test_the_function_of_a_cluster_that_is_not_complete_says_so(monkeypatch: pyt
 def deployed(world: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
     """Let ``health.handler`` run as the function of this stack."""
     environment = {
-        "STACK": "etcd",
-        "HOME_OF_STACK": HOME,
+        "STATE_PREFIX": PREFIX,
         "SNAPSHOT_RATE": "off",
         "SNAPSHOT_MAX_AGE_HOURS": "0",
     }

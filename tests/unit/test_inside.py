@@ -15,8 +15,7 @@ from etcd_resize.inside import Inside
 from etcd_resize.maintenance import maintain
 from etcd_resize.model.cluster import Credentials, User
 from etcd_resize.services import CHANGE_SECONDS, PATIENCE, Members, Services
-from etcd_resize.stored_state import Access
-from tests.support.events import HOME
+from tests.support.events import PREFIX
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_etcd import FakeCluster
 from tests.support.fake_stack import FakeStack
@@ -78,12 +77,12 @@ def test_unreachable_function_sends_no_false_alarm() -> None:
     world = Lossy()
     world.grown(3)
     world.lose("examine", *[Unreached("TooManyRequestsException")] * 3)
-    report = examine(world.services(), HOME)
+    report = examine(world.stack())
     assert report
     assert report.state == "healthy"
     world.lose("examine", *[Unreached("TooManyRequestsException")] * 1000)
     with pytest.raises(Unreached):
-        examine(world.services(), HOME)
+        examine(world.stack())
 
 
 def test_delete_is_refused_if_function_in_vpc_is_unreachable() -> None:
@@ -102,7 +101,7 @@ def test_snapshot_with_lost_response_is_found_in_bucket() -> None:
     world = Lossy()
     world.grown(3)
     world.lose("copy", Unanswered("no answer"))
-    answer = maintain(world.services(), HOME, {"action": "snapshot"}, 600.0)
+    answer = maintain(world.stack(), {"action": "snapshot"}, 600.0)
     assert [answer["Snapshot"]] == world.bucket.snapshots
 
 
@@ -113,8 +112,8 @@ def test_password_that_changes_during_a_resize_is_read_again() -> None:
     world.set("Update")
     world.grown(3)
     world.etcd.root = User("root", "then")
-    endpoints = world.bucket.states[HOME][0].endpoints
-    gateway = Access.kept(world.services(), HOME).connected(endpoints)
+    endpoints = world.bucket.states[PREFIX][0].endpoints
+    gateway = world.stack().connected(endpoints)
     member = gateway.view().members[2]
     world.etcd.root = User("root", "now")
     with pytest.raises(LockedOut):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.events import HOME
+from tests.support.events import PREFIX
 from tests.support.fake_stack import FakeStack
 
 
@@ -17,5 +17,5 @@ def test_members_can_be_replaced_by_another_instance_type(
     world = FakeStack()
     world.resize(3)
     world.resize(3, InstanceType=instance_type, **{f"Replace{number}": "green" for number in replaced})
-    types = [member.made_with["InstanceType"] for member in world.bucket.state(HOME)[0].members]
+    types = [member.made_with["InstanceType"] for member in world.bucket.state(PREFIX)[0].members]
     assert sorted(types) == sorted([instance_type] * len(replaced) + ["t4g.small"] * (3 - len(replaced)))

@@ -14,7 +14,7 @@ from etcd_resize.maintenance import maintain
 from etcd_resize.model.cluster import Member, User
 from etcd_resize.planning import maintenance
 from etcd_resize.services import Gateway
-from tests.support.events import HOME
+from tests.support.events import PREFIX
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_etcd import SERVING
 from tests.support.fake_stack import FakeStack
@@ -36,7 +36,7 @@ class Cluster:
         return tuple(url for member in self.etcd.members for url in member.client_urls)
 
     def maintain(self, event: object) -> dict[str, str]:
-        return maintain(self.world.services(), HOME, event, 60.0)
+        return maintain(self.world.stack(), event, 60.0)
 
     def on_defragment(self, defragment: Callable[[Member], None]) -> None:
         """Let members do this in place of what the stand-in does."""
@@ -51,7 +51,7 @@ class Cluster:
 
 
 def test_a_cluster_that_is_not_complete_is_left_alone() -> None:
-    answer = maintain(FakeStack().services(), HOME, {"action": "snapshot"}, 60.0)
+    answer = maintain(FakeStack().stack(), {"action": "snapshot"}, 60.0)
     assert answer == {"Nothing": "the cluster is not complete yet"}
 
 
@@ -85,7 +85,7 @@ def test_maintenance_goes_on_after_an_update_has_replaced_all_members(
         return answer
 
     monkeypatch.setattr(Gateway, step, take_and_deploy)
-    assert maintain(world.services(), HOME, {"action": action}, 800.0)
+    assert maintain(world.stack(), {"action": action}, 800.0)
 
 
 @pytest.mark.parametrize("event", [{}, {"action": "delete"}, {"action": ["snapshot"]}, "snapshot", None])
@@ -243,27 +243,27 @@ def test_nobody_is_defragmented_without_a_person_while_anything_is_in_the_way() 
     cluster.etcd.down, cluster.etcd.alarms = set(), ("CORRUPT on etcd-2",)
     assert left_alone()
     cluster.etcd.alarms = ()
-    state, version = cluster.bucket.states[HOME]
-    cluster.bucket.states[HOME] = replace(state, settled=False), version
+    state, version = cluster.bucket.states[PREFIX]
+    cluster.bucket.states[PREFIX] = replace(state, settled=False), version
     assert left_alone()
     assert cluster.clock.now == begin
-    cluster.bucket.states[HOME] = state, version
+    cluster.bucket.states[PREFIX] = state, version
     assert not left_alone()
 
 
 def test_a_resize_that_begins_meanwhile_stops_it_and_a_member_that_does_not_come_back_is_told_of() -> None:
     cluster = Cluster()
     cluster.etcd.sizes = {member.id: (10**9, 10**8) for member in cluster.etcd.members}
-    state, version = cluster.bucket.states[HOME]
+    state, version = cluster.bucket.states[PREFIX]
 
     def begins(member: Member) -> None:
         cluster.etcd.history.append(f"defragment {member.name}")
-        cluster.bucket.states[HOME] = replace(state, settled=False), version
+        cluster.bucket.states[PREFIX] = replace(state, settled=False), version
 
     cluster.on_defragment(begins)
     assert cluster.maintain({"action": "tidy"})["Defragmented"].startswith("etcd-2 from ")
     assert cluster.etcd.history == ["defragment etcd-2"]
-    cluster.bucket.states[HOME] = state, version
+    cluster.bucket.states[PREFIX] = state, version
 
     def dies(member: Member) -> None:
         cluster.etcd.down = {member.id}

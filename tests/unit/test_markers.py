@@ -14,7 +14,7 @@ from etcd_resize.cloudformation.forms import replacements
 from etcd_resize.errors import Overtaken, Refused
 from etcd_resize.model.records import MEMBERS, AutomaticReplacement, Deployed, Markers
 from etcd_resize.planning.replacing import OTHER, all_at_once, next_markers, one_by_one
-from etcd_resize.stored_state import automatic_replacement
+from etcd_resize.replacing import automatic_replacement
 from tests.support import events
 from tests.support.fake_stack import FakeStack
 
@@ -30,7 +30,7 @@ def text(members: list[str], single: list[str]) -> str:
 @pytest.fixture(autouse=True)
 def _unchecked(monkeypatch: pytest.MonkeyPatch) -> None:
     """The markers do not depend on the checks of the settings."""
-    monkeypatch.setattr(settings, "_checked", lambda _, __, ___, now, ____: now)
+    monkeypatch.setattr(settings, "_checked", lambda _, __, now, ___: now)
 
 
 def current(world: FakeStack) -> list[str]:
@@ -87,7 +87,7 @@ class Updates(RuleBasedStateMachine):
     def replace(self, end: str, numbers: set[int]) -> None:
         """The stack or ``etcd-resize`` replaces some members, or all."""
         stack = Deployed("UPDATE_COMPLETE", parameters=self.deployed)
-        changed = automatic_replacement(self.world.services(), events.HOME, stack, *numbers)
+        changed = automatic_replacement(self.world.stack(), stack, *numbers)
         self._update(changed, numbers or {*MEMBERS}, end)
 
     def _update(self, changed: dict[str, str], replaced: set[int], end: str) -> None:
@@ -95,7 +95,7 @@ class Updates(RuleBasedStateMachine):
         before, after = self.deployed, self.deployed | changed
         if end == "fails early" or before == after:  # CloudFormation sends no event
             return
-        sent = events.event("Update", "Custom::EtcdSettings", after, physical_id=events.HOME)
+        sent = events.event("Update", "Custom::EtcdSettings", after, physical_id=events.PREFIX)
         answer = self.world.handle(sent)
         assert self.world.handle(sent) == answer, "Lambda runs the event twice"
         self.automatic.append(after["AutomaticReplacement"])
@@ -113,7 +113,7 @@ class Updates(RuleBasedStateMachine):
     @invariant()
     def a_deploy_without_changes_replaces_nobody(self) -> None:
         """Whatever has happened, the stack's own parameters lead to the markers of now."""
-        stored = self.world.bucket.kept_settings[events.HOME]
+        stored = self.world.bucket.kept_settings[events.PREFIX]
         assert [*stored.markers.current] == self.markers
 
 
@@ -126,9 +126,9 @@ TestUpdates = Updates.TestCase
 
 def older(world: FakeStack, overrides: dict[int, str]) -> None:
     """Let the journal be that of release 0.4, whose members' stacks have these markers."""
-    stored = world.bucket.kept_settings[events.HOME]
+    stored = world.bucket.kept_settings[events.PREFIX]
     properties = tuple((name, value) for name, value in stored.properties if "Replacement" not in name)
-    world.bucket.kept_settings[events.HOME] = replace(stored, properties=properties, markers=Markers())
+    world.bucket.kept_settings[events.PREFIX] = replace(stored, properties=properties, markers=Markers())
     for number, marker in overrides.items():
         world.instances.nested.add(events.nested(number))
         world.stacks.nested[events.nested(number)] = Deployed(
@@ -155,9 +155,9 @@ def test_markers_that_the_bucket_has_lost_are_found_again_and_a_request_still_co
     world = FakeStack()
     world.grown(3)
     older(world, {1: "green", 2: "green", 3: "blue"})
-    stored = world.bucket.kept_settings[events.HOME]
+    stored = world.bucket.kept_settings[events.PREFIX]
     properties = tuple(sorted({**dict(stored.properties), "Replacements": text(BLUE, BLUE)}.items()))
-    world.bucket.kept_settings[events.HOME] = replace(stored, properties=properties)
+    world.bucket.kept_settings[events.PREFIX] = replace(stored, properties=properties)
     old = dict(world.settings)
     world.settings["Replacements"] = text(BLUE, ["green", *BLUE[1:]])
     assert current(world)[:3] == ["blue", "green", "blue"]
@@ -189,7 +189,7 @@ def test_template_without_the_parameters_gets_no_markers() -> None:
     """A template of a user's own has ``Custom::EtcdSettings`` of an earlier release."""
     world = FakeStack()
     raw = {name: value for name, value in events.SETTINGS.items() if "Replacement" not in name}
-    answer = world.handle(events.event("Update", "Custom::EtcdSettings", raw, physical_id=events.HOME))
+    answer = world.handle(events.event("Update", "Custom::EtcdSettings", raw, physical_id=events.PREFIX))
     assert answer.keys() == {"Digest", "Domain"}
 
 

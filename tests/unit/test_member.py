@@ -103,7 +103,7 @@ def test_a_rollback_to_a_member_whose_record_was_deleted_gives_its_instance_no_o
     """CloudFormation would restart the instance."""
     world = FakeStack()
     world.resize(1)
-    (member,) = world.bucket.states[events.HOME][0].members
+    (member,) = world.bucket.states[events.PREFIX][0].members
     old = member.listed.identity
     new = world.identity("etcd-1")
     world.member(new, "Update", old)
@@ -140,5 +140,5 @@ def test_a_delete_of_what_was_never_made_is_answered(made_up: str) -> None:
 def test_without_the_settings_of_its_stack_it_is_refused() -> None:
     world = FakeStack()
     world.bucket.kept_settings.clear()
-    with pytest.raises(Refused, match=f"the bucket has no {events.HOME}/settings.json"):
+    with pytest.raises(Refused, match=f"the bucket has no {events.PREFIX}/settings.json"):
         world.member(IDENTITY)

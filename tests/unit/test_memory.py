@@ -9,7 +9,7 @@ import pytest
 from etcd_resize.health import examine
 from etcd_resize.model.instance import UNTUNED
 from etcd_resize.planning.rules import CATCH_UP, SNAPSHOTS, log_settings, starts_slowly
-from tests.support.events import HOME
+from tests.support.events import PREFIX
 from tests.support.fake_stack import FakeStack
 from tests.support.troubles import texts
 
@@ -62,11 +62,11 @@ def test_a_quota_that_the_memory_cannot_hold_is_known_by_the_instance_type() -> 
 def test_the_health_report_names_members_whose_memory_cannot_hold_their_quota() -> None:
     world = FakeStack()
     world.grown(1)
-    state, version = world.bucket.states[HOME]
+    state, version = world.bucket.states[PREFIX]
     (member,) = state.members
     member = replace(member, settings=(*member.settings, ("QuotaBackendBytes", str(4 * 1024**3))))
-    world.bucket.states[HOME] = replace(state, members=(member,)), version
-    report = examine(world.services(), HOME, None)
+    world.bucket.states[PREFIX] = replace(state, members=(member,)), version
+    report = examine(world.stack(), None)
     assert report
     (warning,) = texts(report.warnings)
     assert warning.startswith("the quota of etcd-1 is not smaller than the memory of the instance")

@@ -25,7 +25,6 @@ from etcd_resize.health import examine
 from etcd_resize.maintenance import maintain
 from etcd_resize.model.cluster import Member, quorum
 from etcd_resize.replacing import heal, refresh
-from tests.support.events import HOME
 from tests.support.fake_stack import FakeStack
 
 LARGEST = 5
@@ -141,7 +140,7 @@ class Stack(RuleBasedStateMachine):
         etcd.sizes, before = {member.id: (10**9, 0) for member in etcd.members}, etcd.versions
         etcd.versions = dict.fromkeys(etcd.sizes, "3.6.17")
         with suppress(EtcdResizeError):
-            maintain(self.world.services(), HOME, {"action": "tidy"}, 60.0)
+            maintain(self.world.stack(), {"action": "tidy"}, 60.0)
         etcd.sizes, etcd.versions = {}, before
 
     @rule(after=st.integers(0, 12))
@@ -170,8 +169,8 @@ class Stack(RuleBasedStateMachine):
         world, restarts, updates = self.world, self.world.instances.power_actions, self.world.stacks.updates
         status = "UPDATE_IN_PROGRESS" if self.resizing else self.status
         world.stacks.stack = dataclasses.replace(world.stacks.stack, status=status)
-        report = examine(world.services(), HOME)
-        healing = heal(world.services(), HOME, "etcd", report, 300.0).now if report else ""
+        report = examine(world.stack())
+        healing = heal(world.stack(), report, 300.0).now if report else ""
         if not (restarts or updates):
             return
         assert status == "UPDATE_COMPLETE" or not updates, f"{healing} in {status}"
@@ -201,9 +200,9 @@ class Stack(RuleBasedStateMachine):
         world.images.dates[world.images.current] = world.clock.now
         status = "UPDATE_IN_PROGRESS" if self.resizing else self.status
         world.stacks.stack = dataclasses.replace(world.stacks.stack, status=status)
-        if report := examine(world.services(), HOME):
+        if report := examine(world.stack()):
             hour = time.strftime("%a-%H", time.gmtime(world.clock.now))
-            results = [refresh(world.services(), HOME, "etcd", report, 0, hour).now for _ in range(2)]
+            results = [refresh(world.stack(), report, 0, hour).now for _ in range(2)]
         if not updates:
             return
         assert [[*update] for update in updates] == [["AutomaticReplacement"]], results

@@ -24,9 +24,9 @@ LOCKS = Survey(2, 1, (Leased("/service/orders/", 2, 0), Leased("/flannel/", 0, 1
 
 def outlook(world: FakeStack, **asked: Any) -> Outlook:
     """The answer to a check, which changes nothing."""
-    before, history = world.bucket.states[events.HOME], [*world.etcd.history]
+    before, history = world.bucket.states[events.PREFIX], [*world.etcd.history]
     answer = recovered(world, "check", check=True, **asked)
-    assert (world.bucket.states[events.HOME], world.etcd.history) == (before, history)
+    assert (world.bucket.states[events.PREFIX], world.etcd.history) == (before, history)
     return restored(Outlook, answer["Outlook"])
 
 
@@ -35,7 +35,7 @@ def said(world: FakeStack) -> str:
 
 
 def state(world: FakeStack) -> State:
-    return world.bucket.states[events.HOME][0]
+    return world.bucket.states[events.PREFIX][0]
 
 
 def began(world: FakeStack) -> str:
@@ -88,10 +88,10 @@ def test_repair_never_undoes_a_restore(stored_by: str) -> None:
     recovered(world, snapshot=wanted)
     with_snapshot(world, world.bucket.snapshots[-1], revision=100)
     if stored_by != "0.6":
-        now, version = world.bucket.states[events.HOME]
+        now, version = world.bucket.states[events.PREFIX]
         seen = 0.0 if "refusal" in stored_by else now.recovery.seen
         earlier = replace(now.recovery, since=0.0, origin="", seen=seen)
-        world.bucket.states[events.HOME] = (replace(now, recovery=earlier), version)
+        world.bucket.states[events.PREFIX] = (replace(now, recovery=earlier), version)
     lose(world, 1, 2)
     machine(world, 3).revision = 55
     assert [source.member or source.uri for source in outlook(world).sources] == ["etcd-3", wanted]
@@ -214,9 +214,9 @@ def each(attribute: str) -> Callable[[FakeStack], None]:
 
 
 def of_release_0_4(world: FakeStack) -> None:
-    now, version = world.bucket.states[events.HOME]
+    now, version = world.bucket.states[events.PREFIX]
     members = tuple(replace(managed, settings=(("Release", "0.4.0"),)) for managed in now.members)
-    world.bucket.states[events.HOME] = (replace(now, members=members), version)
+    world.bucket.states[events.PREFIX] = (replace(now, members=members), version)
 
 
 STRANGER = Member(1, "more-1", ("http://10.9.9.1:2380",), ("http://10.9.9.1:2379",))

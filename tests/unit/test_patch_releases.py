@@ -8,7 +8,6 @@ from etcd_resize.etcd import releases
 from etcd_resize.health import examine
 from etcd_resize.replacing import refresh
 from etcd_resize.report import Activity, as_data, as_text
-from tests.support.events import HOME
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import FakeStack
 from tests.support.troubles import texts
@@ -42,9 +41,9 @@ def versions(world: FakeStack) -> list[str]:
 
 def look(world: FakeStack, now: float = TUESDAY) -> Activity:
     world.clock.now = now
-    report = examine(world.services(), HOME)
+    report = examine(world.stack())
     assert report
-    return refresh(world.services(), HOME, "etcd", report, 30, "Tue-03:00")
+    return refresh(world.stack(), report, 30, "Tue-03:00")
 
 
 def test_a_newer_patch_release_is_a_reason_to_replace_all_members_in_the_hour_of_the_week(
@@ -116,12 +115,12 @@ def test_a_release_with_which_the_update_has_failed_is_not_tried_again(world: Fa
 
 
 def test_the_report_names_the_newer_release_and_raises_no_alarm(world: FakeStack) -> None:
-    report = examine(world.services(), HOME)
+    report = examine(world.stack())
     assert report
     assert (report.state, texts(report.warnings)) == ("healthy", ())
     assert as_data(report)["newer_version"] == NEWER
     assert f"etcd {NEWER} is a newer patch release" in as_text(report)
     world.published = {}
-    report = examine(world.services(), HOME)
+    report = examine(world.stack())
     assert report
     assert as_data(report)["newer_version"] == ""

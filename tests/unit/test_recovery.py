@@ -22,11 +22,11 @@ from tests.support.recovering import SNAPSHOT, machine, recovered, stack_of, wit
 def test_newest_survivor_begins_and_other_survivors_join() -> None:
     world = stack_of(5, gone=(1, 2, 3))
     machine(world, 5).revision += 7
-    before = world.bucket.states[events.HOME][0]
+    before = world.bucket.states[events.PREFIX][0]
     assert recovered(world) == {"Replace": "etcd-1, etcd-2, etcd-3"}
     assert world.etcd.history[:3] == ["rest etcd-4", "rest etcd-5", "begin etcd-5 data"]
     assert world.names() == ["etcd-4", "etcd-5"]
-    state = world.bucket.states[events.HOME][0]
+    state = world.bucket.states[events.PREFIX][0]
     assert (state.accepted, state.settled, state.recovery.unfinished) == (before.accepted, False, False)
     assert state.cluster_id == world.etcd.cluster_id != before.cluster_id
     assert state.recovery.revision == 107 + 10**9
@@ -47,7 +47,7 @@ def test_nothing_stops_while_an_instance_may_still_run_its_member() -> None:
     world.machines = {name: etcd for name, etcd in world.machines.items() if etcd is not silent}
     assert "etcd-1 may still run, and does not answer: stop the instance i-" in recovered(world)["Refused"]
     assert not world.etcd.history
-    assert not world.bucket.states[events.HOME][0].recovery.unfinished
+    assert not world.bucket.states[events.PREFIX][0].recovery.unfinished
 
 
 def test_cluster_with_quorum_is_left_alone() -> None:
@@ -103,7 +103,7 @@ def test_lost_members_are_replaced_in_a_cluster_that_works_with_those_of_others(
     assert recovered(world, snapshot=SNAPSHOT)["Refused"].endswith("run etcd-resize repair")
     assert recovered(world, check=True)["Outlook"]["has_quorum"]
     assert recovered(world, lossless=True) == {"Replace": "etcd-1"}
-    report = health.examine(world.services(), events.HOME)
+    report = health.examine(world.stack())
     assert report
     assert report.view
     world.resize(1, Replace1="green")
@@ -113,9 +113,9 @@ def test_lost_members_are_replaced_in_a_cluster_that_works_with_those_of_others(
 
 def test_members_that_others_had_keep_a_cluster_from_being_repaired_only_as_long_as_it_lists_them() -> None:
     world = stack_of(3, dead=(1, 2))
-    state, version = world.bucket.states[events.HOME]
+    state, version = world.bucket.states[events.PREFIX]
     answer = {**dict(state.answer), "Endpoints": ",".join([*state.endpoints, "http://10.9.9.1:2379"])}
-    world.bucket.states[events.HOME] = (replace(state, answer=tuple(answer.items())), version)
+    world.bucket.states[events.PREFIX] = (replace(state, answer=tuple(answer.items())), version)
     more = Member(1, "more-1", ("http://10.9.9.1:2380",), ("http://10.9.9.1:2379",))
     world.etcd.members.append(more)
     world.etcd.down.add(more.id)
@@ -141,8 +141,10 @@ def test_member_with_full_disk_lets_the_next_one_begin() -> None:
     machine(world, 5).revision += 7
     machine(world, 5).unrestorable = True
     assert "etcd-4" not in recovered(world)["Replace"]
-    assert world.bucket.states[events.HOME][0].recovery.restoration.revision == 107, "with the data of etcd-5"
-    assert world.bucket.states[events.HOME][0].recovery.revision == 107 + 2 * 10**9
+    assert world.bucket.states[events.PREFIX][0].recovery.restoration.revision == 107, (
+        "with the data of etcd-5"
+    )
+    assert world.bucket.states[events.PREFIX][0].recovery.revision == 107 + 2 * 10**9
 
 
 def test_member_has_the_whole_timeout_to_begin_however_long_the_others_took_to_stop(
@@ -175,10 +177,10 @@ def test_restore_keeps_the_newest_data_in_a_last_snapshot() -> None:
     assert not world.etcd.history
     assert recovered(world, snapshot=SNAPSHOT) == {"Replace": ""}
     assert re.fullmatch(r"etcd/last-\w+-r103-etcd-2", world.bucket.snapshots[-1])
-    state = world.bucket.states[events.HOME][0]
+    state = world.bucket.states[events.PREFIX][0]
     assert (state.recovery.revision, state.recovery.bump) == (103 + 10**9, 53 + 10**9)
     recovered(world, "run-2", snapshot=SNAPSHOT)
-    assert world.bucket.states[events.HOME][0].recovery.revision > 2 * 10**9
+    assert world.bucket.states[events.PREFIX][0].recovery.revision > 2 * 10**9
 
 
 FULL = int(UNTUNED["QuotaBackendBytes"])
@@ -243,7 +245,7 @@ def test_snapshot_with_another_password_is_refused() -> None:
     assert reason in recovered(world, snapshot=SNAPSHOT)["Refused"]
     with_snapshot(world, admins=("root",), passwords=(("root", hashes["now"]),))
     assert recovered(world, snapshot=SNAPSHOT) == {"Replace": ""}
-    assert "$2b$" not in str(world.bucket.states[events.HOME])
+    assert "$2b$" not in str(world.bucket.states[events.PREFIX])
 
 
 def test_user_learns_before_a_restore_what_it_does_to_etcds_users() -> None:
@@ -263,9 +265,9 @@ def test_user_learns_before_a_restore_what_it_does_to_etcds_users() -> None:
 
 def test_second_repair_is_refused_until_the_first_has_ended() -> None:
     world = stack_of(3, gone=(1, 3))
-    state, version = world.bucket.states[events.HOME]
+    state, version = world.bucket.states[events.PREFIX]
     unfinished = replace(state.recovery, unfinished=True, run="run-1", seen=world.clock.time())
-    world.bucket.states[events.HOME] = (replace(state, recovery=unfinished), version)
+    world.bucket.states[events.PREFIX] = (replace(state, recovery=unfinished), version)
     assert "another etcd-resize repair or restore runs" in recovered(world, "run-2")["Refused"]
     world.clock.sleep(recovery.ALIVE_SECONDS)
     assert recovered(world, "run-2") == {"Replace": "etcd-1, etcd-3"}
@@ -322,7 +324,7 @@ def test_interrupted_repair_goes_on(step: int, monkeypatch: pytest.MonkeyPatch) 
     world.clock.sleep(recovery.ALIVE_SECONDS)
     assert recovered(world, "run-2") == {"Replace": "etcd-1, etcd-2, etcd-3"}
     assert world.names() == ["etcd-4", "etcd-5"]
-    assert not world.bucket.states[events.HOME][0].recovery.unfinished
+    assert not world.bucket.states[events.PREFIX][0].recovery.unfinished
 
 
 def test_rollback_during_a_repair_changes_no_member_and_stops_the_repair() -> None:
@@ -363,20 +365,20 @@ def test_lost_answer_of_an_instance_changes_nothing(do: str, monkeypatch: pytest
 
 def test_survivor_of_an_older_release_is_left_to_its_manual() -> None:
     world = stack_of(3, gone=(1, 3))
-    state, version = world.bucket.states[events.HOME]
+    state, version = world.bucket.states[events.PREFIX]
     members = tuple(replace(managed, settings=(("Release", "0.4.0"),)) for managed in state.members)
-    world.bucket.states[events.HOME] = (replace(state, members=members), version)
+    world.bucket.states[events.PREFIX] = (replace(state, members=members), version)
     assert "etcd-2 are of an older release" in recovered(world)["Refused"]
     assert not world.etcd.history
 
 
 def test_nothing_is_replaced_automatically_during_a_repair() -> None:
     world = stack_of(3)
-    state, version = world.bucket.states[events.HOME]
+    state, version = world.bucket.states[events.PREFIX]
     unfinished = replace(state, recovery=replace(state.recovery, unfinished=True))
-    world.bucket.states[events.HOME] = (unfinished, version)
-    report = health.examine(world.services(), events.HOME)
+    world.bucket.states[events.PREFIX] = (unfinished, version)
+    report = health.examine(world.stack())
     assert report
     waits = "etcd-resize repair has not ended"
-    assert waits in replacing.heal(world.services(), events.HOME, "etcd", report, 300).now
-    assert waits in replacing.refresh(world.services(), events.HOME, "etcd", report, 30, "Tue-03:00").now
+    assert waits in replacing.heal(world.stack(), report, 300).now
+    assert waits in replacing.refresh(world.stack(), report, 30, "Tue-03:00").now

@@ -15,7 +15,7 @@ from etcd_resize.model.steps import Wait
 from etcd_resize.planning.replacing import is_hour
 from etcd_resize.replacing import refresh
 from etcd_resize.report import Activity, alarming, as_data, as_metrics, as_text
-from tests.support.events import HOME
+from tests.support.events import PREFIX
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import FakeStack
 from tests.support.troubles import texts
@@ -42,9 +42,9 @@ class Fleet:
     def look(self, hours: float = 0, days: int = 30, **changes: Any) -> Activity:
         """Let hours pass, and run the report. ``seen``: values to change in it."""
         self.world.clock.now += hours * 3600
-        report = examine(self.world.services(), HOME)
+        report = examine(self.world.stack())
         assert report
-        return refresh(self.world.services(), HOME, "etcd", replace(report, **changes), days, "Tue-03:00")
+        return refresh(self.world.stack(), replace(report, **changes), days, "Tue-03:00")
 
     def parameters(self, **changed: str) -> None:
         self.stacks.stack = replace(self.stacks.stack, parameters={**self.stacks.stack.parameters, **changed})
@@ -92,7 +92,7 @@ def test_a_stack_of_any_size_does_it_also_in_a_cluster_that_it_has_joined(option
         fleet.world.clock.now -= 3600
     fleet.look(hours=1)
     assert fleet.stacks.updates == [{"AutomaticReplacement": "1-all"}]
-    assert len(fleet.world.bucket.refreshes[HOME].instances) == options["size"]
+    assert len(fleet.world.bucket.refreshes[PREFIX].instances) == options["size"]
 
 
 def test_nobody_is_replaced_who_has_the_newest_image_or_one_that_is_not_old(fleet: Fleet) -> None:
@@ -328,21 +328,21 @@ def test_an_hour_of_the_week_lasts_an_hour_and_comes_every_week(hour: str) -> No
 
 
 def test_the_report_says_how_old_each_image_is_and_which_is_newer(fleet: Fleet) -> None:
-    report = examine(fleet.world.services(), HOME)
+    report = examine(fleet.world.stack())
     assert report
     member = as_data(report)["members"][0]
     assert (member["image"], member["image_days"], member["newer_image"]) == (OLD, 40, NEW)
     label = fleet.world.etcd.members[0].label
     assert f"{label} has the image {OLD}, which is 40 days old, and {NEW} is newer" in as_text(report)
     fleet.world.images.current = OLD
-    report = examine(fleet.world.services(), HOME)
+    report = examine(fleet.world.stack())
     assert report
     assert f"{label} has the image {OLD}, which is 40 days old" in as_text(report)
 
 
 def test_the_report_says_that_an_image_was_withdrawn(fleet: Fleet) -> None:
     fleet.world.images.dates[OLD] = None
-    report = examine(fleet.world.services(), HOME)
+    report = examine(fleet.world.stack())
     assert report
     label = fleet.world.etcd.members[0].label
     assert f"{label} has the image {OLD}, which its owner has withdrawn, and {NEW} is newer" in as_text(
@@ -353,7 +353,7 @@ def test_the_report_says_that_an_image_was_withdrawn(fleet: Fleet) -> None:
 def test_the_report_warns_if_no_new_member_could_boot(fleet: Fleet) -> None:
     """Otherwise, nobody would notice before a member died."""
     fleet.world.images.dates[NEW] = None
-    report = examine(fleet.world.services(), HOME)
+    report = examine(fleet.world.stack())
     assert report
     assert texts(report.warnings) == (
         f"new members would get the image {NEW}, which no longer exists: change ImageId",
@@ -363,7 +363,7 @@ def test_the_report_warns_if_no_new_member_could_boot(fleet: Fleet) -> None:
 def test_the_report_says_why_it_knows_of_no_newer_image(fleet: Fleet) -> None:
     """EC2 says how old the members' images are, also if SSM gives no answer."""
     fleet.world.images.broken = "cannot read the SSM parameter /a, which is ImageId: AccessDenied: no"
-    report = examine(fleet.world.services(), HOME)
+    report = examine(fleet.world.stack())
     assert report
     assert (report.state, texts(report.warnings)) == ("healthy", (fleet.world.images.broken,))
     member = as_data(report)["members"][0]
@@ -371,7 +371,7 @@ def test_the_report_says_why_it_knows_of_no_newer_image(fleet: Fleet) -> None:
 
 
 def test_a_failure_rings_the_alarm(fleet: Fleet) -> None:
-    report = examine(fleet.world.services(), HOME)
+    report = examine(fleet.world.stack())
     assert report
     for failed in (False, True):
         sent = alarming(as_metrics(replace(report, refreshing=Activity(alarm=failed))))
@@ -381,4 +381,4 @@ def test_a_failure_rings_the_alarm(fleet: Fleet) -> None:
 def test_the_journal_forgets_nothing_of_a_try(fleet: Fleet) -> None:
     fleet.look(hours=1)
     instances = tuple(fleet.world.machines)
-    assert fleet.world.bucket.refreshes == {HOME: Refresh(NEW, TUESDAY + 3600, instances)}
+    assert fleet.world.bucket.refreshes == {PREFIX: Refresh(NEW, TUESDAY + 3600, instances)}

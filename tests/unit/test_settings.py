@@ -35,9 +35,11 @@ def test_too_small_volume_is_refused_but_existing_one_kept() -> None:
     with pytest.raises(Refused, match="VolumeSize 27 is too small"):
         world.set(VolumeSize="27")
     world.set(VolumeSize="28")
-    stored = world.bucket.kept_settings[events.HOME]
+    stored = world.bucket.kept_settings[events.PREFIX]
     small = tuple((name, "8" if name == "VolumeSize" else value) for name, value in stored.properties)
-    world.bucket.kept_settings[events.HOME] = replace(stored, properties=small)  # an earlier release took it
+    world.bucket.kept_settings[events.PREFIX] = replace(
+        stored, properties=small
+    )  # an earlier release took it
     world.set(VolumeSize="8", TimeoutSeconds="60")
 
 
@@ -133,19 +135,19 @@ def test_rollback_is_never_refused(refused: bool) -> None:  # noqa: FBT001
     else:
         world.set(StabilizationSeconds="6")
         world.etcd.down |= {member.id for member in world.etcd.voters}
-    before = world.bucket.kept_settings[events.HOME]
+    before = world.bucket.kept_settings[events.PREFIX]
     world.roll_back_to(old)
-    stored = world.bucket.kept_settings[events.HOME]
+    stored = world.bucket.kept_settings[events.PREFIX]
     assert dict(stored.properties)["StabilizationSeconds"] == "5"
     assert stored.version == before.version
     world.set()
-    assert replace(world.bucket.kept_settings[events.HOME], turn=stored.turn) == stored
+    assert replace(world.bucket.kept_settings[events.PREFIX], turn=stored.turn) == stored
 
 
 def test_another_cluster_name_is_refused() -> None:
     world = FakeStack()
     sent = events.event(
-        "Update", SETTINGS, events.SETTINGS | {"ClusterName": "other"}, physical_id=events.HOME
+        "Update", SETTINGS, events.SETTINGS | {"ClusterName": "other"}, physical_id=events.PREFIX
     )
     with pytest.raises(Refused, match="ClusterName cannot be changed: set it to etcd again"):
         world.handle(sent)
@@ -200,7 +202,7 @@ def test_a_rollback_over_several_updates_that_failed_without_one_is_not_refused(
     world.set(Release="0.4.0", StabilizationSeconds="7")
     world.etcd.down |= {member.id for member in world.etcd.voters}
     world.roll_back_to(old)
-    assert dict(world.bucket.kept_settings[events.HOME].properties)["Release"] == "0.3.0"
+    assert dict(world.bucket.kept_settings[events.PREFIX].properties)["Release"] == "0.3.0"
 
 
 def test_an_update_of_a_stack_that_the_function_may_not_look_up_can_be_rolled_back() -> None:
@@ -210,7 +212,7 @@ def test_an_update_of_a_stack_that_the_function_may_not_look_up_can_be_rolled_ba
 
     def send(action: str, release: str) -> None:
         raw = events.SETTINGS | {"Release": release}
-        root = events.HOME.replace("stacks/etcd", "stacks/more")
+        root = events.PREFIX.replace("stacks/etcd", "stacks/more")
         world.handle(events.event(action, SETTINGS, raw, physical_id=root, stack_id=other))
 
     send("Create", "0.3.0")
@@ -225,7 +227,7 @@ def test_a_cancelled_update_that_still_runs_writes_nothing_after_its_rollback(
     world.grown(3)
     old = dict(world.settings)
     cancelled = events.event(
-        "Update", SETTINGS, events.SETTINGS | {"ClusterSize": "5"}, physical_id=events.HOME
+        "Update", SETTINGS, events.SETTINGS | {"ClusterSize": "5"}, physical_id=events.PREFIX
     )
 
     def roll_back(image: str) -> Image:
@@ -236,7 +238,7 @@ def test_a_cancelled_update_that_still_runs_writes_nothing_after_its_rollback(
     monkeypatch.setattr(world.instances, "image", roll_back)
     with pytest.raises(Overtaken):
         world.handle(cancelled)
-    assert dict(world.bucket.kept_settings[events.HOME].properties)["ClusterSize"] == "1"
+    assert dict(world.bucket.kept_settings[events.PREFIX].properties)["ClusterSize"] == "1"
     with pytest.raises(Overtaken):  # Lambda runs it once more
         world.handle(cancelled)
 
@@ -286,9 +288,9 @@ def test_a_document_that_an_earlier_release_took_may_stay_but_gets_no_further_mi
         FakeStack(settings={"Dialect": dialect, "BaseUserData": base})
     world = FakeStack(settings={"Dialect": dialect})
     world.grown(1)
-    stored = world.bucket.kept_settings[events.HOME]
+    stored = world.bucket.kept_settings[events.PREFIX]
     as_it_was = tuple((name, base if name == "BaseUserData" else value) for name, value in stored.properties)
-    world.bucket.kept_settings[events.HOME] = replace(stored, properties=as_it_was)
+    world.bucket.kept_settings[events.PREFIX] = replace(stored, properties=as_it_was)
     world.set(BaseUserData=base, TimeoutSeconds="60")
     assert world.member(Identity("etcd", "etcd-2", "10.0.0.2"), "Create")["UserData"]
     with pytest.raises(InvalidRequest) as refused:

@@ -67,10 +67,10 @@ def serving_v2(version: str = "3.5.36") -> FakeStack:
 )
 def test_upgrade_is_refused_while_a_member_serves_the_v2_api(stored: str, change: dict[str, str]) -> None:
     world = serving_v2(stored)
-    before = world.bucket.settings(events.HOME)
+    before = world.bucket.settings(events.PREFIX)
     with pytest.raises(Refused, match="no v2 API, which is served by etcd-1, etcd-2, etcd-3: move the"):
         world.set(**change)
-    after = world.bucket.settings(events.HOME)
+    after = world.bucket.settings(events.PREFIX)
     assert before
     assert after
     assert (after.properties, after.markers) == (before.properties, before.markers)

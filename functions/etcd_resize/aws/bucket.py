@@ -154,7 +154,7 @@ def overtaken(refused: Refused) -> bool:
 class StateStore(Objects):
     """The stored state: JSON in ``<cluster>/stacks/<stack name>/`` and ``<cluster>/members/``."""
 
-    def homes(self) -> list[str]:
+    def prefixes(self) -> list[str]:
         """The folders of all stacks that have a state.
 
         It lists only the folders ``stacks``, because a cluster can have many snapshots.

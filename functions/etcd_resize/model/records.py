@@ -196,7 +196,7 @@ class ManagedMember:
 
 
 @dataclass(frozen=True)
-class LatestEvent:
+class LockRecord:
     """The event that holds the lock: only this event may change the cluster."""
 
     event: str = ""
@@ -251,8 +251,8 @@ class State:
     """
 
     stack_id: str = ""
-    turn: LatestEvent = LatestEvent()
-    """Event that holds the lock."""
+    turn: LockRecord = LockRecord()
+    """The lock. This field and ``life`` keep the names under which earlier releases read them."""
     cluster_id: int = 0
     """etcd's cluster ID; 0 before the cluster has started."""
     first: str = ""
@@ -424,7 +424,7 @@ class KeptSettings:
     """Markers that belong to ``properties``."""
     markers_before: Markers = NO_MARKERS
     """Markers that belong to ``before``."""
-    turn: LatestEvent = LatestEvent()
+    turn: LockRecord = LockRecord()
     """The newest event, the only one that may write these settings."""
     published: Archives = field(default_factory=dict)
     """Releases of etcd that new members can get, and that the table in ``releases`` does not have."""

@@ -136,6 +136,10 @@ def change_rules(module: ModuleType) -> None:
 def change_steps(module: ModuleType) -> None:
     """Make points before and after each step, and around taking the lock."""
     around(module.Loop, "_take", lambda _self, step: STEPS.get(type(step).__name__, ""))
+
+
+def change_stack(module: ModuleType) -> None:
+    """Make the taking of the lock a point."""
     around(module.Lock, "__init__", lambda *_: "turn")
 
 
@@ -277,6 +281,7 @@ class Body:
 
 CHANGES: dict[str, Callable[[ModuleType], None]] = {
     "etcd_resize.planning.rules": change_rules,
+    "etcd_resize.stack": change_stack,
     "etcd_resize.steps": change_steps,
     "etcd_resize.cluster": change_cluster,
     "etcd_resize.services": change_services,
