@@ -32,7 +32,7 @@ from etcd_resize.planning.resize import (
     plan_protection,
 )
 from etcd_resize.planning.rules import HEALTH_PATIENCE, Progress
-from etcd_resize.planning.v2_api import PROBATION_SECONDS
+from etcd_resize.planning.v2_api import PROBATION_SECONDS, SKIP_CHECK
 
 FRESH = Progress()
 SAVED = Progress(snapshot_taken=True)
@@ -564,3 +564,13 @@ def test_a_learner_of_3_6_votes_beside_older_members_only_after_it_has_answered_
     for early in (FRESH, replace(waited, waited=0.5), replace(waited, waited_for="not serving")):
         assert plan(goal, view, early) == ["wait: m2 (2) must be healthy before it votes"]
     assert plan(goal, view, waited) == plan(goal, cluster(member(1), learner)) == ["promote m2 (2)"]
+
+
+def test_a_learner_that_old_v2_keys_end_is_removed_and_the_refusal_names_the_setting() -> None:
+    goal = target(1, 2, added=2)
+    dead = replace(IS_READY, words="detected disallowed custom content in v2store", joined=True)
+    assert plan(goal, cluster(member(1), member(2, learner=True, up=False)), status=dead) == ["remove m2 (2)"]
+    (refusal,) = plan(goal, healthy(1), status=dead)
+    assert refusal.startswith("refuse: m2 cannot join: the cluster has old keys of the v2 API")
+    assert refusal.endswith(f"set {SKIP_CHECK} in BaseUserData, which loses them for good")
+    assert len(refusal) + 63 <= REASON_LIMIT, "the stack's events have all of it, also with the longest name"

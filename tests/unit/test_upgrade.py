@@ -6,8 +6,7 @@ import base64
 
 import pytest
 
-from etcd_resize.errors import REASON_LIMIT, Refused
-from etcd_resize.planning import v2_api
+from etcd_resize.errors import Refused
 from tests.support import events
 from tests.support.fake_stack import FakeStack
 
@@ -102,9 +101,3 @@ def test_members_that_will_serve_the_v2_api_get_no_warning(value: str, *, warns:
     document = f"#!/bin/sh\necho ETCD_ENABLE_V2={value} >/etc/default/etcd\n".encode()
     answer = serving_v2().set(ClusterSize="4", BaseUserData=base64.b64encode(document).decode())
     assert (answer["Warnings"] != "none") == warns
-
-
-def test_message_about_old_keys_reaches_the_stack_events_whole() -> None:
-    message = v2_api.death("a" * 63, "detected disallowed custom content in v2store")
-    assert v2_api.SKIP_CHECK in message
-    assert len(message) <= REASON_LIMIT

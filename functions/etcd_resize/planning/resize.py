@@ -215,7 +215,7 @@ def _broken(
     ]
     remedies = ["correct BaseUserData, the image, EtcdVersion or EtcdRelease"] if failed else []
     for name, status in statuses:
-        if obstacle := releases.obstacle(status.version, voters):
+        if obstacle := releases.obstacle(status.version, voters) or v2_api.death(status.words):
             problems.append(f"{name} cannot join: {obstacle.problem.text}")
             remedies.append(obstacle.problem.remedy)
     return (Refuse("; ".join(problems), "; ".join(dict.fromkeys(remedies))),) if problems else ()
@@ -360,7 +360,7 @@ def _arriving(
 ) -> Step | None:
     """The next step until the learner answers."""
     name = desired.identity.name
-    if not learner.health.serving and v2_api.death(name, status.words):
+    if not learner.health.serving and v2_api.death(status.words):
         return Remove(learner)  # then ``_broken`` refuses
     if status.ends >= ENDS:
         return Refuse(

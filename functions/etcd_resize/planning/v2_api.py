@@ -54,16 +54,16 @@ def warning(serving: Sequence[str], version: str, configured: bytes) -> str:
     return f"new members do not serve the v2 API, unlike {', '.join(serving)}: move its clients to v3{advice}"
 
 
-def death(name: str, words: str) -> str:
-    """The error message if ``words``, with which a new member's etcd has ended, are about the v2 API; else empty."""
+def death(words: str) -> Refused | None:
+    """Why a new member cannot join, if ``words``, with which its etcd has ended, are about the v2 API."""
     if "disallowed custom content in v2store" in words:
-        return (
-            f"{name} cannot join, because the cluster has old keys of the v2 API: if no client needs them, set"
-            f" {SKIP_CHECK} in BaseUserData, which loses them for good"
+        return Refused(
+            "the cluster has old keys of the v2 API",
+            f"if no client needs them, set {SKIP_CHECK} in BaseUserData, which loses them for good",
         )
     if "disallowed v2 WAL" in words:
-        return (
-            f"{name} cannot join, because the cluster's log still has requests of the v2 API, which no setting gets"
-            " past: see docs/replacing.md"
+        return Refused(
+            "the cluster's log still has requests of the v2 API, which no setting gets past",
+            "see docs/replacing.md",
         )
-    return ""
+    return None
