@@ -397,16 +397,16 @@ def defragment(account: Account, name: str, _: Namespace) -> int:
     return 0
 
 
-def _check_deletion(stack: Stack, health: findings.Report, *, without_snapshot: bool) -> None:
+def _check_deletion(stack: Stack, health: findings.Report, obstacle: str) -> None:
     """Raise Problem for a deletion that would fail halfway. The functions, which can repeat it, are gone by then."""
     if (others := report.foreign_voters(health)) and not stack.parameters.get("ExistingEndpoints"):
         raise Problem(
             f"nothing was deleted, because {', '.join(others)} would lose the quorum: first delete the stack of these"
             " members, or run etcdctl member remove for each of them"
         )
-    if (refusal := report.refusal(health)) and not without_snapshot:
+    if obstacle:
         raise Problem(
-            f"nothing was deleted, because the functions cannot take a last snapshot: {refusal}. To delete the stack"
+            f"nothing was deleted, because the functions cannot take a last snapshot: {obstacle}. To delete the stack"
             " all the same, add --without-snapshot"
         )
 
@@ -426,9 +426,13 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
             raise Problem(
                 f"nothing was deleted, because there would be no last snapshot: {problem}"
             ) from problem
-    _check_deletion(stack, health, without_snapshot=arguments.without_snapshot)
-    failed = failed or bool(report.refusal(health))
-    if arguments.without_snapshot and not failed:
+    instances = (
+        members.instances(account, stack) if stack.was_created and report.needs_recovery(health) else ()
+    )
+    stopped = [instance.member for instance in instances if instance.state in {"stopping", "stopped"}]
+    obstacle = report.snapshot_obstacle(health, stopped)
+    _check_deletion(stack, health, "" if arguments.without_snapshot else obstacle)
+    if arguments.without_snapshot and not (failed or obstacle):
         raise Problem("this is for a stack whose deletion has failed: run etcd-resize delete first")
     then = (
         "stays, but it will have no last snapshot."

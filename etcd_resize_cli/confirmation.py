@@ -65,7 +65,10 @@ def of_restore(outlook: Outlook | None, users: str, leases: str) -> Iterator[str
     if outlook is None:
         yield f"If the cluster answers, there is a last snapshot. It {early}."
     elif not outlook.has_quorum:
-        yield "The cluster has no quorum, so a last snapshot can lack acknowledged writes, and there may be none."
+        yield (
+            "The cluster has no quorum on the instances that answer, so a last snapshot can lack acknowledged writes,"
+            " and there may be none."
+        )
     elif outlook.older:
         yield (
             f"An earlier release has made {', '.join(outlook.older)}, so the last snapshot {early}. To keep these"

@@ -31,7 +31,7 @@ from etcd_resize.model.instance import SILENT, Restoration
 from etcd_resize.model.outlook import AUTO, KEEP, Outlook, Source, Survey
 from etcd_resize.model.records import Recovery, State, plain, restored
 from etcd_resize.model.steps import Rest
-from etcd_resize.planning.anew import Remains, dated, newest_first, plan_rest, release_obstacle
+from etcd_resize.planning.anew import Remains, dated, keeps_quorum, newest_first, plan_rest, release_obstacle
 from etcd_resize.planning.rules import HEALTH_PATIENCE, snapshot_source
 from etcd_resize.restorations import Restorations
 from etcd_resize.services import Gateway, Services
@@ -145,6 +145,7 @@ class _Recovery:
             )
         asks = self._stack.connected(state.endpoints).asks_for_users() if works else self._stack.settings.user
         users = "replaced" if self.restoration.admins else "disabled" if asks else ""
+        outlook = replace(outlook, has_quorum=bool(view and keeps_quorum(view, remains)))
         return plain({"Revision": str(self.restoration.revision), "Users": users, "Outlook": outlook})
 
     def _ready(self, state: State) -> tuple[ClusterView | None, Remains]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 from botocore.exceptions import ClientError
@@ -14,6 +15,7 @@ from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from playground.machines import machines
+from tests.support.desk import Desk
 from tests.support.permissions import Role, calls
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(400)]
@@ -22,7 +24,7 @@ DATA = "root/var/lib/etcd/default/member"
 
 
 def test_a_cluster_of_one_whose_data_is_gone_starts_no_new_cluster(
-    playground: Playground, new_world: Callable[[Playground, str], World]
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     world = new_world(playground, "emptied")
     world.resize(1)
@@ -47,10 +49,10 @@ def test_a_cluster_of_one_whose_data_is_gone_starts_no_new_cluster(
     data.with_name("elsewhere").rename(data)  # the volume is mounted again
     assert_it_has_its_data(world)
 
-    stays_while_it_is_stopped(world)
+    stays_while_it_is_stopped(world, Desk(world, tmp_path))
 
 
-def stays_while_it_is_stopped(world: World) -> None:
+def stays_while_it_is_stopped(world: World, desk: Desk) -> None:
     """Its stack is not deleted, because there could be no last snapshot."""
     playground, begin = world.playground, time.time()
     instance, ec2 = world.machines[0].instance, playground.client("ec2")
@@ -63,6 +65,11 @@ def stays_while_it_is_stopped(world: World) -> None:
         return False
 
     wait_until(stopped, "EC2 stops it")
+    printed = desk.type(["! etcd-resize delete"], answers=f"{world.stack}\n")
+    assert (f"Run etcd-resize restart {world.stack}-1" in printed, "Type the name" in printed) == (
+        True,
+        False,
+    )
     assert world.try_delete() == "DELETE_FAILED"
     assert f"cannot take the last snapshot, because instances are stopped: start {instance}" in world.reason
     requests = [call for call in calls(playground, begin) if call.action == "ec2:DescribeInstanceStatus"]

@@ -205,6 +205,13 @@ def test_restore_without_a_quorum_says_so_and_works(*, uploads: bool) -> None:
     assert ("last-" in world.bucket.snapshots[-1]) == uploads
 
 
+def test_restore_promises_no_last_snapshot_of_a_member_whose_instance_it_must_stop() -> None:
+    world = stack_of(1)
+    snapshot = taken(world, 50)
+    world.machines.clear()  # its etcd serves, and its agent does not answer
+    assert not outlook(world, snapshot=snapshot).has_quorum
+
+
 def each(attribute: str) -> Callable[[FakeStack], None]:
     def change(world: FakeStack) -> None:
         for etcd in world.machines.values():

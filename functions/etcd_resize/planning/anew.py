@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from etcd_resize.errors import Refused
-from etcd_resize.model.cluster import DesiredMember, Identity
+from etcd_resize.model.cluster import ClusterView, DesiredMember, Identity, quorum
 from etcd_resize.model.instance import READY, SILENT, InstanceStatus
 from etcd_resize.model.outlook import Source
 from etcd_resize.model.records import ManagedMember, Recovery
@@ -53,6 +53,13 @@ class Remains:
         return tuple(
             managed.listed.identity.name for managed in self.answering if not self.status(managed).upload
         )
+
+
+def keeps_quorum(view: ClusterView, remains: Remains) -> bool:
+    """Whether the cluster has a quorum, also when the command has stopped the instances that do not answer."""
+    hosts = {managed.listed.identity.address for managed in remains.answering}
+    staying = [member for member in view.voters if member.health.serving and member.hosts & hosts]
+    return len(staying) >= quorum(len(view.voters))
 
 
 def release_obstacle(members: Iterable[ManagedMember], *, has_quorum: bool) -> Refused | None:
