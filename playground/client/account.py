@@ -200,6 +200,8 @@ class Account(Stacks):
     @property
     def settings(self) -> dict[str, str]:
         """The variables with which sam, aws and boto3 use the playground, without PATH."""
+        own = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
+        direct = (own, HOST, ".internal", f"{self.network}.0.0/16") if own != "*" else (own,)
         return {
             "AWS_ENDPOINT_URL": self.endpoint,
             "AWS_CA_BUNDLE": str(self.certificate),
@@ -208,6 +210,7 @@ class Account(Stacks):
             "AWS_DEFAULT_REGION": self.region,
             "AWS_REGION": self.region,
             "SAM_CLI_TELEMETRY": "0",
+            **dict.fromkeys(("NO_PROXY", "no_proxy"), ",".join(filter(None, direct))),
         }
 
     @property
@@ -302,7 +305,7 @@ class Account(Stacks):
                     verify=str(self.certificate),
                     aws_access_key_id="playground",
                     aws_secret_access_key="playground",  # noqa: S106 - there is nothing to protect
-                    config=Config(read_timeout=FUNCTION_SECONDS) if service == "lambda" else None,
+                    config=Config(proxies={}, read_timeout=FUNCTION_SECONDS if service == "lambda" else 60),
                 )
             return self._clients[service]
 

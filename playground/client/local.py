@@ -334,7 +334,8 @@ class Playground(Account):
             return False
         with contextlib.suppress(OSError, urllib.error.URLError):
             context = ssl.create_default_context(cafile=str(self.certificate))
-            with urllib.request.urlopen(f"{self.endpoint}/_ministack/health", context=context, timeout=5):  # noqa: S310 - our own, https
+            direct = urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
+            with urllib.request.build_opener(*direct).open(f"{self.endpoint}/_ministack/health", timeout=5):
                 return True
         return False
 

@@ -46,6 +46,8 @@ CLEAN = {0, *(-number for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTER
 """The exit statuses after which Restart=on-failure does not start etcd again (systemd.service(5))."""
 MOVED = re.compile(r"(?<![\w./*])/(?:etc|var|run|data|mnt|srv|usr/lib|usr/local|usr/bin/etcd)(?![\w-])")
 """The paths that are in the machine's folder. All others are those of this computer."""
+SAFE = re.compile(r"[A-Za-z0-9/._+-]+")
+"""A path that scripts and units may have without quotes."""
 ETCDS = ("usr/bin/etcd", "usr/local/bin/etcd", "usr/lib/etcd-resize/etcd", "usr/lib/flatcar/etcd-wrapper")
 """Where etcd is, however it is installed."""
 PACKAGED = {
@@ -106,7 +108,9 @@ class ProcessMachine(Supervised):
         super().__init__(folder, launch, launch.name)
         self._etcds = etcd
         self._trusted = trusted
-        self._root = folder / "root"
+        self._place = folder if SAFE.fullmatch(str(folder)) else _alias(folder)
+        """The folder, as the machine's programs name it."""
+        self._root = self._place / "root"
         self._ways = launch.ways
         self._server: socket.socket | None = None
         self._programs: set[subprocess.Popen[Any]] = set()
@@ -348,7 +352,7 @@ class ProcessMachine(Supervised):
         (command,) = unit.commands("ExecStart", {})
         problem = self._conditions.fails or unreachable(command, self._ways)
         fails = f"echo {shlex.quote(problem)} >&2; exit 1\n" if problem else ""
-        pulls = f'[ "$1" != run ] || exec {self.folder}/bin/in-image "$@"\nsleep {self._conditions.seconds}\n{fails}'
+        pulls = f'[ "$1" != run ] || exec {self._place}/bin/in-image "$@"\nsleep {self._conditions.seconds}\n{fails}'
         self._write(self.folder / "bin/podman", f"#!/bin/sh\n{pulls}")
         if self._name == "etcd.service":  # only with Ignition, the command does more, and calls podman itself
             command[2:] = ["podman"]
@@ -379,8 +383,8 @@ class ProcessMachine(Supervised):
     def _popen(
         self, command: Sequence[str], variables: Mapping[str, str] | None = None, **streams: Any
     ) -> subprocess.Popen[Any]:
-        path = [str(self.folder / "bin"), str(self._etcd.parent), os.environ.get("PATH", os.defpath)]
-        own = {"PATH": ":".join(path), "MACHINE": str(self.folder), "SSL_CERT_FILE": str(self._trusted)}
+        path = [str(self._place / "bin"), str(self._etcd.parent), os.environ.get("PATH", os.defpath)]
+        own = {"PATH": ":".join(path), "MACHINE": str(self._place), "SSL_CERT_FILE": str(self._trusted)}
         return subprocess.Popen(command, env={**(variables or {}), **own}, cwd=self.folder, **streams)
 
     def _attend(self, program: subprocess.Popen[Any]) -> int:
@@ -397,6 +401,11 @@ class ProcessMachine(Supervised):
     def _log(self, line: str) -> None:
         with (self.folder / "etcd.log").open("a", encoding="utf-8") as log:
             log.write(line + "\n")
+
+
+def _alias(folder: Path) -> Path:
+    """A safe path of the folder, as long as this process runs. A script would split the real one at a space."""
+    return Path(f"/proc/{os.getpid()}/fd/{os.open(folder, os.O_PATH)}")
 
 
 def _send(pipe: Path, text: str) -> None:

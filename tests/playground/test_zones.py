@@ -10,6 +10,8 @@ import pytest
 from tests.playground.client import Cloud
 from tests.support.names import look_up
 
+pytestmark = pytest.mark.stack
+
 Record = dict[str, Any]
 
 
