@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import io
 import re
 import signal
 import sys
@@ -298,6 +299,12 @@ def main(words: list[str] | None = None) -> int:
     """Run a command line, by default that of this process, and return its exit status."""
     if words is None:
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # ``etcd-resize … | head`` ends without an error
+        for stream in (sys.stdout, sys.stderr):  # documents and keys are UTF-8, whatever the locale
+            if isinstance(stream, io.TextIOWrapper) and stream.encoding.lower() in {
+                "ascii",
+                "ansi_x3.4-1968",
+            }:
+                stream.reconfigure(encoding="utf-8")
     typed = sys.argv[1:] if words is None else words
     status: object = 1
     try:

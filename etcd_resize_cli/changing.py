@@ -172,7 +172,13 @@ class Changer:
         if stack and (warning := hcl.undone(self.name, stack.parameters, requested, request)):
             self.say(warning)
         if self.dry_run:
-            self._preview(changing, change_set["Id"], stack.parameters if stack else {}, requested)
+            self._preview(
+                changing,
+                change_set["Id"],
+                stack.parameters if stack else {},
+                requested,
+                uploaded="TemplateURL" in template,
+            )
             return None
         watcher = Watcher(self.account, changing, self.console)
         try:
@@ -209,7 +215,13 @@ class Changer:
         return {name: value for name, value in options.items() if value}
 
     def _preview(
-        self, stack: Stack, change_set: str, before: Mapping[str, str], requested: Mapping[str, str]
+        self,
+        stack: Stack,
+        change_set: str,
+        before: Mapping[str, str],
+        requested: Mapping[str, str],
+        *,
+        uploaded: bool,
     ) -> None:
         """Print what a change set would do, and delete it. A new stack goes, too, unless it has other change sets."""
         client = self.account.client("cloudformation")
@@ -218,10 +230,15 @@ class Changer:
         client.delete_change_set(ChangeSetName=change_set)
         if stack.status == IN_REVIEW and not client.list_change_sets(StackName=stack.name)["Summaries"]:
             client.delete_stack(StackName=stack.id)
+        unchanged = (
+            "the stack has not changed. The release stays in its bucket"
+            if uploaded
+            else "nothing has changed"
+        )
         whole, watch = files.template(), files.template("watch.yaml")
         for line in (
             *preview.summary(before, {**before, **requested}, changes),
             preview.cost(before, {**before, **requested}, whole, watch),
-            "This was a dry run: nothing has changed.",
+            f"This was a dry run: {unchanged}.",
         ):
             self.say(line)

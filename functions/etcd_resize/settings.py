@@ -176,6 +176,8 @@ _INSTALLS = rb"packages:|package_(?:update|upgrade):\s*true|(?:apt|apt-get|dnf|y
 _HOST = rb"https?://(?:[A-Za-z0-9-]+\.)+[A-Za-z][A-Za-z0-9-]*"
 _INTERNET = re.compile(rb"^(?!\s*#)(?:.*[^\w-])?(%b|%b)" % (_INSTALLS, _HOST), re.MULTILINE)
 """A line that is no comment, and that installs packages or names a host."""
+_DESCRIPTIONS = re.compile(rb"(?:\b|(?<=\\n))(?:Documentation=|Description=|final_message:)[^\n\\\"]*")
+"""Text for people, which nothing fetches. In JSON, a line ends with a backslash."""
 _INSIDE = re.compile(r"\.(?:internal|local)$|//(?:[\w-]+\.)*s3[.-][\w.-]*amazonaws\.com")
 """Hosts in the VPC, and S3, which has an endpoint there."""
 
@@ -240,7 +242,7 @@ def _answer(request: Request, settings: Settings, markers: Markers, warnings: Se
 
 def internet_need(document: bytes) -> str:
     """What in the user's UserData needs the internet: the first host, or the installation of packages; else empty."""
-    matches = (match[1].decode() for match in _INTERNET.finditer(document))
+    matches = (match[1].decode() for match in _INTERNET.finditer(_DESCRIPTIONS.sub(b"", document)))
     return next((text for text in matches if not _INSIDE.search(text)), "")
 
 

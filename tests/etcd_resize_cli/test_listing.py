@@ -31,7 +31,14 @@ REPORT = {
     "managed": [{"name": "etcd-1", "address": "10.0.0.1", "instance": "i-1"}],
     "members": [
         {"id": "1", "name": "etcd-1", "endpoint": "https://10.0.0.1:2379", "version": "3.6.17"}
-        | {"healthy": True, "leader": True, "learner": False, "db_size": 0, "quota_used": 0, "read_seconds": 0}
+        | {
+            "healthy": True,
+            "leader": True,
+            "learner": False,
+            "db_size": 0,
+            "quota_used": 0,
+            "read_seconds": 0,
+        }
     ],
 }
 INSTANCE = {

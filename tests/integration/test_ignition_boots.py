@@ -105,8 +105,8 @@ def as_flatcar(machine: Container, spec: MemberSpec) -> None:
     }.items():
         install(root / "etc" / name, (tree.find() / "etc" / name).read_text() + line, 0o644)
     unit = FLATCAR_UNIT.replace(
-        "[Install]", "ExecStopPost=/bin/echo etcd-member\n[Install]"
-    )  # docker rm prints this
+        "[Install]", "User=etcd\nExecStopPost=/bin/echo etcd-member\n[Install]"
+    )  # a user's own unit may have the first line, and docker rm prints the second
     install(root / "usr/lib/systemd/system/etcd-member.service", unit, 0o644)
     set_up(machine, replace(spec, image=FEDORA.image, version=tools.etcd_version(program())))
 

@@ -11,7 +11,7 @@ import pytest
 
 from playground.machines.network import Network
 from tests.support import outcomes
-from tests.support.documents import JOINS, REFUSES, WAITS, together
+from tests.support.documents import JOINS, REFUSES, RUNS_ETCD, WAITS, together
 from tests.support.outcomes import HEALTHY, KEY, TIMEOUT, Instance
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
@@ -30,6 +30,16 @@ def test_an_instance_becomes_a_member_or_says_what_is_in_the_way_also_after_a_re
     assert outcome["joins"] == (HEALTHY, HEALTHY)
     for sentence in outcome["refuses"]:
         assert [reason for _, reason in REFUSES.values() if reason not in sentence] == [], sentence
+
+
+@pytest.mark.ci
+def test_a_script_that_runs_an_etcd_of_its_own_is_named(net: Network, tmp_path: Path) -> None:
+    instance = Instance(tmp_path / "machine", RUNS_ETCD.encode(), net)
+    try:
+        instance.machine.start()
+        assert "still runs the command etcd, which is a second etcd" in instance.outcome()
+    finally:
+        instance.machine.remove()
 
 
 @pytest.mark.long

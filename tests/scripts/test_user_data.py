@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import subprocess
+import sys
 from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
 
@@ -74,3 +75,42 @@ def test_the_other_settings_are_checked_as_well(command: str, sentence: str) -> 
     process = run(command, ROOT / "user-data.yaml")
     assert process.returncode != 0
     assert sentence in process.stderr
+
+
+PARTS = "MIME-Version: 1.0\nContent-Type: multipart/mixed; boundary={}\n\n--parts\n\n#!/bin/sh\n\n--parts--\n"
+UNIT = {"name": "etcd.service", "contents": "[Service]\nExecStart=/opt/store\n"}
+
+
+@pytest.mark.parametrize(
+    ("dialect", "document", "sentence"),
+    [
+        ("ignition", '{"ignition": {"version": "3.4.0"},\n}', "not valid JSON at line 2, column 1"),
+        ("ignition", '{"ignition": {"version": "3.4.0"}} // mine', "look for a comment"),
+        ("ignition", '{"a":' * 5000, "nested too deeply"),
+        ("ignition", '{"ignition": 3}', "must be Ignition's JSON with ignition.version"),
+        (
+            "ignition",
+            json.dumps({**IGNITION, "systemd": {"units": [UNIT]}}),
+            "a second etcd in systemd.units",
+        ),
+        ("cloud-init", "#!/bin/sh\n" + "echo\n" * 20_000, "document must have at most 65536 bytes"),
+        ("cloud-init", PARTS.format("“parts”"), "no part of BaseUserData begins with the boundary"),
+        ("cloud-init", PARTS.format('"parts"\\'), "no part of BaseUserData begins with the boundary"),
+        ("cloud-init", PARTS.format('"other"'), "begins with the boundary 'other'"),
+    ],
+    ids=range(9),
+)
+def test_mistakes_are_named_without_python_s_words(
+    dialect: str, document: str, sentence: str, tmp_path: Path
+) -> None:
+    (tmp_path / "document").write_text(document, encoding="utf-8")
+    refused = run(f"etcd-resize user-data {tmp_path}/document Dialect={dialect}", tmp_path)
+    assert (refused.returncode, sentence in refused.stderr) == (1, True), refused.stderr
+    assert "Error" not in refused.stderr
+
+
+def test_a_document_is_printed_in_utf_8_whatever_the_locale(tmp_path: Path) -> None:
+    (tmp_path / "document").write_text(CONFIG, encoding="utf-8")
+    command = [sys.executable, "-m", "etcd_resize_cli", "user-data", tmp_path / "document"]
+    in_ascii = {"LC_ALL": "C", "PYTHONCOERCECLOCALE": "0", "PYTHONUTF8": "0"}
+    assert subprocess.check_output(command, cwd=ROOT, env=in_ascii).startswith(CONFIG.encode())

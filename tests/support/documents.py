@@ -29,6 +29,7 @@ write_files:
 #cloud-config
 cloud_final_modules: [[scripts-user, always]]
 """,
+    "nothing but a comment": "#cloud-config\n# nothing yet\n",
 }
 """Documents with which an instance becomes a member."""
 REFUSES = {
@@ -48,6 +49,10 @@ REFUSES = {
         "#cloud-config\nbootcmd: ['systemd-run --no-block -udb python3 -m http.server 2379 -b $(hostname -I)']\n",
         "python3 of db.service uses port 2379, which the member needs: remove that program",
     ),
+    "a unit that conflicts with etcd": (
+        "#!/bin/sh\nprintf '[Unit]\\nConflicts=other.service etcd.service\\n' >/etc/systemd/system/store.service\n",
+        "/etc/systemd/system/store.service has Conflicts=etcd.service, so its start would stop the member",
+    ),
     "a small volume": (
         "#cloud-config\nmounts: [[tmpfs, /var/lib/etcd, tmpfs, size=300m]]\n",
         "only 300 MB are free for /var/lib/etcd/default: use a larger volume",
@@ -56,6 +61,8 @@ REFUSES = {
 """Documents with which it does not, and what the sentence says about each."""
 WAITS = "#cloud-config\nruncmd: ['until etcdctl endpoint health; do sleep 1; done']\n"
 """A document whose script never ends."""
+RUNS_ETCD = "#!/bin/sh\netcd --data-dir /srv/store\n"
+"""Another one."""
 
 
 def together(*documents: str) -> bytes:

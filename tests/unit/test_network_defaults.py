@@ -114,6 +114,13 @@ def test_new_stack_whose_user_data_needs_the_internet_is_refused_unless_the_user
             b"#!/bin/sh\ncurl http://10.0.0.5/a http://logs.internal/b https://a.s3.eu-west-1.amazonaws.com/c\n",
             "",
         ),
+        (b"#cloud-config\nwrite_files:\n- content: |\n    Documentation=https://wiki.example.org/a\n", ""),
+        (b'{"contents": "[Unit]\\nDescription=see https://example.org\\n[Service]"}', ""),
+        (
+            b'{"contents": "Documentation=https://example.org\\nExecStart=curl https://example.com"}',
+            "https://example.com",
+        ),
+        (b"#cloud-config\nfinal_message: read https://wiki.example.org\n", ""),
         (b"", ""),
     ],
 )

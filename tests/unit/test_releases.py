@@ -124,10 +124,16 @@ def test_members_compare_their_data_at_a_compaction_and_not_at_a_start_which_sto
     version: str, variable: tuple[str, str]
 ) -> None:
     assert corruption_checks(version, b"") == (variable,)
+    assert corruption_checks(version, b"path: /etc/etcd/a\nARGS=--feature-gates=Fast=true") == (variable,)
 
 
 @pytest.mark.parametrize(
-    "own", [b"ETCD_FEATURE_GATES=LeaseCheckpoint=true", b"--experimental-initial-corrupt-check"]
+    "own",
+    [
+        b"ETCD_FEATURE_GATES=LeaseCheckpoint=true",
+        b"--experimental-initial-corrupt-check",
+        b"DAEMON_ARGS=--feature-gates=A=true",
+    ],
 )
 def test_corruption_checks_of_user_win(own: bytes) -> None:
     assert corruption_checks("3.6.17", own) == ()

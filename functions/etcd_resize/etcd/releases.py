@@ -220,7 +220,10 @@ _INSTALLED = (
 )
 _OWN = {"archive": re.compile(_INSTALLED, re.MULTILINE), "image": re.compile(rb"\bETCD_IMAGE")}
 """What the user's own UserData contains if it installs etcd itself. It had to before there was an EtcdVersion."""
-_CHECKS = re.compile(rb"feature.gates|corrupt.check|hash.check", re.IGNORECASE)
+_CHECKS = re.compile(
+    rb"^(?=.*(?:etcd|DAEMON_ARGS)).*feature.gates|corrupt.?check|hash.?check", re.IGNORECASE | re.MULTILINE
+)
+"""Kubernetes and other programs have feature gates, too."""
 _FIRST_WITH_GATES: Version = (3, 6, 0)
 
 

@@ -309,6 +309,8 @@ def _units(document: Document) -> Iterator[Found]:
         name, contents = _name(unit), unit.get("contents")
         if name and not _UNIT_NAME.fullmatch(name):
             yield "a name without an ending like .service", "systemd.units", name, ""
+        if name in {"etcd.service", "etcd2.service"} and contents and not unit.get("mask"):
+            yield "a second etcd", "systemd.units", name, ", whose start would stop the member: remove it"
         idle = unit.get("enabled") is True and contents and "[Install]" not in str(contents)
         # a timer of the same name can start it, or another unit that names it
         if idle and stems[name.rpartition(".")[0]] == 1 and texts.count(name) == str(unit).count(name):
@@ -381,6 +383,12 @@ def check_cloud_init(base: bytes) -> None:
         raise InvalidRequest(MADE)
     if has_parts(base):
         for part in email.message_from_bytes(base).walk():
+            if part.get_content_maintype() == "multipart" and not part.is_multipart():
+                raise InvalidRequest(
+                    f"no part of BaseUserData begins with the boundary {quoted(part.get_boundary(''), 64)} of its"
+                    " Content-Type line, so cloud-init would ignore all parts: write the same boundary there, in"
+                    " straight quotes"
+                )
             if part.get_content_type() == "text/cloud-config":
                 cloud_config.read(cast("bytes", part.get_payload(decode=True)))
     elif other := next((name for start, name in _OTHERS.items() if text.startswith(start)), ""):
@@ -411,15 +419,21 @@ def check_coreos(base: bytes) -> None:
 
 def check_ignition(base: bytes) -> None:
     """Raise InvalidRequest for a document with which no instance would boot, and for that of an instance."""
+    expected = "Ignition's JSON with ignition.version, as butane --strict writes it"
     try:
         document = json.loads(base)
         version = str(document["ignition"]["version"])
         config = document["ignition"].get("config") or {}
         replaces = (config.get("replace") or {}).get("source")
-    except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as problem:
+    except json.JSONDecodeError as problem:
         raise InvalidRequest(
-            f"BaseUserData must be Ignition's JSON with ignition.version, as butane --strict writes it: {problem!r}"
+            f"BaseUserData is not valid JSON at line {problem.lineno}, column {problem.colno}: look for a comment, or"
+            f" a comma before a bracket. It must be {expected}"
         ) from problem
+    except RecursionError as problem:
+        raise InvalidRequest(f"BaseUserData is nested too deeply: it must be {expected}") from problem
+    except (ValueError, KeyError, TypeError, AttributeError) as problem:
+        raise InvalidRequest(f"BaseUserData must be {expected}") from problem
     units = [unit.get("name") for unit in spec_entries(document, "systemd", "units")]
     merges = any(map(_is_made, objects(config.get("merge"))))
     if "etcd-talk.socket" in units or merges or (replaces and "X-Amz-Signature=" in str(replaces)):
