@@ -41,6 +41,9 @@ from etcd_resize.steps import Actions, take
 ALIVE_SECONDS = 60.0
 """A command whose function has given no sign of life for so long has ended."""
 SIGN_SECONDS = 15.0
+DEMOTION_SECONDS = 45.0
+"""Within 20 seconds without etcd, Patroni begins to restart its primary read-only. If etcd came back before that is
+done, an outdated replica would see no rival, and take over."""
 
 logger = logging.getLogger(__name__)
 
@@ -258,6 +261,7 @@ class _Recovery:
         begun = replace(last, restoration=None, run=self._asked.run, unfinished=True)
         self._write(replace(lock.state, recovery=begun, settled=False))
         remains = self._stop()
+        stopped = self._services.clock.monotonic()
         if self.restoration and not continues and not (works and remains.older):
             try:
                 self._take_last(remains, view.leader.name if view and view.leader else "")
@@ -265,7 +269,17 @@ class _Recovery:
                 if last.paused:
                     raise reason.within("cannot take the last snapshot") from reason
                 logger.warning("there is no last snapshot: %s", reason)
+        self._wait_for_demotions(stopped)
         return self._begin(remains)
+
+    def _wait_for_demotions(self, stopped: float) -> None:
+        if not (self._survey and self._survey.patroni):
+            return
+        logger.info("etcd stays down for %.0f s, until Patroni has restarted its primaries", DEMOTION_SECONDS)
+        clock = self._services.clock
+        while clock.monotonic() < min(stopped + DEMOTION_SECONDS, self._deadline):
+            clock.sleep(1)
+            self._sign()
 
     def _take_last(self, remains: Remains, leader: str) -> None:
         """Keep the newest data of the stopped members. The member that acknowledged a write has applied it.

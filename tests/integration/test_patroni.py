@@ -1,19 +1,21 @@
-"""Real Patronis with PostgreSQL, while etcd has no quorum, and when they move to another etcd."""
+"""Real Patronis with PostgreSQL, while etcd has no quorum, at a learner, and when they move to another etcd."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import yaml
 
+from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.model.cluster import Identity, peer_url
 from etcd_resize.model.instance import MemberSpec
 from playground.host import tools
 from playground.host.waiting import wait_until
+from tests.support.changes import added, promoted
 from tests.support.clients import RECOMMENDED
 from tests.support.etcd import Etcd, HandMade, program, started_with, wait_healthy
 from tests.support.pages import blocks
@@ -65,6 +67,37 @@ def test_recommended_settings_keep_each_primary_while_two_of_three_members_are_f
     assert [primary.settings.version for primary in primaries if primary.was_demoted()] == []
     for primary in primaries:
         primary.wait_for_renewal()
+        primary.assert_unharmed()
+
+
+@pytest.mark.long
+def test_paused_patronis_that_restart_at_a_learner_keep_their_primaries(
+    hand_made: Callable[[int], HandMade], etcd: Path, addresses: list[str], tmp_path: Path, ending: ExitStack
+) -> None:
+    cluster, address = hand_made(1), addresses.pop()
+    gateway = ending.enter_context(closing(EtcdClient(cluster.endpoints)))
+    added(gateway, peer_url(address))
+    initial = {"m1": peer_url(addresses[0]), "new": peer_url(address)}
+    spec = MemberSpec(Identity("hand", "new", address), "hand")
+    learner = Etcd(etcd, tmp_path / "hand", started_with(spec, initial, "existing"))
+    ending.callback(learner.kill)
+    primaries = [
+        Primary(Settings(name, section(cluster.endpoints), name, QUICK), tmp_path / name, addresses.pop())
+        for name in tools.PATRONIS
+    ]
+    for primary in primaries:
+        ending.callback(primary.end)
+        primary.start()
+        primary.type(PAUSE)
+        primary.stop()
+        primary.configure(replace(primary.settings, etcd=section([learner.client_url, *cluster.endpoints])))
+        primary.launch()
+    for primary in primaries:
+        primary.wait_for_log("not supported for learner")
+    promoted(gateway, *gateway.view().learners)
+    for primary in primaries:
+        primary.wait_for_renewal()
+        primary.type(RESUME)
         primary.assert_unharmed()
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
 
@@ -23,11 +24,13 @@ from tests.support.etcd import program
 from tests.support.pages import blocks
 from tests.support.patroni import QUICK, VERSIONS, Node, Primary, Settings
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]
 
 REMOVE, LIST = blocks("docs/patroni.md")["Restore a snapshot"]
 N = TypeVar("N", bound=Node)
 ROWS = "5000"
+SHUTDOWN_SECONDS = 15
+"""A busy PostgreSQL needs so long to stop. A small etcd is restored sooner."""
 COUNT = "select count(*) from orders"
 
 
@@ -51,6 +54,15 @@ class Stack:
         self.ending.callback(node.end)
         return node
 
+    def log_in(self, nodes: Sequence[Node]) -> None:
+        """Give each node's cluster its user, and enable authentication."""
+        for node in nodes:
+            scope = node.settings.scope
+            printed = self.desk.type([f"etcd-resize user add {scope} --prefix /service/{scope}/"])
+            login = "".join(re.findall(r"^  (?:username|password): .*\n", printed, re.MULTILINE))
+            node.configure(replace(node.settings, etcd=node.settings.etcd + login))
+        self.desk.type(["etcd-resize user enable-auth"], answers="etcd\n")
+
     def snapshot(self) -> str:
         (uri,) = self.desk.type(["etcd-resize snapshot"]).split()
         return uri
@@ -71,16 +83,19 @@ def stack(
 
 
 @pytest.mark.long
-def test_no_patroni_demotes_its_primary_in_a_change_of_the_stack(stack: Stack) -> None:
+@pytest.mark.parametrize("logins", ["anonymous", "users"])
+def test_no_patroni_demotes_its_primary_in_a_change_of_the_stack(stack: Stack, logins: str) -> None:
     for version in tools.SUPPORTED:
         program(version)
     first, *newer = map(stack.world.playground.etcd_version, tools.SUPPORTED)
     primaries = [
-        stack.node(Primary, "a", f"{name}-{version}", version, **dynamic)
+        stack.node(Primary, "a", f"{name}-{version.replace('.', '')}", version, **dynamic)
         for version in tools.PATRONIS
         for name, dynamic in {"defaults": {}, "recommended": yaml.safe_load(RECOMMENDED)}.items()
     ]
     stack.create(1, EtcdVersion=first, StabilizationSeconds="5")  # the default
+    if logins == "users":
+        stack.log_in(primaries)
     for primary in primaries:
         primary.launch()
     for primary in primaries:
@@ -98,9 +113,10 @@ class Pair:
     """A Patroni cluster whose primary is ``old`` in a snapshot, and ``new`` afterwards."""
 
     def __init__(self, stack: Stack, scope: str, version: str, **dynamic: object) -> None:
-        rewinds = {"postgresql": {"use_pg_rewind": True}}
+        postgresql = {"use_pg_rewind": True, "parameters": {"archive_mode": "on", "archive_command": "true"}}
         self.old, self.new = (
-            stack.node(Node, name, scope, version, **QUICK, **rewinds, **dynamic) for name in ("old", "new")
+            stack.node(Node, name, scope, version, **QUICK, postgresql=postgresql, **dynamic)
+            for name in ("old", "new")
         )
         self.scope = scope
         self.old.launch()
@@ -142,6 +158,9 @@ def test_restore_under_running_patronis_loses_no_row(stack: Stack, version: str)
     pair.old.add_replica(pair.new)
     snapshot = stack.snapshot()
     pair.leave_old_behind()
+    # Without etcd, Patroni restarts the primary read-only. Meanwhile, the other node cannot see its position.
+    pair.new.ask(f"alter system set archive_command = 'sleep {SHUTDOWN_SECONDS}'")
+    pair.new.ask("select pg_reload_conf()")
     printed = stack.desk.type([f"etcd-resize restore {snapshot}"], answers="etcd\n")
     pair.assert_all_rows()
     assert "/service/orders/" in printed

@@ -176,6 +176,10 @@ class Node:
         """What Patroni and PostgreSQL have logged."""
         return (self._folder / "log").read_text(encoding="utf-8")
 
+    def wait_for_log(self, text: str, times: int = 1) -> None:
+        """Wait until the log has a text so often."""
+        wait_until(lambda: self.log.count(text) >= times, f"{text}, see {self._folder / 'log'}")
+
     def _open_log(self) -> IO[bytes]:
         return (self._folder / "log").open("ab")
 
@@ -245,8 +249,7 @@ class Primary(Node):
 
     def wait_for_renewal(self) -> None:
         """Wait until Patroni has renewed its lock once more."""
-        before = self.log.count(RENEWED)
-        wait_until(lambda: self.log.count(RENEWED) > before, f"a renewal, see {self._folder / 'log'}")
+        self.wait_for_log(RENEWED, self.log.count(RENEWED) + 1)
 
     def was_demoted(self) -> bool:
         """Whether PostgreSQL was stopped, which ends the client that writes, or was promoted again."""

@@ -162,6 +162,16 @@ def test_data_begins_without_its_locks(source: str, leases: str, *, revokes: boo
     assert ("/restore/revoked/" in began(world)) == revokes
 
 
+@pytest.mark.parametrize("patroni", [LOCKS.patroni, ()])
+def test_restore_outlasts_the_demotion_of_patronis_primaries(patroni: tuple[str, ...]) -> None:
+    world = stack_of(1)
+    snapshot = taken(world, 50)
+    world.bucket.surveys[snapshot] = replace(LOCKS, patroni=patroni)
+    begin = world.clock.monotonic()
+    assert recovered(world, snapshot=snapshot) == {"Replace": ""}
+    assert (world.clock.monotonic() - begin >= 45) == bool(patroni)
+
+
 @pytest.mark.parametrize(("leases", "revokes"), [({}, True), ({"RestoreLeases": "keep"}, False)])
 def test_new_stack_begins_without_the_locks_of_its_snapshot(leases: dict[str, str], *, revokes: bool) -> None:
     old = stack_of(1)
