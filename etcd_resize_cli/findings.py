@@ -14,10 +14,11 @@ from urllib.parse import urlsplit
 
 from etcd_resize.errors import REPAIR, REPLACE_ALL, Kind, Problem
 from etcd_resize.etcd import releases
+from etcd_resize.etcd.tuning import starts_slowly
 from etcd_resize.model.cluster import quorum
 from etcd_resize.model.instance import TERMINATED, UNTUNED
 from etcd_resize.planning.maintenance import NEARLY_FULL
-from etcd_resize.planning.rules import starts_slowly, volume_obstacle
+from etcd_resize.planning.rules import volume_obstacle
 from etcd_resize_cli.earlier import problems
 
 Report = Mapping[str, Any]

@@ -173,7 +173,7 @@ def state(
     ``listed``: the stack's members. ``serials``: those of the certificates that the members use. Raises Problem if a
     member of the list is not in the cluster.
     """
-    if missing := [desired.identity.name for desired in listed if view.at(desired.identity.peer_url) is None]:
+    if missing := [desired.name for desired in listed if view.at(desired.identity.peer_url) is None]:
         raise Problem(f"{', '.join(missing)} is not in the cluster, so its state cannot be made anew")
     held = {*protected}
     members = tuple(

@@ -359,9 +359,7 @@ class StoredState:
     def _rebuild_record(self, listed: DesiredMember) -> None:
         stored = self._settings()
         settings = settings_of(dict(stored.properties), stored.documents)
-        record = rebuilding.record(
-            listed.identity.name, self._instance(listed.instance), settings, stored.version
-        )
+        record = rebuilding.record(listed.name, self._instance(listed.instance), settings, stored.version)
         self._write(_record_key(listed), {**asdict(record), "answer": dict(record.answer)})
         self._look_again()
 

@@ -29,7 +29,7 @@ def while_changing(report: Report) -> Report:
 
 
 def has_no_access(report: Report) -> bool:
-    """Whether the cluster works, but does not accept the functions' user. So nobody knows how its members are."""
+    """Whether the cluster works, but does not accept the functions' user. So their health is unknown."""
     return report.get("state") == "degraded" and not report["members"]
 
 

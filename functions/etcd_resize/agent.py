@@ -90,7 +90,7 @@ _PEM = r"(?:-----BEGIN {0}-----\n[A-Za-z0-9+/=\n]+-----END {0}-----\n)+"
 
 
 class Agent:
-    """The real ``Talk``."""
+    """The functions' side of ``talk.sh``."""
 
     def ask(self, identities: Iterable[Identity]) -> Mapping[Identity, InstanceStatus]:
         """The status of each instance. All are asked at the same time. One that does not answer is silent."""

@@ -74,7 +74,7 @@ class CertificateAuthority:
         """
         managed = tuple(members)
         serials = dict(certificate for member in managed for certificate in member.certificates)
-        serials |= self.renewals(member.listed.identity for member in managed)
+        serials |= self.renewals(member.identity for member in managed)
         return _json({**self._stored, "revoked": _extended(self._revoked(), serials, self._clock.time())})
 
     def _inherit(self) -> dict[str, Any]:

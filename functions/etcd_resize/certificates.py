@@ -66,7 +66,7 @@ def _renew(stack: Stack) -> list[str]:
     if not (authority := stack.authority):
         return []
     authority.credentials(renew=True)
-    shown = _shown(services, (managed.listed.identity for managed in state.members))
+    shown = _shown(services, (managed.identity for managed in state.members))
     certificates = _renewed(authority, shown)
     # if a resize has begun, send nothing: removed members must get no new certificate
     if services.state_store.state(prefix)[1] != version:
@@ -80,15 +80,13 @@ def revoke(stack: Stack, gateway: Gateway, view: ClusterView) -> None:
 
     An instance that does not take the list now gets it within the hour.
     """
-    out = [managed for managed in stack.state.members if view.at(managed.listed.identity.peer_url) is None]
+    out = [managed for managed in stack.state.members if view.at(managed.identity.peer_url) is None]
     certificates = dict(certificate for managed in out for certificate in managed.certificates)
     services, authority = stack.services, stack.authority
     if not authority or not certificates:
         return
     try:
-        revoked = authority.revoke(
-            certificates | authority.renewals(managed.listed.identity for managed in out)
-        )
+        revoked = authority.revoke(certificates | authority.renewals(managed.identity for managed in out))
         members = [identity_of(stack.cluster, member) for member in view.members]
         _hand_out(services, revoked, _shown(services, members))
         gateway.publish(REVOKED_KEY, revoked)
@@ -205,14 +203,14 @@ def name_members(stack: Stack) -> bool:
     Such a member is one of release 0.2, or was down at the last update.
     """
     state, domain, authority = stack.state, stack.settings.domain, stack.authority
-    lacking = [managed.listed.identity for managed in state.members if managed.made_with["Domain"] != domain]
+    lacking = [managed.identity for managed in state.members if managed.made_with["Domain"] != domain]
     if not authority or not lacking:
         return True
     certificates = _renewed(authority, _shown(stack.services, lacking))
     named = _hand_out(stack.services, authority.revoked(), certificates) if certificates else []
     members = tuple(
         replace(managed, settings=tuple({**managed.made_with, "Domain": domain}.items()))
-        if managed.listed.identity in named
+        if managed.identity in named
         else managed
         for managed in state.members
     )

@@ -61,7 +61,7 @@ def find_members(stack: Stack, request: Request) -> None:
     except Missing:
         for managed in state.members:
             with suppress(Refused):  # it may be gone
-                services.instances.protect(managed.listed.instance)
+                services.instances.protect(managed.instance)
         raise
 
 
@@ -78,9 +78,7 @@ def delete_cluster(actions: Actions) -> None:
     stack.lock.write(replace(stack.state, deleting=True))
     protects = stack.settings.protect  # the stored state may lack a protection
     protected = [
-        managed.listed.instance
-        for managed in state.members
-        if managed.protected or (protects and managed.listed.instance)
+        managed.instance for managed in state.members if managed.protected or (protects and managed.instance)
     ]
     for instance in protected:
         stack.services.instances.unprotect(instance)
@@ -149,7 +147,7 @@ def _refuse_for_stopped(stack: Stack) -> None:
 
     An outage of EC2 does not keep anybody from deleting the stack, but a missing permission does.
     """
-    instances = [managed.listed.instance for managed in stack.state.members if managed.listed.instance]
+    instances = [managed.instance for managed in stack.state.members if managed.instance]
     try:
         states = {instance: stack.services.instances.condition(instance).state for instance in instances}
     except Forbidden as reason:
@@ -182,7 +180,7 @@ def _has_quorum(gateway: Gateway) -> bool:
     try:
         return gateway.view().has_quorum
     except Unreached:
-        return True  # nobody knows
+        return True  # unknown, and this is the safe answer
     except Retryable:
         return False
 
@@ -233,7 +231,7 @@ class ClusterEvent:
         try:
             view = self._stack.gateway(state).view()
         except Retryable:
-            return True  # nobody knows
+            return True  # unknown, and this is the safe answer
         return not view.has_quorum or any(not member.hosts & state.quotas.keys() for member in view.members)
 
     def reach_list(self) -> Answer:
@@ -283,7 +281,7 @@ class ClusterEvent:
         try:
             self.actions.loop(None).carry_out([Protect(desired.instance) for desired in leaving])
         except (Refused, Retryable) as problem:
-            names = ", ".join(desired.identity.name for desired in leaving)
+            names = ", ".join(desired.name for desired in leaving)
             raise Refused(f"{reason}; {names} may still vote", f"fix this, then run {REPAIR}") from problem
 
     @cached_property
@@ -341,7 +339,7 @@ class ClusterEvent:
             stabilization=self._settings.stabilization,
             protect=self._settings.protect,
             protected=frozenset(
-                managed.listed.instance for managed in state.members if managed.protected and not rejoins
+                managed.instance for managed in state.members if managed.protected and not rejoins
             ),
             # in a recovery, the members come back with the data that they had, even if it fills their quota
             quota=float("inf") if state.recovery.unfinished else self._smallest_quota,
@@ -423,8 +421,7 @@ class ClusterEvent:
             if self.actions.statuses.get(desired.identity, InstanceStatus("")).state == SILENT
         ]
         lines = [
-            (desired.identity.name, self._services.instances.last_line(desired.instance))
-            for desired in silent[:1]
+            (desired.name, self._services.instances.last_line(desired.instance)) for desired in silent[:1]
         ]
         return "".join(f"; the last line of {name}'s console is: {line}" for name, line in lines if line)
 
@@ -434,9 +431,7 @@ class ClusterEvent:
         self._stack.lock.write(
             replace(
                 state,
-                members=tuple(
-                    managed for managed in state.members if view.at(managed.listed.identity.peer_url)
-                ),
+                members=tuple(managed for managed in state.members if view.at(managed.identity.peer_url)),
                 accepted=(now, *(text for text in state.accepted if text != now))[:2],
                 answer=tuple(response.attributes(view).items()),
                 settled=True,

@@ -135,11 +135,11 @@ def _with_images(stack: Stack, observed: Observations) -> Observations:
 def _members_without_data(services: Services, observed: Observations) -> frozenset[Identity]:
     """The members of this stack that do not answer, and whose instances say that their data are gone."""
     silent = [
-        managed.listed.identity
+        managed.identity
         for managed in observed.state.members
         if not (
             observed.view
-            and (member := observed.view.at(managed.listed.identity.peer_url))
+            and (member := observed.view.at(managed.identity.peer_url))
             and member.health.reachable
         )
     ]

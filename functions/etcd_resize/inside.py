@@ -1,6 +1,6 @@
 """The function ``Inside``, the only one in the VPC: it talks to etcd and to instances for the other functions.
 
-They invoke it by way of ``remote``. It decides nothing. A snapshot is too large for an answer, so it is copied here.
+They invoke it through ``services``. It decides nothing. A snapshot is too large for an answer, so it is copied here.
 """
 
 from __future__ import annotations
@@ -136,7 +136,7 @@ class Inside:
     _last_view: ClusterView | None = None
 
     def answer(self, event: Event) -> dict[str, Any]:
-        """The answer to an event of ``invoking``, as JSON. Errors are a part of it."""
+        """The answer to an event of ``services.Members``, as JSON. Errors are a part of it."""
         answered: dict[str, Any]
         try:
             answered = {"answer": self._do(event)}

@@ -16,7 +16,8 @@ from etcd_resize.errors import EtcdResizeError, GaveUp, InvalidRequest, Refused,
 from etcd_resize.model.cluster import ClusterView, User
 from etcd_resize.model.steps import Defragment, Disarm, Plan, Snapshot
 from etcd_resize.planning import maintenance, users
-from etcd_resize.planning.rules import BY_CERTIFICATE, Progress
+from etcd_resize.planning.rules import Progress
+from etcd_resize.planning.users import BY_CERTIFICATE
 from etcd_resize.services import Answer, Gateway, budget_of, real_services
 from etcd_resize.stack import Stack
 from etcd_resize.steps import Loop
@@ -212,7 +213,7 @@ def enable_authentication(of: Maintained) -> Answer:
             "authentication is disabled again, because the functions were refused"
         ) from problem
     of.stack.services.clock.sleep(LOGIN_SECONDS)
-    with suppress(Retryable):  # nobody knows its password
+    with suppress(Retryable):  # its password is random, and is not kept
         of.gateway.auth(("UserDelete", {"name": RESCUER}))
     return {"Authentication": "enabled"}
 

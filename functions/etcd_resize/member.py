@@ -14,10 +14,10 @@ from etcd_resize.cloudformation.request import MemberProperties, Request, Settin
 from etcd_resize.errors import InvalidRequest, Missing, Refused
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.releases import of_machine
+from etcd_resize.etcd.tuning import client_settings, log_settings
 from etcd_resize.model.cluster import Identity, metrics_url
 from etcd_resize.model.instance import PROGRAMS, ROOT_DEVICE, EtcdSource, MemberSpec, Release
 from etcd_resize.model.records import MemberRecord, cluster_token
-from etcd_resize.planning.rules import client_settings, log_settings
 from etcd_resize.services import Answer, Services
 from etcd_resize.stack import Stack, record_key
 
@@ -72,7 +72,7 @@ def handle(services: Services, request: Request) -> Answer:
         return {"RootDevice": ROOT_DEVICE, **dict(record.answer)}  # release 0.2 did not answer it
     stack = Stack(services, properties.settings)
     state = stack.state
-    stays = properties.identity in {previous, *(managed.listed.identity for managed in state.members)}
+    stays = properties.identity in {previous, *(managed.identity for managed in state.members)}
     if request.action == "Update" and stays and not (record and record.answer):
         raise Missing(record_key(properties.identity))  # other UserData would restart its instance
     return _create(stack, request, properties)

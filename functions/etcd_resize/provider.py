@@ -112,7 +112,7 @@ class _Helper(CfnResource):
 
         def send(url: str, answer: dict[str, object], _: object) -> None:
             if not response.send(url, answer | whole, lambda: remaining() / 1000):
-                self.unanswered = Unfinished("CloudFormation could not be told")
+                self.unanswered = Unfinished("CloudFormation did not get the answer")
 
         super()._send(status, reason, send)  # type: ignore[misc]
 

@@ -193,9 +193,9 @@ class _Recovery:
         """The members that have data of the cluster, by name. That of one that missed a restore was discarded."""
         discarded = self._before.recovery.discarded if self._before.cluster_id else ()
         return {
-            managed.listed.identity.name: managed.listed
+            managed.name: managed.listed
             for managed in remains.answering
-            if managed.listed.identity.address not in discarded
+            if managed.identity.address not in discarded
             and (status.revision if (status := remains.status(managed)).resting else status.joined)
         }
 
@@ -254,9 +254,7 @@ class _Recovery:
             take(self._stack, self._gateway(), snapshot_source(view), "last-")
         elif works:
             running = (managed for managed in remains.answering if not remains.status(managed).resting)
-            last = replace(
-                last, paused=tuple({*last.paused, *(managed.listed.instance for managed in running)})
-            )
+            last = replace(last, paused=tuple({*last.paused, *(managed.instance for managed in running)}))
         # nothing of this snapshot has begun yet, even if the last recovery was from the same one
         begun = replace(last, restoration=None, run=self._asked.run, unfinished=True)
         self._write(replace(lock.state, recovery=begun, settled=False))
@@ -306,12 +304,12 @@ class _Recovery:
         stopped = [
             managed
             for managed in remains.members
-            if managed.listed.instance in self._stopped and not remains.is_off(managed)
+            if managed.instance in self._stopped and not remains.is_off(managed)
         ]
         rest = all(remains.status(managed).resting or remains.is_off(managed) for managed in remains.members)
         if lock.state.recovery.number != before.recovery.number and (lock.state.cluster_id or not rest):
             return False  # one of them may have begun
-        if any(managed.listed.identity.name in remains.older for managed in stopped):
+        if any(managed.name in remains.older for managed in stopped):
             return False
         for managed in sorted(stopped, key=lambda managed: remains.status(managed).state == SILENT):
             lock.check()
@@ -460,8 +458,8 @@ class _Recovery:
 
     def _remains(self, state: State) -> Remains:
         members, instances = state.members, self._services.instances
-        statuses = self._services.members.ask(managed.listed.identity for managed in members)
-        silent = [managed.listed for managed in members if statuses[managed.listed.identity].state == SILENT]
+        statuses = self._services.members.ask(managed.identity for managed in members)
+        silent = [managed.listed for managed in members if statuses[managed.identity].state == SILENT]
         return Remains(
             members,
             statuses,
@@ -520,7 +518,7 @@ class _Recovery:
 
     def _absent(self, view: ClusterView | None) -> str:
         """The names of the stack's members that are not in the cluster, or are not healthy."""
-        members = [managed.listed.identity for managed in self._stack.state.members]
+        members = [managed.identity for managed in self._stack.state.members]
         seen = {identity: view and view.at(identity.peer_url) for identity in members}
         return ", ".join(
             sorted(

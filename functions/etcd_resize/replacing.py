@@ -92,7 +92,7 @@ def heal(stack: Stack, report: Report, patience: float, *, read_only: bool = Fal
         ending = tuple(
             Problem(
                 "instance",
-                f"AWS stops {desired.instance}, the instance of {desired.identity.name}, on {ends}",
+                f"AWS stops {desired.instance}, the instance of {desired.name}, on {ends}",
             )
             for desired in desired_members
             if (ends := healing.instances[desired.instance].ends)
@@ -109,7 +109,7 @@ def _begin(stack: Stack, step: Step, healing: HealingState) -> None:
     elif isinstance(step, Reboot):
         stack.services.instances.reboot(step.listed.instance)
     elif isinstance(step, Replace):
-        name = step.listed.identity.name
+        name = step.listed.name
         changed = automatic_replacement(stack, healing.stack, int(name.rpartition("-")[2]))
         stack.services.stacks.update(stack.name, changed, f"heal-{name}-{healing.now:.0f}")
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from etcd_resize.cloudformation import response
 from etcd_resize.errors import REPAIR, REPLACE_ALL, Kind, Problem
+from etcd_resize.etcd.tuning import starts_slowly
 from etcd_resize.model.cluster import (
     CORRUPT,
     LATE,
@@ -27,7 +28,7 @@ from etcd_resize.model.records import Checked, Copied, ManagedMember, State
 from etcd_resize.model.steps import Step, Wait
 from etcd_resize.planning.maintenance import NEARLY_FULL
 from etcd_resize.planning.replacing import is_newer
-from etcd_resize.planning.rules import labels, starts_slowly
+from etcd_resize.planning.rules import labels
 
 HEALTHY, DEGRADED, UNAVAILABLE = "healthy", "degraded", "unavailable"
 DAY_SECONDS = 86400.0
@@ -144,7 +145,7 @@ class Activity:
 class Report:
     """The health of a cluster, at one moment.
 
-    During a resize, ``ghosts`` and ``strays`` can contain the member that joins or leaves.
+    During a resize, ``unlisted`` and ``absent`` can contain the member that joins or leaves.
     """
 
     observed: Observations
@@ -155,9 +156,9 @@ class Report:
     own_members: int
     """Number of ``members`` that belong to this stack, by the stored state."""
     members: tuple[MemberReport, ...]
-    ghosts: tuple[Member, ...]
+    unlisted: tuple[Member, ...]
     """Members of this stack that are in the cluster, but not in the last list of members."""
-    strays: tuple[DesiredMember, ...]
+    absent: tuple[DesiredMember, ...]
     """Members that are in the stored state, but not in the cluster."""
     snapshot_used: float | None
     """Age of the newest snapshot, or else of the cluster, divided by the maximum age; None without a maximum."""
@@ -251,23 +252,23 @@ def judge(observed: Observations) -> Report:
     size = observed.size or len(state.accepted[0])
     members = tuple(_member(member, observed, view) for member in view.members) if view else ()
     own = [(seen.member, managed) for seen in members if (managed := _managed_member(state, seen.member))]
-    ghosts = tuple(member for member, managed in own if str(managed.listed) not in state.accepted[0])
+    unlisted = tuple(member for member, managed in own if str(managed.listed) not in state.accepted[0])
     listed = (managed.listed for managed in state.members)
-    strays = tuple(own for own in listed if view and view.has_quorum and not view.at(own.identity.peer_url))
+    absent = tuple(own for own in listed if view and view.has_quorum and not view.at(own.identity.peer_url))
     problems = [*_lost(observed), *_problems(observed, members)]
-    for ghost in ghosts:
-        text = f"{ghost.label} is in the cluster, and no stack knows it"
-        problems.append(Problem("ghost", text, member=hex_id(ghost.id)))
-    for stray in strays:
-        text = f"{_place(stray)} should be in the cluster, and is not"
-        problems.append(Problem("stray", text, member=stray.identity.name))
+    for leftover in unlisted:
+        text = f"{leftover.label} is in the cluster, and no stack knows it"
+        problems.append(Problem("ghost", text, member=hex_id(leftover.id)))
+    for missing in absent:
+        text = f"{_place(missing)} should be in the cluster, and is not"
+        problems.append(Problem("stray", text, member=missing.name))
     problems += filter(None, [observed.problem])
     if not problems and len(own) != size:
         problems = [Problem("size", f"{size} members are wanted, and {len(own)} are there")]
     serves = view.has_quorum if view else observed.locked_out
     verdict = UNAVAILABLE if not serves else DEGRADED if problems else HEALTHY
     used, warnings = _snapshot_used(observed), tuple(_warnings(members, observed))
-    return Report(observed, verdict, size, len(own), members, ghosts, strays, used, (*problems,), warnings)
+    return Report(observed, verdict, size, len(own), members, unlisted, absent, used, (*problems,), warnings)
 
 
 def _own_days(observed: Observations) -> float | None:
@@ -278,7 +279,7 @@ def _member(member: Member, observed: Observations, view: ClusterView) -> Member
     health = member.health
     managed, tried = _managed_member(observed.state, member), observed.tried.get(member.id, Tried(member.id))
     problem = health.problem or tried.problem
-    if data_gone := bool(managed and managed.listed.identity in observed.gone):
+    if data_gone := bool(managed and managed.identity in observed.gone):
         problem = "its data is gone, so etcd does not start: mount the volume again, or replace the member"
     furthest = max(member.health.applied - member.health.pending for member in view.members)
     image = managed.image if managed else ""
@@ -302,13 +303,11 @@ def _member(member: Member, observed: Observations, view: ClusterView) -> Member
 
 def _managed_member(state: State, member: Member) -> ManagedMember | None:
     """The member in the stored state; None if it is not of this stack."""
-    return next(
-        (managed for managed in state.members if managed.listed.identity.address in member.hosts), None
-    )
+    return next((managed for managed in state.members if managed.identity.address in member.hosts), None)
 
 
-def _place(stray: DesiredMember) -> str:
-    return f"{stray.identity.name} at {stray.identity.address} on {stray.instance}"
+def _place(missing: DesiredMember) -> str:
+    return f"{missing.name} at {missing.identity.address} on {missing.instance}"
 
 
 def _warnings(members: Sequence[MemberReport], observed: Observations) -> Iterable[Problem]:
@@ -325,7 +324,7 @@ def _warnings(members: Sequence[MemberReport], observed: Observations) -> Iterab
     if full:
         text = f"the quota of {labels(member.member for member in full)} is smaller than QuotaBackendBytes"
         yield Problem("outdated", text, "replace all members", REPLACE_ALL)
-    own = {managed.listed.identity.name: managed for managed in observed.state.members}
+    own = {managed.name: managed for managed in observed.state.members}
     if slow := [
         name for name, it in own.items() if starts_slowly(it.made_with.get("InstanceType", ""), it.quota)
     ]:
@@ -435,8 +434,8 @@ def as_data(report: Report) -> dict[str, Any]:
         "elected": _elected(view) if view else "",
         "managed": [_managed_data(managed) for managed in observed.state.members],
         "alarms": list(view.alarms if view else ()),
-        "ghosts": [ghost.label for ghost in report.ghosts],
-        "strays": [*map(_place, report.strays)],
+        "ghosts": [leftover.label for leftover in report.unlisted],
+        "strays": [*map(_place, report.absent)],
         "snapshot_age": observed.age(observed.snapshot_at),
         "snapshot_used": report.snapshot_used,
         "copy_age": observed.copy_age,
@@ -462,11 +461,11 @@ def _elected(view: ClusterView) -> str:
 
 def _managed_data(managed: ManagedMember) -> dict[str, Any]:
     """A member of the stack by its stored state. It is also known if no member answers."""
-    identity = managed.listed.identity
+    identity = managed.identity
     return {
         "name": identity.name,
         "address": identity.address,
-        "instance": managed.listed.instance,
+        "instance": managed.instance,
         "quota": managed.quota,
     }
 
@@ -554,7 +553,7 @@ def _of_the_cluster(report: Report) -> Iterator[Metric]:
         "MembersUnhealthy", "Count", sum(not member.healthy for member in members) if view else report.size
     )
     yield Metric("MembersOff", "Count", abs(report.size - report.own_members) if view else 0)
-    yield Metric("Ghosts", "Count", len(report.ghosts))
+    yield Metric("Ghosts", "Count", len(report.unlisted))
     yield Metric("EtcdAlarms", "Count", len(view.alarms) if view else 0)
     if members:
         yield Metric("QuotaUsed", "Percent", max(member.quota_used for member in members) * 100)

@@ -15,7 +15,8 @@ from etcd_resize.model.instance import Restoration
 from etcd_resize.model.outlook import Source, Survey
 from etcd_resize.model.records import Recovery
 from etcd_resize.planning.anew import competing, ranked, time_of
-from etcd_resize.planning.rules import login_obstacle, quota_obstacle
+from etcd_resize.planning.rules import quota_obstacle
+from etcd_resize.planning.users import login_obstacle
 from etcd_resize.services import Services
 
 BCRYPT_BYTES = 72

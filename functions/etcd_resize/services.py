@@ -225,7 +225,7 @@ class Gateway:
         self._change("defragment", seconds=DEFRAGMENT_SECONDS, member=member)
 
     def copy(self, cluster: str, begin: str, source: Member, *, comparable: bool) -> str:
-        """Copy the data of ``source`` into the bucket, see ``operations.copy``; the URI of the snapshot."""
+        """Copy the data of ``source`` into the bucket, see ``inside.copy``; the URI of the snapshot."""
         arguments = {"cluster": cluster, "begin": begin, "source": source, "comparable": comparable}
         return str(self._change("copy", seconds=COPY_SECONDS, **arguments))
 

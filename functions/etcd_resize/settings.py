@@ -28,6 +28,7 @@ from etcd_resize.model.instance import Archives, Image, MemberSpec
 from etcd_resize.model.records import KeptSettings, LockRecord, Markers, State, child_of, stack_name
 from etcd_resize.model.steps import Plan
 from etcd_resize.planning import v2_api
+from etcd_resize.planning.advertised import dns_names
 from etcd_resize.planning.replacing import (
     all_at_once,
     first_markers,
@@ -41,7 +42,6 @@ from etcd_resize.planning.rules import (
     Change,
     Progress,
     forgotten,
-    names,
     plan_look,
     volume_obstacle,
 )
@@ -464,7 +464,7 @@ def _check_tls(settings: Settings, state: State, adopted: str) -> None:
             f"the members have certificates of the authority at {adopted}",
             "set ExistingTlsBucketKey and ExistingEndpoints again",
         )
-    speaks = {managed.listed.identity.tls for managed in state.members}
+    speaks = {managed.identity.tls for managed in state.members}
     if speaks and speaks != {settings.trust is not None}:
         current = "on" if True in speaks else "off"
         raise Refused("Tls cannot be changed", f"set Tls={current} again, or create a new cluster")
@@ -513,7 +513,8 @@ def _look(stack: Stack, state: State, budget: float, *, alone: bool, changes: bo
     resolves = cache(lambda name: name in hosts or services.members.resolves(name))
 
     def plan(view: ClusterView, _: Progress) -> Plan:
-        return plan_look(view, change, {name for name in names(view, change) if not resolves(name)})
+        names = () if change.own_members else dns_names(view)
+        return plan_look(view, change, {name for name in names if not resolves(name)})
 
     patience = min(budget, HEALTH_PATIENCE, settings.timeout)
     gateway = stack.gateway(state, renew=True)

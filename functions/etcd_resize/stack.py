@@ -148,9 +148,7 @@ class Stack:
         """
         state, store = self.read(), self.services.state_store
         lacking = [
-            record_key(member.listed.identity)
-            for member in state.members
-            if not store.member(member.listed.identity)
+            record_key(member.identity) for member in state.members if not store.member(member.identity)
         ]
         if lacking := [*self._lacking(AUTHORITY), *lacking]:
             raise Missing(*lacking)

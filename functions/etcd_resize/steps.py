@@ -432,7 +432,7 @@ class Actions:
         change(instance)
         state = self.stack.state
         members = (
-            replace(managed, protected=protected) if managed.listed.instance == instance else managed
+            replace(managed, protected=protected) if managed.instance == instance else managed
             for managed in state.members
         )
         self.stack.lock.write(replace(state, members=tuple(members)))

@@ -76,8 +76,8 @@ def with_instances(state: State, listed: Iterable[DesiredMember]) -> State:
     by_identity = {desired.identity: desired for desired in listed}
     members = tuple(
         managed
-        if managed.listed.instance
-        else replace(managed, listed=by_identity.get(managed.listed.identity, managed.listed))
+        if managed.instance
+        else replace(managed, listed=by_identity.get(managed.identity, managed.listed))
         for managed in state.members
     )
     return replace(state, members=members)

@@ -1,7 +1,7 @@
 """A client for each endpoint of a cluster, to write and to read through this one member.
 
 Each endpoint has its own channel, so the answers of two members are never mixed. The caller chooses the endpoint. For
-changes of the membership, see ``etcd_resize.members.etcd``.
+changes of the membership, see ``etcd_resize.etcd.client``.
 """
 
 from __future__ import annotations

@@ -89,7 +89,7 @@ def test_the_record_and_the_state_that_are_made_anew_are_those_that_were_lost() 
     settings = settings_of(dict(world.bucket.kept_settings[events.PREFIX].properties))
     records = {}
     for member in before.members:
-        known_as = services.state_store.member(member.listed.identity)
+        known_as = services.state_store.member(member.identity)
         assert known_as
         had = dict(known_as.answer)
         shown = Instance(
@@ -101,15 +101,13 @@ def test_the_record_and_the_state_that_are_made_anew_are_those_that_were_lost() 
             had["UserData"],
             protected=True,
         )
-        rebuilt = record(member.listed.identity.name, shown, settings, "")
+        rebuilt = record(member.name, shown, settings, "")
         assert dict(rebuilt.answer) == had
         tuned = {"QuotaBackendBytes", "HeartbeatMilliseconds", "ImageId"}
         assert {setting for setting in known_as.settings if setting[0] in tuned} <= {*rebuilt.settings}
         records[member.listed] = rebuilt.settings
     statuses = services.members.ask(records_of(before.members))
-    serials = {
-        member.listed: serial(statuses[member.listed.identity].certificate) for member in before.members
-    }
+    serials = {member.listed: serial(statuses[member.identity].certificate) for member in before.members}
     view = services.members.connect(before.endpoints, None, None).view()
     rebuilt_state = state(before.stack_id, [*records], records, [*records], serials, view)
     assert (rebuilt_state.cluster_id, rebuilt_state.accepted, rebuilt_state.answer) == (
@@ -200,7 +198,7 @@ def test_delete_promises_no_snapshot_of_a_stack_that_was_never_created(
 
 
 def records_of(members: Any) -> list[Any]:
-    return [member.listed.identity for member in members]
+    return [member.identity for member in members]
 
 
 def test_an_entry_of_the_stack_s_list_is_read_as_it_is_written() -> None:

@@ -182,7 +182,7 @@ def test_an_answer_that_is_refused_at_first_is_told_once(answers: Answers, run: 
     assert [answer["Status"] for answer in answers.taken] == ["SUCCESS"]
 
 
-UNTOLD = "CloudFormation could not be told"
+UNTOLD = "CloudFormation did not get the answer"
 """The function raises an error with this text, and Lambda runs the event again."""
 
 

@@ -66,10 +66,7 @@ class Watched(FakeStack):
         """Change what the stored state says of a member."""
         members = self.bucket.states[PREFIX][0].members
         self.change_state(
-            members=tuple(
-                replace(member, **changes) if member.listed.identity.name == name else member
-                for member in members
-            )
+            members=tuple(replace(member, **changes) if member.name == name else member for member in members)
         )
 
 

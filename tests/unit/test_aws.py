@@ -279,7 +279,7 @@ def test_stored_state_of_release_0_2_is_read(bucket: Bucket, s3: Stubber) -> Non
     state = takeover.earlier_state("etcd", STACK, records)
     (managed,) = state.members
     assert (state.cluster_id, state.has_data, managed.listed, managed.protected) == (7, True, ENTRY, True)
-    assert (managed.listed.identity.tls, managed.certificates) == (True, (("ab", 2000.5),))
+    assert (managed.identity.tls, managed.certificates) == (True, (("ab", 2000.5),))
     assert dict(managed.settings)["QuotaBackendBytes"] == "100000000"
     reads("etcd/members/etcd-1@10.0.0.5.json", member)
     answered = bucket.member(MEMBER)

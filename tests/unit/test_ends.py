@@ -133,7 +133,7 @@ def test_members_with_a_small_quota_stay_out_of_a_larger_cluster() -> None:
     members = [*world.etcd.members]
     report = health.examine(world.stack())
     assert report
-    assert len(report.ghosts) == 3
+    assert len(report.unlisted) == 3
     refused = world.deploy(4)
     assert "increase it for all members" in refused.reason
     assert "start 4" not in world.story

@@ -118,7 +118,7 @@ def test_undelivered_response_is_sent_by_next_attempt(aws: Lambda) -> None:
     members = aws.world.grown(1)
     sent = listed([*members, aws.world.launch("etcd-2")])
     aws.deaf = True
-    with pytest.raises(Unfinished, match="CloudFormation could not be told"):
+    with pytest.raises(Unfinished, match="CloudFormation did not get the answer"):
         aws.run(sent)
     assert aws.world.names() == ["etcd-1", "etcd-2"]
     aws.deaf = False

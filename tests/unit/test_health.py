@@ -148,12 +148,12 @@ def test_an_instance_whose_member_is_out_is_a_stray(world: Watched) -> None:
     gateway.remove(world.etcd.members[2])
     assert as_data(world.report())["strays"] == ["etcd-3 at 10.0.0.4 on i-00000000000000003"]
     world.send(world.list[:2], "shrink")
-    assert world.report().strays == ()
+    assert world.report().absent == ()
 
 
 def test_members_of_others_are_in_the_report_and_do_not_count_as_ours() -> None:
     report = Watched(1, existing={"m1": "10.9.0.1", "m2": "10.9.0.2"}).report()
-    assert (report.state, report.own_members, len(report.members), report.ghosts) == ("healthy", 1, 3, ())
+    assert (report.state, report.own_members, len(report.members), report.unlisted) == ("healthy", 1, 3, ())
 
 
 def test_fewer_members_than_wanted_is_a_degraded_cluster(world: Watched) -> None:

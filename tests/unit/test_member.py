@@ -104,7 +104,7 @@ def test_a_rollback_to_a_member_whose_record_was_deleted_gives_its_instance_no_o
     world = FakeStack()
     world.resize(1)
     (member,) = world.bucket.states[events.PREFIX][0].members
-    old = member.listed.identity
+    old = member.identity
     new = world.identity("etcd-1")
     world.member(new, "Update", old)
     del world.bucket.members[str(old)]

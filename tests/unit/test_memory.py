@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
+from etcd_resize.etcd.tuning import CATCH_UP, SNAPSHOTS, log_settings, starts_slowly
 from etcd_resize.health import examine
 from etcd_resize.model.instance import UNTUNED
-from etcd_resize.planning.rules import CATCH_UP, SNAPSHOTS, log_settings, starts_slowly
 from tests.support.events import PREFIX
 from tests.support.fake_stack import FakeStack
 from tests.support.troubles import texts

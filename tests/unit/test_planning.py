@@ -539,7 +539,7 @@ def test_a_newcomer_whose_member_somebody_has_removed_is_told_again() -> None:
     observed = Observed(cluster(member(1)), statuses)
     order, *_ = plan_list(goal, observed, FRESH).steps
     assert isinstance(order, Order)
-    waiting = Progress(ordered=frozenset({order}), waited_for="knock", waited=UNSTARTED_SECONDS)
+    waiting = Progress(ordered=frozenset({order}), waited_for="unreachable", waited=UNSTARTED_SECONDS)
     assert plan_list(goal, observed, waiting).steps == (order,)
 
 

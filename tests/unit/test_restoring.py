@@ -6,7 +6,8 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.model.instance import Restoration
-from etcd_resize.planning.rules import forgotten, login_obstacle
+from etcd_resize.planning.rules import forgotten
+from etcd_resize.planning.users import login_obstacle
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_stack import FakeStack
 

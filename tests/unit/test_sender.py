@@ -71,7 +71,7 @@ def test_believes_a_refusal_at_last(
     other = Other(clock, status)
     assert not send(other, monkeypatch)
     assert len(other.patience) == response.REFUSALS
-    assert f"CloudFormation could not be told: HTTP status {status} (5 tries)" in caplog.text
+    assert f"CloudFormation did not get the answer: HTTP status {status} (5 tries)" in caplog.text
 
 
 @pytest.mark.parametrize("takes", [0.0, 60.0])
@@ -95,7 +95,7 @@ def test_an_error_that_quotes_the_url_is_not_quoted(
     clock: FakeClock, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     assert not send(Other(clock, InvalidURL(URL)), monkeypatch)
-    assert "could not be told: InvalidURL" in caplog.text
+    assert "did not get the answer: InvalidURL" in caplog.text
 
 
 @pytest.mark.parametrize(

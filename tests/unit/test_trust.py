@@ -42,7 +42,7 @@ def stored(world: FakeStack, name: str) -> dict[str, Any]:
 def serials(world: FakeStack) -> dict[str, str]:
     """The serial numbers of the members' certificates, by the member's name."""
     state, _ = world.bucket.state("etcd/stacks/etcd")
-    return {member.listed.identity.name: member.certificates[-1][0] for member in state.members}
+    return {member.name: member.certificates[-1][0] for member in state.members}
 
 
 @pytest.mark.parametrize("dialect", RENDERERS)

@@ -49,7 +49,7 @@ class Instances:
 
     def confirm(self, listed: DesiredMember, stack_id: str) -> None:
         """Raise Refused unless the instance has this address, and a stack nested in ``stack_id`` has created it."""
-        name, instance = listed.identity.name, listed.instance
+        name, instance = listed.name, listed.instance
         response = call_aws(
             f"look up the instance {instance}",
             lambda: self._ec2.describe_instances(InstanceIds=[instance])["Reservations"],

@@ -45,7 +45,9 @@ class Function:
         except ClientError as problem:
             raise self._refusal(problem) from problem
         except (ConnectTimeoutError, EndpointConnectionError) as problem:
-            raise Unreached(f"cannot reach Lambda ({type(problem).__name__})", LATER) from problem
+            raise Unreached(
+                f"cannot invoke the function inside the VPC ({type(problem).__name__})", LATER
+            ) from problem
         except BotoCoreError as problem:
             raise Unanswered(f"{self._name} gave no answer ({type(problem).__name__})") from problem
         if "FunctionError" in answer:

@@ -87,7 +87,7 @@ def members(value: Any) -> tuple[DesiredMember, ...]:
     listed = tuple(parsed for text in fit if (parsed := DesiredMember.parse(text)))
     if not listed or len(listed) < len(texts):
         raise ValueError("must be a list of members like etcd-1@10.0.0.5/i-0123456789abcdef0")
-    if len({desired.identity.name for desired in listed}) < len(listed):
+    if len({desired.name for desired in listed}) < len(listed):
         raise ValueError("has the same member twice")
     return listed
 

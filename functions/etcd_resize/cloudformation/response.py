@@ -148,14 +148,14 @@ def send(
         problem = problem or f"HTTP status {status}"
         if refusals >= REFUSALS or remaining() - SPARE_SECONDS <= pause:
             logger.error(
-                "CloudFormation could not be told: %s (%d tries). It waits for %s of %s until ServiceTimeout.",
+                "CloudFormation did not get the answer: %s (%d tries). It waits for %s of %s until ServiceTimeout.",
                 problem,
                 tries,
                 answer.get("Status"),
                 answer.get("LogicalResourceId"),
             )
             return False
-        logger.warning("CloudFormation could not be told yet: %s", problem)
+        logger.warning("CloudFormation did not get the answer yet: %s", problem)
         sleep(pause)
         pause = min(2 * pause, LONGEST_PAUSE)
 
@@ -226,7 +226,7 @@ def outdated(state: State, attributes: Mapping[str, str]) -> str:
         made_with = managed.made_with
         other = [name for name, value in attributes.items() if made_with.get(name, value) != value]
         if other:
-            behind.append(f"{managed.listed.identity.name} ({', '.join(other)})")
+            behind.append(f"{managed.name} ({', '.join(other)})")
     return "; ".join(behind) or "none"
 
 
@@ -236,7 +236,7 @@ def by_name(state: State, domain: str) -> str:
     A client gets each member's name, so that it can try another one. A single member gets the name of the cluster,
     which later leads to all members. Members of other stacks have only addresses.
     """
-    members = {managed.listed.identity.client_url: managed.listed.identity for managed in state.members}
+    members = {managed.identity.client_url: managed.identity for managed in state.members}
     urls = dict(state.answer).get("Endpoints", "").split(",")
 
     def named(url: str) -> str:

@@ -97,7 +97,12 @@ class DesiredMember:
     instance: str
 
     def __str__(self) -> str:
-        return f"{self.identity.name}@{self.identity.address}/{self.instance}"
+        return f"{self.name}@{self.identity.address}/{self.instance}"
+
+    @property
+    def name(self) -> str:
+        """Its name in etcd."""
+        return self.identity.name
 
     @classmethod
     def parse(cls, text: str) -> DesiredMember | None:

@@ -14,7 +14,7 @@ from functools import cache
 from types import UnionType
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
-from etcd_resize.model.cluster import DesiredMember
+from etcd_resize.model.cluster import DesiredMember, Identity
 from etcd_resize.model.instance import OPTIONAL, ROOT_DEVICE, UNTUNED, Archives, Restoration
 
 _T = TypeVar("_T")
@@ -180,6 +180,21 @@ class ManagedMember:
     """Settings of the instance, by property."""
 
     @property
+    def identity(self) -> Identity:
+        """Its cluster, name and address."""
+        return self.listed.identity
+
+    @property
+    def name(self) -> str:
+        """Its name in etcd."""
+        return self.listed.name
+
+    @property
+    def instance(self) -> str:
+        """The ID of its instance."""
+        return self.listed.instance
+
+    @property
     def made_with(self) -> dict[str, str]:
         """The settings of its instance. Those that an older release did not know are empty, or etcd's defaults."""
         return {"Domain": "", "Release": "", **OPTIONAL, **dict(self.settings)}
@@ -277,7 +292,7 @@ class State:
     @property
     def endpoints(self) -> tuple[str, ...]:
         """Client URLs of the members that the function has added."""
-        return tuple(managed.listed.identity.client_url for managed in self.members)
+        return tuple(managed.identity.client_url for managed in self.members)
 
     @property
     def others(self) -> tuple[str, ...]:
@@ -288,7 +303,7 @@ class State:
     @property
     def quotas(self) -> dict[str, int]:
         """Bytes that the databases of these members may have, by the member's address."""
-        return {managed.listed.identity.address: managed.quota for managed in self.members}
+        return {managed.identity.address: managed.quota for managed in self.members}
 
     @property
     def begins_anew(self) -> bool:
@@ -307,9 +322,7 @@ class State:
 
     def with_member(self, member: ManagedMember) -> State:
         """The same state with this member. It replaces an older entry with the same identity."""
-        unchanged = tuple(
-            managed for managed in self.members if managed.listed.identity != member.listed.identity
-        )
+        unchanged = tuple(managed for managed in self.members if managed.identity != member.identity)
         return replace(self, members=(*unchanged, member))
 
 

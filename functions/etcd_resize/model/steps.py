@@ -72,7 +72,7 @@ class Order:
     """Whether the plan still waits for other instances. Their timeout then continues."""
 
     def __str__(self) -> str:
-        return f"tell {self.listed.identity.name} to {'start' if self.state == 'new' else 'join'} the cluster"
+        return f"tell {self.listed.name} to {'start' if self.state == 'new' else 'join'} the cluster"
 
 
 @dataclass(frozen=True)
@@ -82,7 +82,7 @@ class Rest:
     listed: DesiredMember
 
     def __str__(self) -> str:
-        return f"stop the etcd of {self.listed.identity.name}"
+        return f"stop the etcd of {self.listed.name}"
 
 
 @dataclass(frozen=True)
@@ -102,7 +102,7 @@ class StartEtcd:
     listed: DesiredMember
 
     def __str__(self) -> str:
-        return f"start the etcd of {self.listed.identity.name}"
+        return f"start the etcd of {self.listed.name}"
 
 
 @dataclass(frozen=True)
@@ -223,7 +223,7 @@ class Start:
     listed: DesiredMember
 
     def __str__(self) -> str:
-        return f"start {self.listed.instance}, the instance of {self.listed.identity.name}"
+        return f"start {self.listed.instance}, the instance of {self.listed.name}"
 
 
 @dataclass(frozen=True)
@@ -233,7 +233,7 @@ class Reboot:
     listed: DesiredMember
 
     def __str__(self) -> str:
-        return f"restart {self.listed.instance}, the instance of {self.listed.identity.name}"
+        return f"restart {self.listed.instance}, the instance of {self.listed.name}"
 
 
 @dataclass(frozen=True)
@@ -243,7 +243,7 @@ class Replace:
     listed: DesiredMember
 
     def __str__(self) -> str:
-        return f"replace {self.listed.identity.name}"
+        return f"replace {self.listed.name}"
 
 
 @dataclass(frozen=True)

@@ -36,11 +36,11 @@ class Remains:
 
     def status(self, managed: ManagedMember) -> InstanceStatus:
         """The status of the member's instance."""
-        return self.statuses.get(managed.listed.identity, InstanceStatus())
+        return self.statuses.get(managed.identity, InstanceStatus())
 
     def is_off(self, managed: ManagedMember) -> bool:
         """Whether its instance is stopped or terminated."""
-        return self.states.get(managed.listed.instance) in OFF
+        return self.states.get(managed.instance) in OFF
 
     @property
     def answering(self) -> list[ManagedMember]:
@@ -50,14 +50,12 @@ class Remains:
     @property
     def older(self) -> tuple[str, ...]:
         """The names of those among them that can neither upload their data nor wake."""
-        return tuple(
-            managed.listed.identity.name for managed in self.answering if not self.status(managed).upload
-        )
+        return tuple(managed.name for managed in self.answering if not self.status(managed).upload)
 
 
 def keeps_quorum(view: ClusterView, remains: Remains) -> bool:
     """Whether the cluster has a quorum, also when the command has stopped the instances that do not answer."""
-    hosts = {managed.listed.identity.address for managed in remains.answering}
+    hosts = {managed.identity.address for managed in remains.answering}
     staying = [member for member in view.voters if member.health.serving and member.hosts & hosts]
     return len(staying) >= quorum(len(view.voters))
 
@@ -94,20 +92,20 @@ def _obstacles(remains: Remains, running: Iterable[ManagedMember]) -> Iterable[S
     if obstacle := release_obstacle(running, has_quorum=False):
         yield Refuse(obstacle.problem.text, obstacle.problem.remedy)
     if silent := [managed for managed in running if remains.status(managed).state == SILENT]:
-        instances = ", ".join(managed.listed.instance for managed in silent)
+        instances = ", ".join(managed.instance for managed in silent)
         reason = f"{_names(silent)} may still run, and does not answer: stop the instance {instances}"
         yield Wait("silent", reason, HEALTH_PATIENCE)
 
 
 def _rest(running: Iterable[ManagedMember], rested: frozenset[str]) -> Iterable[Step]:
-    waits = [managed for managed in running if managed.listed.instance in rested]
+    waits = [managed for managed in running if managed.instance in rested]
     yield from (Rest(managed.listed) for managed in running if managed not in waits)
     if waits:
         yield Wait("rest", f"{_names(waits)} has not stopped its etcd yet", REST_SECONDS)
 
 
 def _names(members: Iterable[ManagedMember]) -> str:
-    return ", ".join(managed.listed.identity.name for managed in members)
+    return ", ".join(managed.name for managed in members)
 
 
 def newest_first(remains: Remains) -> tuple[DesiredMember, ...]:

@@ -60,11 +60,11 @@ def plan_authorities(
     goal = "change the certificate authority"
     if obstacle := no_quorum(view) or corrupt(view) or pending_learner(view) or unhealthy(view.voters):
         return Plan(goal, (obstacle,))
-    if mute := [member for member in view.voters if member.id not in trusts]:
+    if silent := [member for member in view.voters if member.id not in trusts]:
         reason = (
-            f"{labels(mute)} cannot take another certificate authority: replace each member of release 0.2"
+            f"{labels(silent)} cannot take another certificate authority: replace each member of release 0.2"
         )
-        return Plan(goal, (Wait("mute", reason, HEALTH_PATIENCE),))
+        return Plan(goal, (Wait("silent", reason, HEALTH_PATIENCE),))
     steps: list[Step] = [Certify(member) for member in view.voters if not trusts[member.id].certified]
     if progress.joined and progress.healthy_for < stabilization:
         steps.append(Hold(stabilization))

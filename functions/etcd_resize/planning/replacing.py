@@ -103,7 +103,7 @@ def all_at_once(parameters: tuple[str, ...], size: int) -> str:
 GRACE = 120.0
 """How long a member must be unhealthy before anything is done: longer than an election or a restart of etcd takes."""
 GAP = 300.0
-"""If nobody looked for so many seconds, earlier outages are forgotten: nobody knows what happened meanwhile."""
+"""If nobody looked for so many seconds, earlier outages are forgotten: the member may have recovered since."""
 IDLE = ("CREATE_COMPLETE", "UPDATE_COMPLETE", "IMPORT_COMPLETE")
 """States of a stack whose last operation went well."""
 
@@ -233,7 +233,7 @@ def _replacement(healing: HealingState, desired: DesiredMember, patience: float)
 
 def _unsafe(view: ClusterView, desired: DesiredMember) -> Wait | None:
     """Only one member is replaced at a time, and only if nothing else is wrong with the cluster."""
-    this, name = view.at(desired.identity.peer_url), desired.identity.name
+    this, name = view.at(desired.identity.peer_url), desired.name
     if unhealthy := [member for member in view.voters if member != this and not member.health.serving]:
         reason = f"{labels(unhealthy)} must be healthy before {name} is replaced: start it, or replace both yourself"
         return Wait("others", reason)
@@ -250,9 +250,7 @@ def _too_early(healing: HealingState, desired: DesiredMember, patience: float) -
         or healing.now - outage.since >= patience
     ):
         return None
-    down = (
-        f"{desired.identity.name} has not been healthy for {(healing.now - outage.since) // 60:.0f} minutes"
-    )
+    down = f"{desired.name} has not been healthy for {(healing.now - outage.since) // 60:.0f} minutes"
     return Wait("patience", f"{down}, and is replaced after {patience / 60:g}")
 
 
@@ -261,7 +259,7 @@ def _stack_obstacle(healing: HealingState, desired: DesiredMember) -> Wait | Non
     if reason := incapable(healing.stack):
         return Wait("stack", str(reason))
     if healing.snapshot_used is not None and healing.snapshot_used > 1:
-        return Wait("snapshot", f"the newest snapshot is too old to replace {desired.identity.name}")
+        return Wait("snapshot", f"the newest snapshot is too old to replace {desired.name}")
     return None
 
 
@@ -324,7 +322,7 @@ def attempt(refreshing: RefreshState) -> Refresh:
     return Refresh(
         refreshing.newest,
         refreshing.now,
-        tuple(managed.listed.instance for managed in refreshing.own_members),
+        tuple(managed.instance for managed in refreshing.own_members),
         before,
         refreshing.release,
     )
@@ -337,19 +335,13 @@ def plan_refresh(refreshing: RefreshState, days: int, hour: str) -> Plan:
     it begins.
     """
     goal = "replace all members that have an old image or an old patch release of etcd"
-    old = [
-        managed.listed.identity.name
-        for managed in refreshing.own_members
-        if _is_old(refreshing, managed, days)
-    ]
+    old = [managed.name for managed in refreshing.own_members if _is_old(refreshing, managed, days)]
     # the last time may have begun late in its hour
     is_recent = refreshing.now - refreshing.last.at < days * _DAY_SECONDS - _HOUR_SECONDS
     if old and (not is_recent or _has_left_some(refreshing)):
         reason = f"the image of {', '.join(old)} is more than {days} days old"
     elif behind := [
-        managed.listed.identity.name
-        for managed in refreshing.own_members
-        if _runs_older(managed, refreshing.release)
+        managed.name for managed in refreshing.own_members if _runs_older(managed, refreshing.release)
     ]:
         reason = f"etcd {refreshing.release} is newer than that of {', '.join(behind)}"
     else:
@@ -366,7 +358,7 @@ def _runs_older(managed: ManagedMember, release: str) -> bool:
 def _has_left_some(refreshing: RefreshState) -> bool:
     """Like ``failed``, but also true while the update may not have started."""
     remaining = [
-        managed for managed in refreshing.own_members if managed.listed.instance in refreshing.last.instances
+        managed for managed in refreshing.own_members if managed.instance in refreshing.last.instances
     ]
     return not busy(refreshing.stack) and any(
         is_newer(refreshing.newest, managed.image, refreshing.created)
@@ -431,9 +423,9 @@ def _unsafe_to_refresh(refreshing: RefreshState) -> Wait | None:
         return Wait("healing", f"a member that died comes before {ALL_MEMBERS} are replaced")
     bad = labels(member for member in refreshing.view.voters if not member.health.serving)
     absent = [
-        managed.listed.identity.name
+        managed.name
         for managed in refreshing.own_members
-        if not refreshing.view.at(managed.listed.identity.peer_url)
+        if not refreshing.view.at(managed.identity.peer_url)
     ]
     if missing := ", ".join(filter(None, (bad, *absent))):
         return Wait("unhealthy", f"{missing} must be healthy before {ALL_MEMBERS} are replaced")

@@ -99,7 +99,7 @@ class Desired:
     @property
     def goal(self) -> str:
         """In a few words, for the log."""
-        names = ", ".join(desired.identity.name for desired in self.listed)
+        names = ", ".join(desired.name for desired in self.listed)
         return f"{self.before} → {len(self.listed)} members ({names or 'none'})"
 
 
@@ -142,7 +142,7 @@ def plan_list(target: Desired, observed: Observed, progress: Progress) -> Plan:
             or disarming(view, target.quotas, disarmed=progress.disarmed)
             or (new_members and _join_obstacle(target, view))
             or _broken(observed, new_members, [member.health.version for member in view.voters])
-            or _told_early(target, view, observed, progress, new_members)
+            or _ordered_early(target, view, observed, progress, new_members)
             or _unready(target, observed, new_members)
             or _join(target, view, observed, progress, new_members)
             or plan_protection(target, progress)
@@ -177,7 +177,7 @@ def _occupied(target: Desired, view: ClusterView) -> tuple[Step, ...]:
         if desired and not managed:
             reason = f"{member.label} already has the address {member.peer_urls[0]}, and is not of this stack"
             return (Refuse(reason, "remove that member first"),)
-        if not managed and member.name in {listed.identity.name for listed in target.listed}:
+        if not managed and member.name in {listed.name for listed in target.listed}:
             reason = f"{member.label} at {member.peer_urls[0]} already has the name {member.name}"
             return (Refuse(reason, "choose another ClusterName, or remove that member"),)
     return ()
@@ -204,7 +204,7 @@ def _broken(
     observed: Observed, new_members: Sequence[DesiredMember], voters: Sequence[str]
 ) -> tuple[Step, ...]:
     """Refuse if a new instance has failed. Nothing has been changed yet."""
-    statuses = [(desired.identity.name, observed.status(desired)) for desired in new_members]
+    statuses = [(desired.name, observed.status(desired)) for desired in new_members]
     failed: dict[str, list[str]] = {}
     for name, status in statuses:
         if status.state == FAILED:
@@ -223,7 +223,7 @@ def _broken(
 
 def _unready(target: Desired, observed: Observed, new_members: Sequence[DesiredMember]) -> tuple[Step, ...]:
     """Wait until all new instances are ready."""
-    statuses = [(desired.identity.name, observed.status(desired)) for desired in new_members]
+    statuses = [(desired.name, observed.status(desired)) for desired in new_members]
     waiting = [f"{name} {status.waits}" for name, status in statuses if status.state != READY]
     remedy = "increase TimeoutSeconds. A program of BaseUserData that keeps running must be a systemd unit"
     if any(status.state == SILENT for _, status in statuses):
@@ -231,7 +231,7 @@ def _unready(target: Desired, observed: Observed, new_members: Sequence[DesiredM
     return (Wait("instances", "; ".join(waiting), target.patience, remedy=remedy),) if waiting else ()
 
 
-def _told_early(
+def _ordered_early(
     target: Desired,
     view: ClusterView,
     observed: Observed,
@@ -305,7 +305,7 @@ def _invite(
     receives the data. So neither costs time.
     """
     desired = new_members[0]
-    name, status = desired.identity.name, observed.status(desired)
+    name, status = desired.name, observed.status(desired)
     if progress.unstarted.count(desired.identity.peer_url) >= TRIES:
         words = status.words or "it has logged nothing"
         return (Refuse(f"{name} was added {TRIES} times, and its etcd did not start: {words}", _OPTIONS),)
@@ -319,11 +319,11 @@ def _invite(
         return (order, *untold, *let_in)
     if status.waits_to_be_added:
         return (*let_in, *untold)
-    if status.joined and progress.waited_for == "knock" and progress.waited >= UNSTARTED_SECONDS:
+    if status.joined and progress.waited_for == "unreachable" and progress.waited >= UNSTARTED_SECONDS:
         return (order,)  # somebody has removed its member, and it still has the data
     reason = f"{name} cannot reach the other members: {status.words or 'its etcd has logged nothing'}"
     remedy = f"if its connections fail, open port 2380 between all members. Otherwise, {_OPTIONS}"
-    return (Wait("knock", reason, HEALTH_PATIENCE, soon=True, remedy=remedy),)
+    return (Wait("unreachable", reason, HEALTH_PATIENCE, soon=True, remedy=remedy),)
 
 
 def _promote(
@@ -359,7 +359,7 @@ def _arriving(
     learner: Member, desired: DesiredMember, status: InstanceStatus, progress: Progress
 ) -> Step | None:
     """The next step until the learner answers."""
-    name = desired.identity.name
+    name = desired.name
     if not learner.health.serving and v2_api.death(status.words):
         return Remove(learner)  # then ``_broken`` refuses
     if status.ends >= ENDS:
@@ -379,7 +379,7 @@ def _arriving(
 def _starting(learner: Member, desired: DesiredMember, status: InstanceStatus, progress: Progress) -> Step:
     """The next step until etcd has started."""
     if status.joined:
-        reason = f"{desired.identity.name} has joined, and is receiving its data"
+        reason = f"{desired.name} has joined, and is receiving its data"
         return Wait("data", reason, soon=True, remedy="defragment the cluster, or use a faster InstanceType")
     if StartEtcd(desired) not in progress.started:
         return StartEtcd(desired)
@@ -387,7 +387,7 @@ def _starting(learner: Member, desired: DesiredMember, status: InstanceStatus, p
         return Remove(learner)
     return Wait(
         "unstarted",
-        f"{desired.identity.name} was added, but has not started etcd yet",
+        f"{desired.name} was added, but has not started etcd yet",
         soon=True,
         remedy=_OPTIONS,
     )
@@ -417,7 +417,7 @@ def _initial_cluster(target: Desired, view: ClusterView, new_member: DesiredMemb
     before = target.listed[: target.listed.index(new_member) + 1]
     present = [desired for desired in target.listed if desired in before or _of(view, desired)]
     foreign = [member for member in view.members if _find(present, member) is None]
-    names = [*(desired.identity.name for desired in present), *(member.name for member in foreign)]
+    names = [*(desired.name for desired in present), *(member.name for member in foreign)]
     members = [
         (name if names.count(member.name) == 1 else f"{name}-{hex_id(member.id)}", url)
         for member in foreign
@@ -425,7 +425,7 @@ def _initial_cluster(target: Desired, view: ClusterView, new_member: DesiredMemb
         for url in member.peer_urls
     ]
     entries = [
-        (desired.identity.name, url)
+        (desired.name, url)
         for desired in present
         for member in [_of(view, desired)]
         for url in (member.peer_urls if member else [desired.identity.peer_url])

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from ipaddress import ip_address, ip_network
 from urllib.parse import urlsplit
 
 from etcd_resize.errors import REPAIR, Refused
-from etcd_resize.etcd.releases import Version, parse
 from etcd_resize.model.cluster import (
     CORRUPT,
     NO_SPACE,
@@ -19,13 +16,12 @@ from etcd_resize.model.cluster import (
     ClusterView,
     Member,
     hex_id,
-    host_of,
     is_tls,
     peer_url,
     quorum,
 )
-from etcd_resize.model.instance import UNTUNED
 from etcd_resize.model.steps import Disarm, Order, Plan, Refuse, StartEtcd, Wait
+from etcd_resize.planning.advertised import misled
 
 
 @dataclass(frozen=True)
@@ -128,7 +124,7 @@ def has_room(size: int, quota: float) -> bool:
 def disarming(view: ClusterView, quotas: Mapping[str, int], *, disarmed: bool) -> tuple[Disarm, ...]:
     """The step that turns NOSPACE off if every member has room again. etcd never does it by itself.
 
-    ``quotas``: bytes, by the member's address. Nobody knows those of members that others have added.
+    ``quotas``: bytes, by the member's address. Those of members that others have added are unknown.
     """
     if disarmed or not view.raised(NO_SPACE) or view.raised(CORRUPT):
         return ()
@@ -220,7 +216,7 @@ def outgrown(view: ClusterView, quota: float) -> Refuse | None:
 SYSTEM_GIB, COPIES = 4, 3
 """What a root volume needs for the system and etcd's write-ahead log, and how often the data can be on it at the same
 time: the database, a snapshot that the member receives, and the copy that a defragmentation makes. The log stays small
-(0.5 GiB with values of 512 KiB at full speed), because etcd snapshots after ``memory.SNAPSHOTS`` entries."""
+(0.5 GiB with values of 512 KiB at full speed), because etcd snapshots after ``tuning.SNAPSHOTS`` entries."""
 
 
 def volume_obstacle(volume: int, quota: int) -> Refused | None:
@@ -249,85 +245,6 @@ def snapshot_source(view: ClusterView, *, avoid: Collection[Member] = ()) -> Mem
     return min(serving, key=lambda member: (member == view.leader, member in avoid, member.name))
 
 
-CATCH_UP = 2300
-"""Entries for a member that was down: ten seconds at 200 writes a second, and the time that its etcd needs to start.
-
-A member that has missed more receives the whole database.
-"""
-CATCH_UP_SMALL = {"micro": 500, "nano": 100}
-"""The same for instances with 1 GiB of memory and with 0.5 GiB."""
-SNAPSHOTS = 200
-"""The number of entries between two snapshots. Only a snapshot allows etcd to shorten its write-ahead log.
-
-etcd 3.5 also removes entries from memory only then, later versions after every 100 entries.
-"""
-MEMORY_GIB = {"nano": 0.5, "micro": 1.0, "small": 2.0, "medium": 4.0, "large": 8.0}
-"""The memory of instances, by their size."""
-_FACTORS = {"a": 0.5, "c": 0.5, "r": 2.0, "x": 4.0}
-"""Families with more or less memory than others, by their first letter."""
-_RENAMED: Version = (3, 6, 0)
-_OWN_SNAPSHOTS = re.compile(rb"snapshot.count", re.IGNORECASE)
-_OWN_CATCH_UP = re.compile(rb"snapshot.catch.?up.entries", re.IGNORECASE)
-
-
-def log_settings(version: str, instance_type: str, configured: bytes) -> tuple[tuple[str, str], ...]:
-    """The variables that limit the log in memory, as ``version`` of etcd calls them.
-
-    3.7 knows only the new name, 3.5 only the old one, and 3.6 both. An unknown version is that of a distribution, so
-    3.6 or older. 3.4 has no such variable, and ignores it. ``configured``: the part of the user's own UserData that
-    configures etcd. Its settings win.
-    """
-    parsed, entries = parse(version), CATCH_UP_SMALL.get(instance_type.rpartition(".")[2], CATCH_UP)
-    name = (
-        "SNAPSHOT_CATCHUP_ENTRIES"
-        if parsed and parsed >= _RENAMED
-        else "EXPERIMENTAL_SNAPSHOT_CATCHUP_ENTRIES"
-    )
-    return (
-        *((("ETCD_SNAPSHOT_COUNT", str(SNAPSHOTS)),) if not _OWN_SNAPSHOTS.search(configured) else ()),
-        *(((f"ETCD_{name}", str(entries)),) if not _OWN_CATCH_UP.search(configured) else ()),
-    )
-
-
-CLIENT_SETTINGS = {"ETCD_BCRYPT_COST": "4", "ETCD_MAX_CONCURRENT_STREAMS": str(2**31 - 1)}
-"""What hundreds of clients need, such as Patroni's nodes.
-
-With etcd's default cost of 10, each login takes 0.07 seconds of a processor. After a member has failed, all its clients
-log in again. Hundreds of them keep the other members so busy that they give up, and repeat their logins without end.
-
-Go 1.27 takes etcd's default number of streams for a mistake, and allows 250. All watches through the JSON gateway of a
-member share them, and further requests wait for ever. This number is the largest that each Go accepts.
-"""
-
-
-def client_settings(configured: bytes) -> tuple[tuple[str, str], ...]:
-    """``CLIENT_SETTINGS``, less what the user has set. ``configured`` is as in ``log_settings``."""
-    own = configured.lower().replace(b"_", b"-")
-    return tuple(
-        (name, value)
-        for name, value in CLIENT_SETTINGS.items()
-        if name.removeprefix("ETCD_").lower().replace("_", "-").encode() not in own
-    )
-
-
-def starts_slowly(instance_type: str, quota: int) -> bool:
-    """Whether a database with the size of this quota is larger than the memory of the instance.
-
-    etcd reads its whole database when it starts. What is not in memory comes from the volume in pieces of 4 KiB, one
-    after the other, because bbolt turns off the kernel's readahead. A gp3 volume has 3,000 of them a second, so each
-    GiB takes at least 87 seconds. The default quota is never reported, because it is also that of small instances.
-    """
-    family, _, size = instance_type.partition(".")
-    memory = MEMORY_GIB.get(size, math.inf) * _FACTORS.get(family[:1], 1.0) * 1024**3
-    return quota > int(UNTUNED["QuotaBackendBytes"]) and quota >= memory
-
-
-_NOWHERE = "which no other machine can reach"
-_OWN = (ip_network("127.0.0.0/16"), ip_network("::1"))
-"""Addresses that lead each machine to itself: 127.0.0.1, or on Debian 127.0.1.1 for its own name. In the playground,
-machines that are processes have other loopback addresses."""
-BY_CERTIFICATE = "etcd-resize"
-"""The user that the functions' certificate names."""
 EMPTY = "off"
 """With this ``RestoreFrom``, a cluster starts empty, although the last stack of that name was to restore a snapshot."""
 
@@ -347,14 +264,14 @@ class Change:
 
 
 def plan_look(view: ClusterView, change: Change, unknown: Collection[str]) -> Plan:
-    """A plan that only says what is in the way. ``unknown``: those of the ``names`` that are not in DNS.
+    """A plan that only says what is in the way. ``unknown``: those of the ``dns_names`` that are not in DNS.
 
     The URLs of an existing cluster are checked only when a stack joins it. A stack that is in it already may stay.
     """
     foreign = [member for member in view.voters if not member.hosts & change.own_members]
     obstacle = no_quorum(view) or alarm(view, change.quota)
     if not change.own_members:
-        obstacle = obstacle or _misled(foreign, unknown)
+        obstacle = obstacle or misled(foreign, unknown)
     if change.alone and foreign:
         reason = f"without ExistingEndpoints, the cluster is deleted with this stack, and {labels(foreign)} with it"
         advice = "set ExistingEndpoints again, or first run etcdctl member remove for each of them"
@@ -369,20 +286,6 @@ def plan_look(view: ClusterView, change: Change, unknown: Collection[str]) -> Pl
     return Plan("look at the cluster before instances are made", (obstacle,) if obstacle else ())
 
 
-def login_obstacle(admins: Collection[str], user: str, *, tls: bool) -> Refused | None:
-    """Why the functions could not log in to an etcd that starts from a snapshot, and what to do; None if they can.
-
-    ``admins``: the users with the role root, none if etcd asks for no users. ``user``: EtcdUser. Without it, etcd takes
-    the functions for the user that their certificate names.
-    """
-    if not admins or (user or (BY_CERTIFICATE if tls else "")) in admins:
-        return None
-    reason = f"its user {user} does not have the role root" if user else "its etcd asks for users"
-    return Refused(
-        reason, f"set EtcdUser and EtcdPasswordSecret to a user with the role root ({', '.join(admins)})"
-    )
-
-
 def forgotten(failed: Iterable[Mapping[str, str]]) -> str:
     """The snapshot that the last of the ``failed`` stacks was to restore; empty if it was to start empty.
 
@@ -391,49 +294,3 @@ def forgotten(failed: Iterable[Mapping[str, str]]) -> str:
     """
     last = next(filter(None, (parameters.get("RestoreFrom", "") for parameters in failed)), EMPTY)
     return "" if last == EMPTY else last
-
-
-def names(view: ClusterView, change: Change) -> set[str]:
-    """The names in the members' URLs that DNS must know. A machine completes one without a dot by itself."""
-    if change.own_members:
-        return set()
-    hosts = {host for member in view.members for host in member.hosts}
-    return {host for host in hosts if "." in host and not _is_address(host)}
-
-
-def _misled(members: Iterable[Member], unknown: Collection[str]) -> Refuse | None:
-    """A member whose advertised URLs do not lead to it from another machine. One URL that does is enough."""
-
-    def leads_nowhere(url: str) -> bool:
-        return host_of(url) in unknown or _is_own(host_of(url))
-
-    for member in members:
-        if member.peer_urls and all(map(leads_nowhere, member.peer_urls)):
-            url = member.peer_urls[0]
-            advice = f"run etcdctl member update {hex_id(member.id)} --peer-urls={_corrected(url)}"
-            return Refuse(f"{member.label} advertises the peer URL {url}, {_NOWHERE}", advice)
-        if member.client_urls and all(map(leads_nowhere, member.client_urls)):
-            url = member.client_urls[0]
-            advice = f"start it with --advertise-client-urls={_corrected(url)}"
-            return Refuse(f"{member.label} advertises the client URL {url}, {_NOWHERE}", advice)
-    return None
-
-
-def _is_own(host: str) -> bool:
-    """Whether it leads each machine to itself."""
-    if not _is_address(host):
-        return host == "localhost"
-    return ip_address(host).is_unspecified or any(ip_address(host) in network for network in _OWN)
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ip_address(host)
-    except ValueError:
-        return False
-    return True
-
-
-def _corrected(url: str) -> str:
-    parts = urlsplit(url)
-    return f"{parts.scheme}://<its address>:{parts.port}"

@@ -272,3 +272,21 @@ def to_compare(uris: Iterable[str]) -> list[str]:
     newest, uri = snapshots[-1]
     old = [earlier for at, earlier in snapshots[:-1] if newest - at >= PERIOD]
     return [uri, *(old[-1:] or [earlier for _, earlier in snapshots[:-1]][:1])]
+
+
+BY_CERTIFICATE = "etcd-resize"
+"""The user that the functions' certificate names."""
+
+
+def login_obstacle(admins: Collection[str], user: str, *, tls: bool) -> Refused | None:
+    """Why the functions could not log in to an etcd that starts from a snapshot, and what to do; None if they can.
+
+    ``admins``: the users with the role root, none if etcd asks for no users. ``user``: EtcdUser. Without it, etcd takes
+    the functions for the user that their certificate names.
+    """
+    if not admins or (user or (BY_CERTIFICATE if tls else "")) in admins:
+        return None
+    reason = f"its user {user} does not have the role root" if user else "its etcd asks for users"
+    return Refused(
+        reason, f"set EtcdUser and EtcdPasswordSecret to a user with the role root ({', '.join(admins)})"
+    )
