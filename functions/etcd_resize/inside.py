@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import cache
 from itertools import chain
+from operator import attrgetter
 from typing import Any
 
 from etcd_resize import agent
@@ -256,19 +257,11 @@ def _check_quorum(view: ClusterView, action: str, member: Member) -> None:
 
 _MEMBERS = frozenset({"member", "leader", "target", "source"})
 """The arguments that are members."""
-_CHANGES: dict[str, Callable[[EtcdClient], Callable[..., Any]]] = {
-    "authorize": lambda etcd: etcd.authorize,
-    "auth": lambda etcd: etcd.auth,
-    "first_keys": lambda etcd: etcd.first_keys,
-    "asks_for_users": lambda etcd: etcd.asks_for_users,
-    "add_learner": lambda etcd: etcd.add_learner,
-    "promote": lambda etcd: etcd.promote,
-    "remove": lambda etcd: etcd.remove,
-    "move_leader": lambda etcd: etcd.move_leader,
-    "disarm": lambda etcd: etcd.disarm,
-    "publish": lambda etcd: etcd.publish,
-    "defragment": lambda etcd: etcd.defragment,
-}
+_CHANGES = {name: attrgetter(name) for name in (
+    "authorize", "auth", "first_keys", "asks_for_users", "add_learner", "promote",
+    "remove", "move_leader", "disarm", "publish", "defragment",
+)}  # fmt: skip
+"""The methods of ``EtcdClient`` that other functions may call."""
 
 
 @cache

@@ -9,6 +9,7 @@ import logging
 from dataclasses import replace
 
 from etcd_resize import userdata
+from etcd_resize.aws.bucket import record_key
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import MemberProperties, Request, Settings
 from etcd_resize.errors import InvalidRequest, Missing, Refused
@@ -19,7 +20,7 @@ from etcd_resize.model.cluster import Identity, metrics_url
 from etcd_resize.model.instance import PROGRAMS, ROOT_DEVICE, EtcdSource, MemberSpec, Release
 from etcd_resize.model.records import MemberRecord, cluster_token
 from etcd_resize.services import Answer, Services
-from etcd_resize.stack import Stack, record_key
+from etcd_resize.stack import Stack
 
 logger = logging.getLogger(__name__)
 

@@ -17,7 +17,7 @@ from dataclasses import replace
 from functools import cached_property
 
 from etcd_resize.authority import AUTHORITY, FUNCTION, CertificateAuthority
-from etcd_resize.aws.bucket import StateStore
+from etcd_resize.aws.bucket import StateStore, record_key
 from etcd_resize.cloudformation.request import Request, Settings, settings_of
 from etcd_resize.errors import (
     Missing,
@@ -25,7 +25,7 @@ from etcd_resize.errors import (
     Refused,
     Retryable,
 )
-from etcd_resize.model.cluster import Identity, User
+from etcd_resize.model.cluster import User
 from etcd_resize.model.instance import Archives
 from etcd_resize.model.records import KeptSettings, LockRecord, State
 from etcd_resize.services import Gateway, Services
@@ -172,11 +172,6 @@ class Stack:
                 if self.services.key_store.read(self.cluster, name) is not None:
                     return []
         return [f"{self.cluster}/{name}" for name in names]
-
-
-def record_key(identity: Identity) -> str:
-    """The object with the record of a member."""
-    return f"{identity.cluster}/members/{identity.name}@{identity.address}.json"
 
 
 REMEMBERED = 20

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
@@ -17,8 +18,6 @@ from etcd_resize.model.cluster import (
     Health,
     Member,
     User,
-    bootstrap_cluster_id,
-    bootstrap_member_id,
     client_url,
     is_tls,
     peer_url,
@@ -34,6 +33,21 @@ DOWN = Health(serving=False, problem="cannot be reached")
 _health = lru_cache(replace)
 SETTLING_SECONDS = 5.0
 """etcd adds a member only if enough voters have been connected for so long: a quorum of the larger cluster."""
+
+
+def bootstrap_member_id(url: str, token: str) -> int:
+    """The ID that etcd gives to a member that bootstraps a cluster alone.
+
+    etcd hashes the sorted peer URLs and the cluster token; a member that joins later gets the time
+    hashed in as well (``computeMemberId`` in etcd's ``server/etcdserver/api/membership/member.go``).
+    """
+    return int.from_bytes(hashlib.sha1(f"{url}{token}".encode(), usedforsecurity=False).digest()[:8], "big")
+
+
+def bootstrap_cluster_id(member_id: int) -> int:
+    """The ID of the cluster which that member bootstraps alone (``genID`` in etcd's ``membership/cluster.go``)."""
+    hashed = hashlib.sha1(member_id.to_bytes(8, "big"), usedforsecurity=False).digest()
+    return int.from_bytes(hashed[:8], "big")
 
 
 @dataclass

@@ -15,7 +15,7 @@ from etcd_resize import userdata
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.cluster import Identity
 from etcd_resize.model.instance import MemberSpec
-from etcd_resize.userdata.instance_files import NEVER, drop_in
+from etcd_resize.userdata.instance_files import NEVER, member_drop_in
 
 SPEC = MemberSpec(Identity("etcd", "etcd-2", "10.0.0.2"), "etcd")
 DIALECTS = pytest.mark.parametrize("dialect", userdata.RENDERERS)
@@ -80,12 +80,11 @@ TEXT = st.text(st.characters(codec="utf-8", exclude_characters="\0"))
 @given(value=TEXT)
 @example(value='\n\r\x85\u2028"%')
 def test_no_value_can_become_a_line_of_its_own(value: str) -> None:
-    lines = re.split("[\n\r]", drop_in({"ETCD_X": value}, "/join"))  # systemd ends a line at both
-    assert len(lines) == 10
+    lines = re.split("[\n\r]", member_drop_in({"ETCD_X": value}))  # systemd ends a line at both
+    assert len(lines) == 13
     assert re.fullmatch(r'Environment="ETCD_X=(?:[^"\\]|\\.)*"', lines[7])
 
 
 def test_what_would_make_it_another_etcd_is_taken_out_in_the_end() -> None:
-    last = drop_in({"ETCD_X": "y"}, "/join", unset=NEVER).splitlines()[-1]
-    assert last == f"UnsetEnvironment={' '.join(NEVER)}"
+    assert f"\nUnsetEnvironment={' '.join(NEVER)} " in member_drop_in({"ETCD_X": "y"})
     assert set(NEVER).isdisjoint(SPEC.environment())

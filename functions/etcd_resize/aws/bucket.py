@@ -1,6 +1,7 @@
 """The S3 bucket of a stack: stored state, snapshots, keys and certificates.
 
-``Bucket`` lists the objects. The functions delete none of them, and replace an object only as they have read it.
+``Bucket`` lists the objects. The functions delete none of them, and replace an object only as they have read it: by a
+conditional write, which S3 decides. If it comes too late, nothing is written.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import asdict
 from functools import cached_property
 from http import HTTPStatus
+from operator import itemgetter
 from typing import Any, TypeVar
 
 import boto3
@@ -196,22 +198,15 @@ class StateStore(Objects):
 
     def settings(self, prefix: str) -> KeptSettings | None:
         """The stack's settings, or None."""
-        stored = self._read(f"{prefix}/settings.json")
-        return restored(KeptSettings, stored) if stored else None
+        return self._record(KeptSettings, f"{prefix}/settings.json")
 
     def write_settings(self, prefix: str, stored: KeptSettings) -> bool:
-        """Replace them.
-
-        False, and nothing is written, if another event has changed them since ``settings`` read them.
-
-        A conditional write, which S3 decides.
-        """
+        """Replace them; False if somebody else has changed them since ``settings`` read them."""
         return self._replace(f"{prefix}/settings.json", _json(asdict(stored)))
 
     def checked(self, prefix: str) -> Checked | None:
         """The result of the last check of a snapshot, or None."""
-        stored = self._read(f"{prefix}/checked.json", stays=True)
-        return restored(Checked, stored) if stored else None
+        return self._record(Checked, f"{prefix}/checked.json", stays=True)
 
     def write_checked(self, prefix: str, checked: Checked) -> None:
         """Replace it."""
@@ -231,40 +226,30 @@ class StateStore(Objects):
 
         If somebody has deleted them, the times of the members that are down start again.
         """
-        stored = self._read(f"{prefix}/outages.json")
-        return restored(Outages, stored) if stored else Outages()
+        return self._record(Outages, f"{prefix}/outages.json") or Outages()
 
     def write_outages(self, prefix: str, outages: Outages) -> bool:
-        """Replace them.
-
-        False, and nothing is written, if somebody else has changed them since ``outages`` read them.
-
-        A conditional write, which S3 decides.
-        """
+        """Replace them; False if somebody else has changed them since ``outages`` read them."""
         return self._replace(f"{prefix}/outages.json", _json(asdict(outages)))
 
     def refresh(self, prefix: str) -> Refresh:
         """The last time that the stack replaced all its members by itself. Raises Missing if that was deleted."""
-        stored = self._read(f"{prefix}/refresh.json", stays=True)
-        return restored(Refresh, stored) if stored else Refresh()
+        return self._record(Refresh, f"{prefix}/refresh.json", stays=True) or Refresh()
 
     def write_refresh(self, prefix: str, refresh: Refresh) -> bool:
-        """Replace it. False, and nothing is written, if somebody else has changed it since ``refresh`` read it.
-
-        A conditional write, which S3 decides.
-        """
+        """Replace it; False if somebody else has changed it since ``refresh`` read it."""
         return self._replace(f"{prefix}/refresh.json", _json(asdict(refresh)))
 
     def member(self, identity: Identity) -> MemberRecord | None:
         """What was answered for the member, or None."""
-        stored = self._read(_member_key(identity))
+        stored = self._read(record_key(identity))
         if not stored:
             return None
         return restored(MemberRecord, {**stored, "answer": list(dict(stored["answer"]).items())})
 
     def record_member(self, identity: Identity, record: MemberRecord) -> None:
         """Replace the member's record. The answer is an object, as release 0.2 has it."""
-        self._put(_member_key(identity), _json({**asdict(record), "answer": dict(record.answer)}))
+        self._put(record_key(identity), _json({**asdict(record), "answer": dict(record.answer)}))
 
     def earlier(self, cluster: str) -> tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]] | None:
         """What release 0.2 wrote of the cluster, and of each member by ``name@address``; None if it wrote nothing."""
@@ -275,12 +260,17 @@ class StateStore(Objects):
         keys = [entry["Key"] for entry in self._list(prefix)]
         return record, {key.removeprefix(prefix).removesuffix(".json"): self._read(key) or {} for key in keys}
 
+    def _record(self, kind: type[_T], key: str, *, stays: bool = False) -> _T | None:
+        stored = self._read(key, stays=stays)
+        return restored(kind, stored) if stored else None
+
     def _read(self, key: str, *, stays: bool = False) -> dict[str, Any] | None:
         body = self._get(key, stays=stays)
         return json.loads(body) if body is not None else None
 
 
-def _member_key(identity: Identity) -> str:
+def record_key(identity: Identity) -> str:
+    """The object with the record of a member."""
     return f"{identity.cluster}/members/{identity.name}@{identity.address}.json"
 
 
@@ -334,25 +324,25 @@ class SnapshotStore(Objects):
 
         By S3's own time.
         """
-        stored = self._list(f"{cluster}/snapshots/")
-        snapshots = [
-            (entry["LastModified"].timestamp(), f"s3://{self._name}/{entry['Key']}") for entry in stored
-        ]
-        return max(snapshots, default=None)
+        stored = self._oldest_first(cluster)
+        return (
+            (stored[-1]["LastModified"].timestamp(), f"s3://{self._name}/{stored[-1]['Key']}")
+            if stored
+            else None
+        )
+
+    def _oldest_first(self, cluster: str) -> list[dict[str, Any]]:
+        return sorted(self._list(f"{cluster}/snapshots/"), key=itemgetter("LastModified", "Key"))
 
     def all_uris(self, cluster: str) -> list[str]:
         """Where all of them are, the oldest first."""
-        snapshots = sorted(self._list(f"{cluster}/snapshots/"), key=lambda entry: entry["LastModified"])
-        return [f"s3://{self._name}/{entry['Key']}" for entry in snapshots]
+        return [f"s3://{self._name}/{entry['Key']}" for entry in self._oldest_first(cluster)]
 
     def last(self, cluster: str) -> Stored | None:
         """The same snapshot, with what is known of it. The metadata of the object say what is in it."""
-        newest = max(
-            self._list(f"{cluster}/snapshots/"), key=lambda entry: entry["LastModified"], default=None
-        )
-        if newest is None:
+        if not (stored := self._oldest_first(cluster)):
             return None
-        key = newest["Key"]
+        key = stored[-1]["Key"]
         head = self._call(f"look at {key}", lambda: self._s3.head_object(Bucket=self._name, Key=key))
         metadata = head["Metadata"]
         contents = restored(Contents, json.loads(metadata[_CONTENTS])) if _CONTENTS in metadata else None
@@ -464,12 +454,7 @@ class KeyStore(Objects):
         self._seal(f"{cluster}/{name}", document, {})
 
     def replace(self, cluster: str, name: str, document: bytes) -> bool:
-        """Replace the document that was read last.
-
-        False, and nothing is written, if somebody else has changed it since.
-
-        A conditional write, which S3 decides.
-        """
+        """Replace the document that was read last; False if somebody else has changed it since."""
         key = f"{cluster}/{name}"
         return self._unless_overtaken(key, lambda condition: self._seal(key, document, condition))
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
@@ -155,21 +154,6 @@ def hex_id(member_id: int) -> str:
 def quorum(voters: int) -> int:
     """How many of ``voters`` must agree before a write, or a change of the membership, counts."""
     return voters // 2 + 1
-
-
-def bootstrap_member_id(url: str, token: str) -> int:
-    """The ID that etcd gives to a member that bootstraps a cluster alone.
-
-    etcd hashes the sorted peer URLs and the cluster token; a member that joins later gets the time
-    hashed in as well (``computeMemberId`` in etcd's ``server/etcdserver/api/membership/member.go``).
-    """
-    return int.from_bytes(hashlib.sha1(f"{url}{token}".encode(), usedforsecurity=False).digest()[:8], "big")
-
-
-def bootstrap_cluster_id(member_id: int) -> int:
-    """The ID of the cluster which that member bootstraps alone (``genID`` in etcd's ``membership/cluster.go``)."""
-    hashed = hashlib.sha1(member_id.to_bytes(8, "big"), usedforsecurity=False).digest()
-    return int.from_bytes(hashed[:8], "big")
 
 
 @dataclass(frozen=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from etcd_resize.model.cluster import DesiredMember, Identity, Member
 
@@ -24,8 +24,12 @@ class Clock(Protocol):
 STATUS = "run etcd-resize status"
 
 
+class Step:
+    """One step of a plan. As text, it says what it does."""
+
+
 @dataclass(frozen=True)
-class Wait:
+class Wait(Step):
     """Wait, then look again."""
 
     cause: str
@@ -45,7 +49,7 @@ class Wait:
 
 
 @dataclass(frozen=True)
-class Refuse:
+class Refuse(Step):
     """Refuse the change, with the error message for the stack's events."""
 
     reason: str
@@ -56,7 +60,7 @@ class Refuse:
 
 
 @dataclass(frozen=True)
-class Order:
+class Order(Step):
     """Tell the instance which cluster its etcd starts with.
 
     The learner is added after that. So its etcd tries until the cluster knows it, and no learner waits for a function
@@ -76,7 +80,7 @@ class Order:
 
 
 @dataclass(frozen=True)
-class Rest:
+class Rest(Step):
     """Let the instance stop its etcd and keep the data, until it gets another order."""
 
     listed: DesiredMember
@@ -86,7 +90,7 @@ class Rest:
 
 
 @dataclass(frozen=True)
-class AddLearner:
+class AddLearner(Step):
     """Register the peer URL as a learner: it costs no quorum, whatever its instance does."""
 
     identity: Identity
@@ -96,7 +100,7 @@ class AddLearner:
 
 
 @dataclass(frozen=True)
-class StartEtcd:
+class StartEtcd(Step):
     """Let an instance start its etcd at once, when its member was added: systemd would wait for a second."""
 
     listed: DesiredMember
@@ -106,7 +110,7 @@ class StartEtcd:
 
 
 @dataclass(frozen=True)
-class Promote:
+class Promote(Step):
     """Make the learner a voter; etcd refuses until it is in sync with the leader."""
 
     member: Member
@@ -116,7 +120,7 @@ class Promote:
 
 
 @dataclass(frozen=True)
-class Hold:
+class Hold(Step):
     """Watch the members stay healthy without a break, for ``seconds``."""
 
     seconds: float
@@ -126,7 +130,7 @@ class Hold:
 
 
 @dataclass(frozen=True)
-class Snapshot:
+class Snapshot(Step):
     """Copy the data of ``source``, a healthy voter, into the bucket."""
 
     source: Member
@@ -138,7 +142,7 @@ class Snapshot:
 
 
 @dataclass(frozen=True)
-class MoveLeader:
+class MoveLeader(Step):
     """Let ``target`` lead, so that the removal of the leader costs no election."""
 
     leader: Member
@@ -149,7 +153,7 @@ class MoveLeader:
 
 
 @dataclass(frozen=True)
-class Remove:
+class Remove(Step):
     """Take the member out of the cluster. Its etcd then exits by itself."""
 
     member: Member
@@ -159,7 +163,7 @@ class Remove:
 
 
 @dataclass(frozen=True)
-class Protect:
+class Protect(Step):
     """Let EC2 refuse to stop and to terminate the instance, as long as its member votes."""
 
     instance: str
@@ -169,7 +173,7 @@ class Protect:
 
 
 @dataclass(frozen=True)
-class Unprotect:
+class Unprotect(Step):
     """Let CloudFormation terminate the instance: its member has left."""
 
     instance: str
@@ -179,7 +183,7 @@ class Unprotect:
 
 
 @dataclass(frozen=True)
-class Defragment:
+class Defragment(Step):
     """Let the member give unused space back to its file system. It does not answer meanwhile."""
 
     member: Member
@@ -189,7 +193,7 @@ class Defragment:
 
 
 @dataclass(frozen=True)
-class Disarm:
+class Disarm(Step):
     """Turn off the alarm NOSPACE of all members, so that etcd takes writes again."""
 
     def __str__(self) -> str:
@@ -197,7 +201,7 @@ class Disarm:
 
 
 @dataclass(frozen=True)
-class Certify:
+class Certify(Step):
     """Give the member a certificate of the authority that signs now. Its etcd goes on."""
 
     member: Member
@@ -207,7 +211,7 @@ class Certify:
 
 
 @dataclass(frozen=True)
-class Restart:
+class Restart(Step):
     """Let the member trust other authorities, which etcd reads only when it starts."""
 
     member: Member
@@ -217,7 +221,7 @@ class Restart:
 
 
 @dataclass(frozen=True)
-class Start:
+class Start(Step):
     """Start an instance that was stopped. Its member still has its data."""
 
     listed: DesiredMember
@@ -227,7 +231,7 @@ class Start:
 
 
 @dataclass(frozen=True)
-class Reboot:
+class Reboot(Step):
     """Restart an instance whose etcd does not answer. Its member still has its data."""
 
     listed: DesiredMember
@@ -237,7 +241,7 @@ class Reboot:
 
 
 @dataclass(frozen=True)
-class Replace:
+class Replace(Step):
     """Update the stack, so that it replaces this member."""
 
     listed: DesiredMember
@@ -247,38 +251,13 @@ class Replace:
 
 
 @dataclass(frozen=True)
-class ReplaceAll:
+class ReplaceAll(Step):
     """Update the stack, so that it replaces all members, which get this image."""
 
     image: str
 
     def __str__(self) -> str:
         return f"replace all members, which get {self.image}"
-
-
-Step: TypeAlias = (
-    Wait
-    | Refuse
-    | Order
-    | Rest
-    | AddLearner
-    | StartEtcd
-    | Promote
-    | Hold
-    | Snapshot
-    | MoveLeader
-    | Remove
-    | Protect
-    | Unprotect
-    | Defragment
-    | Disarm
-    | Certify
-    | Restart
-    | Start
-    | Reboot
-    | Replace
-    | ReplaceAll
-)
 
 
 @dataclass(frozen=True)

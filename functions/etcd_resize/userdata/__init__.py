@@ -2,9 +2,6 @@
 
 A dialect is a module here, with two functions that make a document's bytes, ``render`` and ``fetching``, and a row in
 ``RENDERERS``, which says what its reader can do. The user's own document reaches the instance unchanged.
-
-``Renderer`` loads the module for its first document, because yaml and MIME take a tenth of a cold start, and most
-events make no document.
 """
 
 from __future__ import annotations
@@ -12,33 +9,25 @@ from __future__ import annotations
 import base64
 import gzip
 import hashlib
+from collections.abc import Callable
 from dataclasses import dataclass
-from importlib import import_module
-from typing import Protocol, cast
 
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.instance import MemberSpec
-from etcd_resize.userdata import user_document
+from etcd_resize.userdata import cloud_init, coreos_cloudinit, ignition, user_document
 
 USER_DATA_LIMIT = 16_384
 """Bytes of UserData before base64 (https://docs.aws.amazon.com/AWSEC2/latest/UserGuide/user-data.html)."""
 
 
-class Dialect(Protocol):
-    """What the module of a dialect has. All raise InvalidRequest for what the dialect cannot serve."""
-
-    def render(self, spec: MemberSpec, base: bytes) -> bytes:
-        """The document of ``spec``, and of the user's own one in the same dialect, which may be empty."""
-
-    def fetching(self, url: str, sha256: str) -> bytes:
-        """A document with which an instance fetches another one, verifies its sha256 (in hexadecimal), and uses it."""
-
-
 @dataclass(frozen=True)
 class Renderer:
-    """What is known of a dialect before its ``module`` here is loaded."""
+    """A dialect. Its functions raise InvalidRequest for what it cannot serve."""
 
-    module: str
+    render: Callable[[MemberSpec, bytes], bytes]
+    """Makes the document of a member, and of the user's own one in the same dialect, which may be empty."""
+    fetching: Callable[[str, str], bytes]
+    """Makes a document with which an instance fetches the one at a URL, verifies its sha256, and uses it."""
     reads_gzip: bool
     """Whether the dialect's reader unpacks gzip."""
     asks_with_token: bool = True
@@ -46,20 +35,17 @@ class Renderer:
     installs: str = ""
     """Form in which the dialect installs etcd: ``archive`` or ``image``; empty for the etcd of the operating system."""
 
-    @property
-    def dialect(self) -> Dialect:
-        """The module, loaded."""
-        return cast("Dialect", import_module(f"{__name__}.{self.module}"))
-
 
 class TooLarge(InvalidRequest):
     """A document that does not fit, even gzipped."""
 
 
 RENDERERS: dict[str, Renderer] = {
-    "cloud-init": Renderer("cloud_init", reads_gzip=True, installs="archive"),
-    "coreos-cloudinit": Renderer("coreos_cloudinit", reads_gzip=True, asks_with_token=False),
-    "ignition": Renderer("ignition", reads_gzip=False, installs="image"),
+    "cloud-init": Renderer(cloud_init.render, cloud_init.fetching, reads_gzip=True, installs="archive"),
+    "coreos-cloudinit": Renderer(
+        coreos_cloudinit.render, coreos_cloudinit.fetching, reads_gzip=True, asks_with_token=False
+    ),
+    "ignition": Renderer(ignition.render, ignition.fetching, reads_gzip=False, installs="image"),
 }
 
 
@@ -69,7 +55,7 @@ def render(dialect: str, spec: MemberSpec, base: bytes) -> bytes:
         document = user_document.plain(base)
     except ValueError as problem:
         raise InvalidRequest(f"BaseUserData {problem}") from problem
-    return _renderer(dialect).dialect.render(spec, document)
+    return _renderer(dialect).render(spec, document)
 
 
 def configuring(base: bytes) -> bytes:
@@ -82,7 +68,7 @@ def configuring(base: bytes) -> bytes:
 
 def fetching(dialect: str, url: str, document: bytes) -> bytes:
     """A short document with which the instance fetches ``document`` from ``url``, and uses that instead."""
-    return _renderer(dialect).dialect.fetching(url, hashlib.sha256(document).hexdigest())
+    return _renderer(dialect).fetching(url, hashlib.sha256(document).hexdigest())
 
 
 def encode(dialect: str, document: bytes, room: int) -> str:

@@ -13,7 +13,7 @@ import shlex
 
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.model.cluster import scheme
-from etcd_resize.model.instance import AUTHORITY_FILE, CERTIFICATE_FILE, FOLDER, KEY_FILE, MemberSpec
+from etcd_resize.model.instance import FOLDER, MemberSpec
 from etcd_resize.userdata import instance_files, user_document
 from etcd_resize.userdata.instance_files import JOIN_FILE, UNITS, lines, written
 from etcd_resize.userdata.on_instance import program
@@ -27,14 +27,13 @@ KEPT_PATH, OWN_PATH = "/var/lib/etcd-resize/user-data", "/var/lib/etcd-resize/ow
 """The script that an instance has fetched, and the user's own document."""
 LISTEN_CLIENT_URLS = "{scheme}://0.0.0.0:2379,{scheme}://0.0.0.0:4001"
 """fleet, locksmith and containers reach etcd through the loopback and the bridge, the old ones at port 4001."""
-_DROP_IN = lines(
-    *("[Unit]", f"ConditionPathExists={JOIN_FILE}", "StartLimitIntervalSec=0"),
-    # the old systemd of these images has this limit here, and does not know "infinity"
-    *("[Service]", "StartLimitInterval=0", "Restart=on-failure", "RestartSec=1", "TimeoutStartSec=0"),
+_DROP_IN = instance_files.drop_in(
+    "StartLimitInterval=0",  # the old systemd of these images has this limit here
     *(f"EnvironmentFile={path}" for path in (f"{FOLDER}/member", f"{FOLDER}/own", JOIN_FILE)),
     "PermissionsStartOnly=true",  # it has no other way to let root run these two
     f"ExecStartPre={' '.join(instance_files.CHECK)}",
     f"ExecStartPost={' '.join(instance_files.MARK)}",
+    timeout="0",  # it does not know "infinity"
 )
 
 
@@ -98,8 +97,7 @@ def _files(spec: MemberSpec) -> dict[str, str]:
 
 def _restored(spec: MemberSpec) -> str:
     """The unit that removes 99-restore.conf when the member is healthy. etcd goes on running."""
-    shown = {"cacert": AUTHORITY_FILE, "cert": CERTIFICATE_FILE, "key": KEY_FILE} if spec.authority else {}
-    options = "".join(f"--{flag} {FOLDER}/{file} " for flag, file in shown.items())
+    options = "".join(f"--{flag} {path} " for flag, path in instance_files.client_files(spec).items())
     return lines(
         "[Service]",
         f'ExecStart=/bin/sh -c "until curl -fsm 5 -o /dev/null --noproxy {spec.identity.address} {options}'

@@ -29,7 +29,6 @@ QUIET_LEVELS = ("warn", "error", "dpanic", "panic", "fatal")
 
 _CONTROLS = {chr(code): f"\\x{code:02x}" for code in range(1, 32)}
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%", **_CONTROLS})
-_RESTARTED = ("[Service]", "Restart=on-failure", "RestartSec=1", "TimeoutStartSec=infinity")
 
 
 def lines(*texts: str) -> str:
@@ -38,7 +37,7 @@ def lines(*texts: str) -> str:
 
 
 def escaped(value: str) -> str:
-    """The value as it stands between quotes in ``Environment=""``."""
+    """The value as it stands between quotes (systemd.syntax(7)). It can start no specifier, and no line of its own."""
     return value.translate(_ESCAPES)
 
 
@@ -47,54 +46,25 @@ def command(words: Sequence[str]) -> str:
     return " ".join(f'"{escaped(word).replace("$", "$$")}"' for word in words)
 
 
-def drop_in(
-    environment: Mapping[str, str],
-    join: str,
-    unset: Sequence[str] = (),
-    before: Sequence[Sequence[str]] = (),
-    after: Sequence[Sequence[str]] = (),
-) -> str:
-    """A drop-in that starts etcd again after a failure, with one ``Environment=`` line for each variable.
-
-    ``join``: the file with the variables that say which cluster it is. etcd does not start without this file, because
-    it would create a cluster of its own. Until the cluster knows the new member, etcd exits with status 1, and Debian's
-    unit does not restart it for that (``Restart=on-abnormal``). A member that was removed exits with status 0, and
-    stays down.
-
-    etcd has started when it has all data, which can take longer than the 90 seconds that systemd allows: so there is no
-    limit.
-
-    Quoting follows systemd.syntax(7): backslash and quote escaped, ``%`` doubled because it starts a
-    specifier, control characters written as escapes so that a value cannot become a line of its own.
-
-    ``unset``: variables that etcd must not see, or not with this value. systemd removes them last. ``before``: commands
-    that root runs before each start of etcd, which does not start if one of them fails; ``after``: the same after it.
-    """
-    taken_out = [f"UnsetEnvironment={' '.join(unset)}"] if unset else []
-    beside = {"ExecStartPre": before, "ExecStartPost": after}
-    programs = [
-        f"{key}=+{words[0]} {command(words[1:])}" for key, commands in beside.items() for words in commands
-    ]
-    unit = ("[Unit]", "StartLimitIntervalSec=0", f"ConditionPathExists={join}")
-    variables = [f'Environment="{name}={escaped(value)}"' for name, value in environment.items()]
-    return lines(*unit, *_RESTARTED, *variables, f"EnvironmentFile={join}", *taken_out, *programs)
-
-
 UNITS = "/etc/systemd/system"
 PROFILE_PATH = "/etc/profile.d/etcd-resize.sh"
 
 
-def profile(spec: MemberSpec) -> str:
-    """A file for the shell, with which ``etcdctl`` talks to the instance's own member.
+def client_files(spec: MemberSpec, folder: str = FOLDER) -> dict[str, str]:
+    """With TLS, the member's own certificate for a client, by the flags of etcdctl. Only root and etcd read the key."""
+    files = {"cacert": AUTHORITY_FILE, "cert": CERTIFICATE_FILE, "key": KEY_FILE} if spec.authority else {}
+    return {name: f"{folder}/{file}" for name, file in files.items()}
 
-    With TLS it shows the member's own certificate, whose key only root and etcd can read. The URL has an IPv4 address,
-    so nothing needs quotes.
-    """
-    settings = {"ETCDCTL_ENDPOINTS": spec.identity.client_url}
-    if spec.authority:
-        files = {"CACERT": AUTHORITY_FILE, "CERT": CERTIFICATE_FILE, "KEY": KEY_FILE}
-        settings |= {f"ETCDCTL_{name}": f"{FOLDER}/{file}" for name, file in files.items()}
-    return "".join(f"export {name}={value}\n" for name, value in settings.items())
+
+def etcdctl(spec: MemberSpec, folder: str = FOLDER) -> list[str]:
+    """The variables with which ``etcdctl`` talks to the instance's own member. Its IPv4 address needs no quotes."""
+    flags = {"endpoints": spec.identity.client_url, **client_files(spec, folder)}
+    return [f"ETCDCTL_{name.upper()}={value}" for name, value in flags.items()]
+
+
+def profile(spec: MemberSpec) -> str:
+    """A file for the shell with these variables."""
+    return lines(*(f"export {variable}" for variable in etcdctl(spec)))
 
 
 PORT = 2378
@@ -135,10 +105,28 @@ def flag(variable: str) -> str:
     return variable.removeprefix("ETCD_").lower().replace("_", "-")
 
 
+def drop_in(*settings: str, timeout: str = "infinity") -> str:
+    """A drop-in for etcd's unit that starts etcd again after a failure, with further ``settings`` of the service.
+
+    etcd does not start without JOIN_FILE, because it would create a cluster of its own. Until the cluster knows the new
+    member, etcd exits with status 1, and Debian's unit does not restart it for that (``Restart=on-abnormal``). A member
+    that was removed exits with status 0, and stays down. etcd has started when it has all data, which can take longer
+    than the 90 seconds that systemd allows: so there is no limit.
+    """
+    return lines(
+        *("[Unit]", "StartLimitIntervalSec=0", f"ConditionPathExists={JOIN_FILE}"),
+        *("[Service]", "Restart=on-failure", "RestartSec=1", f"TimeoutStartSec={timeout}", *settings),
+    )
+
+
 def member_drop_in(environment: Mapping[str, str]) -> str:
-    """The drop-in for etcd's unit, see ``drop_in``. etcd waits for an order, and for the data that it had."""
+    """The same with variables, and with ``data.sh``. systemd removes the variables that etcd must not see last."""
     quiet = [f"ETCD_LOG_LEVEL={level}" for level in QUIET_LEVELS]
-    return drop_in(environment, JOIN_FILE, (*NEVER, *quiet), before=[CHECK], after=[MARK])
+    return drop_in(
+        *(f'Environment="{name}={escaped(value)}"' for name, value in environment.items()),
+        *(f"EnvironmentFile={JOIN_FILE}", f"UnsetEnvironment={' '.join([*NEVER, *quiet])}"),
+        *(f"ExecStartPre=+{CHECK[0]} {command(CHECK[1:])}", f"ExecStartPost=+{MARK[0]} {command(MARK[1:])}"),
+    )
 
 
 def checked(
