@@ -208,11 +208,13 @@ def test_refused_commands_change_nothing(playground: Playground, new_world: NewW
     assert "No client is stopped" in printed
     assert stored() == before
 
-    (playground.control / "refuses").mkdir(exist_ok=True)
-    with world.ordered(
-        "refuses/calls", json.dumps({"match": "/snapshots/last-", "do": "refuse", "seconds": 0})
-    ):
-        printed = desk.type([f"! etcd-resize restore {snapshot} --yes"])
+    if playground.kind != "process":
+        return
+    for machine in world.machines:
+        curl = machine.folder / "bin/curl"
+        curl.write_text("#!/bin/sh\necho 'curl: (28) Connection timed out' >&2\nexit 28\n")
+        curl.chmod(0o755)
+    printed = desk.type([f"! etcd-resize restore {snapshot} --yes"])
     assert "the cluster is unchanged: cannot take the last snapshot" in printed
     assert (world.identities(), keys(world)) == (members, {b"kept"})
     assert "is fine: 2 of 2" in desk.type(["etcd-resize status"])

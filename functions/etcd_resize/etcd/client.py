@@ -477,12 +477,19 @@ class EtcdClient:
 
     def asks_for_users(self) -> bool:
         """Whether etcd's authentication is enabled."""
-        request = wire.AuthStatusRequest()
-        answer = self._change(
-            "read whether authentication is enabled",
-            lambda voter: voter.call("Auth/AuthStatus", request, wire.AuthStatusResponse, CHANGE_SECONDS),
-        )
-        return bool(answer.enabled)
+
+        def call(voter: Connection) -> bool:
+            try:
+                request = wire.AuthStatusRequest()
+                return bool(
+                    voter.call("Auth/AuthStatus", request, wire.AuthStatusResponse, CHANGE_SECONDS).enabled
+                )
+            except grpc.RpcError as problem:
+                if problem.code() is not grpc.StatusCode.UNIMPLEMENTED:
+                    raise
+            return self._refuses_nobody(self._url(self._voters[0]))  # etcd 3.4 has no such call
+
+        return self._change("read whether authentication is enabled", call)
 
     def add_learner(self, peer_url: str) -> None:
         """Register a learner under ``peer_url``."""
