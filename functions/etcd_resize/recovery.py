@@ -118,7 +118,11 @@ class _Recovery:
         self._before = state
         self._data = MemberData(self._stack, state.stack_id, deadline)
         self._restorations = Restorations(
-            services, settings, state.version or self._stack.stored.version, asked.leases, surveys=asked.check
+            services,
+            settings,
+            state.version or self._stack.stored.version,
+            asked.leases,
+            surveys=asked.check or bool(asked.snapshot),
         )
         self._stopped = set(last.paused)
         """The instances whose etcd ran until this command, or the interrupted one, stopped it."""

@@ -30,6 +30,7 @@ def test_a_cluster_starts_in_a_folder_with_a_space_and_behind_a_proxy(
         with Playground(folder, network=COMMAND, port=free_port(), etcd=etcd) as playground:
             with patch.dict(os.environ, real, clear=True):  # this proxy leads to no package index
                 playground.build()
+            playground.package()
             world = World(playground, "spaced")
             world.resize(1)
             printed = Desk(world, tmp_path / "desk").type(
