@@ -20,11 +20,13 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import snapshot_file
 from etcd_resize.etcd.snapshot_file import describe, verified
 from etcd_resize.model.instance import Restoration
-from etcd_resize.model.outlook import Survey
+from etcd_resize.model.outlook import KEEP, Survey
 from etcd_resize.planning.leases import plan_revocation, revoked
 
 PART_BYTES, PARTS = 4 * 1024**3, 3
 """S3 takes at most 5 GB in one request."""
+LARGE_BYTES = 1024**3
+"""Lambda may be too slow to read all keys of a larger snapshot. If its leases stay, that is not tried."""
 _CHUNK_BYTES = 1024 * 1024
 
 
@@ -84,6 +86,7 @@ class RestoreFolder(SnapshotStore):
                 size = len(content)
                 restoration = Restoration(uris[0], digest.hexdigest(), size, **vars(describe(read, size)))
                 granted = snapshot_file.leases(read)
+                surveys = surveys and not (leases == KEEP and size > LARGE_BYTES)
                 changes = snapshot_file.changes(read) if surveys or revoked(granted, leases) else ()
                 revocation = plan_revocation(granted, changes, leases)
                 if revocation.leases:
