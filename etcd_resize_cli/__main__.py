@@ -166,7 +166,7 @@ def parser() -> argparse.ArgumentParser:
     delete.add_argument(
         "--without-snapshot",
         action="store_true",
-        help="after a deletion that failed: delete without the last snapshot",
+        help="delete although no last snapshot can be taken",
     )
     vpc = command("vpc", "print the parameters of a VPC for a new cluster")
     terraform = command("terraform", "upload the release, and print the stack's configuration for Terraform")

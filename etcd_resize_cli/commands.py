@@ -25,12 +25,15 @@ from etcd_resize_cli import (
     files,
     findings,
     hcl,
+    last_snapshot,
     lines,
     listing,
     members,
     networks,
     parameters,
+    parts,
     prefixes,
+    recreating,
     remedies,
     repairing,
     report,
@@ -289,6 +292,8 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     stack = existing(account, name)
     if stack.status != STUCK:
         at_rest(stack)
+    if missing := parts.inventory(account, stack).missing:
+        stack = _restore_functions(account, stack, missing, asks=not arguments.yes)
     stored = repairing.examine(account, stack)
     # without its stored state, nothing is known of the cluster
     repairs = stored.repairs or tuple(remedies.repairs(account, stack, situations.of_cluster(account, stack)))
@@ -309,30 +314,47 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
         lost = Recovery(
             account, stack, _console(), asks=not arguments.yes, leases=arguments.leases or AUTO
         ).after_outage(health)
-    if stack.status == STUCK:
-        _continue_rollback(account, stack)
-    _replace(account, name, lost)
+    _restore_stack(account, stack, lost)
     situation = situations.of_cluster(account, existing(account, stack.id))
-    if report.is_fine(situation.report) and not (repairs or recovers or stack.status == STUCK):
+    if report.is_fine(situation.report) and not (missing or repairs or recovers or stack.status == STUCK):
         print(f"{name}: there is nothing to repair.")
     print(report.headline(name, situation.report))
     return _advise(account, name, situation, arguments)
 
 
-def _replace(account: Account, name: str, lost: str) -> None:
-    """Replace the members that a recovery could not bring back: some by name, ``all``, or none."""
+def _restore_functions(account: Account, stack: Stack, missing: Sequence[parts.Part], *, asks: bool) -> Stack:
+    """Create deleted parts again, because the other repairs need them. Only members wait, as they need a quorum."""
+    print(f"- create {parts.named(missing)} again")
+    if asks:
+        confirm(stack.name)
+    if not all(part.is_member for part in missing):
+        _restore_stack(account, stack, "")
+    return existing(account, stack.name)
+
+
+def _restore_stack(account: Account, stack: Stack, lost: str) -> None:
+    """End a rollback that has failed, create the parts again that were deleted, and replace the ``lost`` members.
+
+    ``lost``: those that a recovery could not bring back: some by name, ``all``, or none.
+    """
+    inventory, console = parts.inventory(account, stack), _console()
+    if stack.status == STUCK:
+        _continue_rollback(account, stack, recreating.skipped(inventory, stack))
+    stack, replaced = existing(account, stack.name), dict[str, str]()
     if lost:
-        stack = existing(account, name)
-        console = _console()
-        console.print(f"{name}: {lost} will be replaced. The cluster works meanwhile.", highlight=False)
-        numbers = [] if lost == "all" else lost.split(", ")
-        Changer(account, name, console).update(stack, members.replacement(account, stack, numbers))
+        console.print(f"{stack.name}: {lost} will be replaced. The cluster works meanwhile.", highlight=False)
+        replaced = members.replacement(account, stack, [] if lost == "all" else lost.split(", "))
+    recreating.recreate(account, stack, inventory.missing, console, replaced)
+    if replaced and all(part.stack != stack.id for part in inventory.missing):
+        Changer(account, stack.name, console).update(stack, replaced)
 
 
-def _continue_rollback(account: Account, stack: Stack) -> None:
-    print("The rollback of the last update continues.")
+def _continue_rollback(account: Account, stack: Stack, skipped: Sequence[str]) -> None:
+    without = f", without what cannot go back: {', '.join(skipped)}" if skipped else ""
+    print(f"The rollback of the last update continues{without}.")
     watcher = Watcher(account, stack, _console())
-    account.client("cloudformation").continue_update_rollback(StackName=stack.id)
+    skipping = {"ResourcesToSkip": skipped} if skipped else {}
+    account.client("cloudformation").continue_update_rollback(StackName=stack.id, **skipping)
     if watcher.until_rest() != "UPDATE_ROLLBACK_COMPLETE":
         raise Problem(explaining.explained(account, stack.id))
 
@@ -376,8 +398,9 @@ def restore(account: Account, name: str, arguments: Namespace) -> int:
             asks=not arguments.yes,
             leases=arguments.leases or AUTO,
         )
-        _replace(account, name, recovery.to_snapshot(arguments.snapshot, dry_run=arguments.dry_run))
+        lost = recovery.to_snapshot(arguments.snapshot, dry_run=arguments.dry_run)
         if not arguments.dry_run:
+            _restore_stack(account, stack, lost)
             print(f"{name} has the data of the snapshot.")
         return 0
     changer = _changer(account, name, arguments)
@@ -415,25 +438,19 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
     """Delete the stack. The function takes a last snapshot."""
     stack, console = deletable(existing(account, name)), _console()
     shares = stack.parameters.get("RouteTableIds")
-    failed = stack.status == "DELETE_FAILED"
     bucket = stack.outputs.get("SnapshotsBucket", "with the snapshots")
-    health: findings.Report = {}
-    try:
-        health = {} if failed else health_report(account, stack)
-    except Problem as problem:  # a stack whose creation failed may not have this function
-        # CloudFormation deletes the functions and their key also if this deletion fails
-        if (failed := problem.kind == "missing") and not arguments.without_snapshot:
-            raise Problem(
-                f"nothing was deleted, because there would be no last snapshot: {problem}"
-            ) from problem
-    instances = (
-        members.instances(account, stack) if stack.was_created and report.needs_recovery(health) else ()
-    )
-    stopped = [instance.member for instance in instances if instance.state in {"stopping", "stopped"}]
-    obstacle = report.snapshot_obstacle(health, stopped)
+    health, obstacle = last_snapshot.examine(account, stack)
     _check_deletion(stack, health, "" if arguments.without_snapshot else obstacle)
-    if arguments.without_snapshot and not (failed or obstacle):
-        raise Problem("this is for a stack whose deletion has failed: run etcd-resize delete first")
+
+    def rehearse() -> str:
+        with console.status("taking a snapshot, to see that the last one can be taken"):
+            return last_snapshot.rehearse(account, stack)
+
+    answers = bool(health.get("has_quorum")) and not obstacle
+    if arguments.without_snapshot and answers and not rehearse():
+        raise Problem(
+            "this is for a stack that can take no snapshot, or whose deletion has failed: run etcd-resize delete"
+        )
     then = (
         "stays, but it will have no last snapshot."
         if arguments.without_snapshot
@@ -451,6 +468,8 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
     )
     if not arguments.yes:
         confirm(name, "delete it", "nothing was deleted")
+    if answers and not arguments.without_snapshot:
+        _check_deletion(stack, health, rehearse())
     client = account.client("cloudformation")
     if arguments.without_snapshot:
         members.release(account.client("ec2"), members.owned_instances(account, stack))
@@ -465,6 +484,7 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
     if not deleted and arguments.without_snapshot:
         if remaining := members.owned_instances(account, stack):
             raise Problem(f"the instances {', '.join(remaining)} still run: run this again in a minute")
+        members.delete_left_over(account, stack, also_own=True)
         deleted = try_delete("FORCE_DELETE_STACK")
     if not deleted:
         raise Problem(explaining.explained(account, stack.id))

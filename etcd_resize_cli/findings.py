@@ -90,6 +90,8 @@ class Situation:
     """Why there is no report."""
     first: str = ""
     """The command that mends the cause of the stack's last failure, without which another change fails, too."""
+    deleted: Sequence[Problem] = ()
+    """The parts of the stack that somebody has deleted."""
 
     @property
     def changes(self) -> bool:
@@ -124,11 +126,11 @@ def label(member: Mapping[str, Any]) -> str:
 
 def findings(situation: Situation) -> list[Problem]:
     """All that is wrong, the most severe first."""
-    severe = (_quorum, _corrupt, _space, _functions, _foreign, _down, _stack)
+    severe = (_quorum, _deleted, _corrupt, _space, _functions, _foreign, _down, _stack)
     checks = (*severe, _outgrown, _absent, _slow, _others, _left_over)
     known = [
         finding
-        for check in (checks if "state" in situation.report else (_stack, _functions))
+        for check in (checks if "state" in situation.report else (_deleted, _stack, _functions))
         for finding in check(situation)
     ]
     known += filter(None, [situation.unreported])
@@ -186,6 +188,11 @@ def _quorum(situation: Situation) -> Iterator[Problem]:
     text += f". The instances of {', '.join(gone)} no longer exist" if gone else ""
     text += f". These instances do not run: {', '.join(off)}" if off else ""
     yield Problem("quorum", text, command=REPAIR)
+
+
+def _deleted(situation: Situation) -> Iterator[Problem]:
+    """Early, because the other commands need the stack's parts."""
+    yield from situation.deleted
 
 
 def _corrupt(situation: Situation) -> Iterator[Problem]:

@@ -114,16 +114,17 @@ def owned_instances(account: Account, stack: Stack, nested: str = "") -> list[st
     return [instance.id for instance in _instances(account, named)]
 
 
-def delete_left_over(account: Account, stack: Stack) -> bool:
+def delete_left_over(account: Account, stack: Stack, *, also_own: bool = False) -> bool:
     """Delete the stacks of members that a rollback could not delete, with their instances, interfaces and names.
 
     They are not resources of the stack any more, and it cannot be deleted as long as they exist. While EC2 protects an
-    instance, its member may vote, so its stack stays. Returns whether any was deleted.
+    instance, its member may vote, so its stack stays. Returns whether any was deleted. ``also_own``: also
+    those that the stack still has, and could not delete.
     """
     client, ec2 = account.client("cloudformation"), account.client("ec2")
     free = [
         nested
-        for nested in _left_over(client, stack)
+        for nested in _left_over(client, stack, also_own=also_own)
         if not any(
             _is_protected(ec2, instance, "DisableApiTermination")
             for instance in owned_instances(account, stack, stack_name(nested))
@@ -138,7 +139,7 @@ def delete_left_over(account: Account, stack: Stack) -> bool:
     return bool(free)
 
 
-def _left_over(client: Any, stack: Stack) -> list[str]:
+def _left_over(client: Any, stack: Stack, *, also_own: bool) -> list[str]:
     summaries = client.get_paginator("list_stacks").paginate(StackStatusFilter=["DELETE_FAILED"])
     failed = [summary["StackId"] for page in summaries for summary in page["StackSummaries"]]
     resources = client.get_paginator("list_stack_resources").paginate(StackName=stack.id)
@@ -147,7 +148,7 @@ def _left_over(client: Any, stack: Stack) -> list[str]:
         for page in resources
         for resource in page["StackResourceSummaries"]
     }
-    return [nested for nested in failed if child_of(stack.id, nested) and nested not in owned]
+    return [nested for nested in failed if child_of(stack.id, nested) and (also_own or nested not in owned)]
 
 
 def _instances(account: Account, filters: list[dict[str, Any]]) -> Iterator[Instance]:

@@ -10,6 +10,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.errors import REPAIR, Retryable
 from etcd_resize.model.cluster import CORRUPT, hex_id
+from etcd_resize.model.instance import TERMINATED
 from etcd_resize.planning.rules import next_leader
 from etcd_resize_cli import findings, members
 from etcd_resize_cli.account import Account
@@ -20,6 +21,7 @@ from etcd_resize_cli.stacks import Stack, invoke
 from etcd_resize_cli.watching import patiently
 
 ELECTION_SECONDS = 30.0
+TERMINATION_SECONDS = 600.0
 
 
 def repairs(account: Account, stack: Stack, situation: Situation) -> Iterator[Repair]:
@@ -85,9 +87,21 @@ def retries(account: Account, stack: Stack) -> Iterator[Repair]:
 
 
 def _delete_left_over(account: Account, stack: Stack, instances: list[str]) -> None:
-    members.release(account.client("ec2"), instances)
+    """The instances go first, because their stacks cannot delete a network interface that is in use."""
+    ec2 = account.client("ec2")
+    members.release(ec2, instances)
+    ec2.terminate_instances(InstanceIds=instances)
+
+    def have_ended() -> bool:
+        filters = [{"Name": "instance-id", "Values": instances}]
+        reservations = ec2.describe_instances(Filters=filters)["Reservations"]
+        return all(it["State"]["Name"] == TERMINATED for entry in reservations for it in entry["Instances"])
+
+    if not patiently(have_ended, TERMINATION_SECONDS):
+        raise Problem(
+            f"EC2 has not terminated {', '.join(instances)} yet: etcd-resize delete deletes the rest"
+        )
     members.delete_left_over(account, stack)
-    account.client("ec2").terminate_instances(InstanceIds=instances)  # also one whose own stack is gone
 
 
 def _lead(account: Account, stack: Stack, slow: str) -> None:

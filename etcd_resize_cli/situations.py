@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 from etcd_resize import errors
-from etcd_resize_cli import files, findings, members, report
+from etcd_resize_cli import files, findings, members, parts, report
 from etcd_resize_cli.account import Account
 from etcd_resize_cli.advice import advice
 from etcd_resize_cli.findings import Situation
@@ -50,6 +50,7 @@ def of_cluster(account: Account, stack: Stack) -> Situation:
         tagged = pool.submit(members.instances, account, stack)
         alarms = pool.submit(members.alarms, account, stack)
         idle = pool.submit(members.idle_schedules, account, stack)
+        inventory = pool.submit(parts.inventory, account, stack)
         try:
             patiently(is_steady, STARTING_SECONDS)
         except Problem as problem:
@@ -59,6 +60,9 @@ def of_cluster(account: Account, stack: Stack) -> Situation:
         instances = members.instances(
             account, stack, managed=managed
         )  # the first answer is old, or lacks one
+    if deleted := inventory.result().problems(stack.status):
+        health = {**health, "state": "degraded"} if report.is_fine(health) else health
+        unreported = None if unreported and unreported.kind == "stack" else unreported  # no such function
     return Situation(
         report.while_changing(health) if stack.changes else health,
         instances,
@@ -67,4 +71,5 @@ def of_cluster(account: Account, stack: Stack) -> Situation:
         alarms.result(),
         idle.result(),
         errors.Problem("stack", health["text"][0]) if health and "state" not in health else unreported,
+        deleted=deleted,
     )

@@ -188,7 +188,8 @@ def invoke(account: Account, function: str, event: Mapping[str, Any]) -> dict[st
         raise Problem(
             f"there is no function {function}: if the first deploy has failed, or if an earlier release has made the"
             " stack, run etcd-resize deploy",
-            command="etcd-resize deploy",
+            "stack",
+            "etcd-resize deploy",
         ) from missing
     payload = json.loads(answer["Payload"].read())
     if "FunctionError" in answer:

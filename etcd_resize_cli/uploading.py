@@ -32,6 +32,14 @@ def upload(account: Account, release: Path, say: Callable[[str], None]) -> str:
     return f"{place}/{names[TEMPLATE]}"
 
 
+def upload_template(account: Account, template: str, say: Callable[[str], None]) -> str:
+    """Upload a template that is not of the release, and return its URL."""
+    bucket, content = _bucket(account, say), template.encode()
+    key = f"{hashlib.sha256(content).hexdigest()[:16]}-{TEMPLATE}"
+    _put(account, bucket, key, content, say)
+    return f"{account.client('s3').meta.endpoint_url}/{bucket}/{key}"
+
+
 def located(template: str, bucket: str, place: str, names: dict[str, str]) -> str:
     """A template of a release, with the URLs of the uploaded files in it. PURE."""
     text = template.replace("s3://RELEASE/", f"s3://{bucket}/")

@@ -327,6 +327,10 @@ class Deployment:
             self._send_back(logical, change, old)
         except Exception as error:  # noqa: BLE001 - whatever a handler raises is the reason in the event
             self._say(logical, change, "FAILED", str(error) or repr(error), physical)
+            self.stack.resources[logical] = {
+                **self.stack.resources[logical],
+                "ResourceStatus": "UPDATE_FAILED",
+            }
             return True
         self._put_back(logical)
         return True

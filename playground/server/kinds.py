@@ -177,7 +177,19 @@ class Function(Plain):
         return result
 
     def update(self, job: Job, old: Record, before: Record) -> Result:
-        """Update the function. If it leaves a security group, its interfaces there are deleted later."""
+        """Update the function. If it leaves a security group, its interfaces there are deleted later.
+
+        Raises Failed if somebody has deleted the function, or its new code.
+        """
+        if (name := old["PhysicalResourceId"]) not in parts.lambda_svc._functions:
+            raise Failed(f"Function not found: {name} (Service: Lambda, Status Code: 404)")
+        code = job.properties.get("Code", {})
+        is_new = "S3Key" in code and code != before.get("Code")
+        if is_new and parts.s3._get_object_data(code["S3Bucket"], code["S3Key"]) is None:
+            raise Failed(
+                "Error occurred while GetObject. S3 Error Code: NoSuchKey. S3 Error Message: The specified key does"
+                " not exist. (Service: Lambda, Status Code: 400)"
+            )
         _place(job, old["PhysicalResourceId"])  # before ministack starts new processes for it
         result = super().update(job, old, before)
         _place(job, result.physical)

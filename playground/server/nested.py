@@ -31,7 +31,7 @@ class Nested(Kind):
     def unchanged(self, job: Job, old: Record, before: Record) -> bool:  # noqa: ARG002 - the child's record says more
         """Whether template, parameters and tags are the same, also in all stacks nested in this one."""
         child = Stack.find(old["PhysicalResourceId"], self._journal)
-        if child is None:
+        if child is None or child.state.startswith("DELETE_"):
             return False
         revision = _revision(job.properties)
         if any(child.record.get(key) != revision[key] for key in ("_template", "_resolved_params", "Tags")):
@@ -60,6 +60,8 @@ class Nested(Kind):
         child = Stack.find(old["PhysicalResourceId"], self._journal)
         if child is None:
             raise Failed(f"Stack {old['PhysicalResourceId']} does not exist")
+        if child.state.startswith("DELETE_"):
+            raise Failed(f"Stack:{child.id} is in {child.state} state and can not be updated.")
         with noted(job, "update", child.id):
             previous = _snapshot(child)
             child.record.update(_revision(job.properties))

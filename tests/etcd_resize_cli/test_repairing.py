@@ -17,7 +17,7 @@ import pytest
 from etcd_resize.cloudformation.request import settings_of
 from etcd_resize.errors import Missing
 from etcd_resize.model.cluster import DesiredMember
-from etcd_resize_cli import commands, files
+from etcd_resize_cli import commands, files, last_snapshot, parts
 from etcd_resize_cli.__main__ import parser
 from etcd_resize_cli.account import Account
 from etcd_resize_cli.documents import declared
@@ -122,6 +122,11 @@ def test_the_record_and_the_state_that_are_made_anew_are_those_that_were_lost() 
         ]
 
 
+@pytest.fixture(autouse=True)
+def _with_all_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(parts, "inventory", lambda *_: parts.Inventory())
+
+
 def test_a_stack_whose_stored_state_is_missing_is_not_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
     """CloudFormation would delete the functions and their key, even if the last snapshot fails."""
     failure = {"errorType": "Missing", "errorMessage": str(Missing("etcd/stacks/etcd/state.json"))}
@@ -145,7 +150,7 @@ def test_a_stack_in_whose_cluster_others_have_members_is_not_deleted(monkeypatch
     )
     health = {"has_quorum": True, "members": [own, other], "managed": [{"address": "10.0.0.1"}]}
     monkeypatch.setattr(commands, "existing", lambda *_: Stack("etcd", "arn", "CREATE_COMPLETE", {}, {}))
-    monkeypatch.setattr(commands, "health_report", lambda *_: health)
+    monkeypatch.setattr(last_snapshot, "health_report", lambda *_: health)
     with pytest.raises(Problem, match=r"^nothing was deleted, because more-1 would lose the quorum"):
         commands.delete(cast("Account", None), "etcd", Namespace(without_snapshot=False, yes=True))
 
@@ -156,7 +161,7 @@ def test_a_stack_whose_functions_have_no_access_to_etcd_is_not_deleted(
     """After a failed deletion there are no functions, so a corrected password would not help any more."""
     health = {"state": "degraded", "members": [], "problems": ["etcd does not accept the user resizer"]}
     monkeypatch.setattr(commands, "existing", lambda *_: Stack("etcd", "arn", "CREATE_COMPLETE", {}, {}))
-    monkeypatch.setattr(commands, "health_report", lambda *_: health)
+    monkeypatch.setattr(last_snapshot, "health_report", lambda *_: health)
     with pytest.raises(Problem, match=r"^nothing was deleted, .* etcd does not accept the user resizer"):
         commands.delete(cast("Account", None), "etcd", Namespace(without_snapshot=False, yes=True))
 
@@ -173,7 +178,7 @@ def test_delete_names_the_newest_snapshot(
     given = {"ClusterSize": "5", "VolumeSize": "20", "Members": "green", "SnapshotRate": "rate(2 hours)"}
     stack = Stack("orders", "arn", "CREATE_COMPLETE", given, {})
     monkeypatch.setattr(commands, "existing", lambda *_: stack)
-    monkeypatch.setattr(commands, "health_report", lambda *_: {"state": "healthy", "members": []})
+    monkeypatch.setattr(last_snapshot, "health_report", lambda *_: {"state": "healthy", "members": []})
     monkeypatch.setattr(commands.members, "snapshots", lambda *_: snapshots)
     monkeypatch.setattr(commands.service_roles, "for_deletion", lambda *_: {})
     watcher = SimpleNamespace(until_rest=lambda: "DELETE_COMPLETE")
@@ -190,7 +195,7 @@ def test_delete_promises_no_snapshot_of_a_stack_that_was_never_created(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(commands, "existing", lambda *_: Stack("etcd", "arn", "ROLLBACK_COMPLETE", {}, {}))
-    monkeypatch.setattr(commands, "health_report", lambda *_: {})
+    monkeypatch.setattr(last_snapshot, "health_report", lambda *_: {})
     monkeypatch.setattr("sys.stdin", io.StringIO("no\n"))
     with pytest.raises(Problem, match="nothing was deleted"):
         commands.delete(cast("Account", None), "etcd", parser().parse_args(["delete"]))

@@ -18,7 +18,7 @@ from etcd_resize.health import examine
 from etcd_resize.model.cluster import HEALTH_KEY, Health, User, hex_id
 from etcd_resize.model.instance import PROGRAMS, UNTUNED
 from etcd_resize.report import alarming, as_data, as_metrics, as_text, snapshot_limit
-from etcd_resize_cli import commands, costs, members, stacks
+from etcd_resize_cli import commands, costs, members, parts, stacks
 from etcd_resize_cli.account import Account
 from etcd_resize_cli.findings import Situation, findings, next_command
 from etcd_resize_cli.report import headline
@@ -472,6 +472,7 @@ def test_status_command_changes_nothing(
     monkeypatch.setattr(stacks, "named", lambda *_: stack)
     monkeypatch.setattr(stacks, "check", lambda *_: None)
     monkeypatch.setattr(stacks, "invoke", lambda _, __, event: health.handler(event, context))
+    monkeypatch.setattr(parts, "inventory", lambda *_: parts.Inventory())
     for name in ("instances", "alarms", "idle_schedules"):
         monkeypatch.setattr(members, name, lambda *_, **__: [])
     written = dict(world.etcd.written)
