@@ -99,8 +99,7 @@ class CertificateAuthority:
         changed. A Delete renews nothing, because it has the settings of before the update, which may name another
         authority.
         """
-        stored = self._key_store.read(self._cluster, FUNCTION)
-        record: dict[str, Any] = json.loads(stored) if stored else {}
+        record = self._document(FUNCTION)
         if not record or (renew and self._is_due(record)):
             # if the update from release 0.2 is rolled back, that needs the other values which it wrote there
             record = {**record, **self._sign(), "adopted": self._trust.adopted}
@@ -136,8 +135,7 @@ class CertificateAuthority:
             renewed = self._renewed()
             renewed[identity.address] = {**renewed.get(identity.address, {}), signed.serial: signed.expires}
             if self._key_store.replace(self._cluster, RENEWED, _json(renewed)):
-                text: str = signed.certificate
-                return text
+                return str(signed.certificate)
 
     def renewals(self, identities: Iterable[Identity]) -> dict[str, float]:
         """The serials and ends of all renewed certificates of these members."""
@@ -150,8 +148,7 @@ class CertificateAuthority:
 
     def revoked(self) -> str:
         """The list of all revoked certificates; PEM."""
-        text: str = _pki().revocation(self._signer, self._revoked(), self._clock.time())
-        return text
+        return str(_pki().revocation(self._signer, self._revoked(), self._clock.time()))
 
     def certificate(self) -> str:
         """The certificates of the authorities that members trust; PEM."""
@@ -184,8 +181,7 @@ class CertificateAuthority:
             now, revoked = self._clock.time(), self._revoked()
             extended = _extended(revoked, serials, now)
             if extended == revoked or self._key_store.replace(self._cluster, REVOKED, _json(extended)):
-                text: str = _pki().revocation(self._signer, extended, now)
-                return text
+                return str(_pki().revocation(self._signer, extended, now))
 
     def peers(self) -> str:
         """The common name that members demand of each other; empty for the certificates of an existing cluster."""
@@ -203,8 +199,7 @@ class CertificateAuthority:
 
     def _renewed(self) -> dict[str, dict[str, float]]:
         """The renewed certificates that have not expired, by the member's address."""
-        stored, now = self._key_store.read(self._cluster, RENEWED), self._clock.time()
-        record: dict[str, dict[str, float]] = json.loads(stored) if stored else {}
+        record, now = self._document(RENEWED), self._clock.time()
         valid = {
             subject: {serial: end for serial, end in its.items() if end > now}
             for subject, its in record.items()
@@ -212,9 +207,11 @@ class CertificateAuthority:
         return {subject: its for subject, its in valid.items() if its}
 
     def _revoked(self) -> dict[str, float]:
-        stored, now = self._key_store.read(self._cluster, REVOKED), self._clock.time()
-        record: dict[str, float] = json.loads(stored) if stored else {}
+        record, now = self._document(REVOKED), self._clock.time()
         return {serial: until for serial, until in record.items() if until > now}
+
+    def _document(self, name: str) -> dict[str, Any]:
+        return dict(json.loads(self._key_store.read(self._cluster, name) or "{}"))
 
     @property
     def _signer(self) -> pki.Authority:

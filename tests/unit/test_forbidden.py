@@ -5,14 +5,15 @@ from __future__ import annotations
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import Forbidden, call_aws
+from etcd_resize.aws import Forbidden, calling
 from etcd_resize.errors import Refused
 from tests.support.fake_stack import FakeStack
 
 
 def _denied(*_: object) -> None:
     error = {"Code": "UnauthorizedOperation", "Message": "no permissions boundary allows it"}
-    call_aws("look up the instance", lambda: (_ for _ in ()).throw(ClientError({"Error": error}, "Describe")))
+    with calling("look up the instance"):
+        raise ClientError({"Error": error}, "Describe")
 
 
 def test_a_stack_is_not_deleted_without_a_snapshot_if_instances_may_be_stopped(

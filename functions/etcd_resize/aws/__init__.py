@@ -6,8 +6,10 @@ Only this package imports boto3. Here is how AWS is called, and what its errors 
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable
-from typing import Any, TypeVar
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from functools import cached_property
+from typing import Any
 
 import boto3
 from botocore.config import Config
@@ -31,11 +33,15 @@ _IDLE = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE"
 
 _DENIED = {"AccessDenied", "AccessDeniedException", "UnauthorizedOperation"}
 _ALLOW = "check PermissionsBoundary and your service control policies, then run etcd-resize status"
-_T = TypeVar("_T")
 
 
 class Forbidden(Refused):
     """The function has no permission for the call. So nothing is known: this is neither an absence nor an outage."""
+
+
+def lazy(service: str, config: Config = CONFIG) -> Any:
+    """An attribute with a client, which is made when it is first used."""
+    return cached_property(lambda _: boto3.client(service, config=config))
 
 
 def patient(service: str) -> Any:
@@ -65,13 +71,14 @@ def kept_alive(client: Any) -> Any:
     return client
 
 
-def call_aws(action: str, call: Callable[[], _T], remedy: str = "", command: str = "") -> _T:
-    """The answer of AWS. Raises Refused if AWS refuses ``action``, or does not answer. Forbidden is one of these.
+@contextmanager
+def calling(action: str, remedy: str = "", command: str = "") -> Iterator[None]:
+    """Raises Refused if AWS refuses ``action``, or does not answer. Forbidden is one of these.
 
     ``command``: what gives the function the permission.
     """
     try:
-        return call()
+        yield
     except ClientError as error:
         text = f"cannot {action}: {cause(error)}"
         if code(error) in _DENIED:
@@ -81,9 +88,15 @@ def call_aws(action: str, call: Callable[[], _T], remedy: str = "", command: str
         raise Refused(f"cannot {action}: AWS gave no answer ({type(error).__name__})", LATER) from error
 
 
-def code(problem: ClientError) -> str:
-    """AWS's name for it, for instance AccessDenied; empty if there is none."""
-    return str(problem.response.get("Error", {}).get("Code", ""))
+def code(problem: BaseException | None) -> str:
+    """AWS's name for an error, or for the cause of a refusal, for instance AccessDenied; empty if there is none."""
+    error = problem.__cause__ if isinstance(problem, Refused) else problem
+    return str(error.response.get("Error", {}).get("Code", "")) if isinstance(error, ClientError) else ""
+
+
+def parameters_of(stack: Mapping[str, Any]) -> dict[str, str]:
+    """The parameters of a stack that DescribeStacks has described."""
+    return {entry["ParameterKey"]: entry.get("ParameterValue", "") for entry in stack.get("Parameters", [])}
 
 
 def cause(problem: Exception) -> str:

@@ -10,6 +10,7 @@ import hashlib
 import io
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import asdict
 from functools import cached_property
 from http import HTTPStatus
@@ -69,8 +70,7 @@ class Objects:
 
         The functions delete nothing, so a delete marker is from somebody else.
         """
-
-        def get() -> bytes | None:
+        with self._calling(f"read {key}"):
             try:
                 response = self._s3.get_object(Bucket=self._name, Key=key)
             except self._s3.exceptions.NoSuchKey as missing:
@@ -82,19 +82,15 @@ class Objects:
             self._etags[key] = response["ETag"]
             return bytes(response["Body"].read())
 
-        return self._call(f"read {key}", get)
-
     def _put(self, key: str, body: bytes, **condition: str) -> Any:
         """Write an object. Raises Missing if an object that was to be replaced is deleted."""
         try:
-            written = self._call(
-                f"write {key}",
-                lambda: self._s3.put_object(
+            with self._calling(f"write {key}"):
+                written = self._s3.put_object(
                     Bucket=self._name, Key=key, Body=body, ContentType="application/json", **condition
-                ),
-            )
+                )
         except Refused as refused:
-            if isinstance(refused.__cause__, ClientError) and code(refused.__cause__) == "NoSuchKey":
+            if code(refused) == "NoSuchKey":
                 raise Missing(key) from refused
             raise
         self._etags[key] = written["ETag"]
@@ -121,18 +117,17 @@ class Objects:
 
     def _listed(self, prefix: str, action: str, **more: str) -> list[dict[str, Any]]:
         pages = self._s3.get_paginator("list_objects_v2")
-        return self._call(
-            f"list {prefix}",
-            lambda: [
+        with self._calling(f"list {prefix}"):
+            return [
                 entry
                 for page in pages.paginate(Bucket=self._name, Prefix=prefix, **more)
                 for entry in page.get(action, [])
-            ],
-        )
+            ]
 
-    def _call(self, action: str, call: Callable[[], _T]) -> _T:
+    @contextmanager
+    def _calling(self, action: str) -> Iterator[None]:
         try:
-            return call()
+            yield
         except (ClientError, BotoCoreError) as problem:
             text = f"cannot {action} in the bucket {self._name}: {cause(problem)}"
             raise Refused(text, "correct the policy of this bucket, or try again later") from problem
@@ -150,7 +145,7 @@ def _retry_conflict(attempts: int, response: tuple[Any, Any] | None, **_: object
 
 def overtaken(refused: Refused) -> bool:
     """Whether a conditional write came too late."""
-    return isinstance(refused.__cause__, ClientError) and code(refused.__cause__) == "PreconditionFailed"
+    return code(refused) == "PreconditionFailed"
 
 
 class StateStore(Objects):
@@ -306,17 +301,15 @@ class SnapshotStore(Objects):
     def _upload(self, key: str, chunks: Iterable[bytes], metadata: dict[str, str]) -> str:
         """In parts of 8 MiB, two at a time, so the memory stays small."""
         transfer = TransferConfig(multipart_chunksize=_PART_BYTES, max_concurrency=2)
-        self._call(
-            f"store {key}",
-            lambda: self._s3.upload_fileobj(
+        with self._calling(f"store {key}"):
+            self._s3.upload_fileobj(
                 # buffered, because boto3 takes a short read for the end of the file
                 io.BufferedReader(_Stream(iter(chunks)), _PART_BYTES),
                 self._name,
                 key,
                 ExtraArgs={"Metadata": metadata},
                 Config=transfer,
-            ),
-        )
+            )
         return f"s3://{self._name}/{key}"
 
     def newest(self, cluster: str) -> tuple[float, str] | None:
@@ -343,7 +336,8 @@ class SnapshotStore(Objects):
         if not (stored := self._oldest_first(cluster)):
             return None
         key = stored[-1]["Key"]
-        head = self._call(f"look at {key}", lambda: self._s3.head_object(Bucket=self._name, Key=key))
+        with self._calling(f"look at {key}"):
+            head = self._s3.head_object(Bucket=self._name, Key=key)
         metadata = head["Metadata"]
         contents = restored(Contents, json.loads(metadata[_CONTENTS])) if _CONTENTS in metadata else None
         return Stored(f"s3://{self._name}/{key}", head["ContentLength"], metadata.get(_VERSION, ""), contents)
@@ -351,7 +345,8 @@ class SnapshotStore(Objects):
     def fetch(self, stored: Stored, path: str) -> None:
         """Copy it into a file."""
         name, _, key = stored.uri.removeprefix("s3://").partition("/")
-        self._call(f"fetch {key}", lambda: self._s3.download_file(name, key, path))
+        with self._calling(f"fetch {key}"):
+            self._s3.download_file(name, key, path)
 
     def keep(self, identity: Identity, document: bytes) -> str:
         """Keep the member's UserData; a URL at which everybody who knows it gets the UserData, for URL_SECONDS.
@@ -361,7 +356,8 @@ class SnapshotStore(Objects):
         digest = hashlib.sha256(document).hexdigest()
         key = f"{identity.cluster}/userdata/{identity.name}@{identity.address}-{digest[:16]}"
 
-        self._call(f"store {key}", lambda: self._s3.put_object(Bucket=self._name, Key=key, Body=document))
+        with self._calling(f"store {key}"):
+            self._s3.put_object(Bucket=self._name, Key=key, Body=document)
         return self._presigned(self._name, key)
 
     def archived(self, cluster: str, name: str) -> str:
@@ -372,7 +368,8 @@ class SnapshotStore(Objects):
     def archive(self, cluster: str, name: str, data: bytes) -> str:
         """Keep that archive; its URI."""
         key = f"{cluster}/etcd/{name}"
-        self._call(f"store {key}", lambda: self._s3.put_object(Bucket=self._name, Key=key, Body=data))
+        with self._calling(f"store {key}"):
+            self._s3.put_object(Bucket=self._name, Key=key, Body=data)
         return f"s3://{self._name}/{key}"
 
     def lend(self, uri: str) -> str:
@@ -389,17 +386,15 @@ class SnapshotStore(Objects):
         try:
             return bytes(self._s3.get_object(Bucket=name, Key=key)["Body"].read(size))
         except (ClientError, BotoCoreError) as problem:
-            denied = isinstance(problem, ClientError) and code(problem) == "AccessDenied"
+            denied = code(problem) == "AccessDenied"
             raise (Retryable if denied else Refused)(
                 f"cannot read {uri}: {cause(problem)}", "check BaseUserData, and the policy of that bucket"
             ) from problem
 
     def _presigned(self, name: str, key: str, operation: str = "get_object") -> str:
         asked_for = {"Bucket": name, "Key": key}
-        return self._call(
-            f"sign a URL of {key}",
-            lambda: str(self._s3.generate_presigned_url(operation, asked_for, ExpiresIn=URL_SECONDS)),
-        )
+        with self._calling(f"sign a URL of {key}"):
+            return str(self._s3.generate_presigned_url(operation, asked_for, ExpiresIn=URL_SECONDS))
 
 
 def region_of(s3: Any, bucket: str) -> str:
@@ -467,10 +462,8 @@ class KeyStore(Objects):
         encryption = (
             {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": self._kms_key} if self._kms_key else {}
         )
-        self._call(
-            f"write {key}",
-            lambda: self._s3.put_object(Bucket=self._name, Key=key, Body=document, **encryption, **condition),
-        )
+        with self._calling(f"write {key}"):
+            self._s3.put_object(Bucket=self._name, Key=key, Body=document, **encryption, **condition)
 
 
 class Bucket(StateStore, SnapshotStore, KeyStore):

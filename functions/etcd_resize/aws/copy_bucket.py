@@ -6,15 +6,14 @@ ask for tags and annotations, for which the functions have no permission.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from functools import cached_property
-from typing import Any, TypeVar
+from contextlib import contextmanager
+from typing import Any
 
-import boto3
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws import CONFIG, cause, code
+from etcd_resize.aws import cause, code, lazy
 from etcd_resize.aws.bucket import region_of
 from etcd_resize.errors import Refused, Retryable
 
@@ -24,22 +23,19 @@ PARTS_AT_ONCE = 8
 ENCRYPTED = {"ServerSideEncryption": "AES256"}
 """S3's own encryption. A KMS key could be lost together with the region."""
 
-_T = TypeVar("_T")
-
 
 class CopyBucket:
     """The bucket of ``SnapshotCopyBucket``. Every method raises Refused, or Retryable if not permitted."""
 
+    _s3 = lazy("s3")  # which S3 leads to the bucket's region
+
     def __init__(self, name: str) -> None:
         self._name = name
 
-    @cached_property
-    def _s3(self) -> Any:
-        return boto3.client("s3", config=CONFIG)  # which S3 leads to the bucket's region
-
     def check(self, account: str) -> None:
         """Raise Refused if copies could be deleted, or lost with the region. ``account``: of the stack."""
-        lock = self._call("use", self._lock)
+        with self._calling("use"):
+            lock = self._lock()
         if "DefaultRetention" not in lock.get("Rule", {}):
             raise Refused(
                 f"SnapshotCopyBucket {self._name} has no Object Lock with a default retention, so copies could"
@@ -55,32 +51,23 @@ class CopyBucket:
 
     def write(self, key: str, body: bytes) -> None:
         """Store a document."""
-        self._call(
-            f"write {key} to",
-            lambda: self._s3.put_object(
-                # Object Lock demands a checksum
-                Bucket=self._name,
-                Key=key,
-                Body=body,
-                ChecksumAlgorithm="SHA256",
-                **ENCRYPTED,
-            ),
-        )
+        with self._calling(f"write {key} to"):
+            # Object Lock demands a checksum
+            self._s3.put_object(
+                Bucket=self._name, Key=key, Body=body, ChecksumAlgorithm="SHA256", **ENCRYPTED
+            )
 
     def copy(self, uri: str, key: str) -> None:
         """Copy the object at ``s3://bucket/key``, with its metadata."""
         bucket, _, name = uri.removeprefix("s3://").partition("/")
         source = {"Bucket": bucket, "Key": name}
         to = {"Bucket": self._name, "Key": key}
-
-        def copy() -> None:
+        with self._calling(f"copy {uri} to"):
             head = self._s3.head_object(**source)
             if head["ContentLength"] <= PART_BYTES:
                 self._s3.copy_object(CopySource=source, **to, **ENCRYPTED)
             else:
                 self._copy_parts(source, to, head)
-
-        self._call(f"copy {uri} to", copy)
 
     def _copy_parts(self, source: dict[str, str], to: dict[str, str], head: dict[str, Any]) -> None:
         upload = self._s3.create_multipart_upload(Metadata=head["Metadata"], **to, **ENCRYPTED)["UploadId"]
@@ -120,11 +107,12 @@ class CopyBucket:
         except ClientError:  # S3 has just allowed the same request without this condition
             return False
 
-    def _call(self, action: str, call: Callable[[], _T]) -> _T:
+    @contextmanager
+    def _calling(self, action: str) -> Iterator[None]:
         try:
-            return call()
+            yield
         except (ClientError, BotoCoreError) as problem:
-            denied = isinstance(problem, ClientError) and code(problem) == "AccessDenied"
+            denied = code(problem) == "AccessDenied"
             raise (Retryable if denied else Refused)(
                 f"cannot {action} SnapshotCopyBucket {self._name}: {cause(problem)}",
                 "see docs/lost-region.md",

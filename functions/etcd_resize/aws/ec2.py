@@ -5,14 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any, TypeAlias
 
-import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws import CONFIG, call_aws, code, patient
+from etcd_resize.aws import CONFIG, calling, code, lazy, parameters_of, patient
 from etcd_resize.errors import LATER, Refused
 from etcd_resize.model.cluster import DesiredMember
 from etcd_resize.model.instance import TERMINATED, Condition, Image
@@ -30,7 +29,7 @@ _LINE = 200
 
 
 class Instances:
-    """The real ``Instances``."""
+    """The instances of members."""
 
     @cached_property
     def _ec2(self) -> Any:
@@ -38,9 +37,8 @@ class Instances:
 
     def image(self, image: str) -> Image:
         """What EC2 says of an image."""
-        response = call_aws(
-            f"look up the image {image}", lambda: self._ec2.describe_images(ImageIds=[image])["Images"]
-        )
+        with calling(f"look up the image {image}"):
+            response = self._ec2.describe_images(ImageIds=[image])["Images"]
         if not response:
             raise Refused(f"there is no image {image}", "correct ImageId")
         return Image(
@@ -50,10 +48,8 @@ class Instances:
     def confirm(self, listed: DesiredMember, stack_id: str) -> None:
         """Raise Refused unless the instance has this address, and a stack nested in ``stack_id`` has created it."""
         name, instance = listed.name, listed.instance
-        response = call_aws(
-            f"look up the instance {instance}",
-            lambda: self._ec2.describe_instances(InstanceIds=[instance])["Reservations"],
-        )
+        with calling(f"look up the instance {instance}"):
+            response = self._ec2.describe_instances(InstanceIds=[instance])["Reservations"]
         described = [instance for reservation in response for instance in reservation["Instances"]]
         addresses = [instance.get("PrivateIpAddress") for instance in described]
         if listed.identity.address not in addresses:
@@ -67,10 +63,8 @@ class Instances:
         """The IDs of the stacks that have created instances with the function ``provider``."""
         where = [{"Name": "tag:etcd-resize:provider", "Values": [provider]}]
         pages = self._ec2.get_paginator("describe_instances").paginate(Filters=where)
-        response = call_aws(
-            "look up the instances",
-            lambda: [reservation for page in pages for reservation in page["Reservations"]],
-        )
+        with calling("look up the instances"):
+            response = [reservation for page in pages for reservation in page["Reservations"]]
         return {_stack_of(instance) for reservation in response for instance in reservation["Instances"]}
 
     def protect(self, instance: str) -> None:
@@ -87,11 +81,8 @@ class Instances:
             attribute = name[0].lower() + name[1:]
             try:
                 described = self._ec2.describe_instance_attribute(InstanceId=instance, Attribute=attribute)
-            except (
-                ClientError,
-                BotoCoreError,
-            ):  # it is gone, or nobody can tell: then there is nothing to wait for
-                return False
+            except (ClientError, BotoCoreError):
+                return False  # it is gone, or its state is unknown: then there is nothing to wait for
             if described.get(name, {}).get("Value"):
                 return True
         return False
@@ -116,10 +107,10 @@ class Instances:
         Its description then begins with ``[``.
         """
         try:
-            response = call_aws(
-                f"look up the instance {instance}",
-                lambda: self._ec2.describe_instance_status(InstanceIds=[instance], IncludeAllInstances=True),
-            )["InstanceStatuses"]
+            with calling(f"look up the instance {instance}"):
+                response = self._ec2.describe_instance_status(
+                    InstanceIds=[instance], IncludeAllInstances=True
+                )["InstanceStatuses"]
         except Refused as refused:
             if _is_gone(refused):
                 return Condition(TERMINATED)
@@ -139,22 +130,24 @@ class Instances:
 
     def start(self, instance: str) -> None:
         """Start one that was stopped."""
-        call_aws(f"start {instance}", lambda: self._ec2.start_instances(InstanceIds=[instance]))
+        with calling(f"start {instance}"):
+            self._ec2.start_instances(InstanceIds=[instance])
 
     def reboot(self, instance: str) -> None:
         """Restart one that runs, also if it hangs.
 
         If an instance does not shut down, EC2 switches it off and on after some minutes.
         """
-        call_aws(f"restart {instance}", lambda: self._ec2.reboot_instances(InstanceIds=[instance]))
+        with calling(f"restart {instance}"):
+            self._ec2.reboot_instances(InstanceIds=[instance])
 
     def _set(self, instance: str, *, protected: bool) -> None:
         change = "turn on" if protected else "turn off"
         for name in _PROTECTIONS:
             attribute = {name: {"Value": protected}}
-            call = partial(self._ec2.modify_instance_attribute, InstanceId=instance, **attribute)
             try:
-                call_aws(f"{change} the termination protection of {instance}", call)
+                with calling(f"{change} the termination protection of {instance}"):
+                    self._ec2.modify_instance_attribute(InstanceId=instance, **attribute)
             except Refused as refused:
                 if protected or not (_is_gone(refused) or self._is_forgotten(instance)):
                     raise
@@ -165,8 +158,8 @@ class Instances:
         Then it has no tags, and without them the function has no right to change it.
         """
         where = [{"Name": "instance-id", "Values": [instance]}]
-        look = partial(self._ec2.describe_instances, Filters=where)
-        return not call_aws(f"look up the instance {instance}", look)["Reservations"]
+        with calling(f"look up the instance {instance}"):
+            return not self._ec2.describe_instances(Filters=where)["Reservations"]
 
 
 def _stack_of(described: Mapping[str, Any]) -> str:
@@ -175,8 +168,7 @@ def _stack_of(described: Mapping[str, Any]) -> str:
 
 
 def _is_gone(refused: Refused) -> bool:
-    cause = refused.__cause__
-    return isinstance(cause, ClientError) and code(cause).startswith("InvalidInstanceID")
+    return code(refused).startswith("InvalidInstanceID")
 
 
 _QUICK = CONFIG.merge(Config(connect_timeout=2, read_timeout=4, retries={"total_max_attempts": 1}))
@@ -192,19 +184,11 @@ _created: dict[str, float] = {}
 
 
 class Images:
-    """The real ``Images``."""
+    """The images of members, and the one that new members get."""
 
-    @cached_property
-    def _cloudformation(self) -> Any:
-        return boto3.client("cloudformation", config=_QUICK)
-
-    @cached_property
-    def _ec2(self) -> Any:
-        return boto3.client("ec2", config=_QUICK)
-
-    @cached_property
-    def _ssm(self) -> Any:
-        return boto3.client("ssm", config=_QUICK)
+    _cloudformation = lazy("cloudformation", _QUICK)
+    _ec2 = lazy("ec2", _QUICK)
+    _ssm = lazy("ssm", _QUICK)
 
     def newest(self, stack: str, *, afresh: bool = False) -> str:
         """The image that new members of the stack get. Unless ``afresh``, it may be the one of an hour ago."""
@@ -218,13 +202,10 @@ class Images:
         """When it was made, in seconds since the epoch; None if its owner has withdrawn it."""
         if image not in _created:
             try:
-                response = call_aws(
-                    f"look up the image {image}",
-                    lambda: self._ec2.describe_images(ImageIds=[image])["Images"],
-                )
+                with calling(f"look up the image {image}"):
+                    response = self._ec2.describe_images(ImageIds=[image])["Images"]
             except Refused as refused:
-                cause = refused.__cause__
-                if isinstance(cause, ClientError) and code(cause).startswith("InvalidAMIID"):
+                if code(refused).startswith("InvalidAMIID"):
                     return None
                 raise
             if not response:
@@ -234,23 +215,18 @@ class Images:
 
     def _parameter(self, stack: str) -> str:
         """What ImageId is, which a template cannot see: there it has the image already."""
-        described = call_aws(
-            f"look up the stack {stack}", lambda: self._cloudformation.describe_stacks(StackName=stack)
-        )
-        parameters = {
-            parameter["ParameterKey"]: str(parameter["ParameterValue"])
-            for parameter in described["Stacks"][0]["Parameters"]
-        }
-        return parameters.get("ImageId", "")
+        with calling(f"look up the stack {stack}"):
+            (described,) = self._cloudformation.describe_stacks(StackName=stack)["Stacks"]
+        return parameters_of(described).get("ImageId", "")
 
     def _named(self, parameter: str) -> str:
-        return call_aws(
+        with calling(
             f"read the SSM parameter {parameter}, which is ImageId",
-            lambda: str(self._ssm.get_parameter(Name=parameter)["Parameter"]["Value"]),
             "correct ImageId. A parameter of your own needs the tag etcd-resize=image",
             f"aws ssm add-tags-to-resource --resource-type Parameter --resource-id {parameter}"
             " --tags Key=etcd-resize,Value=image",
-        )
+        ):
+            return str(self._ssm.get_parameter(Name=parameter)["Parameter"]["Value"])
 
 
 Record: TypeAlias = Mapping[str, Any]
@@ -265,13 +241,11 @@ _PRESENT = ["pending", "running", "stopping", "stopped"]
 class Interfaces:
     """Network interfaces of members. All methods raise Refused if EC2 refuses."""
 
-    @cached_property
-    def _ec2(self) -> Any:
-        return boto3.client("ec2", config=CONFIG)
+    _ec2 = lazy("ec2")
 
     def has_members(self, provider: str) -> bool:
         """Whether the function with this ARN has members."""
-        return _has_members(self._ec2, {"tag:etcd-resize:provider": [provider]})
+        return bool(_members(self._ec2, {"tag:etcd-resize:provider": [provider]}))
 
     def providers(self, members: Mapping[str, str]) -> set[str]:
         """The functions of these members: their names by address. Instances that are terminated do not count."""
@@ -282,19 +256,16 @@ class Interfaces:
 
     def maps_public(self, subnet: str) -> bool:
         """Whether instances in the subnet get a public address by default."""
-        response = call_aws(
-            f"look up the subnet {subnet}", lambda: self._ec2.describe_subnets(SubnetIds=[subnet])["Subnets"]
-        )
+        with calling(f"look up the subnet {subnet}"):
+            response = self._ec2.describe_subnets(SubnetIds=[subnet])["Subnets"]
         return bool(response[0]["MapPublicIpOnLaunch"])
 
     def make_public(self, interface: str, *, public: bool) -> None:
         """Give the interface a public address, or take it away. This also works while its instance runs."""
-        call_aws(
-            f"change the public address of {interface}",
-            lambda: self._ec2.modify_network_interface_attribute(
+        with calling(f"change the public address of {interface}"):
+            self._ec2.modify_network_interface_attribute(
                 NetworkInterfaceId=interface, AssociatePublicIpAddress=public
-            ),
-        )
+            )
 
 
 def _key(record: Record) -> tuple[object, ...]:
@@ -304,12 +275,10 @@ def _key(record: Record) -> tuple[object, ...]:
 class Zone:
     """A hosted zone. Route 53 takes one change of it at a time, and refuses all others for a moment."""
 
+    _route53 = lazy("route53")
+
     def __init__(self, identity: str) -> None:
         self._id = identity
-
-    @cached_property
-    def _route53(self) -> Any:
-        return boto3.client("route53", config=CONFIG)
 
     def write(self, records: Iterable[Record]) -> None:
         """Create or replace these records in one change. Raises Refused."""
@@ -320,8 +289,7 @@ class Zone:
         try:
             self._change("DELETE", records)
         except Refused as refused:
-            cause = refused.__cause__
-            if not isinstance(cause, ClientError) or code(cause) not in _NOT_FOUND:
+            if code(refused) not in _NOT_FOUND:
                 raise
             if len(records) > 1 and not self._are_replaced(records):
                 for record in records:
@@ -353,21 +321,15 @@ class Zone:
 
     def _records(self, **start: str) -> list[dict[str, Any]]:
         """The first 300 records, from ``start`` on."""
-        return call_aws(
-            f"read the names in the hosted zone {self._id}",
-            lambda: list(
+        with calling(f"read the names in the hosted zone {self._id}"):
+            return list(
                 self._route53.list_resource_record_sets(HostedZoneId=self._id, **start)["ResourceRecordSets"]
-            ),
-        )
+            )
 
     def _change(self, action: str, records: Iterable[Record]) -> None:
         changes = [{"Action": action, "ResourceRecordSet": record} for record in records]
-        call_aws(
-            f"change the names in the hosted zone {self._id}",
-            lambda: self._route53.change_resource_record_sets(
-                HostedZoneId=self._id, ChangeBatch={"Changes": changes}
-            ),
-        )
+        with calling(f"change the names in the hosted zone {self._id}"):
+            self._route53.change_resource_record_sets(HostedZoneId=self._id, ChangeBatch={"Changes": changes})
 
 
 class S3Endpoints:
@@ -376,13 +338,11 @@ class S3Endpoints:
     ``token``: a new one for each event. EC2 creates the same endpoint only once for it, even if it shows it late.
     """
 
+    _ec2 = lazy("ec2")
+
     def __init__(self, vpc: str, token: str) -> None:
         self._vpc = vpc
         self._token = token
-
-    @cached_property
-    def _ec2(self) -> Any:
-        return boto3.client("ec2", config=CONFIG)
 
     @property
     def _service(self) -> str:
@@ -404,7 +364,7 @@ class S3Endpoints:
 
     def are_needed(self) -> bool:
         """Whether the VPC has members of etcd clusters of this project."""
-        return _has_members(self._ec2, {"vpc-id": [self._vpc], "tag-key": ["etcd-resize:provider"]})
+        return bool(_members(self._ec2, {"vpc-id": [self._vpc], "tag-key": ["etcd-resize:provider"]}))
 
     def take(self, step: Step) -> None:
         """Take a step of the plan."""
@@ -416,30 +376,22 @@ class S3Endpoints:
                     if endpoint:
                         self._modify(endpoint, {change: sorted(tables)})
             case Tag(endpoint, tags):
-                call_aws(
-                    f"tag {endpoint}",
-                    lambda: self._ec2.create_tags(Resources=[endpoint], Tags=_listed(tags)),
-                )
+                with calling(f"tag {endpoint}"):
+                    self._ec2.create_tags(Resources=[endpoint], Tags=_listed(tags))
             case Untag(endpoint, keys):
-                call_aws(
-                    f"remove tags of {endpoint}",
-                    lambda: self._ec2.delete_tags(
-                        Resources=[endpoint], Tags=[{"Key": key} for key in sorted(keys)]
-                    ),
-                )
+                with calling(f"remove tags of {endpoint}"):
+                    self._ec2.delete_tags(Resources=[endpoint], Tags=[{"Key": key} for key in sorted(keys)])
             case Delete(endpoint):
-                answer = call_aws(
-                    f"delete {endpoint}", lambda: self._ec2.delete_vpc_endpoints(VpcEndpointIds=[endpoint])
-                )
+                with calling(f"delete {endpoint}"):
+                    answer = self._ec2.delete_vpc_endpoints(VpcEndpointIds=[endpoint])
                 for failed in answer.get("Unsuccessful", []):
                     raise Refused(f"cannot delete {endpoint}: {failed['Error']['Message']}", LATER)
 
     def _create(self, step: Create) -> None:
         copied = self._described({"vpc-endpoint-id": step.like})[0] if step.like else {}
         policy = {"PolicyDocument": copied["PolicyDocument"]} if copied.get("PolicyDocument") else {}
-        call_aws(
-            f"create an endpoint for S3 in {self._vpc}",
-            lambda: self._ec2.create_vpc_endpoint(
+        with calling(f"create an endpoint for S3 in {self._vpc}"):
+            self._ec2.create_vpc_endpoint(
                 ClientToken=f"{self._token}{step.like}",
                 VpcEndpointType="Gateway",
                 VpcId=self._vpc,
@@ -447,38 +399,27 @@ class S3Endpoints:
                 RouteTableIds=sorted(step.tables),
                 TagSpecifications=[{"ResourceType": "vpc-endpoint", "Tags": _listed(step.tags)}],
                 **policy,
-            ),
-        )
+            )
 
     def _modify(self, endpoint: str, change: Mapping[str, list[str]]) -> None:
-        call_aws(
-            f"change the route tables of {endpoint}",
-            lambda: self._ec2.modify_vpc_endpoint(VpcEndpointId=endpoint, **change),
-        )
+        with calling(f"change the route tables of {endpoint}"):
+            self._ec2.modify_vpc_endpoint(VpcEndpointId=endpoint, **change)
 
     def _described(self, filters: Mapping[str, str]) -> list[dict[str, Any]]:
-        response: list[dict[str, Any]] = call_aws(
-            f"look up the endpoints of {self._vpc}",
-            lambda: self._ec2.describe_vpc_endpoints(
+        with calling(f"look up the endpoints of {self._vpc}"):
+            response: list[dict[str, Any]] = self._ec2.describe_vpc_endpoints(
                 Filters=[{"Name": name, "Values": [value]} for name, value in filters.items()]
-            ),
-        )["VpcEndpoints"]
+            )["VpcEndpoints"]
         return response
-
-
-def _has_members(ec2: Any, criteria: Mapping[str, list[str]]) -> bool:
-    return bool(_members(ec2, criteria))
 
 
 def _members(ec2: Any, criteria: Mapping[str, list[str]]) -> list[dict[str, Any]]:
     """The instances that fit these filters, and are not terminated."""
     filters = {**criteria, "instance-state-name": _PRESENT}
-    response = call_aws(
-        "look up the members",
-        lambda: ec2.describe_instances(
+    with calling("look up the members"):
+        response = ec2.describe_instances(
             Filters=[{"Name": name, "Values": values} for name, values in filters.items()]
-        ),
-    )
+        )
     return [instance for reservation in response["Reservations"] for instance in reservation["Instances"]]
 
 

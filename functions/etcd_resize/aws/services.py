@@ -11,7 +11,7 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError, ConnectTimeoutError, EndpointConnectionError
 
-from etcd_resize.aws import CONFIG, call_aws, cause, code, kept_alive, patient
+from etcd_resize.aws import CONFIG, calling, cause, code, kept_alive, parameters_of, patient
 from etcd_resize.errors import LATER, Refused, Unanswered, Unreached
 from etcd_resize.model.records import Deployed, as_json
 from etcd_resize.model.steps import STATUS
@@ -102,7 +102,7 @@ def failed_creations(cloudformation: Any, name: str) -> Iterator[Mapping[str, An
 
 
 class Stacks:
-    """The real ``Stacks``."""
+    """Stacks of CloudFormation."""
 
     @cached_property
     def _cloudformation(self) -> Any:
@@ -110,42 +110,33 @@ class Stacks:
 
     def deployed(self, name: str) -> Deployed:
         """The stack of that name or ID."""
-        response = call_aws(
-            f"look up the stack {name}", lambda: self._cloudformation.describe_stacks(StackName=name)
-        )["Stacks"][0]
-        parameters = {
-            parameter["ParameterKey"]: parameter.get("ParameterValue", "")
-            for parameter in response.get("Parameters", [])
-        }
+        with calling(f"look up the stack {name}"):
+            response = self._cloudformation.describe_stacks(StackName=name)["Stacks"][0]
         return Deployed(
-            response["StackStatus"], response.get("RoleARN", ""), response.get("ParentId", ""), parameters
+            response["StackStatus"],
+            response.get("RoleARN", ""),
+            response.get("ParentId", ""),
+            parameters_of(response),
         )
 
     def resources(self, name: str) -> dict[str, str]:
         """The physical IDs of a stack's resources, by logical ID. Raises Refused."""
         pages = self._cloudformation.get_paginator("list_stack_resources").paginate(StackName=name)
-        return {
-            resource["LogicalResourceId"]: resource.get("PhysicalResourceId", "")
-            for page in call_aws(f"list the resources of the stack {name}", lambda: [*pages])
-            for resource in page["StackResourceSummaries"]
-            if resource["ResourceStatus"] not in _DELETED
-        }
+        with calling(f"list the resources of the stack {name}"):
+            return {
+                resource["LogicalResourceId"]: resource.get("PhysicalResourceId", "")
+                for page in [*pages]
+                for resource in page["StackResourceSummaries"]
+                if resource["ResourceStatus"] not in _DELETED
+            }
 
     def failed_creations(self, name: str) -> list[Mapping[str, str]]:
         """The parameters of the deleted stacks of that name that were never complete, back to the last one that was.
 
         The newest comes first.
         """
-        failed = call_aws(
-            f"look up the deleted stacks {name}", lambda: [*failed_creations(self._cloudformation, name)]
-        )
-        return [
-            {
-                parameter["ParameterKey"]: parameter.get("ParameterValue", "")
-                for parameter in stack.get("Parameters", [])
-            }
-            for stack in failed
-        ]
+        with calling(f"look up the deleted stacks {name}"):
+            return [*map(parameters_of, failed_creations(self._cloudformation, name))]
 
     def update(self, name: str, changed: Mapping[str, str], token: str) -> None:
         """Begin an update with the same template, in which only these parameters change.
@@ -161,16 +152,14 @@ class Stacks:
             if key not in changed
         ]
         parameters = [{"ParameterKey": key, "ParameterValue": value} for key, value in changed.items()]
-        call_aws(
-            f"update the stack {name}",
-            lambda: self._cloudformation.update_stack(
+        with calling(f"update the stack {name}"):
+            self._cloudformation.update_stack(
                 StackName=name,
                 UsePreviousTemplate=True,
                 Parameters=[*parameters, *unchanged],
                 Capabilities=_CAPABILITIES,
                 ClientRequestToken=token,
-            ),
-        )
+            )
 
 
 KEY_OF_SECRET = ":SecretString:"  # noqa: S105 - no password
@@ -180,16 +169,16 @@ _USUAL = "password"
 
 
 class Secrets:
-    """The real ``Secrets``."""
+    """Passwords in Secrets Manager."""
 
     def secret(self, where: str) -> str:
         """The password at that name or ARN. ``:SecretString:KEY`` after it chooses one text of a JSON."""
         name, _, key = where.partition(KEY_OF_SECRET)
-        response = call_aws(
+        with calling(
             f"read the secret {name}",
-            lambda: boto3.client("secretsmanager", config=CONFIG).get_secret_value(SecretId=name),
             "correct EtcdPasswordSecret. If a KMS key of yours encrypts it, allow the functions' roles kms:Decrypt",
-        )
+        ):
+            response = boto3.client("secretsmanager", config=CONFIG).get_secret_value(SecretId=name)
         # a secret that was stored from a file ends with a line break
         return password_in(response.get("SecretString", ""), key, name).rstrip("\r\n")
 

@@ -300,7 +300,9 @@ _INSTANCE: dict[str, Parser] = {
     "InstanceType": pasted(matching(r"[a-z0-9-]+\.[a-z0-9-]+", "an instance type like t4g.small")),
     "VolumeSize": whole_number(8, 16384),
 }
-_HOME = matching(r"[A-Za-z][A-Za-z0-9-]{0,31}/stacks/[A-Za-z0-9-]{1,128}", "the Ref of Custom::EtcdSettings")
+_PREFIX = matching(
+    r"[A-Za-z][A-Za-z0-9-]{0,31}/stacks/[A-Za-z0-9-]{1,128}", "the Ref of Custom::EtcdSettings"
+)
 
 
 def _described(values: Mapping[str, Any]) -> tuple[tuple[str, str], ...]:
@@ -422,7 +424,7 @@ FIELDS: dict[str, tuple[dict[str, Parser], Callable[[Mapping[str, Any]], Propert
             "ClusterName": _CLUSTER_NAME,
             "Name": _MEMBER_NAME,
             "Address": forms.address,
-            "Settings": _HOME,
+            "Settings": _PREFIX,
         },
         _member,
     ),

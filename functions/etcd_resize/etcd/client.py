@@ -289,7 +289,7 @@ NOBODY = User("nobody", "-")
 
 
 class EtcdClient:
-    """The real ``Etcd``."""
+    """The members of one cluster."""
 
     def __init__(
         self, endpoints: Sequence[str], credentials: Credentials | None = None, user: User | None = None
@@ -494,20 +494,12 @@ class EtcdClient:
     def add_learner(self, peer_url: str) -> None:
         """Register a learner under ``peer_url``."""
         request = wire.MemberAddRequest(peerURLs=[peer_url], isLearner=True)
-        self._change(
-            f"add {peer_url}",
-            lambda voter: voter.call("Cluster/MemberAdd", request, wire.MemberAddResponse, CHANGE_SECONDS),
-        )
+        self._newer(f"add {peer_url}", "Cluster/MemberAdd", request)
 
     def promote(self, member: Member) -> None:
         """Make a learner a voter; Retryable until it is in sync with the leader."""
         request = wire.MemberPromoteRequest(ID=member.id)
-        self._change(
-            f"promote {member.label}",
-            lambda voter: voter.call(
-                "Cluster/MemberPromote", request, wire.MemberPromoteResponse, CHANGE_SECONDS
-            ),
-        )
+        self._newer(f"promote {member.label}", "Cluster/MemberPromote", request)
 
     def remove(self, member: Member) -> None:
         """Take a member out of the cluster.
@@ -661,6 +653,11 @@ class EtcdClient:
         self._pool.shutdown(wait=True, cancel_futures=True)
         for connection in self._connections.values():
             connection.close()
+
+    def _newer(self, action: str, path: str, request: Any) -> Any:
+        """``_change`` for a call that is newer than etcd3."""
+        response = getattr(wire, f"{path.partition('/')[2]}Response")
+        return self._change(action, lambda voter: voter.call(path, request, response, CHANGE_SECONDS))
 
     def _change(self, action: str, call: Callable[[Connection], _T], avoid: Member | None = None) -> _T:
         """One try, at the leader if possible. For a second try, there must be a new look."""
