@@ -10,10 +10,10 @@ from pathlib import Path
 
 from bench import clients
 from bench.ways import LARGE, PATIENCE, SMALL, Growth, until
-from etcd_resize.authority import AUTHORITY
+from etcd_resize.certificates.authority import AUTHORITY
+from etcd_resize.certificates.pki import Authority
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import ClusterView, Identity, Member
-from etcd_resize.pki import Authority
+from etcd_resize.model.membership import ClusterView, Identity, Member
 from playground.host.waiting import wait_until
 from playground.load.client_bundle import bucket
 from playground.load.observer import is_whole

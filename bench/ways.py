@@ -9,7 +9,7 @@ from typing import Protocol
 
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import ClusterView
+from etcd_resize.model.membership import ClusterView
 from playground.host.waiting import wait_until
 
 SMALL, LARGE = 3, 5

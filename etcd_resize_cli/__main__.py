@@ -25,7 +25,7 @@ from botocore.exceptions import (
 
 from etcd_resize.errors import EtcdResizeError, InvalidRequest
 from etcd_resize.model.outlook import LEASES
-from etcd_resize_cli.problem import Problem, own_options
+from etcd_resize_cli.problem import Failed, own_options
 
 FUNCTIONS = {
     "resize": "changes the cluster",
@@ -342,7 +342,7 @@ def _run(arguments: argparse.Namespace, typed: Sequence[str]) -> int:
     try:
         # these imports load boto3, which takes a second: --help and a wrong option do not need it
         from etcd_resize_cli import commands  # noqa: PLC0415
-        from etcd_resize_cli.account import Account  # noqa: PLC0415
+        from etcd_resize_cli.cloud.account import Account  # noqa: PLC0415
 
         account = Account(getattr(arguments, "region", ""), getattr(arguments, "profile", ""))
         name = getattr(arguments, "stack", "etcd")
@@ -351,7 +351,7 @@ def _run(arguments: argparse.Namespace, typed: Sequence[str]) -> int:
         note("")
         function = "list_clusters" if arguments.command == "list" else arguments.command  # Python has a list
         status: int = getattr(commands, function)(account, name, arguments)
-    except (BotoCoreError, ClientError, EtcdResizeError, KeyboardInterrupt, OSError, Problem) as error:
+    except (BotoCoreError, ClientError, EtcdResizeError, KeyboardInterrupt, OSError, Failed) as error:
         note(text := _message(error))
         print(text, file=sys.stderr)
         if "etcd-resize " in text and "--stack" not in text and (options := own_options(arguments)):

@@ -16,46 +16,40 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.model.outlook import AUTO
-from etcd_resize.model.steps import STATUS
-from etcd_resize_cli import (
-    connecting,
-    copied,
+from etcd_resize.model.plan import STATUS
+from etcd_resize_cli import files
+from etcd_resize_cli.access import connecting, logins
+from etcd_resize_cli.cloud import lines, networks, stacks, uploading
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.reasons import is_over, last_failure
+from etcd_resize_cli.cloud.stacks import (
+    STUCK,
+    Stack,
+    at_rest,
+    deletable,
+    existing,
+    find,
+    health_report,
+    invoke,
+)
+from etcd_resize_cli.cloud.watching import Watcher, patiently
+from etcd_resize_cli.deployment import (
     documents,
     explaining,
-    files,
-    findings,
     hcl,
-    last_snapshot,
-    lines,
-    listing,
-    members,
-    networks,
     parameters,
-    parts,
-    prefixes,
-    recreating,
-    remedies,
-    repairing,
-    report,
     service_roles,
-    situations,
-    stacks,
-    steps,
-    surveying,
     upgrading,
-    uploading,
-    users,
+    versions,
 )
-from etcd_resize_cli.account import Account
-from etcd_resize_cli.attempts import Attempts
-from etcd_resize_cli.changing import Changer
-from etcd_resize_cli.findings import Situation
-from etcd_resize_cli.problem import Problem, own_options
-from etcd_resize_cli.reasons import is_over, last_failure
-from etcd_resize_cli.recovery import Recovery, confirm
-from etcd_resize_cli.stacks import STUCK, Stack, at_rest, deletable, existing, find, health_report, invoke
-from etcd_resize_cli.terraform import configuration
-from etcd_resize_cli.watching import Watcher, patiently
+from etcd_resize_cli.deployment.changing import Changer
+from etcd_resize_cli.deployment.terraform import configuration
+from etcd_resize_cli.diagnosis import findings, listing, members, prefixes, situations, summary
+from etcd_resize_cli.diagnosis.attempts import Attempts
+from etcd_resize_cli.diagnosis.findings import Situation
+from etcd_resize_cli.problem import Failed, own_options
+from etcd_resize_cli.repair import copied, last_snapshot, parts, recreating, remedies, repairing, surveying
+from etcd_resize_cli.repair.restoring import Recovery, confirm
 
 HEALTHY_SECONDS = 300.0
 """How long a member may take to be healthy after its instance was restarted."""
@@ -72,7 +66,7 @@ def status(account: Account, name: str, arguments: Namespace) -> int:
     if arguments.json:
         health = health_report(account, existing(account, name), test_write=True)
         print(json.dumps(health, indent=2))
-        return 0 if report.is_fine(health) else 1
+        return 0 if summary.is_fine(health) else 1
     stack = stacks.named(account, name)
     with ThreadPoolExecutor() as pool:
         checked = pool.submit(stacks.check, account, stack)
@@ -80,18 +74,18 @@ def status(account: Account, name: str, arguments: Namespace) -> int:
             situation, failed = situations.of_stack(account, stack)
         finally:
             checked.result()  # this is the cause of each other error
-    print(report.headline(name, situation.report) if stack.has_cluster else f"{name} has no cluster now.")
-    if change := report.change(stack.status):
+    print(summary.headline(name, situation.report) if stack.has_cluster else f"{name} has no cluster now.")
+    if change := summary.change(stack.status):
         print(change)
-    if report.has_failed(stack.status):
+    if summary.has_failed(stack.status):
         print(explaining.text(failed, files.error_messages()).removesuffix(f": {STATUS}"))
     if stack.has_cluster:
-        print("", *report.table(situation.report, situation.instances), sep="\n")
-        if copy := report.newest_copy(situation.report):
+        print("", *summary.table(situation.report, situation.instances), sep="\n")
+        if copy := summary.newest_copy(situation.report):
             print(f"\n{copy}")
-        if newer := report.newer_etcd(situation.report):
+        if newer := summary.newer_etcd(situation.report):
             print(f"\n{newer}")
-        if older := report.outdated(stack.outputs):
+        if older := summary.outdated(stack.outputs):
             print(f"\n{older}")
     return _advise(account, name, situation, arguments)
 
@@ -103,7 +97,7 @@ def list_clusters(account: Account, _: str, arguments: Namespace) -> int:
 
 def note(account: Account, name: str, typed: Sequence[str], error: str) -> None:
     """Remember a command line for ``status``."""
-    with suppress(Problem):  # without a region
+    with suppress(Failed):  # without a region
         Attempts(connecting.folder_of(account, name)).note(typed, error)
 
 
@@ -116,7 +110,7 @@ def _advise(account: Account, name: str, situation: Situation, arguments: Namesp
         print(f"\n{in_vain}")
     elif command := findings.next_command(known, own_options(arguments)):
         print(f"\nNext: {command}")
-    return 0 if report.is_fine(situation.report) else 1
+    return 0 if summary.is_fine(situation.report) else 1
 
 
 def deploy(account: Account, name: str, arguments: Namespace) -> int:
@@ -135,7 +129,7 @@ def _deploy(changer: Changer, words: Sequence[str]) -> None:
     url = uploading.upload(changer.account, files.release(), changer.say)
     if stack := changer.deploy(url, requested, declared):
         changer.say(f"Clients find the cluster at {stack.output('ClientEndpoints')}")
-        if older := report.outdated(stack.outputs):
+        if older := summary.outdated(stack.outputs):
             changer.say(older)
 
 
@@ -163,23 +157,23 @@ def resize(account: Account, name: str, arguments: Namespace) -> int:
     if arguments.size > int(before):
         _expect_healthy(account, stack)
     changer = _updater(account, name, arguments)
-    plan = f"{name}: ClusterSize {before} → {arguments.size}. {report.resized(int(before), arguments.size)}"
+    plan = f"{name}: ClusterSize {before} → {arguments.size}. {summary.resized(int(before), arguments.size)}"
     changer.update(stack, {"ClusterSize": str(arguments.size)}, plan=plan)
     return 0
 
 
 def _expect_healthy(account: Account, stack: Stack) -> None:
-    """Raise Problem if no member can join now. The function refuses it only after new instances have booted."""
+    """Raise Failed if no member can join now. The function refuses it only after new instances have booted."""
     down: list[str] = []
 
     def all_answer() -> bool:
-        down[:] = report.unhealthy_voters(health_report(account, stack))
+        down[:] = summary.unhealthy_voters(health_report(account, stack))
         return not down
 
-    with suppress(Problem), _console().status("checking the members"):  # the update does not need this report
+    with suppress(Failed), _console().status("checking the members"):  # the update does not need this report
         patiently(all_answer, situations.STARTING_SECONDS)
     if down:
-        raise Problem(
+        raise Failed(
             f"no member can join, because these are not healthy: {', '.join(down)}. Run etcd-resize status"
         )
 
@@ -189,7 +183,7 @@ def replace(account: Account, name: str, arguments: Namespace) -> int:
     words = [word for word in arguments.words if "=" in word]
     named = [word for word in arguments.words if "=" not in word]
     if bool(named) == arguments.all:
-        raise Problem("name the members to replace, like etcd-2, or type --all")
+        raise Failed("name the members to replace, like etcd-2, or type --all")
     stack = at_rest(existing(account, name))
     replaced = members.replacement(account, stack, named)
     changer = _updater(account, name, arguments)
@@ -205,7 +199,7 @@ def upgrade(account: Account, name: str, arguments: Namespace) -> int:
     upgrading.check_source(stack)
     changer = _updater(account, name, arguments)
     current = stack.output("EtcdVersion")
-    way = steps.steps(current, arguments.versions or [upgrading.newest_patch(current)])
+    way = versions.steps(current, arguments.versions or [upgrading.newest_patch(current)])
     if not way:
         changer.say(f"{name} runs etcd {current} already.")
         return 0
@@ -226,10 +220,10 @@ def upgrade(account: Account, name: str, arguments: Namespace) -> int:
 def why(account: Account, name: str, _: Namespace) -> int:
     """Print the last failure."""
     if (stack := find(account, name)) is None:
-        raise Problem(f"there is no stack {name} in {account.region}: check --stack and --region")
+        raise Failed(f"there is no stack {name} in {account.region}: check --stack and --region")
     client = account.client("cloudformation")
     failed = last_failure(client, name)
-    if not stack.changes and not report.has_failed(stack.status) and is_over(client, name, failed):
+    if not stack.changes and not summary.has_failed(stack.status) and is_over(client, name, failed):
         print("A later change has succeeded, so this is over:")
     print(explaining.text(failed, files.error_messages()) or "Nothing has failed.")
     return 0
@@ -257,17 +251,17 @@ def restart(account: Account, name: str, arguments: Namespace) -> int:
     document = arguments.user_data.read_bytes() if arguments.user_data else None
     instances = {member: members.instance_of(account, stack, member) for member in arguments.members}
     health = health_report(account, stack)
-    if report.has_no_access(health):  # all would count as down, and restart at the same time
-        raise Problem("; ".join(health["problems"]))
-    if removed := [member for member in instances if report.has_removed(health, member)]:
+    if summary.has_no_access(health):  # all would count as down, and restart at the same time
+        raise Failed("; ".join(health["problems"]))
+    if removed := [member for member in instances if summary.has_removed(health, member)]:
         names = " ".join(removed)  # its old data could form another cluster with that of others
-        raise Problem(f"{names}: no member of the cluster any more. Run etcd-resize replace {names}")
-    down = [member for member in instances if not report.is_healthy(health, member)]
+        raise Failed(f"{names}: no member of the cluster any more. Run etcd-resize replace {names}")
+    down = [member for member in instances if not summary.is_healthy(health, member)]
     for batch in [down, *([member] for member in instances if member not in down)]:
         if not batch:
             continue
-        if batch != down and not report.may_restart(health_report(account, stack), batch[0]):
-            raise Problem(
+        if batch != down and not summary.may_restart(health_report(account, stack), batch[0]):
+            raise Failed(
                 f"without {batch[0]}, the cluster has no quorum: first restart the members that are down"
             )
         console.print(f"Restarting {', '.join(batch)}. This takes one to two minutes.")
@@ -281,10 +275,10 @@ def restart(account: Account, name: str, arguments: Namespace) -> int:
 def _wait_until_healthy(account: Account, stack: Stack, names: Sequence[str]) -> None:
     def healthy() -> bool:
         health = health_report(account, stack)
-        return all(report.is_healthy(health, member) for member in names)
+        return all(summary.is_healthy(health, member) for member in names)
 
     if not patiently(healthy, HEALTHY_SECONDS):
-        raise Problem(f"{', '.join(names)}: not healthy yet. Run etcd-resize status")
+        raise Failed(f"{', '.join(names)}: not healthy yet. Run etcd-resize status")
 
 
 def repair(account: Account, name: str, arguments: Namespace) -> int:
@@ -309,16 +303,16 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     if stored.lost:
         return 1
     health, lost = health_report(account, stack), ""
-    recovers = report.needs_recovery(health)
+    recovers = summary.needs_recovery(health)
     if recovers:
         lost = Recovery(
             account, stack, _console(), asks=not arguments.yes, leases=arguments.leases or AUTO
         ).after_outage(health)
     _restore_stack(account, stack, lost)
     situation = situations.of_cluster(account, existing(account, stack.id))
-    if report.is_fine(situation.report) and not (missing or repairs or recovers or stack.status == STUCK):
+    if summary.is_fine(situation.report) and not (missing or repairs or recovers or stack.status == STUCK):
         print(f"{name}: there is nothing to repair.")
-    print(report.headline(name, situation.report))
+    print(summary.headline(name, situation.report))
     return _advise(account, name, situation, arguments)
 
 
@@ -356,7 +350,7 @@ def _continue_rollback(account: Account, stack: Stack, skipped: Sequence[str]) -
     skipping = {"ResourcesToSkip": skipped} if skipped else {}
     account.client("cloudformation").continue_update_rollback(StackName=stack.id, **skipping)
     if watcher.until_rest() != "UPDATE_ROLLBACK_COMPLETE":
-        raise Problem(explaining.explained(account, stack.id))
+        raise Failed(explaining.explained(account, stack.id))
 
 
 def snapshot(account: Account, name: str, arguments: Namespace) -> int:
@@ -378,7 +372,7 @@ def snapshot(account: Account, name: str, arguments: Namespace) -> int:
 
 def user(account: Account, name: str, arguments: Namespace) -> int:
     """Add, list or remove etcd's users, or let etcd ask for them."""
-    users.run(account, existing(account, name), arguments)
+    logins.run(account, existing(account, name), arguments)
     return 0
 
 
@@ -387,7 +381,7 @@ def restore(account: Account, name: str, arguments: Namespace) -> int:
     if (stack := find(account, name)) and stack.was_created:
         copied.refuse_folder(arguments.snapshot, name)
         if arguments.words:
-            raise Problem(
+            raise Failed(
                 f"the stack {name} exists, and a restore keeps its parameters: leave out {' '.join(arguments.words)},"
                 f" or name a new stack, like --stack {name}-2"
             )
@@ -421,14 +415,14 @@ def defragment(account: Account, name: str, _: Namespace) -> int:
 
 
 def _check_deletion(stack: Stack, health: findings.Report, obstacle: str) -> None:
-    """Raise Problem for a deletion that would fail halfway. The functions, which can repeat it, are gone by then."""
-    if (others := report.foreign_voters(health)) and not stack.parameters.get("ExistingEndpoints"):
-        raise Problem(
+    """Raise Failed for a deletion that would fail halfway. The functions, which can repeat it, are gone by then."""
+    if (others := summary.foreign_voters(health)) and not stack.parameters.get("ExistingEndpoints"):
+        raise Failed(
             f"nothing was deleted, because {', '.join(others)} would lose the quorum: first delete the stack of these"
             " members, or run etcdctl member remove for each of them"
         )
     if obstacle:
-        raise Problem(
+        raise Failed(
             f"nothing was deleted, because the functions cannot take a last snapshot: {obstacle}. To delete the stack"
             " all the same, add --without-snapshot"
         )
@@ -448,13 +442,13 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
 
     answers = bool(health.get("has_quorum")) and not obstacle
     if arguments.without_snapshot and answers and not rehearse():
-        raise Problem(
+        raise Failed(
             "this is for a stack that can take no snapshot, or whose deletion has failed: run etcd-resize delete"
         )
     then = (
         "stays, but it will have no last snapshot."
         if arguments.without_snapshot
-        else report.bucket_then(health)
+        else summary.bucket_then(health)
     )
     console.print(
         (
@@ -483,18 +477,18 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
     deleted = try_delete() or (members.delete_left_over(account, stack) and try_delete())
     if not deleted and arguments.without_snapshot:
         if remaining := members.owned_instances(account, stack):
-            raise Problem(f"the instances {', '.join(remaining)} still run: run this again in a minute")
+            raise Failed(f"the instances {', '.join(remaining)} still run: run this again in a minute")
         members.delete_left_over(account, stack, also_own=True)
         deleted = try_delete("FORCE_DELETE_STACK")
     if not deleted:
-        raise Problem(explaining.explained(account, stack.id))
+        raise Failed(explaining.explained(account, stack.id))
     _say_how_to_restore(account, stack, own_options(arguments))
     return 0
 
 
 def _say_how_to_restore(account: Account, stack: Stack, options: str) -> None:
     """Name the newest snapshot of a deleted stack, which ``etcd-resize snapshot --list`` no longer finds."""
-    with suppress(ClientError, Problem):  # the user may have no permission to list the bucket
+    with suppress(ClientError, Failed):  # the user may have no permission to list the bucket
         if stored := members.snapshots(account, stack):
             words = shlex.join(
                 [stored[-1].split()[-1], *documents.changed(stack.parameters, OF_DELETED_STACK)]
@@ -535,7 +529,7 @@ def user_data(_: Account, __: str, arguments: Namespace) -> int:
     """Print the UserData of an instance, as ``make user-data`` does."""
     named = [word for word in arguments.words if not PARAMETER.match(word)]
     if len(named) > 1:
-        raise Problem(f"name one file, and not {' and '.join(named)}")
+        raise Failed(f"name one file, and not {' and '.join(named)}")
     words = [word for word in arguments.words if word not in named]
     print(documents.document(Path(named[0]) if named else None, words))
     return 0

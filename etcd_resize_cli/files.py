@@ -13,7 +13,7 @@ from typing import Any
 
 import yaml
 
-from etcd_resize_cli.problem import Problem
+from etcd_resize_cli.problem import Failed
 from etcd_resize_cli.templates import Loader
 
 PACKAGE = Path(__file__).parent
@@ -22,7 +22,7 @@ TEMPLATE = "template.yaml"
 
 
 def release() -> Path:
-    """The folder with the templates, the functions and their packages. Raises Problem if a checkout has no packages."""
+    """The folder with the templates, the functions and their packages. Raises Failed if a checkout has no packages."""
     folder = PACKAGE / "release"
     return folder if (folder / TEMPLATE).exists() else _of_checkout()
 
@@ -37,7 +37,7 @@ def _of_checkout() -> Path:
     try:
         release.write(built, folder) if (built / TEMPLATE).exists() else release.assemble(folder)
     except BuildError as problem:
-        raise Problem(str(problem)) from problem
+        raise Failed(str(problem)) from problem
     return folder
 
 

@@ -8,7 +8,7 @@ from argparse import Namespace
 from etcd_resize.errors import Kind
 
 
-class Problem(Exception):
+class Failed(Exception):
     """What went wrong, in one message that says what to do.
 
     ``kind`` and ``command`` are those of ``etcd_resize.errors.Problem``.

@@ -11,7 +11,7 @@ import os
 import sys
 
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.documents import declared
+from etcd_resize_cli.deployment.documents import declared
 
 if __name__ == "__main__":
     variables = {**os.environ}

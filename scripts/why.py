@@ -10,8 +10,8 @@ from collections.abc import Iterable
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize_cli.account import Account
-from etcd_resize_cli.reasons import Failure, last_failure
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.reasons import Failure, last_failure
 
 
 def lines(failures: Iterable[Failure]) -> str:

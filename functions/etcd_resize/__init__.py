@@ -2,21 +2,19 @@
 
 Start at ``provider``, which has a table of the events. The first modules call those below them:
 
-    provider, network            the functions that answer CloudFormation
-    health, maintenance,
-    snapshot_check               the functions that a schedule invokes
-    inside                       the only function in the VPC, which talks to members
+    provider, network, inside    the functions that answer CloudFormation, and the only one in the VPC
     recovery                     etcd-resize repair and restore
     settings, member, cluster    what each event of a custom resource does
-    certificates, replacing      renewal, and replacements that the stack begins itself
-    copies                       snapshots and certificates in another region
+    upkeep/                      the functions that a schedule invokes: health, healing, snapshots, renewal
+    restore/                     the data with which a cluster begins
     steps                        carries out a plan, one step at a time
-    stack, services              the cluster of one stack, and everything that is outside of the function
-    authority, pki, agent, aws   certificates, instances, AWS
-    published                    releases of etcd that are newer than this one
-    planning, report             the decisions, without I/O
-    cloudformation, userdata     events and answers, and the documents of instances
-    etcd, model                  etcd's releases and API, and the values that all others use
+    stack, takeover              the cluster of one stack, and that of a stack of release 0.2
+    services, aws/               everything that is outside of the function
+    certificates/                the certificate authority
+    planning/                    the decisions, without I/O
+    cloudformation/, etcd/       events and answers; etcd's releases, API and files
+    instance/                    the UserData and the agent of an instance
+    model/                       the values that all others use
 """
 
 import os

@@ -13,20 +13,20 @@ from functools import cached_property
 
 from etcd_resize import takeover
 from etcd_resize.aws import Forbidden
-from etcd_resize.certificates import change_authority, name_members, revoke
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import ClusterProperties, Request
 from etcd_resize.errors import REPAIR, GaveUp, Missing, OutOfTime, Refused, Retryable, Unreached
-from etcd_resize.model.cluster import ClusterView, DesiredMember, Identity, hex_id
-from etcd_resize.model.instance import PROGRAMS, READY, SILENT, InstanceStatus
+from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, hex_id
+from etcd_resize.model.plan import Protect
 from etcd_resize.model.records import CLEAN_UP, ManagedMember, State
-from etcd_resize.model.steps import Protect
+from etcd_resize.model.specs import PROGRAMS, READY, SILENT, InstanceStatus
 from etcd_resize.planning import resize
 from etcd_resize.planning.resize import Desired, Observed
 from etcd_resize.planning.rules import HEALTH_PATIENCE, Progress, labels
 from etcd_resize.services import Answer, Gateway, Services
 from etcd_resize.stack import Stack
 from etcd_resize.steps import Actions
+from etcd_resize.upkeep.renewal import change_authority, name_members, revoke
 
 GOODBYE_SECONDS = 5.0
 """How long the deletion of a stack waits for a cluster whose members do not answer."""

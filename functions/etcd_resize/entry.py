@@ -22,9 +22,9 @@ Handler: TypeAlias = Callable[[object, Any], Any]
 
 HANDLERS = {
     "provider": "etcd_resize.provider",
-    "health": "etcd_resize.health",
-    "maintenance": "etcd_resize.maintenance",
-    "check": "etcd_resize.snapshot_check",
+    "health": "etcd_resize.upkeep.health",
+    "maintenance": "etcd_resize.upkeep.maintenance",
+    "check": "etcd_resize.upkeep.snapshot_check",
     "inside": "etcd_resize.inside",
     "network": "etcd_resize.network",
 }

@@ -18,12 +18,12 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any
 
-from etcd_resize import agent
-from etcd_resize.agent import Agent
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.errors import BUG, REPAIR, LockedOut, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import (
+from etcd_resize.instance import agent
+from etcd_resize.instance.agent import Agent
+from etcd_resize.model.membership import (
     ClusterView,
     Credentials,
     Examined,
@@ -33,9 +33,9 @@ from etcd_resize.model.cluster import (
     User,
     quorum,
 )
-from etcd_resize.model.instance import InstanceStatus
+from etcd_resize.model.plan import Clock
 from etcd_resize.model.records import plain, restored
-from etcd_resize.model.steps import Clock
+from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning import v2_api
 
 Store = Callable[..., str]

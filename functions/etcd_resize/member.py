@@ -8,7 +8,6 @@ from __future__ import annotations
 import logging
 from dataclasses import replace
 
-from etcd_resize import userdata
 from etcd_resize.aws.bucket import record_key
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import MemberProperties, Request, Settings
@@ -16,9 +15,10 @@ from etcd_resize.errors import InvalidRequest, Missing, Refused
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.releases import of_machine
 from etcd_resize.etcd.tuning import client_settings, log_settings
-from etcd_resize.model.cluster import Identity, metrics_url
-from etcd_resize.model.instance import PROGRAMS, ROOT_DEVICE, EtcdSource, MemberSpec, Release
+from etcd_resize.instance import userdata
+from etcd_resize.model.membership import Identity, metrics_url
 from etcd_resize.model.records import MemberRecord, cluster_token
+from etcd_resize.model.specs import PROGRAMS, ROOT_DEVICE, EtcdSource, MemberSpec, Release
 from etcd_resize.services import Answer, Services
 from etcd_resize.stack import Stack
 

@@ -21,13 +21,13 @@ from functools import partial
 from typing import Any, TypeAlias
 from uuid import uuid4
 
+from etcd_resize.aws.apis import Stacks
 from etcd_resize.aws.ec2 import Interfaces, S3Endpoints, Zone
-from etcd_resize.aws.services import Stacks
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import answerable
 from etcd_resize.errors import BUG, EtcdResizeError, Refused
-from etcd_resize.planning import network
-from etcd_resize.planning.network import Step, plan_release, plan_use
+from etcd_resize.planning import vpc
+from etcd_resize.planning.vpc import Step, plan_release, plan_use
 
 AWAKE = {"awake": True}
 """The event that a schedule sends each day, so that Lambda keeps the function active."""
@@ -122,7 +122,7 @@ def remember_defaults(request: Event) -> Answer:
         previous,
         {
             "PublicAddresses": properties["PublicAddresses"] or (AS_SUBNET if earlier else "off"),
-            **network.writers(markers, existing),
+            **vpc.writers(markers, existing),
         },
     )
 
@@ -175,7 +175,7 @@ def _resources_of_members(stack: str, earlier: Sequence[str]) -> dict[int, Colle
         patiently(look)
     except Refused as reason:
         logger.warning("%s", reason.whole)
-        return {number: {network.GROUPS[marker]} for number, marker in enumerate(earlier, 1)}
+        return {number: {vpc.GROUPS[marker]} for number, marker in enumerate(earlier, 1)}
     return by_number
 
 
@@ -183,7 +183,7 @@ def publish_names(request: Event) -> Answer:
     """``Custom::EtcdNames``. Route 53 refuses changes of a zone at the same moment, and CloudFormation may give up."""
     properties = request["ResourceProperties"]
     zone, domain, name, marker = (properties[key] for key in ("HostedZoneId", "Domain", "Name", "Marker"))
-    records = network.records(domain, name, properties["Address"], marker, tls=properties["Tls"] == "on")
+    records = vpc.records(domain, name, properties["Address"], marker, tls=properties["Tls"] == "on")
     change = Zone(zone).remove if request["RequestType"] == "Delete" else Zone(zone).write
     patiently(lambda: change(records))
     return Answer(f"{zone}/{domain}/{name}-{marker}")

@@ -25,7 +25,6 @@ from typing import Any
 from crhelper import CfnResource
 
 from etcd_resize import cluster, member, recovery, settings
-from etcd_resize.certificates import renew
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import CLUSTER, MEMBER, SETTINGS, Request, answerable, parse
 from etcd_resize.cluster import find_members
@@ -33,6 +32,7 @@ from etcd_resize.errors import BUG, EtcdResizeError, InvalidRequest, Overtaken, 
 from etcd_resize.model.records import RECOVER, State
 from etcd_resize.services import Answer, Services, budget_of, real_services
 from etcd_resize.stack import Stack, rolls_back
+from etcd_resize.upkeep.renewal import renew
 
 logger = logging.getLogger(__name__)
 

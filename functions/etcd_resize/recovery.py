@@ -20,20 +20,20 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any
 
-from etcd_resize.agent import BUMP
 from etcd_resize.cloudformation.request import CLUSTER, ClusterProperties, Request
 from etcd_resize.cloudformation.response import attributes
 from etcd_resize.cluster import ClusterEvent
 from etcd_resize.errors import EtcdResizeError, GaveUp, LockedOut, Refused, Retryable, Unfinished
-from etcd_resize.member_data import MemberData
-from etcd_resize.model.cluster import ClusterView, DesiredMember, client_url, host_of
-from etcd_resize.model.instance import SILENT, Restoration
+from etcd_resize.instance.agent import BUMP
+from etcd_resize.model.membership import ClusterView, DesiredMember, client_url, host_of
 from etcd_resize.model.outlook import AUTO, KEEP, Outlook, Source, Survey
+from etcd_resize.model.plan import Rest
 from etcd_resize.model.records import Recovery, State, plain, restored
-from etcd_resize.model.steps import Rest
+from etcd_resize.model.specs import SILENT, Restoration
 from etcd_resize.planning.anew import Remains, dated, keeps_quorum, newest_first, plan_rest, release_obstacle
 from etcd_resize.planning.rules import HEALTH_PATIENCE, snapshot_source
-from etcd_resize.restorations import Restorations
+from etcd_resize.restore.member_data import MemberData
+from etcd_resize.restore.restorations import Restorations
 from etcd_resize.services import Gateway, Services
 from etcd_resize.stack import Stack
 from etcd_resize.steps import Actions, take

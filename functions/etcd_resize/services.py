@@ -12,18 +12,18 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
-from etcd_resize import published
-from etcd_resize.agent import download
+from etcd_resize.aws.apis import Function, Secrets, Stacks
 from etcd_resize.aws.bucket import Bucket, KeyStore, SnapshotStore, StateStore
 from etcd_resize.aws.copy_bucket import CopyBucket
 from etcd_resize.aws.ec2 import Images, Instances
 from etcd_resize.aws.restore_folder import RestoreFolder
-from etcd_resize.aws.services import Function, Secrets, Stacks
 from etcd_resize.errors import LockedOut, Problem, Refused, Retryable, Unanswered, Unreached
-from etcd_resize.model.cluster import NO_SPACE, ClusterView, Credentials, Examined, Identity, Member, User
-from etcd_resize.model.instance import Archives, InstanceStatus
+from etcd_resize.etcd import published
+from etcd_resize.instance.agent import download
+from etcd_resize.model.membership import NO_SPACE, ClusterView, Credentials, Examined, Identity, Member, User
+from etcd_resize.model.plan import Clock
 from etcd_resize.model.records import restored
-from etcd_resize.model.steps import Clock
+from etcd_resize.model.specs import Archives, InstanceStatus
 
 LOOK_SECONDS = 40.0
 """How long an answer may take. Only a snapshot and a defragmentation take longer."""

@@ -16,17 +16,18 @@ from dataclasses import replace
 from functools import cache
 from typing import TypeVar
 
-from etcd_resize import copies, member, takeover, userdata
+from etcd_resize import member, takeover
 from etcd_resize.aws import Forbidden
 from etcd_resize.cloudformation.forms import replacements
 from etcd_resize.cloudformation.request import Request, Settings, settings_of
 from etcd_resize.errors import GaveUp, InvalidRequest, Overtaken, Refused, Retryable
 from etcd_resize.etcd import releases
+from etcd_resize.instance import user_document, userdata
 from etcd_resize.member import spec_of
-from etcd_resize.model.cluster import ClusterView, Identity
-from etcd_resize.model.instance import Archives, Image, MemberSpec
+from etcd_resize.model.membership import ClusterView, Identity
+from etcd_resize.model.plan import Plan
 from etcd_resize.model.records import KeptSettings, LockRecord, Markers, State, child_of, stack_name
-from etcd_resize.model.steps import Plan
+from etcd_resize.model.specs import Archives, Image, MemberSpec
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.advertised import dns_names
 from etcd_resize.planning.replacing import (
@@ -45,11 +46,11 @@ from etcd_resize.planning.rules import (
     plan_look,
     volume_obstacle,
 )
-from etcd_resize.restorations import Restorations
+from etcd_resize.restore.restorations import Restorations
 from etcd_resize.services import Answer, Services
 from etcd_resize.stack import Stack, next_lock, rolls_back, with_published
 from etcd_resize.steps import Loop
-from etcd_resize.userdata import user_document
+from etcd_resize.upkeep import copies
 
 PATIENCE, PAUSE = 20.0, 4.0
 """Seconds. A permission that the same update has given to the function takes effect only after a while."""

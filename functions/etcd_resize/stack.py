@@ -16,8 +16,8 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
 
-from etcd_resize.authority import AUTHORITY, FUNCTION, CertificateAuthority
 from etcd_resize.aws.bucket import StateStore, record_key
+from etcd_resize.certificates.authority import AUTHORITY, FUNCTION, CertificateAuthority
 from etcd_resize.cloudformation.request import Request, Settings, settings_of
 from etcd_resize.errors import (
     Missing,
@@ -25,9 +25,9 @@ from etcd_resize.errors import (
     Refused,
     Retryable,
 )
-from etcd_resize.model.cluster import User
-from etcd_resize.model.instance import Archives
+from etcd_resize.model.membership import User
 from etcd_resize.model.records import KeptSettings, LockRecord, State
+from etcd_resize.model.specs import Archives
 from etcd_resize.services import Gateway, Services
 
 logger = logging.getLogger(__name__)

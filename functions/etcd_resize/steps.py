@@ -14,7 +14,6 @@ from datetime import UTC, datetime
 from itertools import takewhile
 from typing import Any, TypeAlias, TypeVar
 
-from etcd_resize.agent import OWN_DATA, to_join, to_rest, to_start
 from etcd_resize.cloudformation.request import Request
 from etcd_resize.errors import (
     GaveUp,
@@ -25,10 +24,9 @@ from etcd_resize.errors import (
     Unanswered,
     Unfinished,
 )
-from etcd_resize.model.cluster import Identity, Member
-from etcd_resize.model.instance import InstanceStatus
-from etcd_resize.model.records import ManagedMember, Recovery, cluster_token
-from etcd_resize.model.steps import (
+from etcd_resize.instance.agent import OWN_DATA, to_join, to_rest, to_start
+from etcd_resize.model.membership import Identity, Member
+from etcd_resize.model.plan import (
     STATUS,
     AddLearner,
     Clock,
@@ -50,6 +48,8 @@ from etcd_resize.model.steps import (
     Unprotect,
     Wait,
 )
+from etcd_resize.model.records import ManagedMember, Recovery, cluster_token
+from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning.rules import HEALTH_PATIENCE, Progress
 from etcd_resize.services import COPY_SECONDS, Gateway, Services
 from etcd_resize.stack import Stack

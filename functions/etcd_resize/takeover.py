@@ -13,9 +13,9 @@ from typing import Any
 from etcd_resize.cloudformation.request import Request, Settings
 from etcd_resize.errors import Overtaken, Refused
 from etcd_resize.etcd.releases import DISTRIBUTION
-from etcd_resize.model.cluster import ClusterView, DesiredMember, Identity, is_tls
-from etcd_resize.model.instance import UNTUNED
+from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, is_tls
 from etcd_resize.model.records import ManagedMember, State, child_of, stack_name
+from etcd_resize.model.specs import UNTUNED
 from etcd_resize.services import Services
 
 Records = tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]]

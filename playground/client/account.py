@@ -21,8 +21,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Self
 
-from etcd_resize.model.cluster import host_of
-from etcd_resize_cli.reasons import operations
+from etcd_resize.model.membership import host_of
+from etcd_resize_cli.cloud.reasons import operations
 from playground.host import tools
 from playground.host.addresses import REGIONS
 from playground.host.waiting import wait_until
@@ -464,7 +464,7 @@ class Account(Stacks):
 
     def release(self, *instances: str) -> None:
         """Turn off stop protection and termination protection, and wait up to a minute until EC2 shows this."""
-        from etcd_resize_cli.members import release  # noqa: PLC0415 - it imports boto3
+        from etcd_resize_cli.diagnosis.members import release  # noqa: PLC0415 - it imports boto3
 
         release(self.client("ec2"), instances)
 

@@ -22,7 +22,7 @@ from typing import Any, Self
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.model.cluster import ClusterView, Credentials, Member, hex_id
+from etcd_resize.model.membership import ClusterView, Credentials, Member, hex_id
 from playground.client.account import HOST, PlaygroundError, parameters_of
 from playground.client.local import Playground
 from playground.demo.report import reason_of

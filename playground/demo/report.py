@@ -16,7 +16,7 @@ from rich.console import Console, Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from etcd_resize.model.cluster import ClusterView
+from etcd_resize.model.membership import ClusterView
 from playground.client.account import Deployment
 from playground.demo import page
 from playground.demo.steps import Step

@@ -13,7 +13,7 @@ from typing import Any
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import ClusterView, Member
+from etcd_resize.model.membership import ClusterView, Member
 from playground.client.account import Deployment
 from playground.client.local import Playground
 from playground.demo import report

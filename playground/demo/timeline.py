@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from etcd_resize.model.cluster import ClusterView, Member, host_of
+from etcd_resize.model.membership import ClusterView, Member, host_of
 from playground.load.observer import role
 
 

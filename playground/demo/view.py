@@ -16,7 +16,7 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
-from etcd_resize.model.cluster import ClusterView, Member, hex_id
+from etcd_resize.model.membership import ClusterView, Member, hex_id
 from playground.demo.timeline import address_of
 from playground.host.threads import StoppableThread
 from playground.load.observer import NOTHING, in_order, role

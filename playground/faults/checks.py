@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from urllib.parse import urlsplit
 
 from etcd_resize.errors import EtcdResizeError
-from etcd_resize.model.cluster import Member, quorum
+from etcd_resize.model.membership import Member, quorum
 from playground.faults.world import Breakable
 from playground.load.world import Record
 from playground.machines.machines import Machine

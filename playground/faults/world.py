@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from etcd_resize.errors import EtcdResizeError
-from etcd_resize.model.cluster import Member
+from etcd_resize.model.membership import Member
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from playground.faults.cloud import TIMEOUT_SECONDS

@@ -9,8 +9,8 @@ from typing import TypeAlias
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.authority import CLIENT, CLIENT_FILES
-from etcd_resize.model.cluster import Credentials
+from etcd_resize.certificates.authority import CLIENT, CLIENT_FILES
+from etcd_resize.model.membership import Credentials
 from playground.client.local import Playground
 
 ClientBundle: TypeAlias = Callable[[], Credentials | None]

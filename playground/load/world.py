@@ -17,7 +17,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import ClusterView, client_url
+from etcd_resize.model.membership import ClusterView, client_url
 from playground.client.account import CAPABILITIES, Deployment, PlaygroundError, as_parameters
 from playground.client.local import Playground
 from playground.host.waiting import wait_until

@@ -23,14 +23,14 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
+from etcd_resize.aws.apis import Function
 from etcd_resize.aws.bucket import region_of
 from etcd_resize.aws.copy_bucket import CopyBucket
-from etcd_resize.aws.services import Function
 from etcd_resize.errors import EtcdResizeError
-from etcd_resize.model.cluster import host_of
+from etcd_resize.model.membership import host_of
 from etcd_resize.services import Members
-from etcd_resize_cli import service_roles
-from etcd_resize_cli.account import Account
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.deployment import service_roles
 from playground.client.account import FUNCTION_SECONDS, PlaygroundError, Stacks, as_parameters
 from playground.host import tools
 from playground.host.threads import StoppableThread

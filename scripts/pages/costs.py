@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 import yaml
 
-from etcd_resize_cli import costs
+from etcd_resize_cli.deployment import costs
 from etcd_resize_cli.templates import Loader
 from playground.host.tools import ROOT
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
-from etcd_resize.published import checksums
+from etcd_resize.etcd.published import checksums
 
 
 def differences(version: str, table: Mapping[str, str], sums: Mapping[str, str]) -> list[str]:

@@ -36,7 +36,7 @@ ARCHITECTURES = ("Arm64", "X8664")
 IMPORT_ALL = (
     "import sitecustomize, sys; sys.path[:0] = sys.argv[1:]; import etcd_resize.provider;"
     "import crhelper, etcd3, google.protobuf, grpc, six, tenacity, yaml; print(etcd3.__file__);"
-    "import etcd_resize.pki, cryptography; print(cryptography.__file__)"
+    "import etcd_resize.certificates.pki, cryptography; print(cryptography.__file__)"
 )
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from etcd_resize.model.cluster import Identity
+from etcd_resize.model.membership import Identity
 from etcd_resize.services import Answer
 from playground.client.account import Deployment
 from playground.host.journal import Journal

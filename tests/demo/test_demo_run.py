@@ -10,7 +10,7 @@ from typing import Any, cast
 
 import pytest
 
-from etcd_resize.model.cluster import client_url
+from etcd_resize.model.membership import client_url
 from playground.client.local import Playground
 from playground.demo import report
 from playground.demo.run import Demo

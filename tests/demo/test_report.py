@@ -12,7 +12,7 @@ from xml.etree import ElementTree as ET
 import pytest
 from rich.console import Console
 
-from etcd_resize.model.cluster import ClusterView, Health, Member
+from etcd_resize.model.membership import ClusterView, Health, Member
 from playground.client.account import Deployment
 from playground.demo import page, report
 from playground.demo.steps import Step, resize

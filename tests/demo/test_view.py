@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from rich.console import Console
 
-from etcd_resize.model.cluster import ClusterView, Health, Member
+from etcd_resize.model.membership import ClusterView, Health, Member
 from playground.demo.timeline import instances
 from playground.demo.view import Frame, PlainView, Writes, changes, choose, draw, event_line
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize_cli import service_roles
+from etcd_resize_cli.deployment import service_roles
 
 
 @pytest.fixture(autouse=True)

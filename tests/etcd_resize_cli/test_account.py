@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from etcd_resize_cli.account import Account
+from etcd_resize_cli.cloud.account import Account
 
 
 def test_connection_that_waits_for_a_snapshot_stays_open_behind_a_nat_gateway(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.errors import EtcdResizeError
-from etcd_resize_cli.advice import advice
+from etcd_resize_cli.diagnosis.advice import advice
 from playground.host.tools import ROOT
 from tests.support.fake_stack import FakeStack
 

@@ -10,8 +10,8 @@ import pytest
 from etcd_resize.errors import REPAIR, Problem
 from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.attempts import SECONDS, Attempts
-from etcd_resize_cli.problem import Problem as Failed
+from etcd_resize_cli.diagnosis.attempts import SECONDS, Attempts
+from etcd_resize_cli.problem import Failed
 
 NO_QUORUM = [Problem("quorum", "no quorum", command=REPAIR)]
 STUCK = [Problem("stack", "the rollback has failed", command=f"etcd-resize role && {REPAIR}")]

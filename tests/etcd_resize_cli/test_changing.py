@@ -13,11 +13,11 @@ from rich.console import Console
 
 from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import parser
-from etcd_resize_cli.account import Account
-from etcd_resize_cli.changing import Changer
-from etcd_resize_cli.problem import Problem
-from etcd_resize_cli.stacks import Stack, find
-from etcd_resize_cli.watching import Watcher
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack, find
+from etcd_resize_cli.cloud.watching import Watcher
+from etcd_resize_cli.deployment.changing import Changer
+from etcd_resize_cli.problem import Failed
 
 STACK = {"StackName": "etcd", "StackId": "arn:etcd", "CreationTime": datetime.now(UTC)}
 FIRST = {
@@ -98,7 +98,7 @@ def _without_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     def waits(_: float) -> None:
         pytest.fail("it waits for a change that has ended")
 
-    monkeypatch.setattr("etcd_resize_cli.watching.time.sleep", waits)
+    monkeypatch.setattr("etcd_resize_cli.cloud.watching.time.sleep", waits)
 
 
 @pytest.mark.parametrize("status", ["ROLLBACK_COMPLETE", "ROLLBACK_FAILED", "DELETE_COMPLETE"])
@@ -159,7 +159,7 @@ def test_a_dry_run_deletes_only_a_stack_without_other_change_sets(
     others: list[dict[str, str]], status: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cloud = Cloud("REVIEW_IN_PROGRESS")
-    monkeypatch.setattr("etcd_resize_cli.changing.failed_creation", lambda *_: None)
+    monkeypatch.setattr("etcd_resize_cli.deployment.changing.failed_creation", lambda *_: None)
     monkeypatch.setattr(
         cloud, "get_paginator", lambda _: SimpleNamespace(paginate=lambda **_: [{"Changes": []}])
     )
@@ -179,7 +179,7 @@ def test_a_new_stack_keeps_nothing_of_one_that_was_complete() -> None:
 @pytest.mark.parametrize("status", ["CREATE_FAILED", "DELETE_FAILED"])
 def test_a_stack_that_may_have_data_is_not_deleted_by_a_deploy(status: str) -> None:
     cloud = Cloud(status)
-    with pytest.raises(Problem, match=f"is in {status}, and can only be deleted: run etcd-resize delete"):
+    with pytest.raises(Failed, match=f"is in {status}, and can only be deleted: run etcd-resize delete"):
         deploy(cloud)
     assert cloud.status == status
 
@@ -192,7 +192,7 @@ def test_restore_creates_a_new_stack_with_parameters_but_not_an_existing_one(
     monkeypatch.setattr(commands, "_deploy", lambda _, words: deployed.append(words))
     given = parser().parse_args(["restore", "s3://bucket/last.db", "ClusterSize=3"])
     if status == "UPDATE_COMPLETE":
-        with pytest.raises(Problem, match="the stack etcd exists, and a restore keeps its parameters"):
+        with pytest.raises(Failed, match="the stack etcd exists, and a restore keeps its parameters"):
             commands.restore(cast("Account", cloud), "etcd", given)
     else:
         commands.restore(cast("Account", cloud), "etcd", given)
@@ -216,7 +216,7 @@ def test_restore_reports_its_end(
 @pytest.mark.parametrize("typed", ["resize 5", "replace --all", "upgrade 3.7.4"])
 def test_what_changes_a_cluster_says_that_there_is_none_after_a_failed_creation(typed: str) -> None:
     given = parser().parse_args(typed.split())
-    with pytest.raises(Problem, match="the first deploy of etcd failed: etcd-resize why says why"):
+    with pytest.raises(Failed, match="the first deploy of etcd failed: etcd-resize why says why"):
         getattr(commands, given.command)(cast("Account", Cloud()), "etcd", given)
 
 
@@ -276,5 +276,5 @@ def test_whoever_deploys_at_the_same_moment_as_another_one_reads_that(
 
     cloud = Cloud("DELETE_COMPLETE")
     monkeypatch.setattr(cloud, "execute_change_set", execute)
-    with pytest.raises(Problem, match="nothing was changed, because another change of etcd has begun"):
+    with pytest.raises(Failed, match="nothing was changed, because another change of etcd has begun"):
         deploy(cloud, VpcId="vpc-1")

@@ -10,9 +10,9 @@ from typing import Any, cast
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize_cli import copied
-from etcd_resize_cli.account import Account
-from etcd_resize_cli.problem import Problem
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.repair import copied
 
 FOLDER = "111111111111/us-east-1/etcd/"
 OLD, NEW = (f"{FOLDER}snapshots/{time}-r7-etcd-1.db" for time in ("20261221T090000Z", "20261222T090000Z"))
@@ -116,5 +116,5 @@ def test_one_file_is_taken_as_it_is() -> None:
 def test_a_bucket_that_cannot_be_used_is_refused_before_anything_is_created(
     cloud: Cloud, words: tuple[str, ...], message: str
 ) -> None:
-    with pytest.raises(Problem, match=message):
+    with pytest.raises(Failed, match=message):
         restored(cloud, "s3://copies/", *words)

@@ -9,10 +9,10 @@ from typing import Any, cast
 import pytest
 import yaml
 
-from etcd_resize_cli import service_roles
-from etcd_resize_cli.account import Account
-from etcd_resize_cli.service_roles import ServiceRole
-from etcd_resize_cli.stacks import Stack
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment import service_roles
+from etcd_resize_cli.deployment.service_roles import ServiceRole
 from etcd_resize_cli.templates import Loader
 
 ARN = "arn:aws:iam::123456789012:role/etcd-resize"

@@ -12,8 +12,8 @@ import pytest
 from etcd_resize.errors import Kind, Missing, Problem
 from etcd_resize.model.records import Deployed
 from etcd_resize.planning.replacing import incapable
-from etcd_resize_cli import documents, parameters
-from etcd_resize_cli.findings import (
+from etcd_resize_cli.deployment import documents, parameters
+from etcd_resize_cli.diagnosis.findings import (
     LARGEST_QUOTA,
     Instance,
     Situation,

@@ -14,9 +14,10 @@ from typing import Any, cast
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize_cli import commands, files, listing
+from etcd_resize_cli import commands, files
 from etcd_resize_cli.__main__ import parser
-from etcd_resize_cli.account import Account
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.diagnosis import listing
 from playground.host.waiting import wait_until
 from scripts.release import version
 

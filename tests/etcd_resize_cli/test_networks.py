@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize.planning.network import TABLES
+from etcd_resize.planning.vpc import TABLES
 from etcd_resize_cli import __main__ as command
 
 ZONES = {
@@ -146,7 +146,7 @@ def stack(name: str = "etcd", status: str = "UPDATE_COMPLETE", **parameters: str
 @pytest.fixture
 def account(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Account:
     fake = Account(capsys)
-    monkeypatch.setattr("etcd_resize_cli.account.Account", lambda *_: fake)
+    monkeypatch.setattr("etcd_resize_cli.cloud.account.Account", lambda *_: fake)
     return fake
 
 

@@ -9,11 +9,12 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.errors import REPAIR
-from etcd_resize_cli import last_snapshot, members, parts, recreating, remedies
-from etcd_resize_cli.events import STACK
-from etcd_resize_cli.findings import Instance, Situation
-from etcd_resize_cli.parts import FUNCTION, UNFINISHED, Inventory, Part
-from etcd_resize_cli.stacks import STUCK, Stack
+from etcd_resize_cli.cloud.events import STACK
+from etcd_resize_cli.cloud.stacks import STUCK, Stack
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.diagnosis.findings import Instance, Situation
+from etcd_resize_cli.repair import last_snapshot, parts, recreating, remedies
+from etcd_resize_cli.repair.parts import FUNCTION, UNFINISHED, Inventory, Part
 
 ARN = "arn:aws:cloudformation:eu-west-1:123456789012:stack/{}/1"
 ROOT = Stack("etcd", ARN.format("etcd"), "UPDATE_COMPLETE", {}, {})

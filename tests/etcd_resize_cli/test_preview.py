@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize_cli import files
-from etcd_resize_cli.preview import FOR_NEW_MEMBERS, summary
+from etcd_resize_cli.deployment.preview import FOR_NEW_MEMBERS, summary
 
 BEFORE = {
     "ClusterSize": "3",

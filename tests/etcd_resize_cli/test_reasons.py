@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from etcd_resize_cli.explaining import text
-from etcd_resize_cli.reasons import CANCELLED, Failure, is_over, last_failure
+from etcd_resize_cli.cloud.reasons import CANCELLED, Failure, is_over, last_failure
+from etcd_resize_cli.deployment.explaining import text
 from scripts.why import lines
 
 ROOT, CHILD = "arn:root", "arn:child"

@@ -16,15 +16,16 @@ import pytest
 
 from etcd_resize.cloudformation.request import settings_of
 from etcd_resize.errors import Missing
-from etcd_resize.model.cluster import DesiredMember
-from etcd_resize_cli import commands, files, last_snapshot, parts
+from etcd_resize.model.membership import DesiredMember
+from etcd_resize_cli import commands, files
 from etcd_resize_cli.__main__ import parser
-from etcd_resize_cli.account import Account
-from etcd_resize_cli.documents import declared
-from etcd_resize_cli.histories import History, Version, histories, wrong_authorities
-from etcd_resize_cli.problem import Problem
-from etcd_resize_cli.rebuilding import Instance, Template, record, serial, state
-from etcd_resize_cli.stacks import Stack
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment.documents import declared
+from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.repair import last_snapshot, parts
+from etcd_resize_cli.repair.histories import History, Version, histories, wrong_authorities
+from etcd_resize_cli.repair.rebuilding import Instance, Template, record, serial, state
 from tests.support import events
 from tests.support.fake_stack import FakeStack
 
@@ -137,7 +138,7 @@ def test_a_stack_whose_stored_state_is_missing_is_not_deleted(monkeypatch: pytes
     }
     monkeypatch.setattr(commands, "existing", lambda *_: Stack("etcd", "arn", "CREATE_COMPLETE", {}, {}))
     with pytest.raises(
-        Problem, match=r"^nothing was deleted, .* etcd/stacks/etcd/state.json: run etcd-resize repair"
+        Failed, match=r"^nothing was deleted, .* etcd/stacks/etcd/state.json: run etcd-resize repair"
     ):
         commands.delete(account, "etcd", Namespace(without_snapshot=False, yes=True))
 
@@ -151,7 +152,7 @@ def test_a_stack_in_whose_cluster_others_have_members_is_not_deleted(monkeypatch
     health = {"has_quorum": True, "members": [own, other], "managed": [{"address": "10.0.0.1"}]}
     monkeypatch.setattr(commands, "existing", lambda *_: Stack("etcd", "arn", "CREATE_COMPLETE", {}, {}))
     monkeypatch.setattr(last_snapshot, "health_report", lambda *_: health)
-    with pytest.raises(Problem, match=r"^nothing was deleted, because more-1 would lose the quorum"):
+    with pytest.raises(Failed, match=r"^nothing was deleted, because more-1 would lose the quorum"):
         commands.delete(cast("Account", None), "etcd", Namespace(without_snapshot=False, yes=True))
 
 
@@ -162,7 +163,7 @@ def test_a_stack_whose_functions_have_no_access_to_etcd_is_not_deleted(
     health = {"state": "degraded", "members": [], "problems": ["etcd does not accept the user resizer"]}
     monkeypatch.setattr(commands, "existing", lambda *_: Stack("etcd", "arn", "CREATE_COMPLETE", {}, {}))
     monkeypatch.setattr(last_snapshot, "health_report", lambda *_: health)
-    with pytest.raises(Problem, match=r"^nothing was deleted, .* etcd does not accept the user resizer"):
+    with pytest.raises(Failed, match=r"^nothing was deleted, .* etcd does not accept the user resizer"):
         commands.delete(cast("Account", None), "etcd", Namespace(without_snapshot=False, yes=True))
 
 
@@ -197,7 +198,7 @@ def test_delete_promises_no_snapshot_of_a_stack_that_was_never_created(
     monkeypatch.setattr(commands, "existing", lambda *_: Stack("etcd", "arn", "ROLLBACK_COMPLETE", {}, {}))
     monkeypatch.setattr(last_snapshot, "health_report", lambda *_: {})
     monkeypatch.setattr("sys.stdin", io.StringIO("no\n"))
-    with pytest.raises(Problem, match="nothing was deleted"):
+    with pytest.raises(Failed, match="nothing was deleted"):
         commands.delete(cast("Account", None), "etcd", parser().parse_args(["delete"]))
     assert "snapshot" not in capsys.readouterr().out
 

@@ -11,10 +11,10 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.model.records import KeptSettings, Markers
-from etcd_resize_cli import members
-from etcd_resize_cli.account import Account
-from etcd_resize_cli.problem import Problem
-from etcd_resize_cli.stacks import Stack
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.problem import Failed
 
 OUTPUTS = {
     "ReplaceOne": "Replace1=green Replace2=green Replace3=blue",
@@ -63,9 +63,9 @@ def test_a_stack_of_an_earlier_release_gets_the_other_markers() -> None:
 
 
 def test_a_wrong_name_and_deleted_settings_are_problems() -> None:
-    with pytest.raises(Problem, match="there is no member etcd-4: the members are etcd-1, etcd-2, etcd-3"):
+    with pytest.raises(Failed, match="there is no member etcd-4: the members are etcd-1, etcd-2, etcd-3"):
         replaced("etcd-4", parameters={})
-    with pytest.raises(Problem, match="run etcd-resize repair"):
+    with pytest.raises(Failed, match="run etcd-resize repair"):
         replaced("etcd-1", parameters={"AutomaticReplacement": ""}, bucket=Bucket(KeyError()))
 
 

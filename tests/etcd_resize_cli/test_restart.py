@@ -8,9 +8,10 @@ from typing import Any, cast
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize_cli import commands, members
-from etcd_resize_cli.account import Account
-from etcd_resize_cli.problem import Problem
+from etcd_resize_cli import commands
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.problem import Failed
 
 
 class Ec2:
@@ -56,7 +57,7 @@ class Ec2:
 
 @pytest.fixture(autouse=True)
 def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("etcd_resize_cli.members.time.sleep", lambda _: None)
+    monkeypatch.setattr("etcd_resize_cli.diagnosis.members.time.sleep", lambda _: None)
 
 
 def test_it_is_protected_again_and_may_get_other_user_data() -> None:
@@ -78,7 +79,7 @@ def test_members_of_which_nobody_knows_how_they_are_do_not_restart(monkeypatch: 
     monkeypatch.setattr(commands, "existing", lambda *_: None)
     monkeypatch.setattr(commands.members, "instance_of", lambda *_: "i-1")
     monkeypatch.setattr(commands, "health_report", lambda *_: health)
-    with pytest.raises(Problem, match="does not accept the user resizer"):
+    with pytest.raises(Failed, match="does not accept the user resizer"):
         commands.restart(
             cast("Account", None), "etcd", Namespace(user_data=None, members=["etcd-1", "etcd-2"])
         )

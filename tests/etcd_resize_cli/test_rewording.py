@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 
-from etcd_resize_cli.findings import Situation, findings, next_command
-from etcd_resize_cli.report import is_fine, refusal, while_changing
+from etcd_resize_cli.diagnosis.findings import Situation, findings, next_command
+from etcd_resize_cli.diagnosis.summary import is_fine, refusal, while_changing
 from playground.host.tools import ROOT
 from tests.support.troubles import TROUBLES, reported
 
 SENTENCE = re.compile(r"[a-z]{2}[,:;]? [a-z]{2}")
 COMMAND = re.compile(r"(?:etcd-resize|etcdctl|aws) [^,:]*$| add etcd-resize | grant-role ")
-NOT_FOR_PEOPLE = ("userdata", "instance", "instance.py", "agent.py", "client.py", "pki.py")
+NOT_FOR_PEOPLE = ("instance", "specs.py", "client.py", "pki.py")
 """These have programs, documents, and the texts of etcd."""
 PARAMETERS = {"InstanceType": "t4g.small", "QuotaBackendBytes": str(4 * 1024**3)}
 

@@ -10,12 +10,13 @@ import pytest
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize_cli import files, service_roles
-from etcd_resize_cli.account import Account
-from etcd_resize_cli.changing import Changer
-from etcd_resize_cli.problem import Problem
-from etcd_resize_cli.service_roles import Choice, ServiceRole, choose, without
-from etcd_resize_cli.stacks import Stack
+from etcd_resize_cli import files
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment import service_roles
+from etcd_resize_cli.deployment.changing import Changer
+from etcd_resize_cli.deployment.service_roles import Choice, ServiceRole, choose, without
+from etcd_resize_cli.problem import Failed
 
 BOUNDARY = "arn:aws:iam::123456789012:policy/etcd-resize-functions"
 ROLE = ServiceRole(
@@ -141,7 +142,7 @@ def test_resize_leaves_a_stack_without_a_role_as_it_is(monkeypatch: pytest.Monke
 def test_older_role_is_updated_first(monkeypatch: pytest.MonkeyPatch) -> None:
     old = replace(ROLE, revision=0)
     for stack in (None, _stack(ROLE.arn, BOUNDARY)):
-        with pytest.raises(Problem, match="run etcd-resize role"):
+        with pytest.raises(Failed, match="run etcd-resize role"):
             service_roles.equip(_changer(monkeypatch, FakeAccount(old), stack), {})
     assert service_roles.equip(_changer(monkeypatch, FakeAccount(old), _stack(OWN)), {})[0].role == ""
 

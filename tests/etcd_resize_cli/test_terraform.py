@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
-from etcd_resize_cli import hcl, service_roles, terraform
-from etcd_resize_cli.problem import Problem
-from etcd_resize_cli.service_roles import ServiceRole
-from etcd_resize_cli.stacks import Stack
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment import hcl, service_roles, terraform
+from etcd_resize_cli.deployment.service_roles import ServiceRole
+from etcd_resize_cli.problem import Failed
 
 if TYPE_CHECKING:
-    from etcd_resize_cli.account import Account
+    from etcd_resize_cli.cloud.account import Account
 
 MARKED = {
     "ManagedBy": "terraform",
@@ -90,5 +90,5 @@ def test_no_configuration_whose_first_apply_would_fail(
     monkeypatch.setattr(terraform, "find", lambda *_: stack)
     monkeypatch.setattr(terraform, "check", lambda *_: None)
     monkeypatch.setattr(service_roles, "look_up", lambda _: role)
-    with pytest.raises(Problem, match=remedy):
+    with pytest.raises(Failed, match=remedy):
         terraform.configuration(cast("Account", SimpleNamespace()), "etcd", vpc, print)

@@ -16,11 +16,12 @@ from types import SimpleNamespace
 import pytest
 from botocore.exceptions import EndpointConnectionError, NoCredentialsError
 
-from etcd_resize_cli import commands, connecting
+from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import NO_CLUSTER, STOPS_SAM, main
-from etcd_resize_cli.account import Account
-from etcd_resize_cli.problem import Problem
-from etcd_resize_cli.stacks import Stack, invoke
+from etcd_resize_cli.access import connecting
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack, invoke
+from etcd_resize_cli.problem import Failed
 from scripts import release
 from tests.support.etcd import HandMade
 
@@ -53,7 +54,7 @@ def test_the_command_in_an_error_message_needs_the_same_stack(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def fails(*_: object) -> int:
-        raise Problem("it failed: run etcd-resize repair")
+        raise Failed("it failed: run etcd-resize repair")
 
     monkeypatch.setattr(commands, "status", fails)
     assert main(["status", "--stack", "staging"]) == 1
@@ -70,7 +71,7 @@ def test_a_refusal_of_a_function_reads_as_one_and_not_as_a_crash(monkeypatch: py
             exceptions=SimpleNamespace(ResourceNotFoundException=KeyError),
         )
         monkeypatch.setattr(account, "client", lambda _, function=function: function)
-        with pytest.raises(Problem, match=f"^{begin}"):
+        with pytest.raises(Failed, match=f"^{begin}"):
             invoke(account, "etcd-upkeep", {})
 
 

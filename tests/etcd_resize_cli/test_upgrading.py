@@ -8,11 +8,13 @@ from typing import cast
 import pytest
 
 from etcd_resize.etcd import releases
-from etcd_resize_cli import commands, members, upgrading
+from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import parser
-from etcd_resize_cli.account import Account
-from etcd_resize_cli.problem import Problem
-from etcd_resize_cli.stacks import Stack
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment import upgrading
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.problem import Failed
 
 SUMS = {"amd64": "a" * 64, "arm64": "b" * 64}
 SOURCE = "https://github.com/etcd-io/etcd/releases/download/v3.7.99/SHA256SUMS"
@@ -86,7 +88,7 @@ def test_without_a_sum_nothing_is_changed(
     typed: str, dialect: str, architecture: str, reason: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(members, "architecture", lambda *_: architecture)
-    with pytest.raises(Problem) as refused:
+    with pytest.raises(Failed) as refused:
         upgrade(monkeypatch, typed, dialect)
     assert reason in str(refused.value)
 
@@ -105,14 +107,14 @@ def test_upgrade_replaces_no_member_that_would_get_the_etcd_of_a_mirror(
         "etcd", "arn:etcd", "UPDATE_COMPLETE", {mirror: "https://a.example"}, {"EtcdVersion": "3.6.17"}
     )
     monkeypatch.setattr(commands, "existing", lambda *_: stack)
-    with pytest.raises(Problem, match=f"replace --all {mirror}=…"):
+    with pytest.raises(Failed, match=f"replace --all {mirror}=…"):
         commands.upgrade(cast("Account", None), "etcd", parser().parse_args(["upgrade", "3.7.4"]))
 
 
 def test_v2_api_is_refused_before_the_step_to_a_newer_3_5(monkeypatch: pytest.MonkeyPatch) -> None:
     reported = [{"name": "etcd-1", "serves_v2": False}, {"name": "etcd-2", "serves_v2": True}]
     monkeypatch.setattr(upgrading, "health_report", lambda *_: {"members": reported})
-    with pytest.raises(Problem, match=r"^nothing was changed, because .* v2 API, which is served by etcd-2:"):
+    with pytest.raises(Failed, match=r"^nothing was changed, because .* v2 API, which is served by etcd-2:"):
         upgrade(monkeypatch, "upgrade 3.7.4", current="3.5.16")
     assert upgrade(monkeypatch, "upgrade 3.5.36", current="3.5.16")[0] == ["3.5.36"]
 

@@ -9,8 +9,8 @@ from typing import Any, cast
 import boto3
 import pytest
 
-from etcd_resize_cli.account import Account
-from etcd_resize_cli.uploading import NESTED, upload
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.uploading import NESTED, upload
 
 
 class Uploading:

@@ -7,10 +7,11 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_resize_cli import commands, users
+from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.problem import Problem
-from etcd_resize_cli.stacks import Stack
+from etcd_resize_cli.access import logins
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.problem import Failed
 
 STACK = Stack(
     "etcd",
@@ -39,7 +40,7 @@ def manager(monkeypatch: pytest.MonkeyPatch) -> Manager:
     created = Manager()
     monkeypatch.setenv("AWS_REGION", "eu-west-1")
     monkeypatch.setattr(commands, "existing", lambda *_: STACK)
-    monkeypatch.setattr("etcd_resize_cli.account.Account._client", lambda *_: created)
+    monkeypatch.setattr("etcd_resize_cli.cloud.account.Account._client", lambda *_: created)
     return created
 
 
@@ -51,10 +52,10 @@ def events(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
     def invoke(_: object, __: str, event: dict[str, str]) -> dict[str, str]:
         asked.append(event)
         if event.get("user") == "taken":
-            raise Problem("the user taken exists")
+            raise Failed("the user taken exists")
         return {"Authentication": "disabled", "Others": ""}
 
-    monkeypatch.setattr(users, "invoke", invoke)
+    monkeypatch.setattr(logins, "invoke", invoke)
     return asked
 
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from etcd_resize.model.cluster import ClusterView, Member
+from etcd_resize.model.membership import ClusterView, Member
 from playground.faults.checks import UNSTARTED_SECONDS, all_the_while
 from playground.load.observer import Seen
 

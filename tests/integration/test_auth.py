@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize import pki
+from etcd_resize.certificates import pki
 from etcd_resize.errors import LockedOut, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import Identity, Member, User
-from etcd_resize.model.instance import MemberSpec
+from etcd_resize.model.membership import Identity, Member, User
+from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from playground.host.waiting import wait_until
 from tests.support.changes import promoted, removed

@@ -22,13 +22,12 @@ from typing import Any
 
 import pytest
 
-from etcd_resize import userdata
-from etcd_resize.agent import Agent, to_join
 from etcd_resize.errors import Retryable
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import FAILED, INSTALLING, READY, SILENT, InstanceStatus, MemberSpec, Release
-from etcd_resize.userdata import instance_files, user_document
-from etcd_resize.userdata.cloud_init import fetching, render
+from etcd_resize.instance import instance_files, user_document, userdata
+from etcd_resize.instance.agent import Agent, to_join
+from etcd_resize.instance.cloud_init import fetching, render
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import FAILED, INSTALLING, READY, SILENT, InstanceStatus, MemberSpec, Release
 from playground.host import tools
 from playground.host.waiting import wait_until
 from playground.machines import containers, images, tree

@@ -20,9 +20,9 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize import userdata
-from etcd_resize.model.instance import FAILED
-from etcd_resize.userdata.coreos_cloudinit import KEPT_PATH, RESTORE_PATH, fetching
+from etcd_resize.instance import userdata
+from etcd_resize.instance.coreos_cloudinit import KEPT_PATH, RESTORE_PATH, fetching
+from etcd_resize.model.specs import FAILED
 from playground.host.waiting import wait_until
 from playground.machines import containers, network, tree
 from tests.support import coreos, joining

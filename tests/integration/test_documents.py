@@ -8,9 +8,10 @@ import subprocess
 
 import pytest
 
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import MemberSpec, Release
-from etcd_resize.userdata import render, user_document
+from etcd_resize.instance import user_document
+from etcd_resize.instance.userdata import render
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import MemberSpec, Release
 from playground.machines import tree
 from tests.support.documents import JOINS, REFUSES, together
 from tests.support.events import TUNED

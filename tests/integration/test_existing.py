@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.model.cluster import Identity, client_url, peer_url
-from etcd_resize.model.instance import MemberSpec
+from etcd_resize.model.membership import Identity, client_url, peer_url
+from etcd_resize.model.specs import MemberSpec
 from playground.host.waiting import wait_until
 from tests.support.addresses import free_port
 from tests.support.by_hand import Stack

@@ -14,8 +14,8 @@ from etcd3 import etcdrpc
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.client import EtcdClient as Contract
-from etcd_resize.model.cluster import UNKNOWN, ClusterView, Identity, Member, client_url, peer_url
-from etcd_resize.model.instance import MemberSpec
+from etcd_resize.model.membership import UNKNOWN, ClusterView, Identity, Member, client_url, peer_url
+from etcd_resize.model.specs import MemberSpec
 from playground.host.waiting import wait_until
 from tests.support.changes import added, pause, promoted, removed
 from tests.support.etcd import VERSIONS, Etcd, HandMade, program, started_with

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.health import examine
-from etcd_resize.model.cluster import HEALTH_KEY, hex_id
+from etcd_resize.model.membership import HEALTH_KEY, hex_id
 from etcd_resize.stack import Stack
+from etcd_resize.upkeep.health import examine
 from tests.support.by_hand import outside_of
 from tests.support.etcd import HandMade
 from tests.support.events import PREFIX

@@ -21,9 +21,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.model.instance import FOLDER, MemberSpec
-from etcd_resize.userdata import ignition, instance_files, user_document
-from etcd_resize.userdata.instance_files import PROFILE_PATH
+from etcd_resize.instance import ignition, instance_files, user_document
+from etcd_resize.instance.instance_files import PROFILE_PATH
+from etcd_resize.model.specs import FOLDER, MemberSpec
 from tests.support.ignition import BASE, FEDORA, FLATCAR, FLATCAR_UNIT, Machine, podman
 from tests.support.ignition import ignition as judge
 

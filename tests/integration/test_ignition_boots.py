@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.model.instance import MemberSpec
-from etcd_resize.userdata import ignition
+from etcd_resize.instance import ignition
+from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from playground.machines import tree
 from playground.machines.containers import Container

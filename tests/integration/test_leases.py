@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.agent import BUMP, Agent, to_join, to_send, to_wake
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd import snapshot_file
 from etcd_resize.etcd.client import client
-from etcd_resize.model.instance import Upload
+from etcd_resize.instance.agent import BUMP, Agent, to_join, to_send, to_wake
 from etcd_resize.model.outlook import Leased, Survey
+from etcd_resize.model.specs import Upload
 from etcd_resize.planning.leases import plan_revocation
 from tests.support.resting import Member, served
 

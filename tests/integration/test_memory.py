@@ -13,8 +13,8 @@ from grpc import RpcError
 
 from etcd_resize.etcd.client import client
 from etcd_resize.etcd.tuning import CATCH_UP, log_settings
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import MemberSpec
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from tests.support.etcd import Etcd, started_with, wait_healthy
 from tests.support.memory import limited

@@ -11,10 +11,10 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.maintenance import maintain
-from etcd_resize.model.cluster import HEALTH_KEY, Identity, Member
-from etcd_resize.model.instance import MemberSpec
+from etcd_resize.model.membership import HEALTH_KEY, Identity, Member
+from etcd_resize.model.specs import MemberSpec
 from etcd_resize.stack import Stack
+from etcd_resize.upkeep.maintenance import maintain
 from tests.support.by_hand import outside_of
 from tests.support.etcd import Etcd, HandMade, started_with, wait_healthy
 from tests.support.events import PREFIX

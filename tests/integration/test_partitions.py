@@ -17,12 +17,13 @@ from typing import Any, TypeVar
 
 import pytest
 
-from etcd_resize import cluster, provider, replacing, steps
+from etcd_resize import cluster, provider, steps
 from etcd_resize.cloudformation.request import parse
 from etcd_resize.errors import EtcdResizeError
-from etcd_resize.health import examine
-from etcd_resize.model.cluster import ClusterView
+from etcd_resize.model.membership import ClusterView
 from etcd_resize.planning import resize, rules
+from etcd_resize.upkeep import healing as replacing
+from etcd_resize.upkeep.health import examine
 from playground.host.waiting import wait_until
 from playground.load.connections import Connections
 from playground.load.writer import Figures, Keys, Writer, read_back

@@ -11,8 +11,8 @@ import pytest
 import yaml
 
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import Identity, peer_url
-from etcd_resize.model.instance import MemberSpec
+from etcd_resize.model.membership import Identity, peer_url
+from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from playground.host.waiting import wait_until
 from tests.support.changes import added, promoted

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.etcd.snapshot_file import describe, verified
-from etcd_resize.model.cluster import Identity, client_url, peer_url
-from etcd_resize.model.instance import MemberSpec
+from etcd_resize.model.membership import Identity, client_url, peer_url
+from etcd_resize.model.specs import MemberSpec
 from tests.support.etcd import Etcd, HandMade, started_with, wait_healthy
 from tests.support.pages import blocks
 

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.agent import BUMP, OWN_DATA, to_join, to_rest
 from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.instance.agent import BUMP, OWN_DATA, to_join, to_rest
 from playground.host.waiting import wait_until
 from playground.machines import machines
 from tests.support.changes import added, promoted

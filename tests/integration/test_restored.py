@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize import snapshot_check
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import EtcdClient, client
 from etcd_resize.etcd.snapshot_file import describe, revisions
-from etcd_resize.model.cluster import User
+from etcd_resize.model.membership import User
 from etcd_resize.planning.users import by_prefix
+from etcd_resize.upkeep import snapshot_check
 from playground.host import tools
 from tests.support.etcd import HandMade, program
 

@@ -16,11 +16,11 @@ from urllib.parse import urlsplit
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from etcd_resize import pki
+from etcd_resize.certificates import pki
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import ClusterView, Credentials, Identity
-from etcd_resize.model.instance import CERTIFICATE_FILE, KEY_FILE, REVOKED_FILE, REVOKED_KEY
+from etcd_resize.model.membership import ClusterView, Credentials, Identity
+from etcd_resize.model.specs import CERTIFICATE_FILE, KEY_FILE, REVOKED_FILE, REVOKED_KEY
 from playground.host.waiting import wait_until
 from tests.support.changes import removed
 from tests.support.etcd import Etcd

@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 from cryptography import x509
 
-from etcd_resize import pki
+from etcd_resize.certificates import pki
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.maintenance import maintain
-from etcd_resize.model.cluster import DesiredMember, Identity
+from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import KeptSettings, ManagedMember, State
 from etcd_resize.services import Services
 from etcd_resize.stack import Stack
+from etcd_resize.upkeep.maintenance import maintain
 from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.observer import is_whole

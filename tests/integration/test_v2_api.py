@@ -11,8 +11,8 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import MemberSpec
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import MemberSpec
 from etcd_resize.planning.v2_api import SKIP_CHECK
 from tests.support.by_hand import Stack
 from tests.support.etcd import Etcd, program, started_with, view, wait_healthy

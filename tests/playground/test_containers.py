@@ -19,7 +19,7 @@ from threading import Thread
 
 import pytest
 
-from etcd_resize.userdata.cloud_init import UNIT, UNITS
+from etcd_resize.instance.cloud_init import UNIT, UNITS
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground, read_state
 from playground.host import tools

@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from etcd_resize.model.cluster import ClusterView, Health, Member
+from etcd_resize.model.membership import ClusterView, Health, Member
 from playground.client.account import Deployment
 from playground.client.local import Playground
 from playground.demo import live

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.userdata.cloud_init import UNIT, UNITS
-from etcd_resize.userdata.instance_files import JOIN_FILE
+from etcd_resize.instance.cloud_init import UNIT, UNITS
+from etcd_resize.instance.instance_files import JOIN_FILE
 from playground.host.waiting import wait_until
 from playground.machines import containers, network
 from playground.machines.machines import Conditions, Launch

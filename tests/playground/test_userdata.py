@@ -8,9 +8,9 @@ import re
 
 import pytest
 
-from etcd_resize import userdata
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import MemberSpec, Release
+from etcd_resize.instance import userdata
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import MemberSpec, Release
 from playground.machines.process_machine import MOVED
 from playground.machines.userdata import InvalidUserData, fetches, read
 

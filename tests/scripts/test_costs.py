@@ -7,9 +7,9 @@ from collections import Counter
 import pytest
 import yaml
 
-from etcd_resize.health import examine
-from etcd_resize.report import HEALTHY
-from etcd_resize_cli import costs as model
+from etcd_resize.upkeep.health import examine
+from etcd_resize.upkeep.report import HEALTHY
+from etcd_resize_cli.deployment import costs as model
 from etcd_resize_cli.templates import Loader
 from playground.host.tools import ROOT
 from scripts.pages import costs

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import ClusterView, User
+from etcd_resize.model.membership import ClusterView, User
 from playground.client.local import Playground
 from playground.host.tools import etcd
 from playground.load import client_bundle

@@ -16,11 +16,11 @@ from etcd_resize.aws.bucket import Bucket
 from etcd_resize.aws.ec2 import Instances, S3Endpoints
 from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.errors import Overtaken, Refused, Retryable
-from etcd_resize.model.cluster import DesiredMember, Identity
-from etcd_resize.model.instance import Restoration
+from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import KeptSettings, LockRecord, ManagedMember, MemberRecord, State
+from etcd_resize.model.specs import Restoration
 from etcd_resize.network import pursue
-from etcd_resize.planning.network import plan_release, plan_use
+from etcd_resize.planning.vpc import plan_release, plan_use
 from playground.client.local import Playground
 from tests.support.fake_bucket import FakeBucket
 

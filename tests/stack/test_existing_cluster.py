@@ -15,10 +15,10 @@ import etcd3
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize import pki
-from etcd_resize_cli.account import Account
-from etcd_resize_cli.members import owned_instances
-from etcd_resize_cli.stacks import find
+from etcd_resize.certificates import pki
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import find
+from etcd_resize_cli.diagnosis.members import owned_instances
 from playground.client.local import Playground
 from playground.host.tools import etcd
 from playground.host.waiting import wait_until

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.model.cluster import client_url
+from etcd_resize.model.membership import client_url
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.connections import Connections

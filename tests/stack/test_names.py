@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.model.cluster import CLIENT_PORT
+from etcd_resize.model.membership import CLIENT_PORT
 from playground.client.local import Playground
 from playground.load import client_bundle
 from playground.load.world import World

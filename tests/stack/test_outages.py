@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from etcd_resize import pki
+from etcd_resize.certificates import pki
 from etcd_resize.errors import EtcdResizeError, Retryable
 from etcd_resize.etcd.client import client
 from playground.client.local import Playground

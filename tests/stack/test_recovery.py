@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize_cli import members
+from etcd_resize_cli.diagnosis import members
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.stream import Stream

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize_cli import service_roles
+from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.files import text
 from playground.client.local import Playground
 from playground.host.threads import StoppableThread

@@ -14,7 +14,7 @@ import pytest
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.snapshot_file import DIGEST_BYTES, verified
-from etcd_resize.model.cluster import Member
+from etcd_resize.model.membership import Member
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from playground.load.world import World

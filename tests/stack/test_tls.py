@@ -13,14 +13,14 @@ from threading import Thread
 import pytest
 from cryptography import x509
 
-from etcd_resize import pki
-from etcd_resize.authority import CLIENT_FILES
+from etcd_resize.certificates import pki
+from etcd_resize.certificates.authority import CLIENT_FILES
 from etcd_resize.cloudformation.request import CLUSTER
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import Credentials, client_url
-from etcd_resize.model.instance import FOLDER, REVOKED_FILE, REVOKED_KEY
-from etcd_resize.userdata.instance_files import PORT
+from etcd_resize.instance.instance_files import PORT
+from etcd_resize.model.membership import Credentials, client_url
+from etcd_resize.model.specs import FOLDER, REVOKED_FILE, REVOKED_KEY
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load import client_bundle

@@ -8,9 +8,9 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
-from etcd_resize.model.cluster import DesiredMember, Identity, client_url, host_of
+from etcd_resize.model.membership import DesiredMember, Identity, client_url, host_of
+from etcd_resize.model.plan import Clock
 from etcd_resize.model.records import KeptSettings, ManagedMember, State
-from etcd_resize.model.steps import Clock
 from etcd_resize.services import Answer, Services
 from playground.machines import machines, userdata
 from playground.machines.machines import Conditions, Launch, Machine

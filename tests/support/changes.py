@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import ClusterView, Member
+from etcd_resize.model.membership import ClusterView, Member
 
 TRIES = 300
 

@@ -12,7 +12,7 @@ from typing import Any
 from etcd_resize import provider
 from etcd_resize.cloudformation.request import CLUSTER, MEMBER, SETTINGS, parse
 from etcd_resize.errors import EtcdResizeError
-from etcd_resize.model.cluster import Identity
+from etcd_resize.model.membership import Identity
 from etcd_resize.services import Answer, Services
 from etcd_resize.stack import Stack
 from playground.client.account import Deployment

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import MemberSpec
-from etcd_resize.userdata import render
-from etcd_resize.userdata.instance_files import JOIN_FILE
+from etcd_resize.instance.instance_files import JOIN_FILE
+from etcd_resize.instance.userdata import render
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import MemberSpec
 from playground.client.local import Playground
 from playground.machines import network, tree
 

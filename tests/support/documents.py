@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from etcd_resize.userdata import user_document
+from etcd_resize.instance import user_document
 
 JOINS = {
     "another etcd in the same place": """\

@@ -12,8 +12,8 @@ import pytest
 
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import ClusterView, Identity, client_url, peer_url
-from etcd_resize.model.instance import MemberSpec
+from etcd_resize.model.membership import ClusterView, Identity, client_url, peer_url
+from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from playground.host.processes import is_stopped
 from playground.host.waiting import wait_until

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field, replace
 
 from etcd_resize.aws import Forbidden
 from etcd_resize.errors import Refused
-from etcd_resize.model.cluster import DesiredMember
-from etcd_resize.model.instance import TERMINATED, Condition, Image
+from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import Deployed
+from etcd_resize.model.specs import TERMINATED, Condition, Image
 from tests.support import events
 
 

@@ -8,8 +8,7 @@ from itertools import count
 from typing import Any
 
 from etcd_resize.errors import Overtaken, Refused
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import Restoration
+from etcd_resize.model.membership import Identity
 from etcd_resize.model.outlook import KEEP, Survey
 from etcd_resize.model.records import (
     Checked,
@@ -22,6 +21,7 @@ from etcd_resize.model.records import (
     State,
     Stored,
 )
+from etcd_resize.model.specs import Restoration
 
 
 @dataclass

@@ -12,7 +12,7 @@ from functools import lru_cache
 
 from etcd_resize.errors import LockedOut, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient, unwanted
-from etcd_resize.model.cluster import (
+from etcd_resize.model.membership import (
     ClusterView,
     Credentials,
     Health,

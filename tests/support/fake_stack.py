@@ -19,17 +19,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.releases import DISTRIBUTION
 from etcd_resize.inside import Inside
-from etcd_resize.model.cluster import DesiredMember, Identity, client_url
-from etcd_resize.model.instance import (
-    FAILED,
-    INSTALLING,
-    READY,
-    Archives,
-    InstanceStatus,
-    Restoration,
-    Upload,
-)
+from etcd_resize.model.membership import DesiredMember, Identity, client_url
 from etcd_resize.model.outlook import Survey
+from etcd_resize.model.specs import FAILED, INSTALLING, READY, Archives, InstanceStatus, Restoration, Upload
 from etcd_resize.services import Answer, Members, Services
 from tests.support.cloudformation import CloudFormation, instance_of
 from tests.support.fake_bucket import FakeCopyBucket

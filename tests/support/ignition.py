@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import MemberSpec
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from tests.support.events import TUNED
 

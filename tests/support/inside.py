@@ -6,11 +6,11 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from etcd_resize.agent import Agent
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.inside import Inside
+from etcd_resize.instance.agent import Agent
+from etcd_resize.model.plan import Clock
 from etcd_resize.model.records import plain
-from etcd_resize.model.steps import Clock
 from etcd_resize.services import Invoke, Members
 
 

@@ -13,12 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize import pki
-from etcd_resize.agent import BUMP, OWN_DATA, Agent, to_join, to_rest
+from etcd_resize.certificates import pki
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import (
+from etcd_resize.instance.agent import BUMP, OWN_DATA, Agent, to_join, to_rest
+from etcd_resize.instance.instance_files import PORT
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import (
     FAILED,
     FOLDER,
     INSTALLING,
@@ -29,7 +30,6 @@ from etcd_resize.model.instance import (
     InstanceStatus,
     MemberSpec,
 )
-from etcd_resize.userdata.instance_files import PORT
 from playground.host.waiting import wait_until
 from playground.machines.containers import Container
 from playground.machines.network import Network

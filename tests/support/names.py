@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dns.resolver
 
-from etcd_resize.model.cluster import host_of
+from etcd_resize.model.membership import host_of
 from playground.client.local import Playground
 
 

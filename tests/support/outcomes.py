@@ -13,11 +13,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from etcd_resize.agent import Agent, to_join
 from etcd_resize.errors import Retryable
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import FAILED, READY, InstanceStatus, MemberSpec, Release
-from etcd_resize.userdata import render
+from etcd_resize.instance.agent import Agent, to_join
+from etcd_resize.instance.userdata import render
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import FAILED, READY, InstanceStatus, MemberSpec, Release
 from playground.host import tools
 from playground.host.waiting import wait_until
 from playground.machines import archives, tree

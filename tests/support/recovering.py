@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from etcd_resize import recovery
-from etcd_resize.model.instance import Restoration
+from etcd_resize.model.specs import Restoration
 from tests.support import events
 from tests.support.fake_stack import FakeStack
 

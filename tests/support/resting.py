@@ -14,12 +14,12 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from etcd_resize.agent import Agent, to_join, to_rest
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import client
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import FOLDER, READY, InstanceStatus, MemberSpec
-from etcd_resize.userdata import render
+from etcd_resize.instance.agent import Agent, to_join, to_rest
+from etcd_resize.instance.userdata import render
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import FOLDER, READY, InstanceStatus, MemberSpec
 from playground.host.waiting import wait_until
 from playground.machines import machines
 from playground.machines.machines import Conditions, Launch

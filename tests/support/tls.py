@@ -11,9 +11,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from etcd_resize import pki
-from etcd_resize.model.cluster import Credentials, Identity
-from etcd_resize.model.instance import (
+from etcd_resize.certificates import pki
+from etcd_resize.model.membership import Credentials, Identity
+from etcd_resize.model.specs import (
     AUTHORITY_FILE,
     CERTIFICATE_FILE,
     FOLDER,

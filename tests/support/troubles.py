@@ -13,12 +13,12 @@ from functools import cache
 from typing import Any
 
 from etcd_resize.errors import Problem
-from etcd_resize.health import examine
-from etcd_resize.model.cluster import LATE, UNKNOWN, Health, Identity, Member, User
-from etcd_resize.model.instance import InstanceStatus
+from etcd_resize.model.membership import LATE, UNKNOWN, Health, Identity, Member, User
 from etcd_resize.model.records import Checked
-from etcd_resize.replacing import heal
-from etcd_resize.report import Report, as_data, as_metrics
+from etcd_resize.model.specs import InstanceStatus
+from etcd_resize.upkeep.healing import heal
+from etcd_resize.upkeep.health import examine
+from etcd_resize.upkeep.report import Report, as_data, as_metrics
 from tests.support.events import PREFIX
 from tests.support.fake_stack import FakeStack
 

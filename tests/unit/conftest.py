@@ -13,7 +13,7 @@ from unittest.mock import patch
 
 import pytest
 
-from etcd_resize import userdata
+from etcd_resize.instance import userdata
 
 _render = lru_cache(1000)(userdata.render)
 
@@ -34,7 +34,7 @@ class WithoutThreads(Executor):
 def _quick() -> Iterator[None]:
     with (
         patch("etcd_resize.steps.POLL_SECONDS", 2.0),
-        patch("etcd_resize.userdata.render", _render),
+        patch("etcd_resize.instance.userdata.render", _render),
         patch("etcd_resize.inside.ThreadPoolExecutor", WithoutThreads),
     ):
         yield

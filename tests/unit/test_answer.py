@@ -8,7 +8,7 @@ import re
 import pytest
 
 from etcd_resize.cloudformation import response
-from etcd_resize.model.cluster import ClusterView, Health, Member
+from etcd_resize.model.membership import ClusterView, Health, Member
 from scripts.interface import files
 from tests.support.fake_stack import FakeStack
 

@@ -11,9 +11,9 @@ import pytest
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
-from etcd_resize.certificates import renew
 from etcd_resize.errors import EtcdResizeError, Refused
-from etcd_resize.model.cluster import Identity
+from etcd_resize.model.membership import Identity
+from etcd_resize.upkeep.renewal import renew
 from tests.support.cloudformation import instance_of
 from tests.support.events import PREFIX
 from tests.support.fake_clock import FakeClock

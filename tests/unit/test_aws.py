@@ -21,14 +21,14 @@ from botocore.stub import Stubber
 from urllib3.util import connection
 
 from etcd_resize import takeover
+from etcd_resize.aws.apis import Function, Secrets, Stacks
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.aws.ec2 import Images, Instances, Zone
-from etcd_resize.aws.services import Function, Secrets, Stacks
 from etcd_resize.errors import Missing, Overtaken, Refused, Unanswered, Unreached
-from etcd_resize.model.cluster import DesiredMember, Identity
-from etcd_resize.model.instance import TERMINATED, Condition, Image
+from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import Deployed, LockRecord, ManagedMember, Outage, Outages, Refresh, State
-from etcd_resize.planning.network import records
+from etcd_resize.model.specs import TERMINATED, Condition, Image
+from etcd_resize.planning.vpc import records
 from tests.support.events import PREFIX, STACK, nested
 
 MEMBER = Identity("etcd", "etcd-1", "10.0.0.5")
@@ -621,7 +621,7 @@ def test_only_errors_after_which_the_function_may_have_run_count_as_unanswered(
 ) -> None:
     """After Unanswered, a change is not retried, and the rollback waits for it."""
     client = boto3.client("lambda")
-    monkeypatch.setattr("etcd_resize.aws.services._client", lambda _: client)
+    monkeypatch.setattr("etcd_resize.aws.apis._client", lambda _: client)
     with Stubber(client) as stubber:
         stubber.add_client_error("invoke", code, http_status_code=status)
         with pytest.raises(kind) as refusal:

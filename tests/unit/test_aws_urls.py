@@ -9,7 +9,7 @@ from botocore.stub import ANY, Stubber
 
 from etcd_resize.aws.bucket import URL_SECONDS, Bucket
 from etcd_resize.cloudformation.request import LONGEST_TIMEOUT
-from etcd_resize.model.cluster import Identity
+from etcd_resize.model.membership import Identity
 
 MEMBER = Identity("etcd", "etcd-2", "10.0.0.2")
 SESSION = "of a role"

@@ -19,7 +19,7 @@ from hypothesis import settings
 from etcd_resize.cloudformation.request import CLUSTER, MEMBER, SETTINGS, VOTER
 from etcd_resize.cloudformation.response import ANSWER_LIMIT
 from etcd_resize.errors import REASON_LIMIT, InvalidRequest
-from etcd_resize.model.cluster import Identity
+from etcd_resize.model.membership import Identity
 from tests.support import events
 from tests.support.events import FUNCTION, STACK, cluster_properties, event, member_properties
 from tests.support.fake_stack import FakeStack

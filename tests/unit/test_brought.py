@@ -10,8 +10,8 @@ from botocore.stub import Stubber
 
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.errors import InvalidRequest, Refused, Retryable
-from etcd_resize.model.cluster import Identity
-from etcd_resize.userdata import user_document
+from etcd_resize.instance import user_document
+from etcd_resize.model.membership import Identity
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_stack import FakeStack
 

@@ -12,11 +12,11 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from etcd_resize import pki
-from etcd_resize.authority import CLIENT_FILES
-from etcd_resize.certificates import renew
+from etcd_resize.certificates import pki
+from etcd_resize.certificates.authority import CLIENT_FILES
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable
-from etcd_resize.model.cluster import Identity
+from etcd_resize.model.membership import Identity
+from etcd_resize.upkeep.renewal import renew
 from tests.support.events import PREFIX
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import Etcd

@@ -6,15 +6,15 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_resize import snapshot_check
 from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
-from etcd_resize.health import examine
-from etcd_resize.model.instance import EtcdVersion
 from etcd_resize.model.records import Checked, Contents, Stored
-from etcd_resize.planning import maintenance
-from etcd_resize.report import CHECK_HOURS, Report, alarming, as_metrics
-from etcd_resize.snapshot_check import check
+from etcd_resize.model.specs import EtcdVersion
+from etcd_resize.planning import housekeeping
+from etcd_resize.upkeep import snapshot_check
+from etcd_resize.upkeep.health import examine
+from etcd_resize.upkeep.report import CHECK_HOURS, Report, alarming, as_metrics
+from etcd_resize.upkeep.snapshot_check import check
 from tests.support.events import PREFIX
 from tests.support.fake_etcd import SERVING
 from tests.support.fake_stack import FakeStack
@@ -36,7 +36,7 @@ OWN = "ab" * 32
     ],
 )
 def test_another_revision_number_or_hash_is_another_snapshot(changed: dict[str, int], message: str) -> None:
-    difference = maintenance.difference(WRITTEN, replace(WRITTEN, **changed))
+    difference = housekeeping.difference(WRITTEN, replace(WRITTEN, **changed))
     assert difference.startswith(message)
     assert bool(difference) == bool(message)
 
@@ -81,9 +81,9 @@ def test_a_lonely_member_with_much_data_is_not_paused_to_compare_it() -> None:
     world.grown(1)
     (member,) = world.etcd.members
     health = replace(SERVING, leader=member.id, db_in_use=10**9)
-    assert not maintenance.may_pause(replace(member, health=health))
-    assert maintenance.may_pause(replace(member, health=replace(health, db_in_use=10**8)))
-    assert maintenance.may_pause(replace(member, health=replace(health, leader=1)))
+    assert not housekeeping.may_pause(replace(member, health=health))
+    assert housekeeping.may_pause(replace(member, health=replace(health, db_in_use=10**8)))
+    assert housekeeping.may_pause(replace(member, health=replace(health, leader=1)))
 
 
 def test_a_cluster_without_a_snapshot_has_nothing_to_check() -> None:
@@ -123,9 +123,9 @@ def test_lower_revision_is_reported_before_last_good_snapshot_expires(
 
 def test_a_snapshot_of_a_cluster_that_was_deleted_is_not_compared() -> None:
     old, last, new = (f"etcd/snapshots/{name}-etcd-r5-1.db" for name in ("20Z-r90", "last-21Z-r91", "22Z-r3"))
-    assert maintenance.fuller([old, last, new]) == ""
-    assert maintenance.fuller([old, new]) == old
-    assert maintenance.fuller([old, last]) == maintenance.fuller([]) == ""
+    assert housekeeping.fuller([old, last, new]) == ""
+    assert housekeeping.fuller([old, new]) == old
+    assert housekeeping.fuller([old, last]) == housekeeping.fuller([]) == ""
 
 
 def test_the_report_warns_of_a_check_that_failed_or_that_did_not_come() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.errors import REASON_LIMIT, InvalidRequest
-from etcd_resize.userdata import cloud_config
+from etcd_resize.instance import cloud_config
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import Overtaken, Refused, Unanswered
-from etcd_resize.model.cluster import Member
-from etcd_resize.model.steps import Plan, Wait
+from etcd_resize.model.membership import Member
+from etcd_resize.model.plan import Plan, Wait
 from etcd_resize.services import Members
 from etcd_resize.steps import CHANGE_SECONDS, Loop
 from tests.support.fake_clock import FakeClock

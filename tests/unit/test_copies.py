@@ -11,12 +11,12 @@ from botocore.stub import Stubber
 
 from etcd_resize.aws import copy_bucket
 from etcd_resize.aws.copy_bucket import CopyBucket
-from etcd_resize.certificates import renew
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.health import examine
-from etcd_resize.maintenance import maintain
-from etcd_resize.model.instance import Restoration
-from etcd_resize.report import as_metrics
+from etcd_resize.model.specs import Restoration
+from etcd_resize.upkeep.health import examine
+from etcd_resize.upkeep.maintenance import maintain
+from etcd_resize.upkeep.renewal import renew
+from etcd_resize.upkeep.report import as_metrics
 from tests.support.events import PREFIX
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_clock import FakeClock

@@ -8,12 +8,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize import health
 from etcd_resize.cloudformation.request import CLUSTER
 from etcd_resize.errors import Missing, Overtaken, Refused, Retryable, Unfinished
-from etcd_resize.model.cluster import MISTRUSTED, Identity, newest_list
+from etcd_resize.model.membership import MISTRUSTED, Identity, newest_list
 from etcd_resize.model.records import CLEAN_UP, Deployed
 from etcd_resize.services import Gateway
+from etcd_resize.upkeep import health
 from tests.support import events
 from tests.support.cloudformation import identity_of
 from tests.support.events import event

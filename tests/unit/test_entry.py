@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from etcd_resize import entry, health, maintenance, provider
+from etcd_resize import entry, provider
 from etcd_resize.cloudformation.request import MEMBER
-from etcd_resize.model.cluster import Identity
+from etcd_resize.model.membership import Identity
+from etcd_resize.upkeep import health, maintenance
 from playground.host.tools import ROOT
 from tests.support.events import FUNCTION, event, member_properties
 

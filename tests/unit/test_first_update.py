@@ -9,7 +9,7 @@ import pytest
 
 from etcd_resize.cloudformation.request import MEMBER, VOTER
 from etcd_resize.errors import Refused
-from etcd_resize.model.cluster import Identity
+from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import MemberRecord
 from tests.support import events
 from tests.support.fake_etcd import FakeCluster

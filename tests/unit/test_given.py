@@ -8,7 +8,7 @@ import gzip
 import pytest
 
 from etcd_resize.cloudformation import forms
-from etcd_resize.userdata import user_document
+from etcd_resize.instance import user_document
 
 CONFIG = "#cloud-config\ntimezone: Europe/Zürich\n".encode()
 SCRIPT = b"#!/bin/sh\r\nuptime >>/var/log/ups\r\n"

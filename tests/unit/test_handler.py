@@ -11,7 +11,7 @@ import pytest
 from etcd_resize import provider
 from etcd_resize.cloudformation.request import CLUSTER, MEMBER, SETTINGS
 from etcd_resize.errors import Refused, Unfinished
-from etcd_resize.model.cluster import Identity
+from etcd_resize.model.membership import Identity
 from tests.support import events
 from tests.support.events import FUNCTION, cluster_properties, event, member_properties
 from tests.support.fake_stack import FakeStack

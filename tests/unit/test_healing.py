@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import Problem
-from etcd_resize.health import examine
-from etcd_resize.model.cluster import Member
+from etcd_resize.model.membership import Member
+from etcd_resize.model.plan import Wait
 from etcd_resize.model.records import Deployed, Outage
-from etcd_resize.model.steps import Wait
-from etcd_resize.replacing import heal
-from etcd_resize.report import Activity
+from etcd_resize.upkeep.healing import heal
+from etcd_resize.upkeep.health import examine
+from etcd_resize.upkeep.report import Activity
 from tests.support.events import PREFIX
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import FakeStack

@@ -13,16 +13,20 @@ from types import SimpleNamespace
 
 import pytest
 
-from etcd_resize import health
-from etcd_resize.health import examine
-from etcd_resize.model.cluster import HEALTH_KEY, Health, User, hex_id
-from etcd_resize.model.instance import PROGRAMS, UNTUNED
-from etcd_resize.report import alarming, as_data, as_metrics, as_text, snapshot_limit
-from etcd_resize_cli import commands, costs, members, parts, stacks
-from etcd_resize_cli.account import Account
-from etcd_resize_cli.findings import Situation, findings, next_command
-from etcd_resize_cli.report import headline
-from etcd_resize_cli.stacks import Stack
+from etcd_resize.model.membership import HEALTH_KEY, Health, User, hex_id
+from etcd_resize.model.specs import PROGRAMS, UNTUNED
+from etcd_resize.upkeep import health
+from etcd_resize.upkeep.health import examine
+from etcd_resize.upkeep.report import alarming, as_data, as_metrics, as_text, snapshot_limit
+from etcd_resize_cli import commands
+from etcd_resize_cli.cloud import stacks
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment import costs
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.diagnosis.findings import Situation, findings, next_command
+from etcd_resize_cli.diagnosis.summary import headline
+from etcd_resize_cli.repair import parts
 from tests.support.events import PREFIX
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_etcd import SERVING

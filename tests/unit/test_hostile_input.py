@@ -18,13 +18,13 @@ import yaml
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from etcd_resize import userdata
 from etcd_resize.cloudformation.request import CLUSTER, MEMBER, SETTINGS, Settings, parse
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import MemberSpec
-from etcd_resize.userdata import RENDERERS
+from etcd_resize.instance import userdata
+from etcd_resize.instance.userdata import RENDERERS
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import MemberSpec
 from tests.support import events
 from tests.support.events import cluster_properties, event, member_properties
 from tests.support.fake_stack import FakeStack

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import LockedOut, Refused, Retryable, Unanswered, Unreached
-from etcd_resize.health import examine
 from etcd_resize.inside import Inside
-from etcd_resize.maintenance import maintain
-from etcd_resize.model.cluster import Credentials, User
+from etcd_resize.model.membership import Credentials, User
 from etcd_resize.services import CHANGE_SECONDS, PATIENCE, Members, Services
+from etcd_resize.upkeep.health import examine
+from etcd_resize.upkeep.maintenance import maintain
 from tests.support.events import PREFIX
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_etcd import FakeCluster

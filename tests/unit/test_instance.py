@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import FOLDER, MemberSpec, Release
-from etcd_resize.userdata.cloud_init import render
+from etcd_resize.instance.cloud_init import render
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import FOLDER, MemberSpec, Release
 from tests.support.events import TUNED
 
 DEFAULTS = (("ETCD_SNAPSHOT_COUNT", "200"), ("ETCD_FEATURE_GATES", "CompactHashCheck=true"))

@@ -10,10 +10,10 @@ import pytest
 
 from etcd_resize.errors import GaveUp, InvalidRequest, Refused
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.maintenance import maintain
-from etcd_resize.model.cluster import Member, User
-from etcd_resize.planning import maintenance
+from etcd_resize.model.membership import Member, User
+from etcd_resize.planning import housekeeping
 from etcd_resize.services import Gateway
+from etcd_resize.upkeep.maintenance import maintain
 from tests.support.events import PREFIX
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_etcd import SERVING
@@ -215,8 +215,8 @@ def test_a_member_is_worth_it_if_half_of_its_database_is_free_or_less_shortly_be
     megabytes: int, in_use: int, *, worth: bool
 ) -> None:
     health = replace(SERVING, version="3.6.17", db_size=megabytes * 10**6, db_in_use=in_use * 10**6)
-    assert maintenance.worth_it(health, 2 * 1024**3) is worth
-    assert not maintenance.worth_it(replace(health, version="3.5.22"), 2 * 1024**3)
+    assert housekeeping.worth_it(health, 2 * 1024**3) is worth
+    assert not housekeeping.worth_it(replace(health, version="3.5.22"), 2 * 1024**3)
 
 
 def test_after_a_snapshot_only_those_are_defragmented_for_which_it_is_worth_it() -> None:

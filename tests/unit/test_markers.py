@@ -14,7 +14,7 @@ from etcd_resize.cloudformation.forms import replacements
 from etcd_resize.errors import Overtaken, Refused
 from etcd_resize.model.records import MEMBERS, AutomaticReplacement, Deployed, Markers
 from etcd_resize.planning.replacing import OTHER, all_at_once, next_markers, one_by_one
-from etcd_resize.replacing import automatic_replacement
+from etcd_resize.upkeep.healing import automatic_replacement
 from tests.support import events
 from tests.support.fake_stack import FakeStack
 

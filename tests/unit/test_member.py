@@ -9,7 +9,7 @@ import pytest
 
 from etcd_resize.cloudformation.request import MEMBER
 from etcd_resize.errors import Missing, Refused
-from etcd_resize.model.cluster import Identity
+from etcd_resize.model.membership import Identity
 from tests.support import events
 from tests.support.events import event, member_properties
 from tests.support.fake_stack import FakeStack

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from etcd_resize.etcd.tuning import CATCH_UP, SNAPSHOTS, log_settings, starts_slowly
-from etcd_resize.health import examine
-from etcd_resize.model.instance import UNTUNED
+from etcd_resize.model.specs import UNTUNED
+from etcd_resize.upkeep.health import examine
 from tests.support.events import PREFIX
 from tests.support.fake_stack import FakeStack
 from tests.support.troubles import texts

@@ -21,10 +21,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
 from etcd_resize.errors import EtcdResizeError, Overtaken, Refused, Unfinished
-from etcd_resize.health import examine
-from etcd_resize.maintenance import maintain
-from etcd_resize.model.cluster import Member, quorum
-from etcd_resize.replacing import heal, refresh
+from etcd_resize.model.membership import Member, quorum
+from etcd_resize.upkeep.healing import heal, refresh
+from etcd_resize.upkeep.health import examine
+from etcd_resize.upkeep.maintenance import maintain
 from tests.support.fake_stack import FakeStack
 
 LARGEST = 5

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from etcd_resize import recovery
-from etcd_resize.model.cluster import Identity, Member, User
+from etcd_resize.model.membership import Identity, Member, User
 from etcd_resize.model.outlook import Leased, Outlook, Survey
 from etcd_resize.model.records import State, restored
 from etcd_resize.planning.anew import time_of
 from etcd_resize.planning.leases import plan_revocation
-from etcd_resize_cli import confirmation
+from etcd_resize_cli.repair import confirmation
 from tests.support import events
 from tests.support.fake_stack import FakeStack
 from tests.support.recovering import SNAPSHOT, lose, machine, recovered, stack_of, taken, with_snapshot

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import MEMBER
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.model.cluster import Identity
+from etcd_resize.model.membership import Identity
 from tests.support.events import FUNCTION, STACK, event, member_properties
 
 IDENTITY = Identity("etcd", "etcd-1", "10.0.0.1")

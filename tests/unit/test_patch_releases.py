@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.etcd import releases
-from etcd_resize.health import examine
-from etcd_resize.replacing import refresh
-from etcd_resize.report import Activity, as_data, as_text
+from etcd_resize.upkeep.healing import refresh
+from etcd_resize.upkeep.health import examine
+from etcd_resize.upkeep.report import Activity, as_data, as_text
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import FakeStack
 from tests.support.troubles import texts

@@ -16,9 +16,9 @@ from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from cryptography.x509.verification import PolicyBuilder, Store, VerificationError
 
-from etcd_resize import pki
+from etcd_resize.certificates import pki
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.model.cluster import Identity
+from etcd_resize.model.membership import Identity
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_stack import FakeStack, public_key
 from tests.support.pages import blocks

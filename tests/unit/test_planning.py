@@ -8,7 +8,7 @@ from unittest.mock import ANY
 import pytest
 
 from etcd_resize.errors import REASON_LIMIT
-from etcd_resize.model.cluster import (
+from etcd_resize.model.membership import (
     UNKNOWN,
     ClusterView,
     DesiredMember,
@@ -19,8 +19,8 @@ from etcd_resize.model.cluster import (
     peer_url,
     quorum,
 )
-from etcd_resize.model.instance import FAILED, INSTALLING, READY, InstanceStatus
-from etcd_resize.model.steps import AddLearner, Order, Protect, Refuse, StartEtcd, Wait
+from etcd_resize.model.plan import AddLearner, Order, Protect, Refuse, StartEtcd, Wait
+from etcd_resize.model.specs import FAILED, INSTALLING, READY, InstanceStatus
 from etcd_resize.planning.resize import (
     DEATH_SECONDS,
     ENDS,

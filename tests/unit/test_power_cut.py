@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.agent import OWN_DATA, to_join
-from etcd_resize.userdata import on_instance
+from etcd_resize.instance import on_instance
+from etcd_resize.instance.agent import OWN_DATA, to_join
 
 URL = "etcd-1=http://127.0.0.1:2380"
 CUT = """#!/bin/sh

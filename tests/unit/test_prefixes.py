@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.planning.users import Usage, by_prefix, rows, to_compare
-from etcd_resize_cli.prefixes import MIB, table
+from etcd_resize_cli.diagnosis.prefixes import MIB, table
 
 FOLDER = "s3://bucket/etcd/snapshots"
 

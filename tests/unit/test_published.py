@@ -8,9 +8,9 @@ from urllib.error import HTTPError, URLError
 
 import pytest
 
-from etcd_resize import published
 from etcd_resize.errors import Refused
-from etcd_resize.published import Unpublished, checksums, newer, newer_of_last_hour
+from etcd_resize.etcd import published
+from etcd_resize.etcd.published import Unpublished, checksums, newer, newer_of_last_hour
 
 AMD, ARM = "a" * 64, "b" * 64
 

@@ -9,11 +9,12 @@ from typing import Any
 import bcrypt
 import pytest
 
-from etcd_resize import health, recovery, replacing
+from etcd_resize import recovery
 from etcd_resize.errors import Retryable
-from etcd_resize.model.cluster import Identity, Member, User
-from etcd_resize.model.instance import UNTUNED
+from etcd_resize.model.membership import Identity, Member, User
 from etcd_resize.model.records import State
+from etcd_resize.model.specs import UNTUNED
+from etcd_resize.upkeep import healing, health
 from tests.support import events
 from tests.support.fake_stack import FakeStack
 from tests.support.recovering import SNAPSHOT, machine, recovered, stack_of, with_snapshot
@@ -380,5 +381,5 @@ def test_nothing_is_replaced_automatically_during_a_repair() -> None:
     report = health.examine(world.stack())
     assert report
     waits = "etcd-resize repair has not ended"
-    assert waits in replacing.heal(world.stack(), report, 300).now
-    assert waits in replacing.refresh(world.stack(), report, 30, "Tue-03:00").now
+    assert waits in healing.heal(world.stack(), report, 300).now
+    assert waits in healing.refresh(world.stack(), report, 30, "Tue-03:00").now

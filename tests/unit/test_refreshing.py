@@ -8,13 +8,13 @@ from typing import Any
 import pytest
 
 from etcd_resize.errors import Missing, Refused
-from etcd_resize.health import examine
-from etcd_resize.model.cluster import Member
+from etcd_resize.model.membership import Member
+from etcd_resize.model.plan import Wait
 from etcd_resize.model.records import Deployed, Refresh
-from etcd_resize.model.steps import Wait
 from etcd_resize.planning.replacing import is_hour
-from etcd_resize.replacing import refresh
-from etcd_resize.report import Activity, alarming, as_data, as_metrics, as_text
+from etcd_resize.upkeep.healing import refresh
+from etcd_resize.upkeep.health import examine
+from etcd_resize.upkeep.report import Activity, alarming, as_data, as_metrics, as_text
 from tests.support.events import PREFIX
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import FakeStack

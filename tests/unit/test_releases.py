@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from etcd_resize.errors import REASON_LIMIT, InvalidRequest
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.releases import ARCHIVES, DISTRIBUTION, IMAGES, choose, corruption_checks
-from etcd_resize.model.instance import EtcdSource, EtcdVersion, Release
+from etcd_resize.model.specs import EtcdSource, EtcdVersion, Release
 
 ANY = EtcdVersion()
 SUM = "5" * 64

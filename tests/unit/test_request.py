@@ -20,9 +20,9 @@ from etcd_resize.cloudformation.request import (
     parse,
 )
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import ETCD_OPTIONS
-from etcd_resize.userdata import RENDERERS
+from etcd_resize.instance.userdata import RENDERERS
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import ETCD_OPTIONS
 from scripts.interface import files
 from tests.support import events
 from tests.support.events import cluster_properties, event, member_properties

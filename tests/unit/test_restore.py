@@ -14,8 +14,8 @@ from botocore.response import StreamingBody
 
 from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.errors import Refused
-from etcd_resize.model.instance import Restoration
-from etcd_resize.userdata import RENDERERS
+from etcd_resize.instance.userdata import RENDERERS
+from etcd_resize.model.specs import Restoration
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_stack import FakeStack
 from tests.support.snapshots import snapshot

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.errors import Refused
-from etcd_resize.model.instance import Restoration
+from etcd_resize.model.specs import Restoration
 from etcd_resize.planning.rules import forgotten
 from etcd_resize.planning.users import login_obstacle
 from tests.support.fake_bucket import FakeBucket

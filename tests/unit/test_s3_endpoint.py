@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from etcd_resize.planning.network import (
+from etcd_resize.planning.vpc import (
     TABLES,
     USER,
     Create,

@@ -9,8 +9,8 @@ import pytest
 
 from etcd_resize.cloudformation.request import SETTINGS
 from etcd_resize.errors import EtcdResizeError, InvalidRequest, Overtaken, Refused
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import Image
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import Image
 from tests.support import events
 from tests.support.cloudformation import identity_of
 from tests.support.fake_aws import FakeInstances

@@ -11,11 +11,11 @@ from collections.abc import Callable
 
 import pytest
 
-from etcd_resize import userdata
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import MEMBER
 from etcd_resize.errors import REASON_LIMIT, InvalidRequest, Refused
-from etcd_resize.model.cluster import Identity
+from etcd_resize.instance import userdata
+from etcd_resize.model.membership import Identity
 from tests.support.events import STACK, event, member_properties
 from tests.support.fake_stack import FakeStack
 

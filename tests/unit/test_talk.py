@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from etcd_resize import agent, pki
+from etcd_resize.certificates import pki
 from etcd_resize.errors import Retryable
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import FAILED, INSTALLING, READY, SILENT, InstanceStatus
-from etcd_resize.userdata import on_instance
+from etcd_resize.instance import agent, on_instance
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import FAILED, INSTALLING, READY, SILENT, InstanceStatus
 from playground.host.waiting import wait_until
 from tests.support.addresses import free_port
 from tests.support.fake_stack import public_key

@@ -14,12 +14,12 @@ import yaml
 
 from etcd_resize.cloudformation.request import CLUSTER, LARGEST_CLUSTER, MEMBER, SETTINGS, parse
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.model.cluster import METRICS_PORT, PEER_PORT, ClusterView, Health, Member, Tried
-from etcd_resize.model.instance import TUNING
+from etcd_resize.instance.instance_files import PORT
+from etcd_resize.model.membership import METRICS_PORT, PEER_PORT, ClusterView, Health, Member, Tried
 from etcd_resize.model.records import State
-from etcd_resize.report import ABOVE, ALWAYS, BELOW, Observations, as_metrics, judge
+from etcd_resize.model.specs import TUNING
 from etcd_resize.steps import MAX_ATTEMPTS
-from etcd_resize.userdata.instance_files import PORT
+from etcd_resize.upkeep.report import ABOVE, ALWAYS, BELOW, Observations, as_metrics, judge
 from etcd_resize_cli.templates import Loader
 from playground.host.tools import ROOT
 from tests.support import events

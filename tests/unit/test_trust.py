@@ -13,12 +13,12 @@ from urllib.parse import unquote
 import pytest
 from cryptography import x509
 
-from etcd_resize.authority import CLIENT_FILES, CertificateAuthority
+from etcd_resize.certificates.authority import CLIENT_FILES, CertificateAuthority
 from etcd_resize.cloudformation.request import Trust
 from etcd_resize.errors import EtcdResizeError, Missing, Refused
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import REVOKED_KEY
-from etcd_resize.userdata import RENDERERS
+from etcd_resize.instance.userdata import RENDERERS
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import REVOKED_KEY
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_stack import FakeStack

@@ -11,11 +11,11 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from etcd_resize import userdata
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import MemberSpec
-from etcd_resize.userdata.instance_files import NEVER, member_drop_in
+from etcd_resize.instance import userdata
+from etcd_resize.instance.instance_files import NEVER, member_drop_in
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import MemberSpec
 
 SPEC = MemberSpec(Identity("etcd", "etcd-2", "10.0.0.2"), "etcd")
 DIALECTS = pytest.mark.parametrize("dialect", userdata.RENDERERS)

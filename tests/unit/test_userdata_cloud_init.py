@@ -23,11 +23,11 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from etcd_resize.errors import REASON_LIMIT, InvalidRequest, sentence
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import MemberSpec, Release
-from etcd_resize.userdata import configuring
-from etcd_resize.userdata.cloud_init import fetching, render
-from etcd_resize.userdata.on_instance import program
+from etcd_resize.instance.cloud_init import fetching, render
+from etcd_resize.instance.on_instance import program
+from etcd_resize.instance.userdata import configuring
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import MemberSpec, Release
 from tests.support.events import TUNED
 
 SPEC = MemberSpec(Identity("etcd", "etcd-2", "10.0.0.2"), "etcd", settings=TUNED)

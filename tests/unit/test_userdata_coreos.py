@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize import userdata
 from etcd_resize.errors import REASON_LIMIT, InvalidRequest
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import MemberSpec, Release
-from etcd_resize.userdata.coreos_cloudinit import OWN_PATH
+from etcd_resize.instance import userdata
+from etcd_resize.instance.coreos_cloudinit import OWN_PATH
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import MemberSpec, Release
 
 ANCESTOR = MemberSpec(Identity("etcd", "instance4", "172.31.22.9"), "etcd")
 """The fourth member of the CoreOS cluster from which this project comes."""

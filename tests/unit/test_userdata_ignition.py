@@ -14,9 +14,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.model.cluster import Identity
-from etcd_resize.model.instance import FOLDER, MemberSpec, Release
-from etcd_resize.userdata import ignition, instance_files
+from etcd_resize.instance import ignition, instance_files
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import FOLDER, MemberSpec, Release
 from tests.support.ignition import BASE, FEDORA, FLATCAR
 
 OURS = "99-etcd-resize.conf"

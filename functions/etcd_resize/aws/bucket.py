@@ -24,7 +24,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import CONFIG, cause, code
 from etcd_resize.errors import Missing, Overtaken, Refused, Retryable
-from etcd_resize.model.cluster import Identity
+from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import (
     Checked,
     Contents,

@@ -13,10 +13,10 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import CONFIG, calling, code, lazy, parameters_of, patient
 from etcd_resize.errors import LATER, Refused
-from etcd_resize.model.cluster import DesiredMember
-from etcd_resize.model.instance import TERMINATED, Condition, Image
+from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import child_of
-from etcd_resize.planning.network import Create, Delete, Endpoint, Move, Step, Tag, Untag
+from etcd_resize.model.specs import TERMINATED, Condition, Image
+from etcd_resize.planning.vpc import Create, Delete, Endpoint, Move, Step, Tag, Untag
 
 _PROTECTIONS = ("DisableApiStop", "DisableApiTermination")
 """EC2 changes one attribute at a time. The first one also keeps CloudFormation from restarting a voting member."""

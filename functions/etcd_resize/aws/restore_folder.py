@@ -19,8 +19,8 @@ from etcd_resize.aws.bucket import SnapshotStore, region_of
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import snapshot_file
 from etcd_resize.etcd.snapshot_file import describe, verified
-from etcd_resize.model.instance import Restoration
 from etcd_resize.model.outlook import KEEP, Survey
+from etcd_resize.model.specs import Restoration
 from etcd_resize.planning.leases import plan_revocation, revoked
 
 PART_BYTES, PARTS = 4 * 1024**3, 3

@@ -12,10 +12,10 @@ from functools import partial
 from typing import Any
 
 from etcd_resize.errors import quoted
-from etcd_resize.model.cluster import DesiredMember
-from etcd_resize.model.instance import EtcdVersion, Release
+from etcd_resize.instance import user_document
+from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import AutomaticReplacement
-from etcd_resize.userdata import user_document
+from etcd_resize.model.specs import EtcdVersion, Release
 
 LARGEST_PORT = 65_535
 LONGEST_DOMAIN = 100

@@ -11,8 +11,11 @@ from typing import Any, TypeAlias
 from etcd_resize.cloudformation import forms
 from etcd_resize.cloudformation.forms import clip
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.model.cluster import DesiredMember, Identity, is_tls
-from etcd_resize.model.instance import (
+from etcd_resize.instance.userdata import RENDERERS
+from etcd_resize.model.membership import DesiredMember, Identity, is_tls
+from etcd_resize.model.outlook import AUTO, LEASES
+from etcd_resize.model.records import AutomaticReplacement, stack_name
+from etcd_resize.model.specs import (
     ETCD_OPTIONS,
     LEAST_HEARTBEATS,
     OPTIONAL,
@@ -24,9 +27,6 @@ from etcd_resize.model.instance import (
     pasted,
     whole_number,
 )
-from etcd_resize.model.outlook import AUTO, LEASES
-from etcd_resize.model.records import AutomaticReplacement, stack_name
-from etcd_resize.userdata import RENDERERS
 
 SETTINGS = "Custom::EtcdSettings"
 MEMBER = "Custom::EtcdMember"

@@ -21,7 +21,7 @@ from http.client import HTTPException, HTTPSConnection
 from urllib.parse import SplitResult, urlsplit
 
 from etcd_resize.errors import InvalidRequest, quoted
-from etcd_resize.model.cluster import ClusterView, Member, client_url, hex_id
+from etcd_resize.model.membership import ClusterView, Member, client_url, hex_id
 from etcd_resize.model.records import State
 
 LOCAL = "ANSWERS_ON_LOOPBACK"

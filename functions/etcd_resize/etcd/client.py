@@ -26,7 +26,7 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 from etcd_resize import membership_pb2 as wire
 from etcd_resize.errors import REPAIR, LockedOut, Problem, Refused, Retryable
 from etcd_resize.etcd.snapshot_file import verified
-from etcd_resize.model.cluster import (
+from etcd_resize.model.membership import (
     CORRUPT,
     LATE,
     MISTRUSTED,
@@ -42,7 +42,7 @@ from etcd_resize.model.cluster import (
     problem_of,
     with_problem,
 )
-from etcd_resize.model.cluster import probe as probed
+from etcd_resize.model.membership import probe as probed
 from etcd_resize.model.records import Contents
 
 _T = TypeVar("_T")

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from etcd_resize.errors import InvalidRequest, Refused
-from etcd_resize.model.instance import EtcdSource, EtcdVersion, Release
+from etcd_resize.model.specs import EtcdSource, EtcdVersion, Release
 
 Version: TypeAlias = tuple[int, int, int]
 

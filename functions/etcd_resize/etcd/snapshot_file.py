@@ -17,7 +17,7 @@ from typing import Any, BinaryIO
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import bolt
 from etcd_resize.etcd.bolt import Database, Entry, Read
-from etcd_resize.model.cluster import host_of
+from etcd_resize.model.membership import host_of
 
 DIGEST_BYTES = hashlib.sha256().digest_size
 _OTHER = "choose another snapshot"

@@ -6,7 +6,7 @@ import math
 import re
 
 from etcd_resize.etcd.releases import Version, parse
-from etcd_resize.model.instance import UNTUNED
+from etcd_resize.model.specs import UNTUNED
 
 CATCH_UP = 2300
 """Entries for a member that was down: ten seconds at 200 writes a second, and the time that its etcd needs to start.

@@ -1,5 +1,5 @@
 """The values that all other modules use. They are frozen, and have no I/O.
 
-``cluster``: members and their state. ``instance``: what an instance says, and needs to become a member. ``steps``: the
+``membership``: members and their state. ``specs``: what an instance says, and needs to become a member. ``plan``: the
 steps of a plan. ``records``: the stored state.
 """

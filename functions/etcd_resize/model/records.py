@@ -14,8 +14,8 @@ from functools import cache
 from types import UnionType
 from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
-from etcd_resize.model.cluster import DesiredMember, Identity
-from etcd_resize.model.instance import OPTIONAL, ROOT_DEVICE, UNTUNED, Archives, Restoration
+from etcd_resize.model.membership import DesiredMember, Identity
+from etcd_resize.model.specs import OPTIONAL, ROOT_DEVICE, UNTUNED, Archives, Restoration
 
 _T = TypeVar("_T")
 

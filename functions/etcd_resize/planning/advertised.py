@@ -6,13 +6,8 @@ from collections.abc import Collection, Iterable
 from ipaddress import ip_address, ip_network
 from urllib.parse import urlsplit
 
-from etcd_resize.model.cluster import (
-    ClusterView,
-    Member,
-    hex_id,
-    host_of,
-)
-from etcd_resize.model.steps import Refuse
+from etcd_resize.model.membership import ClusterView, Member, hex_id, host_of
+from etcd_resize.model.plan import Refuse
 
 _NOWHERE = "which no other machine can reach"
 _OWN = (ip_network("127.0.0.0/16"), ip_network("::1"))

@@ -7,11 +7,11 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from etcd_resize.errors import Refused
-from etcd_resize.model.cluster import ClusterView, DesiredMember, Identity, quorum
-from etcd_resize.model.instance import READY, SILENT, InstanceStatus
+from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, quorum
 from etcd_resize.model.outlook import Source
+from etcd_resize.model.plan import Plan, Refuse, Rest, Step, Wait
 from etcd_resize.model.records import ManagedMember, Recovery
-from etcd_resize.model.steps import Plan, Refuse, Rest, Step, Wait
+from etcd_resize.model.specs import READY, SILENT, InstanceStatus
 from etcd_resize.planning.rules import HEALTH_PATIENCE
 from etcd_resize.planning.users import taken
 

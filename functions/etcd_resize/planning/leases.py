@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from etcd_resize.model.cluster import HEALTH_KEY
+from etcd_resize.model.membership import HEALTH_KEY
 from etcd_resize.model.outlook import AUTO, LONGEST_LOCK, REVOKE, Leased, Survey
 from etcd_resize.planning.users import prefix_of
 

@@ -23,8 +23,8 @@ from dataclasses import dataclass
 
 from etcd_resize.errors import REPLACE_ALL, Problem
 from etcd_resize.etcd import releases
-from etcd_resize.model.cluster import ClusterView, DesiredMember, quorum
-from etcd_resize.model.instance import TERMINATED, Condition
+from etcd_resize.model.membership import ClusterView, DesiredMember, quorum
+from etcd_resize.model.plan import Plan, Reboot, Replace, ReplaceAll, Start, Step, Wait
 from etcd_resize.model.records import (
     AUTOMATIC,
     MEMBERS,
@@ -36,7 +36,7 @@ from etcd_resize.model.records import (
     Outages,
     Refresh,
 )
-from etcd_resize.model.steps import Plan, Reboot, Replace, ReplaceAll, Start, Step, Wait
+from etcd_resize.model.specs import TERMINATED, Condition
 from etcd_resize.planning.rules import alarm, labels, no_quorum, pending_learner
 
 OTHER = {"blue": "green", "green": "blue"}

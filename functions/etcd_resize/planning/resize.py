@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from itertools import takewhile
 
 from etcd_resize.etcd import releases
-from etcd_resize.model.cluster import (
+from etcd_resize.model.membership import (
     NO_SPACE,
     ClusterView,
     DesiredMember,
@@ -17,8 +17,7 @@ from etcd_resize.model.cluster import (
     hex_id,
     quorum,
 )
-from etcd_resize.model.instance import FAILED, READY, SILENT, UNFIT, UNRESTORED, InstanceStatus
-from etcd_resize.model.steps import (
+from etcd_resize.model.plan import (
     AddLearner,
     Hold,
     MoveLeader,
@@ -34,6 +33,7 @@ from etcd_resize.model.steps import (
     Unprotect,
     Wait,
 )
+from etcd_resize.model.specs import FAILED, READY, SILENT, UNFIT, UNRESTORED, InstanceStatus
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.rules import (
     HEALTH_PATIENCE,

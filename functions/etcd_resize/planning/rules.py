@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from etcd_resize.errors import REPAIR, Refused
-from etcd_resize.model.cluster import (
+from etcd_resize.model.membership import (
     CORRUPT,
     NO_SPACE,
     PEER_PORT,
@@ -20,7 +20,7 @@ from etcd_resize.model.cluster import (
     peer_url,
     quorum,
 )
-from etcd_resize.model.steps import Disarm, Order, Plan, Refuse, StartEtcd, Wait
+from etcd_resize.model.plan import Disarm, Order, Plan, Refuse, StartEtcd, Wait
 from etcd_resize.planning.advertised import misled
 
 

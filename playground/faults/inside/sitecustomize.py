@@ -287,7 +287,7 @@ CHANGES: dict[str, Callable[[ModuleType], None]] = {
     "etcd_resize.services": change_services,
     "etcd_resize.aws.bucket": change_aws,
     "etcd_resize.cloudformation.response": change_sender,
-    "etcd_resize.pki": change_pki,
+    "etcd_resize.certificates.pki": change_pki,
     "etcd_resize.provider": change_handler,
     "botocore.httpsession": change_http,
 }

@@ -9,7 +9,7 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.model.cluster import peer_url
+from etcd_resize.model.membership import peer_url
 from etcd_resize.planning.replacing import GRACE
 from playground.faults.fault import Fault
 from playground.faults.mailbox import Mailbox

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from email.utils import parsedate_to_datetime
 from typing import Any
 
-from etcd_resize.model.cluster import client_url
+from etcd_resize.model.membership import client_url
 from playground.faults import clock
 from playground.faults.cloud import TIMEOUT_SECONDS
 from playground.faults.fault import Fault

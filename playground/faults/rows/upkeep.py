@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from etcd_resize.etcd import client as gateway
-from etcd_resize.model.cluster import Member
-from etcd_resize.planning.maintenance import LEAST_FREE_BYTES
+from etcd_resize.model.membership import Member
+from etcd_resize.planning.housekeeping import LEAST_FREE_BYTES
 from playground.faults.fault import Fault
 from playground.faults.mailbox import Mailbox
 from playground.faults.world import Breakable

@@ -1,0 +1,1 @@
+"""What clients need: certificates, and users of etcd."""

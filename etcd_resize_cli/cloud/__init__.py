@@ -1,0 +1,1 @@
+"""The user's account and its stacks, as AWS describes them."""

@@ -1,0 +1,77 @@
+"""Asks the functions, EC2 and CloudFormation about a cluster, side by side. It changes nothing."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+
+from etcd_resize import errors
+from etcd_resize_cli import files
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.reasons import Failure, last_failure
+from etcd_resize_cli.cloud.stacks import Stack, health_report
+from etcd_resize_cli.cloud.watching import patiently
+from etcd_resize_cli.diagnosis import findings, members, summary
+from etcd_resize_cli.diagnosis.advice import advice
+from etcd_resize_cli.diagnosis.findings import Situation
+from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.repair import parts
+
+STARTING_SECONDS = 10.0
+"""How long a member may answer late after a start or an election."""
+
+
+def of_stack(account: Account, stack: Stack) -> tuple[Situation, list[Failure]]:
+    """The situation, also of a stack without a cluster, and why its last change has failed, if it has."""
+    if not summary.has_failed(stack.status):
+        return _of_any(account, stack), []
+    with ThreadPoolExecutor() as pool:
+        failures = pool.submit(last_failure, account.client("cloudformation"), stack.id)
+        situation, failed, page = _of_any(account, stack), [*failures.result()], files.error_messages()
+    commands = (advice(failure.message, page).command for failure in failed)
+    return replace(situation, first=next(filter(None, commands), "")), failed
+
+
+def _of_any(account: Account, stack: Stack) -> Situation:
+    return of_cluster(account, stack) if stack.has_cluster else Situation({}, status=stack.status)
+
+
+def of_cluster(account: Account, stack: Stack) -> Situation:
+    """What they say of the cluster now."""
+    health: findings.Report = {}
+    looks: list[bool] = []
+    unreported = None
+
+    def is_steady() -> bool:
+        nonlocal health
+        health = health_report(account, stack)
+        looks.append(not (findings.slow_leader(health) or findings.slow_members(health)))
+        return all(looks[-2:])  # a member with a slow volume sometimes answers soon
+
+    with ThreadPoolExecutor() as pool:
+        tagged = pool.submit(members.instances, account, stack)
+        alarms = pool.submit(members.alarms, account, stack)
+        idle = pool.submit(members.idle_schedules, account, stack)
+        inventory = pool.submit(parts.inventory, account, stack)
+        try:
+            patiently(is_steady, STARTING_SECONDS)
+        except Failed as problem:
+            health, unreported = {}, errors.Problem(problem.kind, str(problem), command=problem.command)
+    instances, managed = tagged.result(), health.get("managed", ())
+    if len(looks) > 1 or {own["instance"] for own in managed} - {instance.id for instance in instances}:
+        instances = members.instances(
+            account, stack, managed=managed
+        )  # the first answer is old, or lacks one
+    if deleted := inventory.result().problems(stack.status):
+        health = {**health, "state": "degraded"} if summary.is_fine(health) else health
+        unreported = None if unreported and unreported.kind == "stack" else unreported  # no such function
+    return Situation(
+        summary.while_changing(health) if stack.changes else health,
+        instances,
+        stack.status,
+        stack.parameters,
+        alarms.result(),
+        idle.result(),
+        errors.Problem("stack", health["text"][0]) if health and "state" not in health else unreported,
+        deleted=deleted,
+    )

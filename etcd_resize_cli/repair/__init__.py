@@ -1,0 +1,1 @@
+"""What brings a cluster, its stack or its stored state back."""

@@ -1,0 +1,1 @@
+"""What runs on an instance: its UserData (start at ``userdata``), and the ``agent`` that takes orders."""

@@ -1,0 +1,1 @@
+"""The data with which a cluster begins: of a snapshot (``restorations``), or of a member (``member_data``)."""

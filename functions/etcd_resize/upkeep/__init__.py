@@ -1,0 +1,1 @@
+"""What looks after a cluster between two deployments: health reports, healing, snapshots, renewal of certificates."""
