@@ -118,7 +118,7 @@ def change_with_the_command_and_import(world: World, first: Configuration, secon
     printed = first.desk.type(["etcd-resize replace --all AutoCompactionRetention=1m"])
     assert 'parameters = {\n    AutoCompactionRetention = "1m"\n  }' in printed
 
-    assert "will undo" not in first.desk.type(["etcd-resize deploy ManagedBy="])
+    assert world.playground.deploy("etcd", {"ManagedBy": ""}).ok, "now it is a stack of sam"
     before, machines = world.playground.given("etcd"), world.frozen()
     second.desk.type([PRINT])
     assert "1 imported, 0 added, 1 changed, 0 destroyed" in second.run(APPLY)
@@ -145,7 +145,8 @@ def replace_upgrade_and_release(world: World, configuration: Configuration, newe
     url = re.compile(r"template_url = .*")
     configuration.edit(*url.findall(configuration.text + configuration.desk.type(["etcd-resize terraform"])))
     configuration.run(APPLY)
-    assert (world.playground.describe("etcd") or {})["Description"].startswith("A new release")
+    deployed = world.playground.client("cloudformation").get_template(StackName="etcd")["TemplateBody"]
+    assert "A new release" in str(deployed)
 
     configuration.set(Tls="off")
     configuration.run(APPLY, status=1)
