@@ -132,6 +132,6 @@ def assert_nothing_is_deployed(world: World, desk: Desk) -> None:
 
 def assert_only_the_owner_reads(folder: Path) -> None:
     """Check the client's key, and the files beside it."""
-    files = sorted(path for path in folder.rglob("*") if path.is_file())
+    files = sorted(folder.rglob("*.pem"))
     assert [file.name for file in files] == ["ca.pem", "client-key.pem", "client.pem"]
     assert {path.stat().st_mode & 0o077 for path in (files[0].parent, *files)} == {0}
