@@ -333,7 +333,7 @@ def _restore_stack(account: Account, stack: Stack, lost: str) -> None:
     """
     inventory, console = parts.inventory(account, stack), _console()
     if stack.status == STUCK:
-        _continue_rollback(account, stack, recreating.skipped(inventory, stack))
+        _continue_rollback(account, stack, recreating.skipped(account, inventory, stack))
     stack, replaced = existing(account, stack.name), dict[str, str]()
     if lost:
         console.print(f"{stack.name}: {lost} will be replaced. The cluster works meanwhile.", highlight=False)

@@ -14,9 +14,11 @@ from typing import Any
 
 from rich.console import Console
 
+from etcd_resize.model.records import stack_name
 from etcd_resize_cli.cloud import uploading
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK
+from etcd_resize_cli.cloud.reasons import newest_first
 from etcd_resize_cli.cloud.stacks import Stack, find
 from etcd_resize_cli.cloud.watching import Watcher
 from etcd_resize_cli.deployment.changing import CAPABILITIES
@@ -34,6 +36,7 @@ ARNS = {
     parts.RULE: "arn:{partition}:events:{region}:{account}:rule/{name}",
     parts.ALARM: "arn:{partition}:cloudwatch:{region}:{account}:alarm:{name}",
 }
+NO_CODE = re.compile("NoSuchKey|NoSuchBucket")
 _VARIABLE = re.compile(r"\$\{([\w.]+)\}")
 
 
@@ -88,15 +91,22 @@ def _reference(node: object) -> str:
     return target if isinstance(target, str) else ".".join(target)
 
 
-def skipped(inventory: Inventory, stack: Stack) -> list[str]:
-    """The resources that keep a rollback from ending, because they or their uploads are gone. PURE."""
-    return sorted(
-        {
-            part.logical if part.stack == stack.id else f"{part.stack.split('/')[1]}.{part.logical}"
-            for part in (*inventory.missing, *inventory.without_upload)
-            if part.status == "UPDATE_FAILED"
-        }
-    )
+def skipped(account: Account, inventory: Inventory, stack: Stack) -> list[str]:
+    """The resources that keep a rollback from ending, because they are gone, or their earlier code is.
+
+    Only Lambda's message tells the latter: the stack may still show the template of the update that has failed.
+    """
+
+    def lacks_code(part: Part) -> bool:
+        events = newest_first(account.client("cloudformation"), part.stack)
+        last = next(event for event in events if event["LogicalResourceId"] == part.logical)
+        return part.type == parts.FUNCTION and bool(NO_CODE.search(last.get("ResourceStatusReason", "")))
+
+    return [
+        part.logical if part.stack == stack.id else f"{stack_name(part.stack)}.{part.logical}"
+        for part in inventory.listed
+        if part.status == "UPDATE_FAILED" and (part in inventory.missing or lacks_code(part))
+    ]
 
 
 def recreate(

@@ -89,9 +89,14 @@ def test_the_reduced_template_has_the_last_values_in_place_of_references() -> No
 
 def test_a_rollback_skips_only_what_has_failed_and_cannot_go_back() -> None:
     nested = Part(ARN.format("etcd-Watch-1"), "ClusterHealth", FUNCTION, "etcd-etcd-health", "UPDATE_FAILED")
-    rolled_back = Part(ROOT.id, "Inside", FUNCTION, "etcd-etcd-inside", "UPDATE_COMPLETE")
-    inventory = Inventory((CLUSTER,), (PROVIDER,), (nested, rolled_back))
-    assert recreating.skipped(inventory, ROOT) == ["Provider", "etcd-Watch-1.ClusterHealth"]
+    denied = Part(ROOT.id, "Inside", FUNCTION, "etcd-etcd-inside", "UPDATE_FAILED")
+    reasons = [("Inside", "AccessDenied"), ("ClusterHealth", "NoSuchKey"), ("Inside", "NoSuchKey")]
+    account = Mock()
+    account.client().get_paginator().paginate.return_value = [
+        {"StackEvents": [{"LogicalResourceId": name, "ResourceStatusReason": text} for name, text in reasons]}
+    ]
+    inventory = Inventory((PROVIDER, CLUSTER, denied, nested), (PROVIDER,))
+    assert recreating.skipped(account, inventory, ROOT) == ["Provider", "etcd-Watch-1.ClusterHealth"]
 
 
 @pytest.mark.parametrize(("left", "refused"), [((CLUSTER,), True), ((CLUSTER, PROVIDER), False), ((), False)])

@@ -17,8 +17,11 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]
 NewWorld = Callable[[Playground, str], World]
 
 
-def follow(desk: Desk, most: int = 3) -> list[str]:
-    """Do what ``status`` says until it is content. Returns what it has said before each command."""
+def follow(desk: Desk, most: int = 5) -> list[str]:
+    """Do what ``status`` says until it is content. Returns what it has said while the cluster was not fine.
+
+    In the playground, the errors of another stack's functions raise this stack's alarms, too.
+    """
     statuses, printed = list[str](), ""
     while command := re.search(
         r"^Next: (.+)$", status := desk.type(["etcd-resize status || true"]), re.MULTILINE
@@ -27,7 +30,7 @@ def follow(desk: Desk, most: int = 3) -> list[str]:
         assert len(statuses) <= most, printed + status
         printed = desk.type([f"{command[1]} || true"], answers=3 * f"{status.split()[0]}\n")
     assert " is fine: " in status, printed + status
-    return statuses
+    return [status for status in statuses if " is fine: " not in status]
 
 
 def etcdctl(desk: Desk, words: str) -> str:
