@@ -62,6 +62,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named: Mapping[
     hooks.place_functions(control / "cold")
     hooks.keep_log_groups_deleted()
     hooks.copy_between_accounts()
+    hooks.name_errors()
     for region, first in REGIONS.items():
         with parts.request_scope(parts.get_account_id(), region):
             vpc.create(network, first, directory / "cloud" / f"network-{region}.json")

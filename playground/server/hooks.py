@@ -566,6 +566,22 @@ def place_functions(cold: Path) -> None:
     worker._spawn, worker.invoke = spawn_placed, invoke_placed
 
 
+def name_errors() -> None:
+    """Let a function's errorType be the class of its exception, as on AWS. ministack has one type for all."""
+    runtime, execute = parts.lambda_runtime, parts.lambda_svc._execute_function_warm
+    runtime._PYTHON_WORKER_SCRIPT = runtime._PYTHON_WORKER_SCRIPT.replace(
+        '"error": str(e), "trace"', '"error": type(e).__name__ + chr(0) + str(e), "trace"'
+    )
+
+    def execute_naming(*arguments: Any) -> Record:
+        result: Record = execute(*arguments)
+        if result.get("error") and "\0" in (body := result["body"])["errorMessage"]:
+            body["errorType"], body["errorMessage"] = body["errorMessage"].split("\0", 1)
+        return result
+
+    parts.lambda_svc._execute_function_warm = execute_naming
+
+
 def copy_between_accounts() -> None:
     """Let S3 copy an object into another account's bucket. ministack looks for the object only in that account.
 

@@ -208,8 +208,8 @@ def test_a_wrong_password_is_one_sentence_without_it(cluster: Cluster) -> None:
         with cluster.gateway(invalid) as gateway, pytest.raises(LockedOut) as caught:
             gateway.view()
         assert str(caught.value) == (
-            f"etcd does not accept the user {invalid.name} with this password: correct EtcdUser, or the secret that"
-            " EtcdPasswordSecret names"
+            f"etcd does not accept the user {invalid.name} with this password: correct EtcdUser or its secret,"
+            " or let an administrator change the password (docs/etcd-auth.md)"
         )
 
 

@@ -28,6 +28,8 @@ count = 0
 def handler(event, context):
     global count
     count += 1
+    if "fail" in event:
+        raise LookupError(event["fail"])
     print("first")
     print("no end of a line", end="", file=sys.stderr)
     while os.path.exists(event.get("marker", "")):
@@ -140,3 +142,9 @@ def test_each_event_has_a_new_process_if_that_is_ordered(
     assert invoke(api, function) == first | {"count": 2}
     order("cold", function)
     assert [invoke(api, function)["count"] for _ in range(2)] == [1, 1]
+
+
+def test_an_error_has_the_class_of_its_exception(api: Any, function: str) -> None:
+    """The command takes the kind of a problem from it."""
+    answer = api.invoke(FunctionName=function, Payload=json.dumps({"fail": "no such: key"}))
+    assert json.load(answer["Payload"]) == {"errorType": "LookupError", "errorMessage": "no such: key"}
