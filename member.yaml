@@ -134,12 +134,30 @@ Resources:
           - !GetAtt GreenInterface.PrimaryPrivateIpAddress
       Settings: !Ref Settings
 
+  UserData1: # an answer has 4 KB, and AWS does not say how long the token in a presigned URL can be
+    Type: Custom::EtcdMember
+    Properties:
+      ServiceToken: !Ref Provider
+      ServiceTimeout: 930
+      Member: !Ref Member
+      After: !GetAtt Member.UserData
+      Part: 1
+
+  UserData2:
+    Type: Custom::EtcdMember
+    Properties:
+      ServiceToken: !Ref Provider
+      ServiceTimeout: 930
+      Member: !Ref Member
+      After: !GetAtt Member.UserData
+      Part: 2
+
   Instance: # all of it comes from the Member's answer, which never changes: no update reboots or replaces it
     Type: AWS::EC2::Instance
     Properties:
       ImageId: !GetAtt Member.ImageId
       InstanceType: !GetAtt Member.InstanceType
-      UserData: !GetAtt Member.UserData
+      UserData: !Join ['', [!GetAtt Member.UserData, !GetAtt UserData1.UserData, !GetAtt UserData2.UserData]]
       IamInstanceProfile: !If [HasInstanceProfile, !Ref MachineInstanceProfile, !Ref AWS::NoValue]
       NetworkInterfaces:
         - {DeviceIndex: '0', NetworkInterfaceId: !If [Blue, !Ref NetworkInterface, !Ref GreenInterface]}

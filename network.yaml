@@ -17,8 +17,15 @@ Parameters:
     Description: >-
       Whether the private subnets reach the internet. Members need this only for updates of their operating system, and with
       EtcdVersion=distribution or container images. With off, the VPC costs nothing.
+  Zones:
+    Type: CommaDelimitedList
+    Default: ''
+    Description: >-
+      The three availability zones of the private subnets, like us-east-1a,us-east-1b,us-east-1d. If this is empty, they are
+      the first ones by name. You cannot change this later.
 
 Conditions:
+  FirstZones: !Equals [!Join ['', !Ref Zones], '']
   WithNat: !Equals [!Ref NatGateway, 'on']
 
 Resources:
@@ -36,20 +43,20 @@ Resources:
     Type: AWS::EC2::Subnet
     Properties:
       VpcId: !Ref Vpc
-      AvailabilityZone: !Select [0, !GetAZs '']
+      AvailabilityZone: !If [FirstZones, !Select [0, !GetAZs ''], !Select [0, !Ref Zones]]
       CidrBlock: !Select [1, !Cidr [!Ref Range, 4, 8]]
   Private2:
     Type: AWS::EC2::Subnet
     Properties:
       VpcId: !Ref Vpc
-      AvailabilityZone: !Select [1, !GetAZs '']
+      AvailabilityZone: !If [FirstZones, !Select [1, !GetAZs ''], !Select [1, !Ref Zones]]
       CidrBlock: !Select [2, !Cidr [!Ref Range, 4, 8]]
   Private3:
     Type: AWS::EC2::Subnet
     Properties:
       VpcId: !Ref Vpc
       # of the zones, written twice: an account with two gets the first one again
-      AvailabilityZone: !Select [2, !Split [',', !Join [',', [!Join [',', !GetAZs ''], !Join [',', !GetAZs '']]]]]
+      AvailabilityZone: !If [FirstZones, !Select [2, !Split [',', !Join [',', [!Join [',', !GetAZs ''], !Join [',', !GetAZs '']]]]], !Select [2, !Ref Zones]]
       CidrBlock: !Select [3, !Cidr [!Ref Range, 4, 8]]
 
   PrivateRoutes:
@@ -81,7 +88,7 @@ Resources:
     Type: AWS::EC2::Subnet
     Properties:
       VpcId: !Ref Vpc
-      AvailabilityZone: !Select [0, !GetAZs '']
+      AvailabilityZone: !If [FirstZones, !Select [0, !GetAZs ''], !Select [0, !Ref Zones]]
       CidrBlock: !Select [0, !Cidr [!Ref Range, 4, 8]]
   Internet:
     Type: AWS::EC2::InternetGateway

@@ -96,7 +96,7 @@ Resources:
                 - {Effect: Allow, Action: 's3:GetObject*', Resource: !Sub 'arn:${AWS::Partition}:s3:::${UploadBucket}/*'}
                 - !Ref AWS::NoValue
       Tags: # for the command etcd-resize
-        - {Key: 'etcd-resize:revision', Value: '18'}
+        - {Key: 'etcd-resize:revision', Value: '19'}
         - {Key: 'etcd-resize:stack', Value: !Ref 'AWS::StackId'}
         - {Key: 'etcd-resize:boundary', Value: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]}
 
@@ -131,8 +131,8 @@ Resources:
           - Effect: Allow
             Action:
               [cloudformation:ListStacks, ec2:DescribeImages, ec2:DescribeInstanceStatus, ec2:DescribeInstances,
-               ec2:DescribeNetworkInterfaces, ec2:DescribeSubnets, ec2:DescribeVpcEndpoints,
-               secretsmanager:GetSecretValue]
+               ec2:DescribeNetworkInterfaces, ec2:DescribeSecurityGroups, ec2:DescribeSubnets, ec2:DescribeVpcEndpoints,
+               ec2:DescribeVpcs, secretsmanager:GetSecretValue]
             Resource: '*'
           - Effect: Allow
             Action:
@@ -176,7 +176,9 @@ Resources:
               'Null': {'ec2:Attribute/DisableApiTermination': 'false'}
           - Effect: Allow
             Action: ec2:ModifyNetworkInterfaceAttribute
-            Resource: !Sub 'arn:${AWS::Partition}:ec2:*:${AWS::AccountId}:network-interface/*'
+            Resource:
+              - !Sub 'arn:${AWS::Partition}:ec2:*:${AWS::AccountId}:instance/*'
+              - !Sub 'arn:${AWS::Partition}:ec2:*:${AWS::AccountId}:network-interface/*'
             Condition:
               StringLike: {'aws:ResourceTag/etcd-resize:provider': !Sub 'arn:${AWS::Partition}:lambda:*:${AWS::AccountId}:function:*-etcd-resize'}
           - Effect: Allow

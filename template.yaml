@@ -421,7 +421,8 @@ Parameters:
     AllowedPattern: (off|rate\((1 (minute|hour|day)|([2-9]|[1-9][0-9]+) (minutes|hours|days))\)|cron\([-0-9A-Z*/,#]+ +[-0-9A-Z*/,#]+ +(\? +[-0-9A-Z*/,#]+ +[-0-9A-Z*/,#]+|[-0-9A-Z*/,#]+ +[-0-9A-Z*/,#]+ +\?) +[-0-9A-Z*/,#]+\))?
     ConstraintDescription: >-
       must be a schedule of EventBridge like rate(1 hour) or cron(0 3 * * ? *), or off. In cron, either the day of the
-      month or the day of the week must be ?
+      month or the day of the week must be ?. sam cuts a value off at a space, so use inner quotes, as in
+      'SnapshotRate="rate(2 hours)"'
     Description: >-
       How often the stack takes a snapshot: an EventBridge schedule like rate(1 hour) or cron(0 3 * * ? *), or off. A resize
       always takes a snapshot before members leave.
@@ -996,7 +997,9 @@ Resources:
                   - !Sub arn:${AWS::Partition}:cloudformation:${AWS::Region}:${AWS::AccountId}:stack/${AWS::StackName}-Member*/*
               - Effect: Allow # the public address of a member
                 Action: ec2:ModifyNetworkInterfaceAttribute
-                Resource: !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:network-interface/*
+                Resource:
+                  - !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:network-interface/*
+                  - !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:instance/* # if it is attached
                 Condition:
                   StringEquals:
                     aws:ResourceTag/etcd-resize:provider: !Sub
@@ -1034,6 +1037,18 @@ Resources:
                   Resource:
                     - !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:route-table/*
                     - !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:vpc/${VpcId}
+                - !Ref AWS::NoValue
+              - !If
+                - HasRouteTables
+                - Effect: Allow # AWS lists them as needed for a new endpoint
+                  Action: [ec2:DescribeSecurityGroups, ec2:DescribeVpcs]
+                  Resource: '*'
+                - !Ref AWS::NoValue
+              - !If
+                - HasRouteTables
+                - Effect: Allow # a new endpoint gets the tags of the stack
+                  Action: cloudformation:DescribeStacks
+                  Resource: !Sub arn:${AWS::Partition}:cloudformation:${AWS::Region}:${AWS::AccountId}:stack/${AWS::StackName}/*
                 - !Ref AWS::NoValue
 
   # --- names that no stack of another template may have: CloudFormation refuses at once to change a resource's type ------

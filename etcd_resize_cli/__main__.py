@@ -250,12 +250,24 @@ def _take_users(user: argparse.ArgumentParser, common: argparse.ArgumentParser) 
 
 
 def _take_actions(role: argparse.ArgumentParser) -> None:
-    """Add what the command can do in place of creating the role."""
+    """Add the tags of the role, and what the command can do in place of creating it."""
+    _take_tags(role)
     actions = role.add_mutually_exclusive_group()
     actions.add_argument(
         "--template", action="store_true", help="only print its template, for an administrator"
     )
     actions.add_argument("--delete", action="store_true", help="delete it, if no stack has it")
+
+
+def _take_tags(command: argparse.ArgumentParser) -> None:
+    command.add_argument(
+        "--tag",
+        action="append",
+        type=_tag,
+        default=[],
+        metavar="NAME=VALUE",
+        help="a tag for the stack and all its resources; repeat the option for more",
+    )
 
 
 def _take_options(changing: argparse.ArgumentParser) -> None:
@@ -266,14 +278,7 @@ def _take_options(changing: argparse.ArgumentParser) -> None:
     changing.add_argument(
         "--role-arn", default="", help="the service role that CloudFormation uses from now on"
     )
-    changing.add_argument(
-        "--tag",
-        action="append",
-        type=_tag,
-        default=[],
-        metavar="NAME=VALUE",
-        help="a tag for the stack and all its resources; repeat the option for more",
-    )
+    _take_tags(changing)
     changing.add_argument(
         "--notification-arn", action="append", default=[], help="an SNS topic for the events of the stack"
     )

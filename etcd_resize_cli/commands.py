@@ -10,6 +10,7 @@ from argparse import Namespace
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from botocore.exceptions import ClientError
@@ -38,6 +39,7 @@ from etcd_resize_cli.deployment import (
     explaining,
     hcl,
     parameters,
+    preflight,
     service_roles,
     upgrading,
     versions,
@@ -226,6 +228,8 @@ def why(account: Account, name: str, _: Namespace) -> int:
     if not stack.changes and not summary.has_failed(stack.status) and is_over(client, name, failed):
         print("A later change has succeeded, so this is over:")
     print(explaining.text(failed, files.error_messages()) or "Nothing has failed.")
+    if not stack.was_created and (left := explaining.left_bucket(account, stack.id)):
+        print(left)
     return 0
 
 
@@ -500,6 +504,7 @@ def _say_how_to_restore(account: Account, stack: Stack, options: str) -> None:
 def vpc(account: Account, name: str, arguments: Namespace) -> int:
     """Print parameters for ``sam deploy --parameter-overrides ClusterSize=3 $(etcd-resize vpc)``."""
     defaults, notes = networks.for_stack(account, name, arguments.vpc, arguments.instance_type)
+    notes += preflight.warnings(account, name, defaults)
     print(*notes, sep="\n", end="\n" if notes else "", file=sys.stderr)
     defaults |= service_roles.boundary(account, name)
     print(*(f"{key}={value}" for key, value in defaults.items()))
@@ -512,7 +517,7 @@ def terraform(account: Account, name: str, arguments: Namespace) -> int:
     return 0
 
 
-def role(account: Account, _: str, arguments: Namespace) -> int:
+def role(account: Account, name: str, arguments: Namespace) -> int:
     """Create or update the service role, and print the option for ``sam deploy $(etcd-resize role)``."""
     if arguments.template:
         print(files.text(service_roles.FILE), end="")
@@ -520,7 +525,10 @@ def role(account: Account, _: str, arguments: Namespace) -> int:
     if arguments.delete:
         service_roles.delete(account)
         return 0
-    arn = service_roles.create(account, arguments.words, lambda text: print(text, file=sys.stderr))
+    say = partial(print, file=sys.stderr)
+    arn = service_roles.create(account, arguments.words, say, dict(arguments.tag))
+    for warning in preflight.warnings(account, name, {}):
+        say(warning)
     print(f"--role-arn {arn.arn}")
     return 0
 

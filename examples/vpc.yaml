@@ -19,6 +19,10 @@ Parameters:
     AllowedPattern: '[0-9]{1,3}(\.[0-9]{1,3}){3}/(1[6-9]|20)'
     ConstraintDescription: must be a private range with a size from /16 to /20, like 10.0.0.0/20
     Description: The addresses of the VPC. You cannot change this later.
+  Zones:
+    Type: String
+    Default: ''
+    Description: Three availability zones, with commas between them. If this is empty, they are the first ones by name.
   NatGateway:
     Type: String
     Default: 'on'
@@ -44,7 +48,7 @@ Resources:
     Type: AWS::CloudFormation::Stack
     Properties:
       TemplateURL: ../network.yaml
-      Parameters: {Range: !Ref Range, NatGateway: !Ref NatGateway}
+      Parameters: {Range: !Ref Range, NatGateway: !Ref NatGateway, Zones: !Ref Zones}
 
   Etcd: # it comes after the network, and is deleted before it
     Type: AWS::CloudFormation::Stack

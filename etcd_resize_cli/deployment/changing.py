@@ -15,7 +15,7 @@ from etcd_resize_cli.cloud import networks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import IN_REVIEW, Stack, at_rest, check, existing, failed_creation, find
 from etcd_resize_cli.cloud.watching import Watcher
-from etcd_resize_cli.deployment import hcl, parameters, preview
+from etcd_resize_cli.deployment import hcl, parameters, preflight, preview
 from etcd_resize_cli.deployment.explaining import explained
 from etcd_resize_cli.problem import Failed
 
@@ -140,6 +140,7 @@ class Changer:
         template: Mapping[str, Any],
         plan: str = "",
     ) -> Stack | None:
+        preflight.check(self.account, self.name, requested, stack.parameters if stack else {}, self.say)
         client = self.account.client("cloudformation")
         unchanged = set(declared) & set(stack.parameters if stack else ()) - set(requested)
         request = {**template, **self._options(stack.options if stack else template)}

@@ -2,16 +2,46 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from itertools import takewhile
+
+from botocore.exceptions import ClientError
+
 from etcd_resize_cli import files
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.reasons import Failure, last_failure
+from etcd_resize_cli.cloud.events import begins
+from etcd_resize_cli.cloud.reasons import Failure, last_failure, newest_first
 from etcd_resize_cli.diagnosis.advice import advice
 
 
 def explained(account: Account, stack: str) -> str:
     """Why the last failed operation failed, and what to do."""
     failed = last_failure(account.client("cloudformation"), stack)
-    return text(failed, files.error_messages()) or f"nothing has failed in the stack {stack}"
+    why = text(failed, files.error_messages()) or f"nothing has failed in the stack {stack}"
+    return "\n".join(filter(None, (why, left_bucket(account, stack))))
+
+
+def left_bucket(account: Account, stack: str) -> str:
+    """What to do with the bucket that the stack's last operation has left, if it has no snapshot; else empty.
+
+    The function has written into it by then, so a rollback that tried to delete it would fail.
+    """
+    with suppress(ClientError):
+        events = takewhile(
+            lambda event: not begins(event), newest_first(account.client("cloudformation"), stack)
+        )
+        for event in events:
+            if (event["ResourceType"], event["ResourceStatus"]) == ("AWS::S3::Bucket", "DELETE_SKIPPED"):
+                bucket = event["PhysicalResourceId"]
+                pages = account.client("s3").get_paginator("list_object_versions").paginate(Bucket=bucket)
+                if not any(
+                    "/snapshots/" in entry["Key"] for page in pages for entry in page.get("Versions", ())
+                ):
+                    return (
+                        f"The bucket {bucket} is left. It has no snapshot, and the next deploy creates another one."
+                        " To remove it, choose Empty and then Delete in the S3 console."
+                    )
+    return ""
 
 
 def text(failed: list[Failure], page: str) -> str:

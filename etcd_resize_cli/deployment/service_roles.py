@@ -180,13 +180,15 @@ def revision() -> int:
     return next(int(tag["Value"]) for tag in tags if tag["Key"] == f"{TAG}revision")
 
 
-def create(account: Account, words: Sequence[str], say: Callable[[str], None]) -> ServiceRole:
-    """Create the service role, or update it to this release. Parameters that ``words`` leave out keep their value."""
+def create(
+    account: Account, words: Sequence[str], say: Callable[[str], None], tags: Mapping[str, str] | None = None
+) -> ServiceRole:
+    """Create the service role, or update it to this release. Parameters and tags that are not named stay."""
     role, template = look_up(account), files.template(FILE)
     requested = parameters.read(
         words, {name: parameter_name["Type"] for name, parameter_name in template["Parameters"].items()}
     )
-    if role and not requested and role.revision >= revision():
+    if role and not (requested or tags) and role.revision >= revision():
         return role
     if role and role.revision > revision():
         raise Failed(f"the role {NAME} is newer than this release: install the newest etcd-resize")
@@ -205,7 +207,7 @@ def create(account: Account, words: Sequence[str], say: Callable[[str], None]) -
         }  # the functions of all clusters need it
         _deploy(here, stack, requested, template["Parameters"], json.dumps(body))
         requested = {}
-    _deploy(here, stack, requested, template["Parameters"])
+    _deploy(here, stack, requested, template["Parameters"], tags=tags)
     new_role = look_up(account)
     assert new_role  # noqa: S101 - its stack is complete
     return new_role
@@ -237,10 +239,12 @@ def _deploy(
     requested: Mapping[str, str],
     declared: Iterable[str],
     body: str = "",
+    *,
+    tags: Mapping[str, str] | None = None,
 ) -> None:
     client = account.client("cloudformation")
     unchanged = set(declared) & set(stack.parameters if stack else ()) - set(requested)
-    arguments = {
+    arguments: dict[str, Any] = {
         "TemplateBody": body or files.text(FILE),
         "Capabilities": ["CAPABILITY_NAMED_IAM"],
         "Parameters": [
@@ -248,6 +252,9 @@ def _deploy(
             *({"ParameterKey": name, "UsePreviousValue": True} for name in sorted(unchanged)),
         ],
     }
+    if tags:
+        before = {tag["Key"]: tag["Value"] for tag in (stack.options.get("Tags", ()) if stack else ())}
+        arguments["Tags"] = [{"Key": key, "Value": value} for key, value in {**before, **tags}.items()]
     if stack is None:  # nobody deletes by accident what all clusters need
         created = client.create_stack(StackName=STACK, EnableTerminationProtection=True, **arguments)
         _wait(account, "stack_create_complete", created["StackId"])

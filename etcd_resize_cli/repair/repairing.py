@@ -378,9 +378,11 @@ class StoredState:
         root = instance_description["RootDeviceName"]
         disks = {
             device["DeviceName"]: device["Ebs"]["VolumeId"]
-            for device in instance_description["BlockDeviceMappings"]
+            for device in instance_description.get("BlockDeviceMappings", ())
         }
-        (volume,) = ec2.describe_volumes(VolumeIds=[disks[root]])["Volumes"]
+        volume = {"Size": int(self._stack.parameters["VolumeSize"])}
+        if root in disks:  # a terminated instance has none
+            (volume,) = ec2.describe_volumes(VolumeIds=[disks[root]])["Volumes"]
         return rebuilding.Instance(
             image=instance_description["ImageId"],
             type=instance_description["InstanceType"],

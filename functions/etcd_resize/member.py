@@ -6,12 +6,13 @@ Instances get etcd's archive from the stack's bucket, so they need no internet s
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from dataclasses import replace
 
 from etcd_resize.aws.bucket import record_key
-from etcd_resize.cloudformation import response
-from etcd_resize.cloudformation.request import MemberProperties, Request, Settings
-from etcd_resize.errors import InvalidRequest, Missing, Refused
+from etcd_resize.cloudformation import response, user_data_parts
+from etcd_resize.cloudformation.request import MemberProperties, PartProperties, Request, Settings
+from etcd_resize.errors import BUG, LATER, Missing, Refused
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.releases import of_machine
 from etcd_resize.etcd.tuning import client_settings, log_settings
@@ -64,19 +65,43 @@ def _downloaded(services: Services, url: str, release: Release) -> bytes:
 def handle(services: Services, request: Request) -> Answer:
     """Create and Update answer with the properties of the instance. Delete notes that its member has left."""
     properties, previous = request.properties, request.previous_identity
+    if isinstance(properties, PartProperties):
+        return {"UserData": _part(services, properties)}
     if not isinstance(properties, MemberProperties):
         if previous and (record := services.state_store.member(previous)):
             services.state_store.record_member(previous, replace(record, state="left"))
         return {}
     record = services.state_store.member(properties.identity)
     if record and _is_answered_again(record, request):
-        return {"RootDevice": ROOT_DEVICE, **dict(record.answer)}  # release 0.2 did not answer it
+        return _fitted(request, {"RootDevice": ROOT_DEVICE, **dict(record.answer)})  # release 0.2 lacks it
     stack = Stack(services, properties.settings)
     state = stack.state
     stays = properties.identity in {previous, *(managed.identity for managed in state.members)}
     if request.action == "Update" and stays and not (record and record.answer):
         raise Missing(record_key(properties.identity))  # other UserData would restart its instance
-    return _create(stack, request, properties)
+    return _fitted(request, _create(stack, request, properties))
+
+
+def _room(request: Request, answered: Answer) -> int:
+    """Bytes that the answer has for UserData."""
+    return response.room(
+        request.physical_id, request.stack_id, request.logical_id, {**answered, "UserData": ""}
+    )
+
+
+def _fitted(request: Request, answered: Answer) -> Answer:
+    return {**answered, "UserData": user_data_parts.start(answered["UserData"], _room(request, answered))}
+
+
+def _part(services: Services, properties: PartProperties) -> str:
+    """More of the UserData in the member's record. If the member's answer was whole, the record is not needed."""
+    if user_data_parts.is_whole(properties.after):
+        return ""
+    record = services.state_store.member(properties.identity)
+    user_data = dict(record.answer).get("UserData", "") if record else ""
+    if not user_data.startswith(properties.after):
+        raise Missing(record_key(properties.identity))
+    return user_data_parts.part(user_data, properties.after, properties.number)
 
 
 def _is_answered_again(record: MemberRecord, request: Request) -> bool:
@@ -115,20 +140,24 @@ def _create(stack: Stack, request: Request, properties: MemberProperties) -> Ans
     answered = {
         "Name": identity.name,
         **dict(settings.instance),
+        "VolumeSize": str(max(settings.volume, stored.image_size)),
         "RootDevice": stored.root_device,
         "HttpTokens": userdata.http_tokens(settings.dialect),
-        "UserData": "",
     }
-    room = response.room(request.physical_id, request.stack_id, request.logical_id, answered)
-    answered["UserData"] = _user_data(services, settings, spec, room)
+    answered["UserData"] = _user_data(services, settings, spec, _room(request, answered))
     made_with = {
         **dict(settings.described),
         "EtcdVersion": spec.version or releases.DISTRIBUTION,
         "Release": PROGRAMS,
     }
     record = MemberRecord("added", request.request_id, tuple(answered.items()), tuple(made_with.items()))
-    services.state_store.record_member(identity, record)
-    return answered
+    if services.state_store.add_member(identity, record):
+        return answered
+    # Lambda runs the event twice. Both must answer the same, because the other parts are cut from the record
+    other = services.state_store.member(identity)
+    if other is None or other.request_id != request.request_id:
+        raise Refused(f"another event has written the record of {identity.name}", LATER)
+    return dict(other.answer)
 
 
 def spec_of(stack: Stack, identity: Identity, token: str, version: str) -> MemberSpec:
@@ -175,9 +204,12 @@ def _user_data(services: Services, settings: Settings, spec: MemberSpec, room: i
         return userdata.encode(settings.dialect, document, room)
     except userdata.TooLarge:
         url = services.snapshots.keep(spec.identity, document)
+    short = userdata.fetching(settings.dialect, url, document)
+    with suppress(userdata.TooLarge):
+        return userdata.encode(settings.dialect, short, room)
     try:
-        return userdata.encode(settings.dialect, userdata.fetching(settings.dialect, url, document), room)
+        return userdata.encode(settings.dialect, short, user_data_parts.capacity(room))
     except userdata.TooLarge as problem:
-        raise InvalidRequest(
-            f"the UserData of {spec.identity} is too large: {problem}. Choose a shorter ClusterName"
+        raise Refused(
+            f"AWS's link to the UserData of {spec.identity} is too long: {problem}", BUG
         ) from problem

@@ -16,7 +16,7 @@ import os
 import re
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeAlias
 from uuid import uuid4
@@ -95,8 +95,19 @@ def share_endpoint(request: Event) -> Answer:
         pursue(endpoints, lambda: plan_release(endpoints.all(), stack, needed=endpoints.are_needed()))
     else:
         tables = frozenset(table.strip() for table in properties["RouteTableIds"])
-        pursue(endpoints, lambda: plan_use(endpoints.all(), tables, stack))
+        pursue(endpoints, lambda: _tagged(plan_use(endpoints.all(), tables, stack), stack))
     return Answer("s3-endpoint")
+
+
+def _tagged(step: Step | None, stack: str) -> Step | None:
+    """A new endpoint also gets the tags of the stack, which a company's policy may demand."""
+    if not isinstance(step, vpc.Create):
+        return step
+    try:
+        return replace(step, tags={**Stacks().deployed(stack).tags, **step.tags})
+    except Refused as reason:  # a permissions boundary of your own may not allow it
+        logger.warning("the endpoint does not get the tags of the stack: %s", reason.whole)
+        return step
 
 
 def remember_defaults(request: Event) -> Answer:

@@ -20,16 +20,18 @@ import logging
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 
 from crhelper import CfnResource
 
 from etcd_resize import cluster, member, recovery, settings
+from etcd_resize.aws import heartbeat
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import CLUSTER, MEMBER, SETTINGS, Request, answerable, parse
 from etcd_resize.cluster import find_members
 from etcd_resize.errors import BUG, EtcdResizeError, InvalidRequest, Overtaken, Refused, Unfinished
-from etcd_resize.model.records import RECOVER, State
+from etcd_resize.model.records import RECOVER, State, stack_name
 from etcd_resize.services import Answer, Services, budget_of, real_services
 from etcd_resize.stack import Stack, rolls_back
 from etcd_resize.upkeep.renewal import renew
@@ -43,6 +45,11 @@ def dispatch(services: Services, request: Request, budget: float) -> Answer:
     Raises Refused, Retryable or InvalidRequest; the text is the reason for the stack's events. Raises Overtaken or
     Unfinished if nobody is to be answered. Without its stored state, no event changes a cluster.
     """
+    room = partial(response.room, request.physical_id, request.stack_id, request.logical_id)
+    return response.fitted(_handle(services, request, budget), room)
+
+
+def _handle(services: Services, request: Request, budget: float) -> Answer:
     if request.resource == SETTINGS:
         return _handle_settings(services, request, budget)
     if request.resource == MEMBER:
@@ -79,6 +86,8 @@ def _handle_settings(services: Services, request: Request, budget: float) -> Ans
     if request.action == "Create" and not services.state_store.state(request.prefix)[1]:
         with suppress(Overtaken):  # then another event has written one
             services.state_store.write_state(request.prefix, State(stack_id=request.stack_id), "")
+    if request.action == "Create":
+        heartbeat.send(stack_name(request.stack_id), services.clock.time())
     return answer
 
 

@@ -26,7 +26,7 @@ from etcd_resize.instance import user_document, userdata
 from etcd_resize.member import spec_of
 from etcd_resize.model.membership import ClusterView, Identity
 from etcd_resize.model.plan import Plan
-from etcd_resize.model.records import KeptSettings, LockRecord, Markers, State, child_of, stack_name
+from etcd_resize.model.records import Deployed, KeptSettings, LockRecord, Markers, State, child_of, stack_name
 from etcd_resize.model.specs import Archives, Image, MemberSpec
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.advertised import dns_names
@@ -43,6 +43,7 @@ from etcd_resize.planning.rules import (
     Change,
     Progress,
     forgotten,
+    larger_volume,
     plan_look,
     volume_obstacle,
 )
@@ -150,18 +151,20 @@ def attributes(chosen: Markers, settings: Settings) -> Answer:
 def _existing_markers(services: Services, request: Request) -> dict[int, str]:
     """The markers of the members' nested stacks, by number. Raises Refused if CloudFormation does not show them."""
     stacks = services.instances.stacks(str(dict(request.raw)["ServiceToken"]))
-    nested = {
-        int(number[1]): stack
+    nested = [
+        (int(number[1]), _deployed(services, stack))
         for stack in stacks
         if child_of(request.stack_id, stack) and (number := NESTED_MEMBER.search(stack_name(stack)))
+    ]
+    return {  # EC2 shows the instance of a deleted stack for another hour
+        number: stack.parameters.get(MARKER, "blue")
+        for number, stack in nested
+        if stack.status != "DELETE_COMPLETE"
     }
-    return {number: _marker(services, stack) for number, stack in nested.items()}
 
 
-def _marker(services: Services, stack: str) -> str:
-    return _patiently(services, lambda: services.stacks.deployed(stack), Refused).parameters.get(
-        MARKER, "blue"
-    )
+def _deployed(services: Services, stack: str) -> Deployed:
+    return _patiently(services, lambda: services.stacks.deployed(stack), Refused)
 
 
 PACKAGES = {
@@ -299,7 +302,7 @@ def _checked(stack: Stack, request: Request, now: KeptSettings, budget: float) -
     )
     _check_volume(settings, state, now)
     image = services.instances.image(settings.image_id)
-    now = replace(now, root_device=image.root_device, architecture=image.architecture)
+    now = replace(now, root_device=image.root_device, architecture=image.architecture, image_size=image.size)
     _check_restore(settings, state, dict(now.before).get("RestoreFrom"))
     if request.action == "Create" and not (dict(now.properties)["RestoreFrom"] or settings.endpoints):
         _check_forgotten(services, request.stack_id)
@@ -308,6 +311,7 @@ def _checked(stack: Stack, request: Request, now: KeptSettings, budget: float) -
     if settings.copy_bucket not in {"", before.get("SnapshotCopyBucket")}:
         _check_copies(stack, state)
     version, warnings = "", [stack.authority.warning() if stack.authority else ""]
+    warnings.append(str(larger_volume(settings.volume, image) or ""))
     if state.begins_anew:
         version = state.version
     elif state.members or settings.endpoints:

@@ -242,7 +242,7 @@ class World:
         return [text for record in self.records if (text := self._tell(record))]
 
     def _tell(self, record: Record) -> str:
-        if record["kind"] == "event":
+        if record["kind"] == "event" and not record["logical"].startswith("UserData"):
             number = re.match(rf"{self.stack}-Member(\d)-", record["stack"])
             kind = record["resource"].removeprefix("Custom::Etcd")
             return f"{record['request']} {kind}{number[1] if number else ''}" if kind in OF_CLUSTER else ""

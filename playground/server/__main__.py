@@ -38,6 +38,7 @@ from playground.server import ec2, hooks, parts, vpc
 from playground.server.calls import Recorded
 from playground.server.engine import Engine
 from playground.server.invocations import Invocations
+from playground.server.limits import Quotas
 from playground.server.resolver import Resolver
 
 Make = Callable[[Path, Launch], Bootable]
@@ -55,11 +56,13 @@ def main(directory: Path, network: str, kind: str, source: Path, named: Mapping[
     hooks.install_engine(Engine(journal))
     hooks.install_ec2(ec2.Ec2(machines, control), control)
     hooks.install_zones()
+    hooks.limit_lambda(control)
     hooks.install_images(control / "images.json")
     hooks.show_names_of_parameters()
     hooks.limit_zones(control / "zones")
     hooks.install_function_log(directory / "logs" / "function.log")
     hooks.place_functions(control / "cold")
+    hooks.accept_session_tokens()
     hooks.keep_log_groups_deleted()
     hooks.copy_between_accounts()
     hooks.name_errors()
@@ -74,7 +77,9 @@ def main(directory: Path, network: str, kind: str, source: Path, named: Mapping[
         os._exit(0)  # there is no state to save, and a normal exit waits for threads that wait for an answer
 
     calls = Journal(directory / "cloud/calls.jsonl")
-    served = Invocations(Recorded(Archives(app, named, control / "published"), calls), control)
+    served = Invocations(
+        Recorded(Archives(Quotas(app, control), named, control / "published"), calls), control
+    )
     asyncio.run(_serve(served, hosts, threading.Thread(target=end).start))
 
 

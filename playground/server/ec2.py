@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import ipaddress
 import math
+import re
 import time
 from collections.abc import Callable, Iterator
 from http import HTTPStatus
@@ -16,7 +17,8 @@ from typing import Any
 
 from playground.machines import images
 from playground.machines.machines import Launch, Machines
-from playground.server import parts, ways
+from playground.server import limits, parts, ways
+from playground.server.kinds import Failed
 from playground.server.stack import Record
 
 ec2 = parts.ec2
@@ -55,6 +57,10 @@ FILTERS = {*FIELDS, "image-id", "instance-state-name", "instance-type", "tag", "
 PROTECTIONS = ("DisableApiStop", "DisableApiTermination")
 LIFTED_SECONDS = 1.0
 """How long a protection remains effective after it is turned off. On AWS, this once took 25 seconds."""
+SHOWN_SECONDS = 3600.0
+"""How long EC2 shows a terminated instance."""
+OF_LIVING = re.compile(rb"<(privateIpAddress|ipAddress|subnetId|vpcId)></\1>")
+"""Fields that a terminated instance does not have."""
 
 
 class Ec2Error(Exception):
@@ -104,6 +110,10 @@ class Ec2:
                     self._end(identity)
             return answer
 
+        def describe(parameters: Parameters) -> Answer:
+            status, headers, body = _describe_instances(parameters, before["DescribeInstances"])
+            return status, headers, OF_LIVING.sub(b"", body)
+
         def delete_interface(parameters: Parameters) -> Answer:
             identity = _first(parameters, "NetworkInterfaceId")
             if identity in ec2._network_interfaces:
@@ -114,9 +124,7 @@ class Ec2:
             "TerminateInstances": _refusing(terminate),
             "StartInstances": _refusing(self._power(before["StartInstances"], on=True)),
             "RebootInstances": _refusing(self.reboot),
-            "DescribeInstances": _refusing(
-                lambda parameters: _describe_instances(parameters, before["DescribeInstances"])
-            ),
+            "DescribeInstances": _refusing(describe),
             "DescribeInstanceStatus": _refusing(self.describe_status),
             "StopInstances": _refusing(self._power(before["StopInstances"], on=False)),
             "ModifyInstanceAttribute": _refusing(self.modify_attribute),
@@ -126,8 +134,28 @@ class Ec2:
             "DeleteNetworkInterface": _refusing(delete_interface),
             "ModifyNetworkInterfaceAttribute": _refusing(modify_interface),
             "GetConsoleOutput": _refusing(self.console_output),
-            "DescribeImages": lambda parameters: _describe_images(parameters, before["DescribeImages"]),
+            "DescribeImages": lambda parameters: self._sized(
+                _describe_images(parameters, before["DescribeImages"])
+            ),
+            "DescribeInstanceTypes": _describe_types,
         }
+
+    def _sized(self, answer: Answer) -> Answer:
+        """An answer to DescribeImages, with the size of the root volume in each image that has no devices yet."""
+
+        def sized(match: re.Match[str]) -> str:
+            size = limits.image_size(self._control, match[1])
+            return (
+                f"{match[0]}<blockDeviceMapping><item><deviceName>{images.root_device(match[1])}</deviceName><ebs>"
+                f"<volumeSize>{size}</volumeSize></ebs></item></blockDeviceMapping>"
+            )
+
+        status, headers, body = answer
+        return (
+            status,
+            headers,
+            re.sub("<imageId>([^<]+)</imageId>(?=<imageOwnerId>)", sized, body.decode()).encode(),
+        )
 
     def _power(
         self, otherwise: Callable[[Parameters], Answer], *, on: bool
@@ -263,6 +291,7 @@ class Ec2:
     def create_instance(self, _logical: str, properties: Record, stack: str) -> tuple[str, Record]:
         """Launch an instance, and boot its machine."""
         interface = self._interface_for(properties)
+        self._refuse_launch(properties, interface["AvailabilityZone"])
         (instance,) = ec2._launch_instances_internal(
             image_id=properties.get("ImageId", ""),
             instance_type=properties.get("InstanceType", "m1.small"),
@@ -298,9 +327,39 @@ class Ec2:
                 ways=ways.of([interface["SubnetId"]], public=interface["_public"]),
             )
         )
+        if any(line and f"-{line}-" in f"{stack}-" for line in limits.lines(self._control, "launch-fails")):
+            self.delete_instance(identity, properties)
+            raise Failed(
+                f"Instance {identity} failed to stabilize. Current state: shutting-down."
+                " Reason: Client.InternalError: Client error on launch",
+                physical=identity,
+            )
         for attribute in PROTECTIONS:
             self._protect(instance, attribute, protected=_true(properties.get(attribute)))
         return identity, _instance_attributes(instance)
+
+    def _refuse_launch(self, properties: Record, zone: str) -> None:
+        """Raise Ec2Error if the zone, the quota or the image does not allow the instance."""
+        kind, image = properties.get("InstanceType", "m1.small"), properties.get("ImageId", "")
+        if f"{kind} {zone}" in limits.lines(self._control, "not-offered"):
+            raise Ec2Error(
+                "Unsupported",
+                f"Your requested instance type ({kind}) is not supported in your requested Availability Zone ({zone}).",
+            )
+        if limits.used() + limits.vcpus(kind) > (quota := limits.quota(self._control)):
+            raise Ec2Error(
+                "VcpuLimitExceeded",
+                f"You have requested more vCPU capacity than your current vCPU limit of {quota} allows for the"
+                " instance bucket that the specified instance type belongs to.",
+            )
+        least = limits.image_size(self._control, image)
+        for mapping in properties.get("BlockDeviceMappings") or []:
+            size = int(mapping["Ebs"].get("VolumeSize", least))
+            if mapping["DeviceName"] == images.root_device(image) and size < least:
+                raise Ec2Error(
+                    "InvalidBlockDeviceMapping",
+                    f"Volume of size {size}GB is smaller than snapshot 'snap-0{image[4:]}', expect size >= {least}GB",
+                )
 
     def update_instance(
         self, physical: str, old: Record, properties: Record, _stack: str, _logical: str
@@ -350,7 +409,13 @@ class Ec2:
     def _end(self, identity: str) -> None:
         """Stop the machine of a terminated instance, and free its network interface."""
         self._machines.stop(identity)
-        for name, interface in ec2._network_interfaces.items():
+        instance = ec2._instances[identity]
+        lost = ("PrivateIpAddress", "PrivateDnsName", "PublicIpAddress", "PublicDnsName", "SubnetId", "VpcId")
+        instance |= {**dict.fromkeys(lost, ""), "SecurityGroups": [], "BlockDeviceMappings": []}
+        instance["_terminated_at"] = (
+            time.time() + SHOWN_SECONDS - 60
+        )  # ministack forgets it a minute after this
+        for name, interface in list(ec2._network_interfaces.items()):
             if (interface["Attachment"] or {}).get("InstanceId") == identity:
                 interface["Attachment"] = None
                 interface["Status"] = "available"
@@ -362,6 +427,7 @@ class Ec2:
     def modify_attribute(self, parameters: Parameters) -> Answer:
         """ModifyInstanceAttribute for the protections and UserData. It refuses all other attributes."""
         instance = _instance(parameters)
+        _refuse_unless(instance["InstanceId"], "running", "stopped")
         answer: Answer = ec2._xml(200, "ModifyInstanceAttributeResponse", "<return>true</return>")
         if user_data := _first(parameters, "UserData.Value"):
             _refuse_unless(instance["InstanceId"], "stopped")
@@ -545,6 +611,19 @@ def _describe_images(parameters: Parameters, otherwise: Callable[[Parameters], A
     return answer
 
 
+def _describe_types(parameters: Parameters) -> Answer:
+    """DescribeInstanceTypes by name, with the vCPUs only."""
+    types = "".join(
+        f"<item><instanceType>{kind}</instanceType>"
+        f"<vCpuInfo><defaultVCpus>{limits.vcpus(kind)}</defaultVCpus></vCpuInfo></item>"
+        for kind in _list(parameters, "InstanceType")
+    )
+    answer: Answer = ec2._xml(
+        200, "DescribeInstanceTypesResponse", f"<instanceTypeSet>{types}</instanceTypeSet>"
+    )
+    return answer
+
+
 def _make_volumes(instance: Record, mappings: list[Record]) -> None:
     """Change the root volume if a mapping names the root device. Each other mapping creates a volume."""
     root = images.root_device(instance["ImageId"])
@@ -587,7 +666,7 @@ def _refusing(action: Callable[[Parameters], Answer]) -> Callable[[Parameters], 
 def _instance(parameters: Parameters) -> Record:
     identity = _first(parameters, "InstanceId")
     instance: Record | None = ec2._instances.get(identity)
-    if instance is None or instance["State"]["Name"] == "terminated":
+    if instance is None:
         raise Ec2Error("InvalidInstanceID.NotFound", f"The instance ID '{identity}' does not exist")
     return instance
 
@@ -596,7 +675,9 @@ def _refuse_unless(identity: str, *states: str) -> None:
     """Raise Ec2Error unless the instance is in one of these states."""
     state = _instance({"InstanceId": [identity]})["State"]["Name"]
     if state not in states:
-        raise Ec2Error("IncorrectInstanceState", f"The instance '{identity}' is {state}.")
+        raise Ec2Error(
+            "IncorrectInstanceState", f"The instance '{identity}' is not in a valid state for this operation."
+        )
 
 
 def _protections(instance: Record) -> set[str]:

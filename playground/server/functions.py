@@ -5,6 +5,8 @@ Environment variables tell the function's process, and ``playground/client/funct
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import ipaddress
 import os
 from functools import cache
@@ -14,6 +16,25 @@ from playground.server.stack import Record
 
 NOWHERE = "127.0.0.1:1"
 """Nothing listens at this address."""
+TOKEN = base64.b64encode(hashlib.shake_128(b"session").digest(3072)).decode()
+"""A session token of 4,096 characters, which gzip cannot shorten more than a real one."""
+USUAL_TOKEN = 1200
+"""Characters of the token that Lambda usually gives. Releases up to 0.5 cannot work with a much longer one."""
+
+
+def session_token(code: bytes, event: object = None) -> str:
+    """The session token for an event. Functions and templates of earlier releases get one of the usual length.
+
+    ``code``: the function's zip file, which has the names of its modules as plain text.
+    """
+    earlier = b"user_data_parts.py" not in code
+    if isinstance(event, dict) and event.get("ResourceType") == "Custom::EtcdMember":
+        earlier |= any(
+            stack.get("StackId") == event.get("StackId")
+            and "UserData1" not in stack["_template"]["Resources"]
+            for stack in list(parts.stacks._data.values())
+        )
+    return TOKEN[:USUAL_TOKEN] if earlier else TOKEN
 
 
 def variables(function: Record) -> dict[str, str]:

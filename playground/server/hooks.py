@@ -16,7 +16,7 @@ from typing import Any
 from urllib.parse import parse_qs
 
 from playground.machines import images
-from playground.server import functions, nat, parts, service_roles, vpc, zones
+from playground.server import functions, limits, nat, parts, service_roles, vpc, zones
 from playground.server.ec2 import REPLACING_PROPERTIES, Ec2, delete_group
 from playground.server.engine import Engine, with_revision
 from playground.server.stack import Record
@@ -313,7 +313,13 @@ def _allow_items_of_lists() -> None:
             }
             for name, parameter in declared.items()
         }
-        resolved: Record = resolve({**template, "Parameters": loosened}, *arguments)
+        try:
+            resolved: Record = resolve({**template, "Parameters": loosened}, *arguments)
+        except ValueError as error:
+            if missing := re.search("SSM parameter '([^']+)'.*does not exist", str(error)):
+                sentence = f"Unable to fetch parameters [{missing[1]}] from parameter store for this account."
+                raise ValueError(sentence) from error
+            raise
         for name, values in allowed.items():
             for entry in resolved[name]["Value"].split(","):
                 if entry.strip() not in values:
@@ -442,6 +448,21 @@ def limit_zones(file: Path) -> None:
     parts.templates._resolve_refs = resolve_zones  # it calls itself, by this name
 
 
+def limit_lambda(control: Path) -> None:
+    """Refuse a new function with a subnet in a zone for which the order `not-offered` names `lambda`."""
+    handler = parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
+    create = handler["create"]
+
+    def create_offered(logical: str, properties: Record, stack: str) -> Any:
+        for subnet in (properties.get("VpcConfig") or {}).get("SubnetIds", []):
+            zone = parts.ec2._subnets.get(subnet, {}).get("AvailabilityZone")
+            if f"lambda {zone}" in limits.lines(control, "not-offered"):
+                raise ValueError("The provided subnets contain availability zone Lambda doesn't support.")
+        return create(logical, properties, stack)
+
+    handler["create"] = create_offered
+
+
 def install_name_server(program: Path, asking: list[str]) -> None:
     """Make functions in the VPC use its name server.
 
@@ -551,6 +572,8 @@ def place_functions(cold: Path) -> None:
     def spawn_placed(process: Any) -> None:
         config, process.environment = process.config, functions.variables(process.config)
         own = config.get("Environment", {}).get("Variables", {})
+        process.token = getattr(process, "token", None) or functions.session_token(process.code_zip)
+        own = {**own, "SESSION_TOKEN": process.token}
         process.config = {**config, "Environment": {"Variables": {**own, **process.environment}}}
         try:
             spawn(process)
@@ -559,7 +582,9 @@ def place_functions(cold: Path) -> None:
 
     def invoke_placed(process: Any, *event: Any, **context: Any) -> Any:
         is_cold = cold.exists() and process.func_name in cold.read_text(encoding="utf-8").split()
-        if is_cold or getattr(process, "environment", None) != functions.variables(process.config):
+        placed = (getattr(process, "environment", None), getattr(process, "token", None))
+        process.token = functions.session_token(process.code_zip, event[0])
+        if is_cold or placed != (functions.variables(process.config), process.token):
             process.kill()
         return invoke(process, *event, **context)
 
@@ -580,6 +605,17 @@ def name_errors() -> None:
         return result
 
     parts.lambda_svc._execute_function_warm = execute_naming
+
+
+def accept_session_tokens() -> None:
+    """Let S3 accept a presigned URL with the session token of a function. ministack gives functions none."""
+    validate = parts.iam_evaluator._validate_session_token
+    given = (functions.TOKEN, functions.TOKEN[: functions.USUAL_TOKEN])
+
+    def validate_given(expected: str | None, supplied: object) -> Any:
+        return None if supplied in given else validate(expected, supplied)
+
+    parts.iam_evaluator._validate_session_token = validate_given
 
 
 def copy_between_accounts() -> None:

@@ -16,7 +16,10 @@ Orders change what happens around a stack, but never a decision of the tested co
 These are for the whole account:
 
     zones             the number of availability zones, instead of three
-    not-offered       in each line an instance type, and the name of a zone that does not offer it
+    not-offered       in each line an instance type or `lambda`, and the name of a zone that does not offer it
+    vcpus             the quota of vCPUs in each region, instead of 1000
+    launch-fails      in each line a nested stack, like `Member2`, whose new instance ends while it starts
+    image-sizes       in each line an image, and the GiB that its volume needs, instead of 8
     throttle          in each line a function: its next invocation is answered with 429, and does not run. Then the line
                       is deleted
     unanswered        the same, but the function runs, and the connection ends without an answer

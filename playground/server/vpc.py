@@ -10,7 +10,7 @@ from collections.abc import Callable
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from playground.server import parts
+from playground.server import limits, parts
 
 ec2 = parts.ec2
 Parameters = dict[str, list[str]]
@@ -86,8 +86,7 @@ def actions(
         """Every zone offers every instance type, except for the lines of the order `not-offered`."""
         kind = parameters.get("LocationType", ["region"])[0]
         filters = ec2._parse_filters(parameters)
-        order = control / "not-offered"
-        lacking = order.read_text(encoding="utf-8").splitlines() if order.exists() else []
+        lacking = limits.lines(control, "not-offered")
         region = parts.get_region()
         offering_items = ""
         for zone in (f"{region}{letter}" for letter in sorted(ZONES)):

@@ -192,9 +192,11 @@ def look_up(name: str, kind: str) -> tuple[list[tuple[int, str]], bool] | None:
     None if no zone contains the name. A private zone only works in a VPC that has both DNS attributes enabled
     (https://docs.aws.amazon.com/Route53/latest/DeveloperGuide/hosted-zone-private-considerations.html).
     """
-    zones = [records for apex, records in _zones() if f".{name}".endswith(f".{apex}")]
-    if not zones:
+    matching = [(apex, records) for apex, records in _zones() if f".{name}".endswith(f".{apex}")]
+    if not matching:
         return None
+    longest = max(len(apex) for apex, _ in matching)  # only the most specific zone answers
+    zones = [records for apex, records in matching if len(apex) == longest]
     named = [record for records in zones for record in records if record["Name"] == name]
     answers = [
         (int(record["TTL"]), value)

@@ -60,6 +60,10 @@ class Facts:
     """For each member, whether its instance has termination protection."""
     public: list[str] = field(default_factory=list)
     """For each member, the public address of its instance, or an empty string."""
+    terminated: list[str] = field(default_factory=list)
+    """For each instance that has left, its state, and EC2's answer to a change of its protection."""
+    limits: tuple[int, int] | None = None
+    """The account's quota of vCPUs, and the GiB that the default image needs."""
     clock: float | None = None
     """How many seconds the clock of a member was wrong at most."""
     snapshot: str | None = None
@@ -218,6 +222,24 @@ def _protected(facts: Facts) -> Seen | None:
     )
 
 
+def _terminated(facts: Facts) -> Seen | None:
+    seen_once = sorted(set(facts.terminated))
+    return (seen_once == ["terminated, IncorrectInstanceState"], "; ".join(seen_once)) if seen_once else None
+
+
+def _limits(facts: Facts) -> Seen | None:
+    if facts.limits is None:
+        return None
+    vcpus, gib = facts.limits
+    return (vcpus > 0 and 0 < gib <= VOLUME_GIB, f"{vcpus} vCPUs; the image needs {gib} GiB")
+
+
+def _answers_fit(facts: Facts) -> Seen | None:
+    answers = [event for event in facts.events if event.kind.startswith("Custom::Etcd")]
+    long = {event.logical for event in answers if "too long" in event.reason}
+    return (not long, ", ".join(sorted(long)) or "none was too long") if answers else None
+
+
 def _writes(facts: Facts) -> Seen | None:
     if facts.count is None:
         return None
@@ -280,6 +302,9 @@ ASSUMPTIONS: Assumptions = {
     "An output shows the real value from an answer with `NoEcho`": _noecho,
     "CloudFormation deletes several nested stacks at the same time": _at_once,
     "In a replacement, the old instance is deleted before its network interface": _instance_first,
+    "EC2 still shows a terminated instance, and refuses to change its protection": _terminated,
+    "Each answer of a function fits, with this account's session tokens": _answers_fit,
+    "AWS tells the quota of vCPUs, and the default image fits the default volume": _limits,
     "`HealthSilentAlarm` does not ring while the stack is created": _silent,
     "CloudFormation refuses another type for a resource before it changes anything": _types,
     "The interfaces of functions hold up a deletion for 45 minutes at most": _interfaces,

@@ -26,11 +26,13 @@ from botocore.exceptions import ClientError
 from etcd_resize.aws.apis import Function
 from etcd_resize.aws.bucket import region_of
 from etcd_resize.aws.copy_bucket import CopyBucket
+from etcd_resize.aws.ec2 import Instances
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.model.membership import host_of
 from etcd_resize.services import Members
+from etcd_resize_cli import files
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.deployment import service_roles
+from etcd_resize_cli.deployment import preflight, service_roles
 from playground.client.account import FUNCTION_SECONDS, PlaygroundError, Stacks, as_parameters
 from playground.host import tools
 from playground.host.threads import StoppableThread
@@ -116,6 +118,7 @@ class Trial(Stacks):
         with self._part("the service role"):
             self._made_role = service_roles.look_up(self._own) is None
             role = service_roles.create(self._own, [], self._tell)
+        self._look_at_limits()
         self._begin_late()
         with self._part("a cluster of one"):
             network = self._found_network()
@@ -134,6 +137,7 @@ class Trial(Stacks):
             self._look_at_instances()
             with self._part("3 members to 1"):
                 self._deploy(ClusterSize="1")
+            self._look_at_terminated()
             with self._part("replace the member"):
                 self._deploy(Members="green")
             with self._part("a snapshot"):
@@ -330,6 +334,30 @@ class Trial(Stacks):
             attached = [{"Name": "attachment.instance-id", "Values": [instance]}]
             volumes = ec2.describe_volumes(Filters=attached)["Volumes"]
             self.facts.volumes += [(volume["Size"], volume["Encrypted"]) for volume in volumes]
+
+    def _look_at_terminated(self) -> None:
+        ec2 = self.client("ec2")
+        for event in self._events(NAME):
+            if (event.kind, event.status) == (INSTANCE, "DELETE_COMPLETE"):
+                seen = []
+                try:
+                    (shown,) = ec2.describe_instances(InstanceIds=[event.physical])["Reservations"][0][
+                        "Instances"
+                    ]
+                    seen.append(shown["State"]["Name"])
+                    ec2.modify_instance_attribute(InstanceId=event.physical, DisableApiStop={"Value": False})
+                except ClientError as error:
+                    seen.append(error.response["Error"]["Code"])
+                self.facts.terminated.append(", ".join(seen))
+
+    def _look_at_limits(self) -> None:
+        with suppress(ClientError):  # then the page says that this was not seen
+            quota = self.client("service-quotas").get_service_quota(
+                ServiceCode="ec2", QuotaCode=preflight.QUOTA
+            )
+            default = files.template()["Parameters"]["ImageId"]["Default"]
+            image = self.client("ssm").get_parameter(Name=default)["Parameter"]["Value"]
+            self.facts.limits = int(quota["Quota"]["Value"]), Instances().image(image).size
 
     def _look_at_alarm(self, name: str) -> None:
         history = self.client("cloudwatch").describe_alarm_history(

@@ -4,9 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_resize_cli.deployment import service_roles
+from etcd_resize_cli.deployment import preflight, service_roles
 
 
 @pytest.fixture(autouse=True)
 def _without_a_service_role(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service_roles, "look_up", lambda _: None)
+
+
+@pytest.fixture(autouse=True)
+def _without_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """tests/stack/test_preflight.py has accounts with limits."""
+    monkeypatch.setattr(preflight, "_found", lambda *_: [])

@@ -92,3 +92,24 @@ def test_ended_credentials_and_a_lacking_service_role_have_advice() -> None:
         "The service role lacks a permission. Run etcd-resize role, and"
     )
     assert advice(lacking, PAGE).command == "etcd-resize role"
+
+
+@pytest.mark.parametrize(
+    ("message", "expected"),
+    [
+        ("Volume of size 20GB is smaller than snapshot 'snap-0123', expect size >= 30GB", "VolumeSize"),
+        ("Current state: shutting-down. Reason: Client.InternalError: Client error on launch", "KMS key"),
+        ("Unable to fetch parameters [/my/image] from parameter store for this account.", "ImageId"),
+        ("Function not found: arn:aws:lambda:us-east-1:0:function:etcd-etcd-resize", "repair"),
+        ("Stack:arn:etcd-Watch-1A2B3C/0 is in DELETE_COMPLETE state and can not be updated.", "repair"),
+        (
+            "Error occurred while GetObject. S3 Error Code: NoSuchKey. S3 Error Message: The specified",
+            "repair",
+        ),
+        ("Stack:arn:etcd/0 is in ROLLBACK_COMPLETE state and can not be updated.", "etcd-resize why"),
+        ("Your request is being validated (Error Code: PendingVerification)", "e-mail"),
+        ("assumed-role/etcd-resize/A may not with an explicit deny in a service control policy", "--tag"),
+    ],
+)
+def test_what_a_new_or_tidied_account_says_has_advice(message: str, expected: str) -> None:
+    assert expected in advice(message, PAGE).remedy

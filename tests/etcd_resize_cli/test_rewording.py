@@ -47,7 +47,7 @@ def reworded(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
             reword(file)
     environment = {**os.environ, "PYTHONPATH": str(folder)}
     program = [sys.executable, "-m", "tests.support.troubles"]
-    return dict(json.loads(subprocess.check_output(program, cwd=ROOT, env=environment)))
+    return dict(json.loads(subprocess.check_output(program, cwd=ROOT, env=environment).splitlines()[-1]))
 
 
 def decisions(report: dict[str, Any]) -> object:

@@ -50,3 +50,10 @@ def test_the_nat_gateway_can_be_left_out(cloud: Cloud) -> None:
     assert {"Private1", "S3Endpoint"} <= set(resources)
     assert {"Nat", "NatAddress", "WayOut"} & set(resources) == set()
     assert cloud.delete("apart") == "DELETE_COMPLETE"
+
+
+def test_the_zones_can_be_named(cloud: Cloud) -> None:
+    named = "us-east-1c,us-east-1a,us-east-1c"
+    assert cloud.create("chosen", TEMPLATE, Zones=named, NatGateway="off") == "CREATE_COMPLETE"
+    assert zones(cloud, "chosen") == [*"cac"]
+    assert cloud.delete("chosen") == "DELETE_COMPLETE"

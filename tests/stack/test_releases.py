@@ -132,7 +132,8 @@ def test_a_cluster_its_settings_its_snapshots_and_another_stack_s_member_stay(
         )  # 0.2.0 does not replace dead members
         world.resize(2, **healed)  # by the template and the function of the old release
         machines, members = {**world.frozen(), **more.frozen()}, world.identities()
-        file = dict.fromkeys(healed, "blue")  # has the value from before
+        # it has the value from before. Since 0.5, healing leaves Replace1 alone, so there that would be a request
+        file = dict.fromkeys(healed, "blue") if release.number < "0.5" else {}
         updated = playground.deploy(older, {"ClusterSize": "2", **file})
         assert updated.ok, updated.reason
         assert ({**world.frozen(), **more.frozen()}, world.identities()) == (machines, members)

@@ -79,10 +79,17 @@ def grow(world: World, desk: Desk, version: str, first: dict[str, tuple[str, str
 
 def assert_the_machines_booted_from_what_was_answered(world: World) -> None:
     """Each machine has exactly the UserData of the function's answer, and became a member in time."""
-    answered = {
-        record["data"]["Name"]: base64.b64decode(record["data"]["UserData"])
+    data = {
+        (record["stack"], record["logical"]): record["data"]
         for record in world.records
         if record["kind"] == "answer" and record["resource"] == "Custom::EtcdMember"
+    }
+    answered = {
+        answer["Name"]: base64.b64decode(
+            "".join(data[stack, part]["UserData"] for part in ("Member", "UserData1", "UserData2"))
+        )
+        for (stack, logical), answer in data.items()
+        if logical == "Member"
     }
     started = {record["name"]: record["at"] for record in world.records if record.get("what") == "start"}
     member = {record["name"]: record["at"] for record in world.records if record.get("what") == "protect"}

@@ -27,6 +27,7 @@ class FakeInstances:
     """The IDs of the nested stacks that have created the instances."""
     root_devices: dict[str, str] = field(default_factory=dict)
     """The names of root devices, by image, if they are not ``/dev/xvda``."""
+    image_size: int = 8
     owner: str = ""
     """The account that owns the images."""
     stopped: set[str] = field(default_factory=set)
@@ -42,7 +43,7 @@ class FakeInstances:
 
     def image(self, image: str) -> Image:
         self.check()
-        return Image(self.root_devices.get(image, "/dev/xvda"), "arm64", self.owner)
+        return Image(self.root_devices.get(image, "/dev/xvda"), "arm64", self.owner, self.image_size)
 
     def confirm(self, listed: DesiredMember, stack_id: str) -> None:
         self.check()

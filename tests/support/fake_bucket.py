@@ -45,6 +45,7 @@ class FakeBucket:
     looked: dict[str, Outages] = field(default_factory=dict)
     """The outages that were read last. They are only replaced if nobody has changed them since."""
     refreshes: dict[str, Refresh] = field(default_factory=dict)
+    members_read: dict[str, MemberRecord | None] = field(default_factory=dict)
     refreshes_read: dict[str, Refresh] = field(default_factory=dict)
     documents: dict[str, bytes] = field(default_factory=dict)
     """UserData that was too large for an answer, by its signed URL."""
@@ -134,7 +135,14 @@ class FakeBucket:
 
     def member(self, identity: Identity) -> MemberRecord | None:
         self._answer()
-        return self.members.get(str(identity))
+        self.members_read[str(identity)] = self.members.get(str(identity))
+        return self.members_read[str(identity)]
+
+    def add_member(self, identity: Identity, record: MemberRecord) -> bool:
+        unchanged = self.members.get(str(identity)) == self.members_read.get(str(identity))
+        if unchanged:
+            self.record_member(identity, record)
+        return unchanged
 
     def record_member(self, identity: Identity, record: MemberRecord) -> None:
         self._answer()

@@ -10,6 +10,7 @@ import pytest
 from etcd_resize.cloudformation import response
 from etcd_resize.model.membership import ClusterView, Health, Member
 from scripts.interface import files
+from tests.support import events
 from tests.support.fake_stack import FakeStack
 
 
@@ -77,3 +78,31 @@ def test_each_attribute_that_a_page_has_promised_is_answered(release: files.File
     answered = {f"{resource}.{name}" for resource, answer in answers.items() for name in answer}
     assert len(attributes(release)) > 10
     assert attributes(release) <= answered
+
+
+def test_the_answer_fits_with_seven_outdated_members_of_the_longest_names() -> None:
+    world = FakeStack(settings={"ClusterSize": "7", "Domain": f"{'d' * 60}.{'e' * 39}"})
+    members = [world.launch(f"{'m' * 61}-{number}") for number in range(1, 8)]
+    world.reach_list(members)
+    world.settings |= {"VolumeSize": "40", "InstanceType": "t4g.large", "MaxRequestBytes": "2000000"}
+    world.settings |= {"ImageId": "ami-0fedcba9876543210", "Prometheus": "on"}
+    world.set()
+    answered = world.send(members, "again")
+    assert response.room("etcd/cluster", events.STACK, "Cluster", answered) >= 0
+    assert answered["Outdated"].startswith(f"{'m' * 61}-1 (ImageId")
+    assert answered["Outdated"].endswith("...")
+    assert [answered[name].count("m" * 61) for name in ("Endpoints", "InitialCluster", "MemberList")] == [
+        7
+    ] * 3
+
+
+def test_a_reason_in_another_script_fits(monkeypatch: pytest.MonkeyPatch) -> None:
+    bodies: list[bytes] = []
+
+    def put(_url: str, body: bytes, _timeout: float) -> int:
+        bodies.append(body)
+        return 200
+
+    monkeypatch.setattr(response, "_put", put)
+    assert response.send("https://answers.invalid/", {"Reason": "\U0001f600" * 480}, lambda: 60.0)
+    assert 3000 < len(bodies[0]) <= response.ANSWER_LIMIT

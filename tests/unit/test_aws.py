@@ -377,14 +377,30 @@ def test_an_instance_is_protected_from_being_stopped_and_terminated(
 def test_terminated_instance_without_tags_needs_no_release(instances: Instances, ec2: Stubber) -> None:
     """The function's permissions depend on tags. So EC2 may refuse before it looks whether the instance exists."""
     request = {"Filters": [{"Name": "instance-id", "Values": [ENTRY.instance]}]}
-    for _ in range(2):
-        ec2.add_client_error("modify_instance_attribute", "UnauthorizedOperation")
-        ec2.add_response("describe_instances", {"Reservations": []}, request)
+    ec2.add_client_error("modify_instance_attribute", "UnauthorizedOperation")
+    ec2.add_response("describe_instances", {"Reservations": []}, request)
     instances.unprotect(ENTRY.instance)
     ec2.add_client_error("modify_instance_attribute", "UnauthorizedOperation")
-    ec2.add_response("describe_instances", {"Reservations": [{"Instances": []}]}, request)
+    ec2.add_response("describe_instances", described("10.0.0.5", None), request)
     with pytest.raises(Refused, match="cannot turn off the termination protection of"):
         instances.unprotect(ENTRY.instance)
+
+
+@pytest.mark.parametrize("state", ["shutting-down", "terminated"])
+def test_instance_that_ec2_still_shows_as_terminated_has_no_protection(
+    instances: Instances, ec2: Stubber, state: str
+) -> None:
+    shown = {"Reservations": [{"Instances": [{"State": {"Name": state}}]}]}
+    for change in (instances.unprotect, instances.protect):
+        ec2.add_client_error("modify_instance_attribute", "IncorrectInstanceState")
+        ec2.add_response("describe_instances", shown)
+        change(ENTRY.instance)
+    ec2.add_response("describe_instance_attribute", {"DisableApiStop": {"Value": True}})
+    ec2.add_response("describe_instances", shown)
+    assert not instances.is_protected(ENTRY.instance)
+    ec2.add_response("describe_instances", shown)
+    with pytest.raises(Refused, match="which is terminated"):
+        instances.confirm(ENTRY, STACK)
 
 
 def test_it_is_protected_as_long_as_ec2_shows_either(instances: Instances, ec2: Stubber) -> None:
@@ -395,6 +411,8 @@ def test_it_is_protected_as_long_as_ec2_shows_either(instances: Instances, ec2: 
             request = {"InstanceId": ENTRY.instance, "Attribute": "disableApiTermination"}
             response = {"DisableApiTermination": {"Value": termination}}
             ec2.add_response("describe_instance_attribute", response, request)
+        if stop or termination:
+            ec2.add_response("describe_instances", described("10.0.0.5", None))
 
     for stop, termination in ((True, True), (False, True), (False, False)):
         shows(stop, termination)

@@ -150,6 +150,14 @@ def test_first_update_replaces_no_member_whatever_the_parameters_say(parameter: 
     assert current(world)[:3] == ["blue", "green", "blue"]
 
 
+def test_deleted_stack_of_an_instance_that_ec2_still_shows_has_no_marker() -> None:
+    world = FakeStack()
+    world.grown(1)
+    older(world, {1: "blue", 2: "green"})
+    world.stacks.nested[events.nested(2)] = Deployed("DELETE_COMPLETE", parameters={"Colour": "green"})
+    assert current(world)[:2] == ["blue", "blue"]
+
+
 def test_markers_that_the_bucket_has_lost_are_found_again_and_a_request_still_counts() -> None:
     """``etcd-resize repair`` writes the settings again, but does not know the markers."""
     world = FakeStack()

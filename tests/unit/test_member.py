@@ -142,3 +142,11 @@ def test_without_the_settings_of_its_stack_it_is_refused() -> None:
     world.bucket.kept_settings.clear()
     with pytest.raises(Refused, match=f"the bucket has no {events.PREFIX}/settings.json"):
         world.member(IDENTITY)
+
+
+def test_image_that_needs_a_larger_volume_gets_it_with_a_warning() -> None:
+    world = FakeStack()
+    world.grown(1)
+    world.instances.image_size = 30
+    assert "set VolumeSize=30" in world.set(ImageId="ami-0fedcba9876543210")["Warnings"]
+    assert world.member(world.identity("etcd-2"))["VolumeSize"] == "30"

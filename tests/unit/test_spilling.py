@@ -8,20 +8,19 @@ import hashlib
 import json
 import re
 from collections.abc import Callable
+from urllib.parse import quote
 
 import pytest
 
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import MEMBER
-from etcd_resize.errors import REASON_LIMIT, InvalidRequest, Refused
+from etcd_resize.errors import Missing, Refused
 from etcd_resize.instance import userdata
 from etcd_resize.model.membership import Identity
 from tests.support.events import STACK, event, member_properties
 from tests.support.fake_stack import FakeStack
 
 NEWCOMER = Identity("etcd", "etcd-9", "10.0.0.9")
-PRESIGNED = 1800
-"""The longest presigned URL that must fit, in bytes. A long session token has 1,200 characters."""
 
 
 def padding(size: int) -> str:
@@ -98,15 +97,66 @@ def test_the_short_document_names_the_url_and_the_checksum(dialect: str) -> None
     assert hashlib.sha256(spilled).hexdigest() in short
 
 
+LONGEST_STACK = f"arn:aws-us-gov:cloudformation:us-gov-east-1:{'1' * 12}:stack/{'s' * 128}/{'0' * 36}"
+
+
+def long_url(token: int) -> str:
+    """A presigned URL with the longest names, and a session token of so many characters."""
+    session = quote(base64.b64encode(hashlib.shake_128(b"token").digest(token * 3 // 4)), safe="")
+    place = f"{padding(63)}.s3.us-gov-east-1.amazonaws.com/{padding(200)[63:]}"
+    return f"https://{place}?X-Amz-Security-Token={session}&{padding(600)[270:]}"
+
+
+def answers(world: FakeStack, identity: Identity, action: str = "Create") -> list[str]:
+    """The UserData in the answers to the resources of member.yaml. Each answer must fit."""
+
+    def answered(properties: dict[str, str]) -> str:
+        sent = event(action, MEMBER, properties, physical_id=None if action == "Create" else str(identity))
+        data = world.handle({**sent, "StackId": LONGEST_STACK})
+        physical_id = "part-1" if "Part" in properties else str(identity)
+        assert response.room(physical_id, LONGEST_STACK, "UserData1", data) >= -40  # of 64 spare bytes
+        return data["UserData"]
+
+    start = answered(member_properties(identity))
+    return [start, *(answered({"Member": str(identity), "After": start, "Part": part}) for part in "12")]
+
+
 @DIALECTS
-def test_the_short_document_fits_with_the_longest_names_and_url_there_are(
-    dialect: str, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("token", [1200, 2000, 4096])
+def test_each_answer_fits_with_the_longest_names_and_a_token_of_4_kb(
+    dialect: str, token: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = with_base(dialect, BASES[dialect](8192))
-    token = base64.b64encode(b"".join(hashlib.sha512(bytes([n])).digest() for n in range(25))).decode()
-    monkeypatch.setattr(world.bucket, "keep", lambda *_: f"https://bucket/x?{token[:PRESIGNED]}")
+    monkeypatch.setattr(world.bucket, "keep", lambda *_: long_url(token))
     longest = Identity("etcd", "m" * 63, "255.255.255.255")
-    assert token[:PRESIGNED] in document(world.member(longest)).decode()
+    parts = answers(world, longest)
+    assert long_url(token) in document({"UserData": "".join(parts)}).decode()
+    assert answers(world, longest, "Update") == parts
+    if parts[1]:
+        with pytest.raises(ValueError, match="base64"):
+            base64.b64decode(parts[0])
+
+
+def test_two_runs_of_one_event_answer_the_same_url(monkeypatch: pytest.MonkeyPatch) -> None:
+    """CloudFormation takes either answer, and the other parts must fit it."""
+    world, inner = with_base("cloud-init", BASES["cloud-init"](8192)), list[dict[str, str]]()
+    sent = event("Create", MEMBER, member_properties(NEWCOMER))
+
+    def keep_while_another_runs(*_: object) -> str:
+        monkeypatch.setattr(world.bucket, "keep", lambda *_: long_url(4096))
+        inner.append(world.handle(sent))
+        return long_url(4000)
+
+    monkeypatch.setattr(world.bucket, "keep", keep_while_another_runs)
+    assert [world.handle(sent)] == inner
+
+
+def test_user_data_that_fits_needs_no_record_for_its_other_parts() -> None:
+    """So the first update of an older stack changes no instance."""
+    properties = {"Member": str(NEWCOMER), "After": "d2hvbGU=", "Part": "1"}
+    assert FakeStack().handle(event("Create", MEMBER, properties)) == {"UserData": ""}
+    with pytest.raises(Missing):
+        FakeStack().handle(event("Create", MEMBER, {**properties, "After": "d2hvb"}))
 
 
 @DIALECTS
@@ -136,11 +186,7 @@ def test_a_bucket_that_refuses_is_a_sentence(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_user_data_too_large_for_bucket_link_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     world = with_base("cloud-init", BASES["cloud-init"](8192))
-    monkeypatch.setattr("etcd_resize.cloudformation.response.ANSWER_LIMIT", 1600)
-    with pytest.raises(
-        InvalidRequest, match=r"the UserData of etcd/etcd-9@10\.0\.0\.9 is too large"
-    ) as refused:
+    monkeypatch.setattr(world.bucket, "keep", lambda *_: long_url(10_000))
+    with pytest.raises(Refused, match=r"link to the UserData of etcd/etcd-9@10\.0\.0\.9 is too long"):
         world.member(NEWCOMER)
-    assert str(refused.value).endswith("Choose a shorter ClusterName")
-    assert len(str(refused.value)) <= REASON_LIMIT
     assert world.bucket.members == {}

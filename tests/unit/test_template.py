@@ -129,7 +129,13 @@ def test_the_list_is_made_true_after_all_instances_and_before_any_is_deleted_and
 
 def test_an_instance_is_deleted_before_its_address() -> None:
     interfaces = {"NetworkInterface", "GreenInterface"}
-    assert depends_on(MEMBER_TEMPLATE, "Instance") == {"Member", "PublicAddress", *interfaces}
+    assert depends_on(MEMBER_TEMPLATE, "Instance") == {
+        "Member",
+        "UserData1",
+        "UserData2",
+        "PublicAddress",
+        *interfaces,
+    }
     assert depends_on(MEMBER_TEMPLATE, "Member") == {"PublicAddress", *interfaces}, "set before the launch"
 
 
@@ -163,7 +169,8 @@ def test_nothing_of_the_instance_comes_from_a_parameter_that_a_resize_could_chan
     machine = MEMBER_TEMPLATE["Resources"]["Instance"]["Properties"]
     assert machine["ImageId"] == {"Fn::GetAtt": "Member.ImageId"}
     assert machine["InstanceType"] == {"Fn::GetAtt": "Member.InstanceType"}
-    assert machine["UserData"] == {"Fn::GetAtt": "Member.UserData"}
+    parts = [{"Fn::GetAtt": f"{name}.UserData"} for name in ("Member", "UserData1", "UserData2")]
+    assert machine["UserData"] == {"Fn::Join": ["", parts]}
     parameters = set(MEMBER_TEMPLATE["Parameters"])
     used = {name: parameters.intersection(references(value, parameters)) for name, value in machine.items()}
     # CloudFormation changes both without an interruption
@@ -446,9 +453,9 @@ def test_a_nested_stack_is_given_only_parameters_it_has_and_all_it_needs() -> No
 def test_the_custom_resources_have_exactly_the_properties_that_are_validated() -> None:
     for template, kinds in ((MEMBER_TEMPLATE, [MEMBER]), (TEMPLATE, [SETTINGS, CLUSTER])):
         for kind in kinds:
-            (resource,) = [
+            resource = next(
                 resource for resource in template["Resources"].values() if resource["Type"] == kind
-            ]
+            )
             with pytest.raises(InvalidRequest) as caught:
                 parse(event("Create", kind, dict.fromkeys(resource["Properties"], "\0")))
             assert "missing" not in str(caught.value)

@@ -112,11 +112,15 @@ class Stacks:
         """The stack of that name or ID."""
         with calling(f"look up the stack {name}"):
             response = self._cloudformation.describe_stacks(StackName=name)["Stacks"][0]
+        tags = {
+            tag["Key"]: tag["Value"] for tag in response.get("Tags", []) if not tag["Key"].startswith("aws:")
+        }
         return Deployed(
             response["StackStatus"],
             response.get("RoleARN", ""),
             response.get("ParentId", ""),
             parameters_of(response),
+            tags,
         )
 
     def resources(self, name: str) -> dict[str, str]:

@@ -243,8 +243,12 @@ class StateStore(Objects):
         return restored(MemberRecord, {**stored, "answer": list(dict(stored["answer"]).items())})
 
     def record_member(self, identity: Identity, record: MemberRecord) -> None:
-        """Replace the member's record. The answer is an object, as release 0.2 has it."""
-        self._put(record_key(identity), _json({**asdict(record), "answer": dict(record.answer)}))
+        """Replace the member's record."""
+        self._put(record_key(identity), _record_json(record))
+
+    def add_member(self, identity: Identity, record: MemberRecord) -> bool:
+        """The same, but False, and nothing is written, if somebody else has written one since ``member`` read it."""
+        return self._replace(record_key(identity), _record_json(record))
 
     def earlier(self, cluster: str) -> tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]] | None:
         """What release 0.2 wrote of the cluster, and of each member by ``name@address``; None if it wrote nothing."""
@@ -267,6 +271,11 @@ class StateStore(Objects):
 def record_key(identity: Identity) -> str:
     """The object with the record of a member."""
     return f"{identity.cluster}/members/{identity.name}@{identity.address}.json"
+
+
+def _record_json(record: MemberRecord) -> bytes:
+    """The answer is an object, as release 0.2 has it."""
+    return _json({**asdict(record), "answer": dict(record.answer)})
 
 
 def _json(record: Mapping[str, object]) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from functools import cached_property
 from typing import Any, TypeAlias
@@ -41,9 +42,7 @@ class Instances:
             response = self._ec2.describe_images(ImageIds=[image])["Images"]
         if not response:
             raise Refused(f"there is no image {image}", "correct ImageId")
-        return Image(
-            response[0]["RootDeviceName"], response[0]["Architecture"], response[0].get("OwnerId", "")
-        )
+        return image_of(response[0])
 
     def confirm(self, listed: DesiredMember, stack_id: str) -> None:
         """Raise Refused unless the instance has this address, and a stack nested in ``stack_id`` has created it."""
@@ -51,6 +50,8 @@ class Instances:
         with calling(f"look up the instance {instance}"):
             response = self._ec2.describe_instances(InstanceIds=[instance])["Reservations"]
         described = [instance for reservation in response for instance in reservation["Instances"]]
+        if any(map(_has_ended, described)):
+            raise Refused(f"{name} should run on {instance}, which is terminated", "replace this member")
         addresses = [instance.get("PrivateIpAddress") for instance in described]
         if listed.identity.address not in addresses:
             text = f"{name} should run on {instance}, but EC2 shows another address for that instance"
@@ -68,7 +69,7 @@ class Instances:
         return {_stack_of(instance) for reservation in response for instance in reservation["Instances"]}
 
     def protect(self, instance: str) -> None:
-        """Let EC2 refuse to stop and to terminate the instance."""
+        """Let EC2 refuse to stop and to terminate the instance, unless it is terminated already."""
         self._set(instance, protected=True)
 
     def unprotect(self, instance: str) -> None:
@@ -84,6 +85,8 @@ class Instances:
             except (ClientError, BotoCoreError):
                 return False  # it is gone, or its state is unknown: then there is nothing to wait for
             if described.get(name, {}).get("Value"):
+                with suppress(Refused):  # an instance that AWS has ended keeps its attributes
+                    return not any(map(_has_ended, self._shown(instance)))
                 return True
         return False
 
@@ -149,17 +152,37 @@ class Instances:
                 with calling(f"{change} the termination protection of {instance}"):
                     self._ec2.modify_instance_attribute(InstanceId=instance, **attribute)
             except Refused as refused:
-                if protected or not (_is_gone(refused) or self._is_forgotten(instance)):
+                if protected and code(refused) != "IncorrectInstanceState":
                     raise
+                shown = [] if _is_gone(refused) else self._shown(instance)
+                if any(map(_has_ended, shown)) or not (shown or protected):
+                    return
+                raise
 
-    def _is_forgotten(self, instance: str) -> bool:
-        """Whether EC2 no longer lists the instance.
+    def _shown(self, instance: str) -> list[dict[str, Any]]:
+        """The instance, if EC2 lists it.
 
-        Then it has no tags, and without them the function has no right to change it.
+        EC2 lists a terminated instance for about an hour, and refuses to change it with IncorrectInstanceState. Later
+        it has no tags, and without them the function has no right to change it.
         """
         where = [{"Name": "instance-id", "Values": [instance]}]
         with calling(f"look up the instance {instance}"):
-            return not self._ec2.describe_instances(Filters=where)["Reservations"]
+            response = self._ec2.describe_instances(Filters=where)["Reservations"]
+        return [described for reservation in response for described in reservation["Instances"]]
+
+
+def image_of(described: Mapping[str, Any]) -> Image:
+    """The image in an answer to DescribeImages."""
+    root = described["RootDeviceName"]
+    devices = {
+        device.get("DeviceName"): device.get("Ebs", {}) for device in described.get("BlockDeviceMappings", ())
+    }
+    size = devices.get(root, {}).get("VolumeSize", 0)
+    return Image(root, described["Architecture"], described.get("OwnerId", ""), size)
+
+
+def _has_ended(described: Mapping[str, Any]) -> bool:
+    return described.get("State", {}).get("Name") in {"shutting-down", TERMINATED}
 
 
 def _stack_of(described: Mapping[str, Any]) -> str:

@@ -10,6 +10,7 @@ from typing import Any, TypeAlias
 
 from etcd_resize.cloudformation import forms
 from etcd_resize.cloudformation.forms import clip
+from etcd_resize.cloudformation.user_data_parts import PARTS
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.membership import DesiredMember, Identity, is_tls
@@ -122,6 +123,19 @@ class MemberProperties:
 
 
 @dataclass(frozen=True)
+class PartProperties:
+    """``Custom::EtcdMember`` with ``Part``: more of a member's UserData.
+
+    It has no type of its own, because after a failed upgrade an older release must accept its Delete.
+    """
+
+    identity: Identity
+    number: int
+    after: str
+    """The start of the UserData, as the member's own resource has answered it."""
+
+
+@dataclass(frozen=True)
 class ClusterProperties:
     """``Custom::EtcdCluster``: the list of the members that the stack wants, in the order in which they join."""
 
@@ -131,7 +145,7 @@ class ClusterProperties:
     """Hash of the stack's settings."""
 
 
-Properties: TypeAlias = Settings | MemberProperties | ClusterProperties
+Properties: TypeAlias = Settings | MemberProperties | PartProperties | ClusterProperties
 
 
 @dataclass(frozen=True)
@@ -162,6 +176,8 @@ class Request:
                 return self.prefix
             case MemberProperties():
                 return str(self.properties.identity)
+            case PartProperties():
+                return f"part-{self.properties.number}"
             case ClusterProperties():
                 return f"{self.cluster}/cluster"
         return self.previous_physical_id
@@ -216,7 +232,7 @@ def properties(resource: str, raw: object) -> Properties:
     """The values in an event's properties. Raises InvalidRequest with all that is wrong."""
     if not isinstance(raw, Mapping):
         raise InvalidRequest(f"{resource}: the event has no ResourceProperties")
-    fields, build = FIELDS[resource]
+    fields, build = _PART if resource == MEMBER and "Part" in raw else FIELDS[resource]
     defaults = {name: value for name, value in LATER.items() if name in fields}
     defaults |= {key: value for key, value in raw.items() if key not in {"ServiceToken", "ServiceTimeout"}}
     problems = []
@@ -374,6 +390,22 @@ def _settings(values: Mapping[str, Any]) -> Settings:
 def _member(values: Mapping[str, Any]) -> MemberProperties:
     identity = Identity(values["ClusterName"], values["Name"], values["Address"])
     return MemberProperties(identity, values["Settings"])
+
+
+def _identity(value: object) -> Identity:
+    if not (identity := Identity.parse(str(value))):
+        raise ValueError(f"is not the Ref of {MEMBER}")
+    return identity
+
+
+def _part(values: Mapping[str, Any]) -> PartProperties:
+    return PartProperties(values["Member"], values["Part"], values["After"])
+
+
+_PART: tuple[dict[str, Parser], Callable[[Mapping[str, Any]], Properties]] = (
+    {"Member": _identity, "Part": whole_number(1, PARTS), "After": str},
+    _part,
+)
 
 
 def _cluster(values: Mapping[str, Any]) -> ClusterProperties:

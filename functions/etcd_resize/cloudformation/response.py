@@ -134,6 +134,9 @@ def send(
     """
     reason = "".join(char if char.isprintable() else " " for char in str(answer.get("Reason", "")))
     body = json.dumps({**answer, "Reason": reason}).encode()
+    while len(body) > ANSWER_LIMIT and reason:  # JSON writes up to twelve bytes for a character
+        reason = reason[: len(reason) * 3 // 4]
+        body = json.dumps({**answer, "Reason": reason}).encode()
     pause, refusals, tries = 1.0, 0, 0
     while True:
         tries += 1
@@ -193,6 +196,8 @@ ANSWER_LIMIT = 4096
 _ENVELOPE = {"Status": "SUCCESS", "Reason": "", "NoEcho": False, "RequestId": "0" * 36}
 _SPARE = 64
 """Bytes that stay free, for a field that a later version of crhelper may add."""
+_LEAST = 80
+"""Characters that stay of an attribute that is cut."""
 
 
 def room(physical_id: str, stack_id: str, logical_id: str, data: Mapping[str, str]) -> int:
@@ -205,6 +210,16 @@ def room(physical_id: str, stack_id: str, logical_id: str, data: Mapping[str, st
         "Data": dict(data),
     }
     return ANSWER_LIMIT - _SPARE - len(json.dumps(body))
+
+
+def fitted(data: Mapping[str, str], room_beside: Callable[[Mapping[str, str]], int]) -> dict[str, str]:
+    """``data``, with the ends cut off those attributes that only people read, as far as the answer needs it."""
+    cut = dict(data)
+    for name in ("Warnings", "Outdated", "MemberList"):
+        while (missing := -room_beside(cut)) > 0 and len(cut.get(name, "")) > _LEAST:
+            kept = max(len(cut[name]) - missing, _LEAST)
+            cut[name] = f"{cut[name][: kept - 3]}..."
+    return cut
 
 
 def attributes(view: ClusterView) -> dict[str, str]:

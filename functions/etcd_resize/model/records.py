@@ -132,6 +132,7 @@ class Deployed:
     parent: str = ""
     """Stack that this stack is nested in; empty for none."""
     parameters: Mapping[str, str] = field(default_factory=dict)
+    tags: Mapping[str, str] = field(default_factory=dict)
 
 
 def stack_name(stack_id: str) -> str:
@@ -448,6 +449,8 @@ class KeptSettings:
     """
     warnings: tuple[str, ...] = ()
     """What the checks have found that clients may notice, and that is no reason to refuse."""
+    image_size: int = 0
+    """GiB that the root volume of a new member needs at least."""
 
     @property
     def lenient(self) -> bool:

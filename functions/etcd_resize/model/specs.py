@@ -143,6 +143,8 @@ class Image:
     """CPU architecture."""
     owner: str = ""
     """AWS account that owns the image."""
+    size: int = 0
+    """GiB that its root volume needs at least; 0 if EC2 does not say."""
 
 
 Archives: TypeAlias = Mapping[str, Mapping[str, str]]

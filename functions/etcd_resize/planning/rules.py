@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from etcd_resize.errors import REPAIR, Refused
+from etcd_resize.errors import REPAIR, Problem, Refused
 from etcd_resize.model.membership import (
     CORRUPT,
     NO_SPACE,
@@ -21,6 +21,7 @@ from etcd_resize.model.membership import (
     quorum,
 )
 from etcd_resize.model.plan import Disarm, Order, Plan, Refuse, StartEtcd, Wait
+from etcd_resize.model.specs import Image
 from etcd_resize.planning.advertised import misled
 
 
@@ -229,6 +230,17 @@ def volume_obstacle(volume: int, quota: int) -> Refused | None:
         f" copies of its data",
         f"set VolumeSize to {least} or more",
     )
+
+
+def larger_volume(volume: int, image: Image) -> Problem | None:
+    """The warning that new members get more than ``volume`` GiB, because EC2 starts the image on no less.
+
+    A refusal would stop every replacement, also an automatic one, on the day when a larger image is published.
+    """
+    if image.size <= volume:
+        return None
+    text = f"the image needs {image.size} GiB, so new members get a volume of that size"
+    return Problem("instance", text, f"set VolumeSize={image.size}, or another ImageId")
 
 
 def next_leader(candidates: Iterable[Member]) -> Member:

@@ -18,6 +18,7 @@ from typing import Any
 from aws_lambda_powertools import Logger
 from aws_lambda_powertools.metrics import EphemeralMetrics
 
+from etcd_resize.aws import heartbeat
 from etcd_resize.certificates.authority import kept_until
 from etcd_resize.errors import EtcdResizeError, LockedOut, Missing, Problem, Refused, Unreached
 from etcd_resize.etcd import releases
@@ -168,8 +169,6 @@ def _examine(gateway: Gateway, observed: Observations, key: str) -> Observations
 
 
 LOOK = "look"
-NAMESPACE = "EtcdResize"
-"""Of the metrics, whose dimensions are Stack, or Stack and Member."""
 
 
 def handler(event: object, context: Any) -> dict[str, Any]:
@@ -181,6 +180,8 @@ def handler(event: object, context: Any) -> dict[str, Any]:
     writes = isinstance(event, Mapping) and bool(event.get("test_write"))
     report = examine(stack, limit, check_limit, read_only=read_only and not writes)
     if report is None:
+        if not read_only and _is_being_created(stack):
+            heartbeat.send(stack.name, stack.services.clock.time())
         return {"text": ["the cluster is not complete yet"]}
     if minutes := int(os.environ["HEAL_AFTER_MINUTES"]):
         report = replace(report, healing=heal(stack, report, minutes * 60.0, read_only=read_only))
@@ -194,6 +195,17 @@ def handler(event: object, context: Any) -> dict[str, Any]:
         for member, its in groupby(sent, key=lambda metric: metric.member):
             _emit(stack.name, member, list(its))
     return {"text": as_text(report), **as_data(report)}
+
+
+def _is_being_created(stack: Stack) -> bool:
+    """A stack that is complete, and has no cluster by its stored state, must fire an alarm."""
+    try:
+        return stack.services.stacks.deployed(stack.name).status in {
+            "CREATE_IN_PROGRESS",
+            "ROLLBACK_IN_PROGRESS",
+        }
+    except Refused:  # a new permission takes a while, and an error would fire HealthErrorsAlarm
+        return False
 
 
 def _log(report: Report, stack: str, request: str) -> None:
@@ -211,7 +223,7 @@ def _log(report: Report, stack: str, request: str) -> None:
 
 
 def _emit(stack: str, member: str, metrics: list[Metric]) -> None:
-    emitter = EphemeralMetrics(namespace=NAMESPACE)
+    emitter = EphemeralMetrics(namespace=heartbeat.NAMESPACE)
     emitter.add_dimension(name="Stack", value=stack)
     if member:
         emitter.add_dimension(name="Member", value=member)

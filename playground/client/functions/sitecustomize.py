@@ -6,6 +6,7 @@ modules come from the layer.
 
 OUT_OF_REACH lists the networks that the function could not reach on AWS. A connection to them times out at once. IN_VPC
 is set for a function that has subnets. ETCD_ARCHIVE has the etcd version of new clusters, and its archive's sha256.
+SESSION_TOKEN becomes AWS_SESSION_TOKEN, which ministack lets nobody set.
 """  # noqa: INP001 - no package: Python looks for this name on PYTHONPATH
 
 import errno
@@ -117,3 +118,6 @@ if far := os.environ.get("OUT_OF_REACH"):
 if folders := os.environ.get("_LAMBDA_LAYERS_DIRS"):
     layers = [Path(folder, "python") for folder in folders.split(os.pathsep)]
     sys.meta_path.insert(0, CompiledModules(layers, os.environ["COMPILED_MODULES"]))
+
+if "SESSION_TOKEN" in os.environ:
+    os.environ["AWS_SESSION_TOKEN"] = os.environ.pop("SESSION_TOKEN")

@@ -160,11 +160,7 @@ def change_cluster(module: ModuleType) -> None:
 def change_aws(module: ModuleType) -> None:
     """Make points where the other two resources write the settings and a member into the bucket."""
     around(module.Bucket, "write_settings", lambda *_: "settings")
-    around(
-        module.Bucket,
-        "record_member",
-        lambda _self, _identity, record: "userdata" * (record.state == "added"),
-    )
+    around(module.Bucket, "add_member", lambda *_: "userdata")
 
 
 def change_pki(module: ModuleType) -> None:
