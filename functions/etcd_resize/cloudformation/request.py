@@ -471,6 +471,8 @@ FIELDS: dict[str, tuple[dict[str, Parser], Callable[[Mapping[str, Any]], Propert
 }
 
 
+_UNSAID = ("RestoreLeases", AUTO)
+"""Not stored: after a failed upgrade, release 0.5 reads the stored properties, and refuses an unknown one."""
 _ACTIONS = ("Create", "Update", "Delete")
 _OPTIONAL = "PhysicalResourceId"
 _ENVELOPE = ("RequestType", "ResourceType", "StackId", "RequestId", "LogicalResourceId", _OPTIONAL)
@@ -521,7 +523,9 @@ def parse(event: Mapping[str, Any]) -> Request:
         previous_physical_id=event.get("PhysicalResourceId", ""),
         url=event["ResponseURL"],
         properties=None if action == "Delete" else properties(resource, raw),
-        raw=tuple(sorted(raw.items())) if isinstance(raw, Mapping) else (),
+        raw=tuple(sorted(pair for pair in raw.items() if pair != _UNSAID))
+        if isinstance(raw, Mapping)
+        else (),
     )
 
 
