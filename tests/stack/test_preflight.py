@@ -124,7 +124,7 @@ def test_first_deploy_over_the_quota_says_why_and_the_next_one_fits_its_volume_a
     image = playground.client("ssm").get_parameter(Name=images.TRIXIE.parameter())["Parameter"]["Value"]
     with world.ordered("image-sizes", f"{image} 30"):
         preflight.check(account, "fresh", playground.parameters(), {}, said.append)
-        values = {**playground.parameters(), **world.patience, "ClusterSize": "1"}
+        values = {**playground.parameters(), **world.patience, "ClusterName": "fresh", "ClusterSize": "1"}
         deploy = playground.deploy_command("fresh", values, playground.built_template)
         playground.run(*deploy, "--tags", "team=data", timeout=600)
     assert said == [playground.outputs("fresh")["Warnings"]]
