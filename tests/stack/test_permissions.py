@@ -38,6 +38,10 @@ UNSEEN = {
     ): "only in the first update from release 0.4 or an earlier one",
     ("cloudformation:ListStackResources", ""): EARLIER,
     ("cloudformation:ListStackResources", "-Member*"): EARLIER,
+    (
+        "ec2:ModifyNetworkInterfaceAttribute",
+        "",
+    ): "on the instance: AWS may ask for it once the interface is attached",
     ("ec2:DescribeVpcEndpoints", ""): "only with RouteTableIds",
     ("ec2:AssignPrivateIpAddresses", ""): LAMBDA,
     ("ec2:CreateNetworkInterface", ""): LAMBDA,
