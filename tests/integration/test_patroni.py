@@ -19,7 +19,7 @@ from tests.support.changes import added, promoted
 from tests.support.clients import RECOMMENDED
 from tests.support.etcd import Etcd, HandMade, program, started_with, wait_healthy
 from tests.support.pages import blocks
-from tests.support.patroni import QUICK, VERSIONS, Node, Primary, Settings
+from tests.support.patroni import QUICK, Node, Primary, Settings
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(400)]
 
@@ -104,19 +104,21 @@ def test_paused_patronis_that_restart_at_a_learner_keep_their_primaries(
 @pytest.mark.parametrize(
     ("version", "api"),
     [
-        *(pytest.param(*version.values, "etcd3", marks=version.marks) for version in VERSIONS),
-        pytest.param(tools.PATRONIS[0], "etcd", marks=pytest.mark.long),
+        pytest.param(tools.PATRONIS[0], "etcd", marks=pytest.mark.ci),  # with the v2 API
+        *(pytest.param(version, "etcd3", marks=pytest.mark.long) for version in tools.PATRONIS),
     ],
 )
 def test_cluster_moves_in_beside_another_of_the_same_scope(
     hand_made: Callable[[int], HandMade],
+    etcd: Path,
     addresses: list[str],
     tmp_path: Path,
     ending: ExitStack,
     version: str,
     api: str,
 ) -> None:
-    shared, address = section(hand_made(1).endpoints), addresses.pop()
+    (endpoint,) = hand_made(1).endpoints
+    shared, address = section([endpoint]), addresses.pop()
     variables = started_with(MemberSpec(Identity("own", "own", address), "own"), {"own": peer_url(address)})
     own = Etcd(program(tools.SUPPORTED[0]), tmp_path / "own", {**variables, "ETCD_ENABLE_V2": "true"})
     ending.callback(own.kill)
@@ -135,14 +137,10 @@ def test_cluster_moves_in_beside_another_of_the_same_scope(
     primary.add_replica(replica)
     replica.wait_for_role("sync")
     configuration = primary.type(["patronictl show-config"])
-
-    def check(settings: Settings) -> str:
-        (tmp_path / "new.yml").write_text(primary.configuration(settings), encoding="utf-8")
-        return primary.type([f"cd '{tmp_path}'", *CHECK])
-
+    connect = f"export PATH='{etcd.parent}' ETCDCTL_ENDPOINTS={endpoint}"
+    assert "/service/orders/initialize" in primary.type([connect, *CHECK])
+    assert primary.type([connect, CHECK[0].replace("/service/", "/shop/")]) == ""
     after = replace(before, etcd=f"{shared}namespace: /shop/\n")
-    assert "namesake" in check(replace(before, etcd=shared))
-    assert "namesake" not in check(after)
     primary.type(PAUSE)
     for node, role in ((primary, "primary"), (replica, "replica")):
         node.configure(after)
