@@ -208,6 +208,7 @@ def test_restore_reports_its_end(
     monkeypatch.setattr(
         commands, "Recovery", lambda *_, **__: SimpleNamespace(to_snapshot=lambda *_, **__: "")
     )
+    monkeypatch.setattr(commands, "_restore_stack", lambda *_: None)
     given = parser().parse_args(["restore", "s3://bucket/last.db", *options])
     commands.restore(cast("Account", Cloud("UPDATE_COMPLETE")), "etcd", given)
     assert ("has the data of the snapshot" in capsys.readouterr().out) == (not options)

@@ -20,7 +20,7 @@ WRITES = 250
 def upgrade(world: Breakable, _: Mailbox, *, served: bool, sentence: str) -> None:
     """``served``: whether the member still serves the v2 API when the upgrade begins."""
     _restart(world, "ETCD_ENABLE_V2=true")
-    request = urllib.request.Request(f"{world.endpoints[0]}/v2/keys/old", b"value=1", method="PUT")  # noqa: S310 - https
+    request = urllib.request.Request(f"{world.endpoints[0]}/v2/keys/old", b"value=1", method="PUT")  # noqa: S310 - a member
     urllib.request.urlopen(request, timeout=5, context=world.context()).close()  # noqa: S310 - the same
     if not served:
         with world.gateway() as gateway:
