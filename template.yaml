@@ -15,7 +15,7 @@ Metadata:
     LicenseUrl: LICENSE
     ReadmeUrl: README.md
     Labels: [etcd, cloudformation, custom-resource]
-    SemanticVersion: 0.4.0
+    SemanticVersion: 0.6.0
   cfn-lint: {config: {ignore_checks: [W2001]}} # unused parameters, TlsGeneration and ManagedBy; test_template.py looks at the others
   AWS::CloudFormation::Interface:
     ParameterGroups:
@@ -1236,7 +1236,7 @@ Resources:
     Properties:
       ServiceToken: !GetAtt Provider.Arn
       ServiceTimeout: 930
-      Release: 0.4.0 # an older one is refused later
+      Release: 0.6.0 # an older one is refused later
       ClusterName: !Ref ClusterName
       ClusterSize: !Ref ClusterSize
       ExistingEndpoints: !Ref ExistingEndpoints
