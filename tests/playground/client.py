@@ -25,9 +25,12 @@ Parameters:
   Subnet: {Type: String}
   Image: {Type: 'AWS::SSM::Parameter::Value<AWS::EC2::Image::Id>', Default: /aws/service/debian/release/13/latest/arm64}
   Address: {Type: String}
-  UserData: {Type: String}
-  Rest: {Type: String, Default: ''}
-  End: {Type: String, Default: ''}
+  UserData0: {Type: String}
+  UserData1: {Type: String}
+  UserData2: {Type: String}
+  UserData3: {Type: String}
+  UserData4: {Type: String}
+  UserData5: {Type: String}
   Frozen: {Type: String, Default: ''}
   Tag: {Type: String, Default: lonely}
   More: {Type: String, Default: 'no'}
@@ -48,7 +51,7 @@ Resources:
       ImageId: !If [Frozen, !Ref Frozen, !Ref Image]
       NetworkInterfaces: [{DeviceIndex: '0', NetworkInterfaceId: !If [More, !Ref Spare, !Ref Interface]}]
       Tags: [{Key: Name, Value: !Ref Tag}]
-      UserData: !Sub '${UserData}${Rest}${End}'
+      UserData: !Sub '${UserData0}${UserData1}${UserData2}${UserData3}${UserData4}${UserData5}'
 Outputs:
   Address: {Value: !GetAtt Interface.PrimaryPrivateIpAddress}
 """
@@ -56,9 +59,9 @@ Outputs:
 
 
 def as_user_data(user_data: bytes) -> dict[str, str]:
-    """The UserData in three parameters of ``LONELY``, because one takes only 4,096 characters."""
+    """The UserData in six parameters of ``LONELY``, because one takes only 4,096 characters."""
     text = base64.b64encode(user_data).decode()
-    return {"UserData": text[:4096], "Rest": text[4096:8192], "End": text[8192:]}
+    return {f"UserData{part}": text[part * 4096 :][:4096] for part in range(6)}
 
 
 @dataclasses.dataclass
