@@ -118,7 +118,7 @@ def test_systemctl_answers_as_systemd_does(run: Run) -> None:
 
 def test_a_start_fails_while_an_order_replaces_the_settings_and_is_then_repeated(tmp_path: Path) -> None:
     machine = object.__new__(ProcessMachine)
-    machine.folder, machine._state = tmp_path, State()
+    machine.folder, machine._place, machine._state = tmp_path, tmp_path, State()
     machine._etcd, machine._trusted = tmp_path / "etcd", tmp_path / "ca.pem"
     machine._unit = Unit(None, (), defaultdict(list, EnvironmentFile=[str(tmp_path / "join")]))
     assert machine._start().wait() == 1
