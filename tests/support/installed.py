@@ -11,7 +11,7 @@ from playground.host.tools import ROOT
 from scripts import release
 
 PROGRAM = """#!/bin/sh
-PYTHONPATH={folder} exec {python} -P -m etcd_resize_cli "$@"
+PYTHONPATH='{folder}' exec '{python}' -P -m etcd_resize_cli "$@"
 """
 
 
