@@ -121,7 +121,7 @@ def staging(playground: Playground, desk: Desk) -> Iterator[Namesake]:
 
 
 def test_each_section_of_the_page_with_commands_is_typed() -> None:
-    assert {*PAGE} == {*SAYS, SETUP, UNDELETED}
+    assert {*PAGE} == {*SAYS, SETUP, UNDELETED, "List all clusters"}  # test_terraform.py types the last one
 
 
 @pytest.mark.long
