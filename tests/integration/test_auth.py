@@ -238,6 +238,20 @@ def test_a_token_that_etcd_has_forgotten_is_asked_for_again(cluster: Cluster) ->
         assert gateway.view().has_quorum
 
 
+def test_a_member_that_does_not_know_a_new_token_yet_is_not_taken_for_down(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """``status`` advised to restart it."""
+    cluster.enable()
+    with cluster.gateway(ROOT) as gateway:
+        probe, refusals = gateway._probe, ["invalid auth token"]
+        monkeypatch.setattr(
+            gateway, "_probe", lambda url: refusals.pop() if gateway._token.value and refusals else probe(url)
+        )
+        assert gateway.view().has_quorum
+    assert not refusals
+
+
 def test_without_a_quorum_nobody_can_log_in_and_a_token_still_shows_the_status(cluster: Cluster) -> None:
     cluster.enable()
     with cluster.gateway(ROOT) as gateway:

@@ -284,6 +284,8 @@ _ALARMS = {NO_SPACE: 1, CORRUPT: 2}
 """etcd's numbers for its alarms. etcd3 does not know the second one."""
 WAKE_SECONDS = 1.0
 """Pause between two tries to wake members that are not healthy."""
+TOKEN_SECONDS = 0.2
+"""A member refuses a new token until it has applied the login that another member has answered."""
 NOBODY = User("nobody", "-")
 """A user that etcd does not have. It says so only if it has a quorum."""
 
@@ -362,6 +364,9 @@ class EtcdClient:
                 probes |= {url: with_problem(probes[url], problem) for url in asking}
             elif asking:
                 probes |= self._probe_each(asking)
+                if behind := [url for url in asking if wants_login(problem_of(probes[url]), logged_in=True)]:
+                    time.sleep(TOKEN_SECONDS)
+                    probes |= self._probe_each(behind)
         for probe in probes.values():
             if refusal := unwanted(problem_of(probe), self._user):
                 raise (LockedOut if any(self._pool.map(self._refuses_nobody, probes)) else Refused).of(
