@@ -25,7 +25,6 @@ UNSEEN = {
     ("s3:PutObject", "/*/restore/*"): RECOVERY,
     ("s3:AbortMultipartUpload", "/*/restore/*"): RECOVERY,
     ("s3:GetObject", "/*/snapshots/*"): RECOVERY,
-    ("s3:PutObject", "/*/snapshots/last-*"): RECOVERY,
     ("s3:AbortMultipartUpload", "/*/snapshots/last-*"): RECOVERY,
     ("s3:ListBucket", ""): "without it S3 answers a read of what is not there as if it were forbidden",
     ("cloudformation:DescribeStackEvents", ""): "only if a stack of this name was deleted before",

@@ -1,4 +1,4 @@
-"""A stack of the last release gets the service role. CloudFormation has written its names in DNS until then."""
+"""A stack of release 0.4 gets the service role. CloudFormation has written its names in DNS until then."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.files import text
 from playground.client.local import Playground
 from playground.host.threads import StoppableThread
+from playground.host.tools import ROOT
 from playground.load.world import World
-from scripts.interface import files
 from tests.support.desk import Desk
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
@@ -26,13 +26,13 @@ STACK = "roled"
 REVISION = re.compile(r"(?<='etcd-resize:revision', Value: ')\d+")
 
 
-def test_stack_of_the_last_release_gets_the_role_and_keeps_its_names(
+def test_stack_of_release_0_4_gets_the_role_and_keeps_its_names(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
-    world, fresh = new_world(playground, STACK), new_world(playground, "fresh")
+    world, fresh = new_world(playground, STACK), new_world(playground, "planned")
     subnets = ",".join(playground.subnets_with_nat)  # the functions of that release call AWS from there
     parameters = {**world.patience, "ClusterName": STACK, "ClusterSize": "2", "SubnetIds": subnets}
-    deployment = playground.deploy(STACK, parameters, template=built_last_release(playground, tmp_path))
+    deployment = playground.deploy(STACK, parameters, template=built_release(playground, tmp_path))
     assert deployment.ok, deployment.reason
     assert writers(playground) == {"1": {"Names"}, "2": {"Names"}}
     desk = Desk(world, tmp_path / "desk")
@@ -44,7 +44,7 @@ def test_stack_of_the_last_release_gets_the_role_and_keeps_its_names(
     delete_role_by_hand(playground)
     desk.type(["etcd-resize role"])
     assert_only_planned(
-        desk, fresh, "etcd-resize --stack fresh deploy ClusterSize=3", "joining: etcd-1, etcd-2, etcd-3"
+        desk, fresh, "etcd-resize --stack planned deploy ClusterSize=3", "joining: etcd-1, etcd-2, etcd-3"
     )
     assert_only_planned(desk, world, "etcd-resize deploy ClusterSize=3", f"joining: {STACK}-3")
     before = world.frozen()
@@ -71,11 +71,11 @@ def test_stack_of_the_last_release_gets_the_role_and_keeps_its_names(
     world.delete()
 
 
-def built_last_release(playground: Playground, folder: Path) -> Path:
-    """The template of the last release, as ``sam build`` makes it."""
+def built_release(playground: Playground, folder: Path) -> Path:
+    """The template of release 0.4, as ``sam build`` makes it."""
     release, build = folder / "release", folder / "build"
     release.mkdir()
-    subprocess.run(["tar", "-xf", files.releases()[-1], "-C", release], check=True)
+    subprocess.run(["tar", "-xf", ROOT / "tests/releases/0.4.0.tar.gz", "-C", release], check=True)
     template = str(release / "template.yaml")
     playground.run("sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300)
     return build / "template.yaml"

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from playground.client.local import Playground
+from playground.host.tools import ROOT
 from playground.load.world import World
-from scripts.interface import files
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 
@@ -61,7 +61,7 @@ def test_update_from_an_earlier_release_keeps_the_way_to_s3_and_to_the_internet(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     """Release 0.3 would delete its endpoint in the update."""
-    subprocess.run(["tar", "-xf", files.releases()[-1], "-C", tmp_path], check=True)
+    subprocess.run(["tar", "-xf", ROOT / "tests/releases/0.4.0.tar.gz", "-C", tmp_path], check=True)
     template, build = str(tmp_path / "template.yaml"), tmp_path / "build"
     playground.run("sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300)
     playground.remove_endpoint()
