@@ -86,6 +86,10 @@ class EtcdResizeError(Exception):
         self.problem = Problem(self.kind, " ".join(text.split()), remedy, self.command)
         self.whole = str(self.problem)
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Python would call the constructor with the text alone, to copy an error or to pass it to another process."""
+        return BaseException.__new__, (type(self), *self.args), vars(self)
+
     @classmethod
     def of(cls, problem: Problem) -> Self:
         """The error for this problem."""
