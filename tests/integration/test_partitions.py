@@ -22,6 +22,7 @@ from etcd_resize.cloudformation.request import parse
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.planning import resize, rules
+from etcd_resize.stack import Stack as ClusterOfStack
 from etcd_resize.upkeep import healing as replacing
 from etcd_resize.upkeep.health import examine
 from playground.host.waiting import wait_until
@@ -194,9 +195,9 @@ def heal(bucket: FakeBucket, instances: FakeInstances, minutes: int) -> tuple[st
     services, healing = played_aws(bucket, instances, clock), ""
     for _ in range(minutes):
         clock.now += 60
-        report = examine(stack.Stack(services, events.PREFIX))
+        report = examine(ClusterOfStack(services, events.PREFIX))
         assert report
-        healing = replacing.heal(stack.Stack(services, events.PREFIX), report, 3600.0).now
+        healing = replacing.heal(ClusterOfStack(services, events.PREFIX), report, 3600.0).now
     return healing, instances.power_actions
 
 
