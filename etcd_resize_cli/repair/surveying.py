@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import mmap
 import tempfile
 from collections.abc import Callable
 
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.errors import Refused
-from etcd_resize.etcd import snapshot_file
+from etcd_resize.etcd import bolt, snapshot_file
 from etcd_resize.planning.leases import plan_revocation
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.repair import confirmation
@@ -22,12 +21,7 @@ def show(account: Account, uri: str, leases: str, say: Callable[[str], None]) ->
     try:
         with tempfile.TemporaryFile() as file:
             account.client("s3").download_fileobj(bucket, key, file)
-            file.flush()
-            with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
-
-                def read(offset: int, length: int) -> bytes:
-                    return content[offset : offset + length]
-
+            with bolt.mapped(file) as read:
                 revocation = plan_revocation(snapshot_file.leases(read), snapshot_file.changes(read), leases)
     except (BotoCoreError, ClientError, OSError, ValueError, Refused) as problem:
         say(

@@ -6,7 +6,6 @@ Instances upload their databases there, and ``Provider`` puts snapshots there fr
 from __future__ import annotations
 
 import hashlib
-import mmap
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
@@ -17,7 +16,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from etcd_resize.aws import cause
 from etcd_resize.aws.bucket import SnapshotStore, region_of
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.etcd import snapshot_file
+from etcd_resize.etcd import bolt, snapshot_file
 from etcd_resize.etcd.snapshot_file import describe, verified
 from etcd_resize.model.outlook import KEEP, Survey
 from etcd_resize.model.specs import Restoration
@@ -77,13 +76,8 @@ class RestoreFolder(SnapshotStore):
             for chunk in self.joined(uris):
                 file.write(chunk)
                 digest.update(chunk)
-            file.flush()
-            with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
-
-                def read(offset: int, length: int) -> bytes:
-                    return content[offset : offset + length]
-
-                size = len(content)
+            with bolt.mapped(file) as read:
+                size = file.tell()
                 restoration = Restoration(uris[0], digest.hexdigest(), size, **vars(describe(read, size)))
                 granted = snapshot_file.leases(read)
                 surveys = surveys and not (leases == KEEP and size > LARGE_BYTES)

@@ -7,10 +7,12 @@ writes new pages up to the root, and then a meta page.
 
 from __future__ import annotations
 
+import mmap
 import struct
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import NamedTuple, TypeVar
+from typing import IO, NamedTuple, TypeVar
 
 from etcd_resize.errors import Refused
 
@@ -41,6 +43,14 @@ Pairs = Sequence[tuple[bytes, bytes]]
 _Children = list[tuple[bytes, int]]
 """The first key and the number of pages that lie side by side."""
 _T = TypeVar("_T")
+
+
+@contextmanager
+def mapped(file: IO[bytes]) -> Iterator[Read]:
+    """Reads a file that may be larger than the memory, with all that was written to it."""
+    file.flush()
+    with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
+        yield lambda offset, length: content[offset : offset + length]
 
 
 class Entry(NamedTuple):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import logging
-import mmap
 import os
 import shutil
 import socket
@@ -27,7 +26,7 @@ from typing import Any
 
 from etcd_resize import member
 from etcd_resize.errors import EtcdResizeError, Refused
-from etcd_resize.etcd import releases
+from etcd_resize.etcd import bolt, releases
 from etcd_resize.etcd.snapshot_file import disable_users, revisions
 from etcd_resize.instance import userdata
 from etcd_resize.instance.on_instance.install_etcd import unpack
@@ -260,8 +259,8 @@ def _usage(services: Services, uri: str) -> dict[str, Usage]:
     with tempfile.TemporaryDirectory(prefix="snapshot-") as folder:
         path = Path(folder, "snapshot.db")
         services.snapshots.fetch(Stored(uri, 0), str(path))
-        with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
-            return by_prefix(revisions(lambda offset, length: content[offset : offset + length]))
+        with path.open("rb") as file, bolt.mapped(file) as read:
+            return by_prefix(revisions(read))
 
 
 def handler(event: object, context: Any) -> dict[str, Any]:
