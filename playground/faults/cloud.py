@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 import shlex
+import shutil
 import sys
 from pathlib import Path
 
 from playground.client.local import Playground
+from playground.machines import network
 
 TIMEOUT_SECONDS = 12
 """TimeoutSeconds of every stack here: a new instance must be ready by then, or the stack rolls back."""
@@ -34,6 +36,14 @@ exec "$etcd" "$@"
 
 class Cloud(Playground):
     """A playground whose functions and machines read orders."""
+
+    def start(self) -> None:
+        """Also remove the routes by which a run that was killed has cut off addresses of this network."""
+        super().start()
+        if os.geteuid() == 0 and shutil.which("ip"):
+            kind = ("table", "local", "type", "blackhole", "root", f"{self.network}.0.0/16")
+            for route in network.ip("route", "show", *kind).splitlines():
+                network.ip("route", "delete", *route.split(), "table", "local")
 
     def _program(self) -> Path:
         etcd = super()._program()
