@@ -4,23 +4,29 @@ from __future__ import annotations
 
 import os
 import shlex
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
+
+from botocore.exceptions import ClientError
 
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.problem import Failed
 
 FILES = {"ETCDCTL_CACERT": "ca.pem", "ETCDCTL_CERT": "client.pem", "ETCDCTL_KEY": "client-key.pem"}
+OWNER = "account"
+"""The file that has the ID of the account whose certificates are in a folder."""
 
 
 def connect(account: Account, stack: Stack) -> list[str]:
     """Download the certificate into a folder that only the user can read. Return shell lines that configure etcdctl."""
     variables = {"ETCDCTL_ENDPOINTS": stack.output("ClientEndpoints")}
     if stack.parameters.get("Tls") != "off":
-        folder = _folder(account, stack)
+        folder = own_folder(account, stack)
         for name, file in FILES.items():
-            key = f"{stack.cluster}/client/{file}"
-            response = account.client("s3").get_object(Bucket=stack.output("SnapshotsBucket"), Key=key)
+            response = account.client("s3").get_object(**_in_bucket(stack, file))
             _write(folder / file, response["Body"].read())
             variables[name] = str(folder / file)
     exports = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
@@ -29,7 +35,7 @@ def connect(account: Account, stack: Stack) -> list[str]:
 
 def downloaded(account: Account, stack: Stack) -> list[str]:
     """The certificate authority, the certificate and the key that ``connect`` has downloaded; empty if it has not."""
-    folder = _folder(account, stack)
+    folder = _folder(account, stack, lambda _: True)  # it is asked for when the bucket has lost them
     files = [folder / name for name in FILES.values()]
     return (
         [file.read_text(encoding="utf-8") for file in files] if all(file.exists() for file in files) else []
@@ -37,7 +43,7 @@ def downloaded(account: Account, stack: Stack) -> list[str]:
 
 
 def folder_of(account: Account, name: str) -> Path:
-    """Where the user's files of a stack are."""
+    """A folder in the user's configuration for this region."""
     return (
         Path(os.environ.get("XDG_CONFIG_HOME") or "~/.config").expanduser()
         / "etcd-resize"
@@ -46,14 +52,52 @@ def folder_of(account: Account, name: str) -> Path:
     )
 
 
-def _folder(account: Account, stack: Stack) -> Path:
-    folder = folder_of(account, stack.name)
+def own_folder(account: Account, stack: Stack) -> Path:
+    """Create the folder for the certificates of a stack, which only the user can read."""
     try:
+        folder = _folder(account, stack, partial(_has_had, account, stack))
         folder.mkdir(parents=True, exist_ok=True)
         folder.chmod(0o700)
+        _write(folder / OWNER, _owner(stack).encode())
     except OSError as problem:
-        raise Failed(f"cannot write into {folder}: {problem.strerror}") from problem
+        raise Failed(f"cannot write into {folder_of(account, stack.name)}: {problem.strerror}") from problem
     return folder
+
+
+def _folder(account: Account, stack: Stack, is_of_stack: Callable[[bytes], bool]) -> Path:
+    """Of the stacks with one name, the first account's has the folder of that name. The others have ``NAME@ACCOUNT``.
+
+    ``is_of_stack`` judges the ``ca.pem`` in a folder without an owner, as releases up to 0.6 wrote it.
+    """
+    first, apart = folder_of(account, stack.name), folder_of(account, f"{stack.name}@{_owner(stack)}")
+    owner, authorities = first / OWNER, first / FILES["ETCDCTL_CACERT"]
+    if apart.exists():
+        return apart
+    if owner.exists():
+        return first if owner.read_text(encoding="utf-8").strip() == _owner(stack) else apart
+    return first if not authorities.exists() or is_of_stack(authorities.read_bytes()) else apart
+
+
+def _owner(stack: Stack) -> str:
+    return stack.id.split(":")[4]
+
+
+def _has_had(account: Account, stack: Stack, authorities: bytes) -> bool:
+    """Whether the stack's ``ca.pem`` has this content, or had it before a change of the authority."""
+    s3, place = account.client("s3"), _in_bucket(stack, FILES["ETCDCTL_CACERT"])
+    with suppress(ClientError):  # the user may be allowed to read only the current version
+        if s3.get_object(**place)["Body"].read() == authorities:
+            return True
+        listed = s3.list_object_versions(Bucket=place["Bucket"], Prefix=place["Key"]).get("Versions", [])
+        return any(
+            s3.get_object(**place, VersionId=version["VersionId"])["Body"].read() == authorities
+            for version in listed
+        )
+    return False
+
+
+def _in_bucket(stack: Stack, file: str) -> dict[str, str]:
+    return {"Bucket": stack.output("SnapshotsBucket"), "Key": f"{stack.cluster}/client/{file}"}
 
 
 def _write(file: Path, content: bytes) -> None:
