@@ -739,7 +739,7 @@ Resources:
                   - !Sub ${Snapshots.Arn}/*/userdata/*
                   - !Sub ${Snapshots.Arn}/*/etcd/* # also for the instances, with URLs that the function signs
                   - !Sub ${Snapshots.Arn}/*/pki/*
-                  - !Sub ${Snapshots.Arn}/*/client/client.pem # whether its certificate must be renewed
+                  - !Sub ${Snapshots.Arn}/*/client/* # whether it must be renewed, and whether a caller can read it
                   - !Sub ${Snapshots.Arn}/*/restore/* # the data with which a cluster begins anew
                   - !Sub ${Snapshots.Arn}/*/snapshots/* # a repair compares them with the members' data
                   - !If # what the user has put there

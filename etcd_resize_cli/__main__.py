@@ -47,6 +47,7 @@ ADVISED = {
     "delete",
     "role",
     "logs",
+    "client",
 }
 """The commands that ``status`` can name."""
 ENDED = {"ExpiredToken", "ExpiredTokenException", "RequestExpired"}
@@ -145,11 +146,7 @@ def parser() -> argparse.ArgumentParser:
     )
     log.add_argument("--hours", type=float, default=1.0, help="how far to look back (default: %(default)g)")
     command("connect", "download the client's certificate, and print the variables for etcdctl")
-    restart = command("restart", "stop and start the instances of members; their data stays")
-    restart.add_argument("members", nargs="+", metavar="MEMBER", help="like etcd-2")
-    restart.add_argument(
-        "--user-data", type=Path, metavar="FILE", help="replace the UserData of the instances by this file"
-    )
+    _take_members(command("restart", "stop and start the instances of members; their data stays"))
     repair = command("repair", "repair a lost quorum, deleted stored state, or a failed rollback")
     snapshot = command("snapshot", "take a snapshot")
     snapshot.add_argument("--list", action="store_true", help="only list the snapshots, the newest last")
@@ -160,6 +157,7 @@ def parser() -> argparse.ArgumentParser:
         metavar="SNAPSHOT",
         help="like s3://my-bucket/etcd/snapshots/monday.db, or s3://my-copies/ for the newest copy",
     )
+    _take_clients(command("client", "give each application its own certificate"), common)
     _take_users(command("user", "give each database its own user in etcd"), common)
     command("defragment", "defragment the database of each member")
     delete = command("delete", "delete the cluster; its snapshots stay")
@@ -216,15 +214,25 @@ def _take_reports(status: argparse.ArgumentParser) -> None:
     )
 
 
+def _take_members(restart: argparse.ArgumentParser) -> None:
+    """Add the arguments of ``etcd-resize restart``."""
+    restart.add_argument("members", nargs="+", metavar="MEMBER", help="like etcd-2")
+    restart.add_argument(
+        "--user-data", type=Path, metavar="FILE", help="replace the UserData of the instances by this file"
+    )
+
+
 def _take_regions(listing: argparse.ArgumentParser) -> None:
     """Add the options of ``etcd-resize list``."""
     listing.add_argument("--all-regions", action="store_true", help="show the clusters of all regions")
     listing.add_argument("--json", action="store_true", help="print them as data")
 
 
-def _take_users(user: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
-    """Add the actions of ``etcd-resize user``, each with the ``common`` options."""
-    actions = user.add_subparsers(title="actions", metavar="ACTION", dest="action", required=True)
+def _actions(
+    command: argparse.ArgumentParser, common: argparse.ArgumentParser
+) -> Callable[[str, str], argparse.ArgumentParser]:
+    """A function that adds an action to the command, with the ``common`` options."""
+    actions = command.add_subparsers(title="actions", metavar="ACTION", dest="action", required=True)
 
     def action(name: str, description: str) -> argparse.ArgumentParser:
         return actions.add_parser(
@@ -234,12 +242,51 @@ def _take_users(user: argparse.ArgumentParser, common: argparse.ArgumentParser) 
             parents=[common],
         )
 
+    return action
+
+
+def _take_clients(client: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
+    """Add the actions of ``etcd-resize client``."""
+    action = _actions(client, common)
+    add = action("add", "issue a certificate, and print the application's settings")
+    add.add_argument(
+        "--kubernetes", action="store_true", help="for kube-apiserver, which logs in by its certificate"
+    )
+    action("list", "list the certificates").add_argument(
+        "--json", action="store_true", help="print them as data"
+    )
+    renew = action("renew", "issue another certificate; the old one works until it is revoked or expires")
+    revoke = action("revoke", "let the members refuse new connections of a client")
+    revoke.add_argument("--old", action="store_true", help="keep the newest certificate")
+    revoke.add_argument(
+        "--disconnect", action="store_true", help="also close open connections: restart one member at a time"
+    )
+    for named in (add, renew, revoke):
+        named.add_argument("client", metavar="NAME", help="like orders")
+    for issuing in (add, renew):
+        _take_destination(issuing, "a secret in Secrets Manager for the files")
+
+
+def _take_destination(action: argparse.ArgumentParser, secret: str) -> None:
+    where = action.add_mutually_exclusive_group()
+    where.add_argument(
+        "--folder", type=Path, help="for the certificate's files (default: one under ~/.config/etcd-resize)"
+    )
+    where.add_argument("--secret", default="", help=secret)
+
+
+def _take_users(user: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
+    """Add the actions of ``etcd-resize user``."""
+    action = _actions(user, common)
     add = action("add", "add a user, and print its settings for Patroni")
     add.add_argument("user", metavar="NAME", help="like orders")
     keys = add.add_mutually_exclusive_group(required=True)
     keys.add_argument("--prefix", help="the keys that it can read and write, like /service/orders/")
     keys.add_argument("--root", action="store_true", help="an administrator, who can do everything")
-    add.add_argument("--secret", default="", help="a new secret in Secrets Manager for the password")
+    add.add_argument(
+        "--certificate", action="store_true", help="also issue a certificate, as client add does"
+    )
+    _take_destination(add, "a new secret in Secrets Manager for the password, and the certificate's files")
     action("list", "list the users, and what each can read and write")
     action("remove", "remove a user; its keys stay").add_argument("user", metavar="NAME")
     for name, description in (

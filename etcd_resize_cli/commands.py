@@ -19,7 +19,7 @@ from rich.console import Console
 from etcd_resize.model.outlook import AUTO
 from etcd_resize.model.plan import STATUS
 from etcd_resize_cli import files
-from etcd_resize_cli.access import connecting, logins
+from etcd_resize_cli.access import connecting, issuing, logins
 from etcd_resize_cli.cloud import lines, networks, stacks, uploading
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.reasons import is_over, last_failure
@@ -377,6 +377,12 @@ def snapshot(account: Account, name: str, arguments: Namespace) -> int:
 def user(account: Account, name: str, arguments: Namespace) -> int:
     """Add, list or remove etcd's users, or let etcd ask for them."""
     logins.run(account, existing(account, name), arguments)
+    return 0
+
+
+def client(account: Account, name: str, arguments: Namespace) -> int:
+    """Add, list, renew or revoke the certificates of applications."""
+    issuing.run(account, existing(account, name), arguments)
     return 0
 
 

@@ -26,11 +26,15 @@ def connect(account: Account, stack: Stack) -> list[str]:
     if stack.parameters.get("Tls") != "off":
         folder = own_folder(account, stack)
         for name, file in FILES.items():
-            response = account.client("s3").get_object(**_in_bucket(stack, file))
-            _write(folder / file, response["Body"].read())
+            _write(folder / file, shared(account, stack, file))
             variables[name] = str(folder / file)
     exports = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
     return ["unset ETCDCTL_DISCOVERY_SRV", *exports]  # etcdctl prefers it to the endpoints
+
+
+def shared(account: Account, stack: Stack, file: str) -> bytes:
+    """A file of the shared bundle, from the bucket."""
+    return bytes(account.client("s3").get_object(**_in_bucket(stack, file))["Body"].read())
 
 
 def downloaded(account: Account, stack: Stack) -> list[str]:

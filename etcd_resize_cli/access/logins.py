@@ -5,18 +5,17 @@ from __future__ import annotations
 import secrets
 import sys
 from argparse import Namespace
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
-from etcd_resize_cli.access.connecting import FILES
+from etcd_resize_cli.access import bundles
+from etcd_resize_cli.access.issuing import Application
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack, invoke
+from etcd_resize_cli.cloud.stacks import Stack, invoke_new
 from etcd_resize_cli.problem import Failed
 from etcd_resize_cli.repair.restoring import confirm
 
-BUNDLE = "/etc/etcd-client"
-"""Where docs/clients.md puts the certificates."""
 LATER = (
     "etcd does not ask for users yet. When each client has its user, run etcd-resize user enable-auth. Until then,"
     " clients can also connect without one."
@@ -38,27 +37,60 @@ def run(account: Account, stack: Stack, arguments: Namespace) -> None:
 
 
 def _ask(account: Account, stack: Stack, action: str, **event: str) -> dict[str, Any]:
-    try:
-        return invoke(account, f"{stack.name}-etcd-upkeep", {"action": action, **event})
-    except Failed as problem:
-        if problem.kind != "invalid":  # an action that the function does not know
-            raise
-        raise Failed("an earlier release has made this stack: run etcd-resize deploy first") from problem
+    return invoke_new(account, f"{stack.name}-etcd-upkeep", {"action": action, **event})
 
 
 def _add(account: Account, stack: Stack, arguments: Namespace) -> None:
     """Add the user, and print its settings for Patroni. All else goes to the standard error."""
-    password = secrets.token_hex(24)
-    keys = {"root": "yes"} if arguments.root else {"prefix": arguments.prefix}
+    if arguments.folder and not arguments.certificate:
+        raise Failed("--folder is for the files of a certificate: add --certificate")
+    name, password, folder = arguments.user, secrets.token_hex(24), bundles.BUNDLE
+    if arguments.certificate:
+        notes, folder = _add_with_certificate(account, stack, arguments, password)
+    else:
+        notes = _add_alone(account, stack, arguments, password)
+    if arguments.secret:
+        notes.append(
+            "Add the password to the settings below. This prints it: aws secretsmanager get-secret-value --secret-id"
+            f" {arguments.secret} --query SecretString --output text{' | jq -r .password' * arguments.certificate}"
+        )
+    print(*notes, sep="\n", file=sys.stderr)
+    shown = "" if arguments.secret else password
+    print(*bundles.patroni(stack.output("ClientEndpoints"), folder, name, shown), sep="\n")
+
+
+def _add_alone(account: Account, stack: Stack, arguments: Namespace, password: str) -> list[str]:
     manager = account.client("secretsmanager") if arguments.secret else None
     if manager:  # first, so that no password is lost
         manager.create_secret(Name=arguments.secret, SecretString=password)
     try:
-        added = _ask(account, stack, "add-user", user=arguments.user, password=password, **keys)
+        return _add_user(account, stack, arguments, password)
     except Failed:
         if manager:
             manager.delete_secret(SecretId=arguments.secret, ForceDeleteWithoutRecovery=True)
         raise
+
+
+def _add_with_certificate(
+    account: Account, stack: Stack, arguments: Namespace, password: str
+) -> tuple[list[str], Path]:
+    """Add both or neither; what to tell, and where the client reads its files."""
+    application = Application(account, stack, arguments.user)
+    application.check("add")
+    where = application.destination(arguments)
+    with where.reserved():
+        notes = _add_user(account, stack, arguments, password)
+        try:
+            issued = application.issue("add", where, more={"password": password} if arguments.secret else {})
+        except BaseException:
+            _ask(account, stack, "remove-user", user=arguments.user)
+            raise
+    return [*notes, issued], where.installed
+
+
+def _add_user(account: Account, stack: Stack, arguments: Namespace, password: str) -> list[str]:
+    keys = {"root": "yes"} if arguments.root else {"prefix": arguments.prefix}
+    added = _ask(account, stack, "add-user", user=arguments.user, password=password, **keys)
     notes = [f"{arguments.user} can read and write {arguments.prefix or 'everything'}."]
     if added["Others"]:
         notes.append(f"These users can read or write there, too: {added['Others']}.")
@@ -66,30 +98,7 @@ def _add(account: Account, stack: Stack, arguments: Namespace) -> None:
         notes.append(f"For etcdctl, set ETCDCTL_USER={arguments.user}:PASSWORD with the password below.")
     if added["Authentication"] == "disabled":
         notes.append(LATER)
-    if arguments.secret:
-        notes.append(
-            "Add the password to the settings below. This prints it: aws secretsmanager get-secret-value --secret-id"
-            f" {arguments.secret} --query SecretString --output text"
-        )
-    print(*notes, sep="\n", file=sys.stderr)
-    print(*_patroni(stack, arguments.user, "" if arguments.secret else password), sep="\n")
-
-
-def _patroni(stack: Stack, user: str, password: str) -> Iterator[str]:
-    """The settings of Patroni, as in docs/clients.md. ``password``: empty if it is in a secret."""
-    urls = [urlsplit(url) for url in stack.output("ClientEndpoints").split(",")]
-    yield "etcd3:"
-    yield f"  hosts: [{', '.join(url.netloc for url in urls)}]"
-    yield "  use_proxies: true"
-    yield f"  protocol: {urls[0].scheme}"
-    yield f"  username: {user}"
-    if password:
-        yield f"  password: {password}"
-    if urls[0].scheme == "https":
-        yield from (
-            f"  {setting}: {BUNDLE}/{file}"
-            for setting, file in zip(("cacert", "cert", "key"), FILES.values(), strict=True)
-        )
+    return notes
 
 
 def _list(account: Account, stack: Stack) -> None:
@@ -108,11 +117,9 @@ def _unowned(answer: Mapping[str, Any]) -> str:
 def _switch(account: Account, stack: Stack, action: str, *, confirmed: bool) -> None:
     """Enable or disable authentication."""
     if action == "enable-auth":
-        unowned = _unowned(_ask(account, stack, "list-users"))
-        print(
-            *filter(None, [unowned, "After this, clients without a user can no longer read or write."]),
-            sep="\n",
-        )
+        listed = _ask(account, stack, "list-users")
+        warnings = [*listed.get("LockedOut", ()), *filter(None, [_unowned(listed)])]
+        print(*warnings, "After this, clients without a user can no longer read or write.", sep="\n")
     else:
         print("After this, each client can read and write all keys, also without a user.")
     if not confirmed:

@@ -201,6 +201,16 @@ def invoke(account: Account, function: str, event: Mapping[str, Any]) -> dict[st
     return dict(payload)
 
 
+def invoke_new(account: Account, function: str, event: Mapping[str, Any]) -> dict[str, Any]:
+    """The same for an event that the functions of earlier releases do not know."""
+    try:
+        return invoke(account, function, event)
+    except Failed as problem:
+        if problem.kind != "invalid":
+            raise
+        raise Failed("an earlier release has made this stack: run etcd-resize deploy first") from problem
+
+
 def health_report(account: Account, stack: Stack, *, test_write: bool = False) -> dict[str, Any]:
     """The health report. The function changes nothing for it, unless release 0.4 or older has deployed the stack.
 

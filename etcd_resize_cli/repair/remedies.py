@@ -48,6 +48,10 @@ def repairs(account: Account, stack: Stack, situation: Situation) -> Iterator[Re
             f"delete the instances that a rollback has left without a member: {names}",
             partial(_delete_left_over, account, stack, ids),
         )
+    if findings.concerned(situation.report, "revocation"):
+        yield Repair(
+            "send the revocation list again", lambda: invoke(account, f"{stack.name}-etcd-resize", RENEW)
+        )
     if situation.report.get("has_quorum"):
         yield from _repairs_of_etcd(account, stack, situation)
 

@@ -18,7 +18,7 @@ REPAIR, REPLACE_ALL = "etcd-resize repair", "etcd-resize replace --all"
 Kind = Literal[
     "quorum", "corrupt", "no-space", "unhealthy", "slow", "data-gone", "learner", "ghost", "stray", "foreign", "size",
     "login", "password", "certificate", "snapshot", "memory", "outdated", "instance", "stack", "automatic", "alarm",
-    "missing", "invalid", "refused",
+    "missing", "invalid", "refused", "client", "revocation",
 ]  # fmt: skip
 """The command of one release reads the functions of another, so a kind keeps its name and its meaning."""
 

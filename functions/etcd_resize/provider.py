@@ -31,9 +31,11 @@ from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import CLUSTER, MEMBER, SETTINGS, Request, answerable, parse
 from etcd_resize.cluster import find_members
 from etcd_resize.errors import BUG, EtcdResizeError, InvalidRequest, Overtaken, Refused, Unfinished
+from etcd_resize.model.issued import CLIENT
 from etcd_resize.model.records import RECOVER, State, stack_name
 from etcd_resize.services import Answer, Services, budget_of, real_services
 from etcd_resize.stack import Stack, rolls_back
+from etcd_resize.upkeep import applications
 from etcd_resize.upkeep.renewal import renew
 
 logger = logging.getLogger(__name__)
@@ -147,6 +149,8 @@ def handler(event: object, context: Any) -> Answer | None:
         return renew(real_services())
     if isinstance(event, dict) and RECOVER in event:
         return recovery.handle(real_services(), event[RECOVER], budget_of(context))
+    if isinstance(event, dict) and CLIENT in event:
+        return applications.handle(real_services(), event[CLIENT], budget_of(context))
     try:
         response.check(event, context.invoked_function_arn, local=response.LOCAL in os.environ)
     except InvalidRequest as reason:

@@ -434,6 +434,9 @@ def _establish(stack: Stack, *, rolls_back: bool = False) -> None:
     """Create missing certificate authorities. An existing cluster has one already, which only its owner can change."""
     if stack.authority and not stack.settings.endpoints:
         try:
+            store, inherited = stack.services.state_store, stack.authority.inherited_clients()
+            if inherited and not store.clients(stack.prefix).certificates:
+                store.write_clients(stack.prefix, inherited)
             stack.authority.establish()
         except Refused as reason:
             if not rolls_back:

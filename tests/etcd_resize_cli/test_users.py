@@ -55,7 +55,7 @@ def events(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
             raise Failed("the user taken exists")
         return {"Authentication": "disabled", "Others": ""}
 
-    monkeypatch.setattr(logins, "invoke", invoke)
+    monkeypatch.setattr(logins, "invoke_new", invoke)
     return asked
 
 

@@ -20,11 +20,11 @@ from etcd_resize.certificates import pki
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.model.membership import ClusterView, Credentials, Identity
-from etcd_resize.model.specs import CERTIFICATE_FILE, KEY_FILE, REVOKED_FILE, REVOKED_KEY
+from etcd_resize.model.specs import AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, REVOKED_FILE, REVOKED_KEY
 from playground.host.waiting import wait_until
 from tests.support.changes import removed
-from tests.support.etcd import Etcd
-from tests.support.tls import LONG_AGO, Issuer, as_der
+from tests.support.etcd import VERSIONS, Etcd, program
+from tests.support.tls import LATER, LONG_AGO, Issuer, as_der
 
 pytestmark = pytest.mark.integration
 
@@ -133,6 +133,34 @@ def test_nobody_gets_in_but_who_the_authority_has_signed_for_and_has_not_revoked
     cluster.revoke("m3")
     assert asked(issuer.shown_by("m3")) == (False, False)
     assert asked(issuer.shown_by("m2")) == (True, True)
+
+
+@pytest.mark.parametrize("version", [pytest.param("3.4.23", marks=pytest.mark.long), *VERSIONS])
+def test_one_list_revokes_applications_of_two_authorities(
+    version: str, tmp_path: Path, addresses: list[str]
+) -> None:
+    """etcd has one file for the list, and in a change of the authority, only one of them signs it."""
+    old, new = Issuer("etcd", tmp_path / "old"), Issuer("etcd", tmp_path / "new")
+    new.authority = pki.new_authority("etcd", time.time(), 2)
+    identity = Identity("etcd", "m1", addresses[0], tls=True)
+    environment, folder = old.environment(identity, {"m1": identity.peer_url}), old.folder / "m1"
+    trusted = old.authority.certificate + new.authority.certificate
+    (folder / AUTHORITY_FILE).write_text(trusted)
+    subject = pki.of_application("orders", is_user=False)
+    shown = [issuer.client(subject) for issuer in (old, new, old, new)]
+
+    def accepted() -> list[bool]:
+        answers = (answer(identity.client_url, "/version", one, tmp_path, trusted) for one in shown)
+        return [text.startswith(b"HTTP/1.1 200") for text in answers]
+
+    member = Etcd(program(version), old.folder, environment)
+    try:
+        wait_until(lambda: all(accepted()), "it accepts both authorities")
+        revoked = {pki.read(one.certificate).serial: LATER for one in shown[:2]}
+        (folder / REVOKED_FILE).write_bytes(as_der(pki.revocation(new.authority, revoked, time.time())))
+        assert accepted() == [False, False, True, True]
+    finally:
+        member.kill()
 
 
 def test_a_machine_of_release_0_2_finds_the_list_of_the_revoked_in_the_cluster(

@@ -34,7 +34,7 @@ from tests.support.tls import Issuer
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
-(_, CHECK, _) = blocks("docs/etcd-auth.md")["Enable authentication"]
+(_, _, CHECK, _) = blocks("docs/etcd-auth.md")["Enable authentication"]
 PASSWORD = "secret"  # noqa: S105
 
 
@@ -145,6 +145,7 @@ def test_a_user_sees_the_keys_of_its_prefix_and_nothing_else(cluster: Cluster) -
             "root": "everything (role root)",
         },
         "Unowned": ["/service/forgotten/", "/service/orders1/", "single"],
+        "LockedOut": [],
     }
     cluster.maintain("remove-user", user="orders")
     assert "authentication failed" in cluster.etcdctl("get", "/service/orders/leader", user="orders")

@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
 (SETUP,) = blocks("docs/operations.md")["Set up etcdctl"]
 PAGE = blocks("docs/etcd-auth.md")
-ADD, CHECK, ENABLE = PAGE["Enable authentication"]
+ADD, _, CHECK, ENABLE = PAGE["Enable authentication"]
 (MANAGE,) = PAGE["Manage users"]
 (BY_PREFIX,) = PAGE["Database size by prefix"]
 PASSWORD_MADE, TELL, CHANGE = PAGE["Password of the functions"]

@@ -13,6 +13,7 @@ from playground.client.local import Playground
 from playground.host.tools import etcd
 from playground.load import client_bundle
 from playground.load.world import World
+from tests.support.applications import accepted, in_folder
 from tests.support.desk import Desk
 from tests.support.pages import blocks
 from tests.support.permissions import Role, calls
@@ -72,6 +73,8 @@ def test_a_client_keeps_its_certificate_and_names_when_the_cluster_moves_to_anot
     client = Client(lost, tmp_path / "client")
     client.etcdctl(lost, "put", "k", "before")
     desk.type([SNAPSHOT])
+    desk.type([f"etcd-resize client add {name} --folder {name}" for name in ("orders", "leaked")])
+    desk.type(["etcd-resize client revoke leaked"])
     assert "The newest copy of a snapshot in another region or account is 0" in desk.type(
         ["etcd-resize status"]
     )
@@ -87,3 +90,10 @@ def test_a_client_keeps_its_certificate_and_names_when_the_cluster_moves_to_anot
     client.etcdctl(restored, "put", "k", "after")
     restored.resize(2)  # the second member gets its certificate from the same authority
     assert client.etcdctl(restored, "get", "k", "--print-value-only") == "after\n"
+
+    def is_accepted(name: str) -> bool:
+        return any(accepted(in_folder(desk.folder / name), restored))
+
+    assert (is_accepted("orders"), is_accepted("leaked")) == (True, False)
+    desk.type(["etcd-resize client revoke orders --region eu-west-1"])
+    assert not is_accepted("orders")

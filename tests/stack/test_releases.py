@@ -18,6 +18,7 @@ from playground.host.waiting import wait_until
 from playground.load.connections import Connections
 from playground.load.world import World
 from scripts.interface import files
+from tests.support.applications import accepted, files_of
 from tests.support.desk import Desk
 from tests.support.keys import keys
 
@@ -166,7 +167,11 @@ def test_restore_works_with_older_instances_or_is_refused_without_a_trace(
     restore, desk = f"etcd-resize restore {re.findall(r's3://[^ ]+db', taken)[0]}", Desk(world, tmp_path)
     if release.number >= "0.5":
         assert "Its functions cannot revoke leases" in desk.type([f"{restore} --dry-run"])
+    assert "an earlier release has made this stack" in desk.type(["! etcd-resize client add orders"])
     assert playground.deploy(world.stack, {"ClusterSize": "1"}).ok
+    if release.number != FIRST:  # its instance takes no revocation list from the function
+        desk.type(["etcd-resize client add orders", "etcd-resize client revoke orders"])
+        assert accepted(files_of(desk, "orders"), world) == [False]
     if release.number < "0.5":
         printed = desk.type([f"! {restore}"], answers=f"{world.stack}\n")
         assert ("run etcd-resize replace --all" in printed, "Type the name" in printed) == (True, False)

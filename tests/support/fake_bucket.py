@@ -8,6 +8,7 @@ from itertools import count
 from typing import Any
 
 from etcd_resize.errors import Overtaken, Refused
+from etcd_resize.model.issued import Clients
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.outlook import KEEP, Survey
 from etcd_resize.model.records import (
@@ -45,6 +46,8 @@ class FakeBucket:
     looked: dict[str, Outages] = field(default_factory=dict)
     """The outages that were read last. They are only replaced if nobody has changed them since."""
     refreshes: dict[str, Refresh] = field(default_factory=dict)
+    issued: dict[str, Clients] = field(default_factory=dict)
+    issued_read: dict[str, Clients | None] = field(default_factory=dict)
     members_read: dict[str, MemberRecord | None] = field(default_factory=dict)
     refreshes_read: dict[str, Refresh] = field(default_factory=dict)
     documents: dict[str, bytes] = field(default_factory=dict)
@@ -90,6 +93,18 @@ class FakeBucket:
         if self.kept_settings.get(prefix) != self.settings_read.get(prefix):
             return False
         self.kept_settings[prefix] = self.settings_read[prefix] = settings
+        return True
+
+    def clients(self, prefix: str) -> Clients:
+        self._answer()
+        self.issued_read[prefix] = self.issued.get(prefix)
+        return self.issued.get(prefix, Clients())
+
+    def write_clients(self, prefix: str, clients: Clients) -> bool:
+        self._answer()
+        if self.issued.get(prefix) != self.issued_read.get(prefix):
+            return False
+        self.issued[prefix] = self.issued_read[prefix] = clients
         return True
 
     def checked(self, prefix: str) -> Checked | None:

@@ -13,7 +13,7 @@ from tests.support.fake_stack import FakeStack
 
 CHANGES = {
     *("write_state", "copy", "archive", "write", "replace", "order", "protect", "unprotect"),
-    *("add_learner", "promote", "remove", "move_leader", "publish"),
+    *("add_learner", "promote", "remove", "move_leader", "publish", "write_clients"),
 }
 """All calls with which the function changes something outside of itself."""
 

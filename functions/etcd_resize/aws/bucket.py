@@ -24,6 +24,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import CONFIG, cause, code
 from etcd_resize.errors import Missing, Overtaken, Refused, Retryable
+from etcd_resize.model.issued import Clients
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import (
     Checked,
@@ -234,6 +235,14 @@ class StateStore(Objects):
     def write_refresh(self, prefix: str, refresh: Refresh) -> bool:
         """Replace it; False if somebody else has changed it since ``refresh`` read it."""
         return self._replace(f"{prefix}/refresh.json", _json(asdict(refresh)))
+
+    def clients(self, prefix: str) -> Clients:
+        """The client certificates that the stack has issued. Raises Missing if the record was deleted."""
+        return self._record(Clients, f"{prefix}/clients.json", stays=True) or Clients()
+
+    def write_clients(self, prefix: str, clients: Clients) -> bool:
+        """Replace them; False if somebody else has changed them since ``clients`` read them."""
+        return self._replace(f"{prefix}/clients.json", _json(asdict(clients)))
 
     def member(self, identity: Identity) -> MemberRecord | None:
         """What was answered for the member, or None."""
@@ -479,7 +488,7 @@ class Bucket(StateStore, SnapshotStore, KeyStore):
     """All that the functions keep.
 
     ``<cluster>/stacks/<stack name>/`` has ``settings.json``, ``state.json``, ``checked.json``, ``copied.json``,
-    ``outages.json`` and ``refresh.json``. Beside it are ``<cluster>/members/<name>@<address>.json``,
+    ``outages.json``, ``refresh.json`` and ``clients.json``. Beside it are ``<cluster>/members/<name>@<address>.json``,
     ``<cluster>/snapshots/<time>-r<revision>-<member>.db``, the same with ``last-`` before the time,
     ``<cluster>/userdata/<name>@<address>-<sha256>``, and etcd's archives in ``<cluster>/etcd/``; with TLS also
     ``<cluster>/pki/`` and ``<cluster>/client/``, of which ``authority`` tells.

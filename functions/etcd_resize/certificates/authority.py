@@ -2,23 +2,27 @@
 
 The bucket has these documents under ``<cluster>/pki/``: ``authority`` (its key is nowhere else), ``function`` (the
 function's own certificate), ``renewed`` (the serials and ends of members' certificates that were renewed) and
-``revoked`` (serials, and until when each stays on the list). The client's certificate for the user is under
+``revoked`` (serials, and until when each stays on the list). The shared client bundle is under
 ``<cluster>/client/``. docs/security.md says who can read what.
 """
 
 from __future__ import annotations
 
+import hashlib
+import hmac
 import json
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from etcd_resize.aws.bucket import KeyStore
 from etcd_resize.cloudformation.request import Trust
 from etcd_resize.errors import InvalidRequest, Missing, Refused
+from etcd_resize.model.issued import SHARED, Clients, Issued
 from etcd_resize.model.membership import Credentials, Identity
 from etcd_resize.model.plan import Clock
-from etcd_resize.model.records import ManagedMember
+from etcd_resize.model.records import ManagedMember, restored
 from etcd_resize.model.specs import AUTHORITY_FILE
 
 if TYPE_CHECKING:
@@ -67,15 +71,23 @@ class CertificateAuthority:
             if self._key_store.replace(self._cluster, AUTHORITY, _json(now)):
                 return
 
-    def exported(self, members: Iterable[ManagedMember]) -> bytes:
+    def exported(self, members: Iterable[ManagedMember], clients: Clients) -> bytes:
         """The authorities with their keys, for a cluster without these members that takes over the clients; JSON.
 
-        It also has the revoked certificates, and those of the members, which are to be revoked there.
+        It also has the ``clients``, the revoked certificates, and those of the members, which are to be revoked there.
         """
         managed = tuple(members)
         serials = dict(certificate for member in managed for certificate in member.certificates)
-        serials |= self.renewals(member.identity for member in managed)
-        return _json({**self._stored, "revoked": _extended(self._revoked(), serials, self._clock.time())})
+        serials |= self.renewals(member.identity for member in managed) | clients.revoked
+        revoked = _extended(self._revoked(), serials, self._clock.time())
+        return _json({**self._stored, "revoked": revoked, "clients": asdict(Clients(clients.certificates))})
+
+    def inherited_clients(self) -> Clients | None:
+        """The clients of the other cluster, until ``establish`` has taken over its authorities."""
+        where = self._trust.inherited
+        if not where or self._key_store.read(self._cluster, AUTHORITY):
+            return None
+        return restored(Clients, _parsed(where, self._key_store.adopted(where)).get("clients", {}))
 
     def _inherit(self) -> dict[str, Any]:
         """What ``exported`` has made of the authorities of another cluster; empty if this one gets new ones."""
@@ -114,6 +126,29 @@ class CertificateAuthority:
         signed: pki.Signed = _pki().for_member(self._signer, identity, public_key, now, domain)
         return signed
 
+    def for_application(self, name: str, *, is_user: bool) -> pki.Signed:
+        """A certificate with a new key. ``is_user``: whether etcd takes it for the user of this name."""
+        subject = _pki().of_application(name, is_user=is_user)
+        signed: pki.Signed = _pki().for_client(self._signer, subject, self._clock.time())
+        return signed
+
+    def shared(self) -> Issued | None:
+        """The certificate of the shared bundle; None before there is one."""
+        if not (stored := self._key_store.read(self._cluster, f"{CLIENT}/{CLIENT_FILES[1]}")):
+            return None
+        signed = _pki().read(stored.decode())
+        return Issued(SHARED, signed.serial, signed.expires, self.numbers)
+
+    def is_shared_key(self, sha256: str) -> bool:
+        """Whether the key of the shared bundle has this checksum."""
+        key = self._key_store.read(self._cluster, f"{CLIENT}/{CLIENT_FILES[2]}")
+        return bool(key and hmac.compare_digest(hashlib.sha256(key).hexdigest().encode(), sha256.encode()))
+
+    @property
+    def numbers(self) -> tuple[int, ...]:
+        """The numbers of the authorities that members trust. The first one signs."""
+        return tuple(self._stored.get("trusted", self._trust.authorities))
+
     def is_due(self, shown: str) -> bool:
         """Whether a certificate must be renewed: it expires too soon, or another authority has signed it."""
         return bool(_pki().is_due(self._signer, shown, self._clock.time()))
@@ -149,6 +184,10 @@ class CertificateAuthority:
     def revoked(self) -> str:
         """The list of all revoked certificates; PEM."""
         return str(_pki().revocation(self._signer, self._revoked(), self._clock.time()))
+
+    def revoked_count(self) -> int:
+        """How many certificates are on that list."""
+        return len(self._revoked())
 
     def certificate(self) -> str:
         """The certificates of the authorities that members trust; PEM."""

@@ -205,6 +205,17 @@ def for_client(authority: Authority, subject: x509.Name, now: float) -> Signed:
     return replace(signed, key=_key_text(key))
 
 
+def of_application(name: str, *, is_user: bool) -> x509.Name:
+    """The subject of an application's certificate. Only one that logs in by it has a common name, see ``CLIENT``."""
+    kinds = [NameOID.ORGANIZATIONAL_UNIT_NAME, *([NameOID.COMMON_NAME] if is_user else [])]
+    return x509.Name([*CLIENT, *(x509.NameAttribute(kind, name) for kind in kinds)])
+
+
+def read(shown: str) -> Signed:
+    """A certificate in PEM, with its serial and its end."""
+    return _signed(x509.load_pem_x509_certificate(shown.encode()))
+
+
 def has_common_name(shown: str) -> bool:
     """Whether a certificate has a common name, as the client bundle had up to release 0.4."""
     subject = x509.load_pem_x509_certificate(shown.encode()).subject
@@ -271,7 +282,10 @@ def _sign(
     builder = builder.add_extension(known_by, critical=False)
     if names:
         builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
-    certificate = builder.sign(signer, hashed)
+    return _signed(builder.sign(signer, hashed))
+
+
+def _signed(certificate: x509.Certificate) -> Signed:
     return Signed(
         _certificate_text(certificate),
         f"{certificate.serial_number:x}",

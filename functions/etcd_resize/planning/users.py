@@ -153,6 +153,11 @@ def _others(prefix: str, existing: Collection[Account]) -> list[str]:
     return sorted({name for name, _ in overlapping})
 
 
+def as_sent(ranges: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, str]]:
+    """Ranges of keys, as ``EtcdClient.first_keys`` takes them."""
+    return [(_text(first), _text(end)) for first, end in ranges]
+
+
 def unowned(existing: Collection[Account]) -> list[tuple[str, str]]:
     """The ranges of keys that only users with the role root can read, as ``EtcdClient.first_keys`` takes them."""
     owned = [
@@ -276,6 +281,13 @@ def to_compare(uris: Iterable[str]) -> list[str]:
 
 BY_CERTIFICATE = "etcd-resize"
 """The user that the functions' certificate names."""
+RESCUER = "etcd-resize-rescuer"
+"""A user that exists only while authentication is enabled, to disable it again if the functions are locked out."""
+
+
+def own_names(cluster: str, user: str) -> set[str]:
+    """The names that etcd takes for the functions and the members, and its own user. ``user``: EtcdUser."""
+    return {ROOT, BY_CERTIFICATE, RESCUER, f"{cluster}-member", user}
 
 
 def login_obstacle(admins: Collection[str], user: str, *, tls: bool) -> Refused | None:

@@ -44,8 +44,11 @@ def write_identity(stack: Stack, state: State) -> None:
     missing = {name: value for name, value in defaults.items() if not parameters.get(name)}
     document = json.dumps({**parameters, **missing}, indent=1, sort_keys=True)
     bucket.write(f"{folder}{PARAMETERS}", document.encode())
-    if stack.authority:
-        bucket.write(f"{folder}{AUTHORITY}", stack.authority.exported(state.members))
+    written = None
+    # a client may be revoked meanwhile, and this write must not be the last one then
+    while stack.authority and (clients := services.state_store.clients(stack.prefix)) != written:
+        bucket.write(f"{folder}{AUTHORITY}", stack.authority.exported(state.members, clients))
+        written = clients
 
 
 def _version(stack: Stack, voters: str) -> str:

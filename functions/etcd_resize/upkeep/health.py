@@ -22,6 +22,7 @@ from etcd_resize.aws import heartbeat
 from etcd_resize.certificates.authority import kept_until
 from etcd_resize.errors import EtcdResizeError, LockedOut, Missing, Problem, Refused, Unreached
 from etcd_resize.etcd import releases
+from etcd_resize.model.issued import Clients
 from etcd_resize.model.membership import HEALTH_KEY, Identity, hex_id
 from etcd_resize.model.records import Checked
 from etcd_resize.services import Gateway, Services, real_services
@@ -74,6 +75,8 @@ def examine(
         shown_until=kept_until(services.key_store, cluster),
         quota=stack.settings.quota,
     )
+    if trust := stack.settings.trust:
+        observed = replace(observed, clients=_clients(stack), authorities=trust.authorities)
     if bucket := stack.settings.copy_bucket:
         observed = replace(observed, copied=services.state_store.copied(stack.prefix, bucket))
     observed = _examine(stack.gateway(state), observed, "" if read_only else HEALTH_KEY)
@@ -114,6 +117,13 @@ def _checked(stack: Stack) -> Checked | None:
         return stack.services.state_store.checked(stack.prefix)
     except Missing:
         return Checked(0.0, "")
+
+
+def _clients(stack: Stack) -> Clients | Problem:
+    try:
+        return stack.services.state_store.clients(stack.prefix)
+    except Missing as reason:
+        return reason.problem
 
 
 def _with_images(stack: Stack, observed: Observations) -> Observations:

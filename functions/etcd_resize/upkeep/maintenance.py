@@ -15,9 +15,9 @@ from etcd_resize import steps
 from etcd_resize.errors import EtcdResizeError, GaveUp, InvalidRequest, Refused, Retryable
 from etcd_resize.model.membership import ClusterView, User
 from etcd_resize.model.plan import Defragment, Disarm, Plan, Snapshot
-from etcd_resize.planning import housekeeping, users
+from etcd_resize.planning import clients, housekeeping, users
 from etcd_resize.planning.rules import Progress
-from etcd_resize.planning.users import BY_CERTIFICATE
+from etcd_resize.planning.users import BY_CERTIFICATE, RESCUER
 from etcd_resize.services import Answer, Gateway, budget_of, real_services
 from etcd_resize.stack import Stack
 from etcd_resize.steps import Loop
@@ -120,10 +120,6 @@ def _defragment(of: Maintained, plan: Callable[[ClusterView, Progress], Plan]) -
     return {"Defragmented": "; ".join(changes) or "none"}
 
 
-RESCUER = "etcd-resize-rescuer"
-"""A user that exists only while authentication is enabled, to disable it again if the functions are locked out."""
-
-
 LOGIN_SECONDS = 10.0
 """Patroni's clients log in within this time after authentication is enabled. A change of the users makes etcd check the
 password of each login in progress again, which takes 0.07 seconds of a processor."""
@@ -140,15 +136,16 @@ def _accounts(of: Maintained) -> tuple[list[users.Account], list[str]]:
 
 
 def _own_names(of: Maintained) -> set[str]:
-    """The names that etcd takes for the functions and the members, and its own user."""
-    settings = of.stack.settings
-    return {users.ROOT, BY_CERTIFICATE, RESCUER, f"{settings.cluster}-member", settings.user}
+    return users.own_names(of.stack.cluster, of.stack.settings.user)
 
 
 def list_users(of: Maintained) -> dict[str, Any]:
-    """The users with their keys, whether etcd asks for users, and prefixes with keys that belong to none."""
+    """The users with their keys, whether etcd asks for users, prefixes that belong to none, and clients without one."""
     accounts, _ = _accounts(of)
-    ranges, unowned = users.unowned(accounts), list[str]()
+    issued = of.stack.services.state_store.clients(of.stack.prefix)
+    has_kubernetes = any(of.gateway.first_keys(users.as_sent(clients.KUBERNETES_KEYS)))
+    kubernetes = users.Account("Kubernetes", (), clients.KUBERNETES_KEYS)  # ``locked_out`` names it
+    ranges, unowned = users.unowned([*accounts, kubernetes]), list[str]()
     while ranges and len(unowned) < MOST_UNOWNED:
         keys = of.gateway.first_keys(ranges)
         rest = [users.behind(key, end) for key, (_, end) in zip(keys, ranges, strict=True) if key]
@@ -158,6 +155,7 @@ def list_users(of: Maintained) -> dict[str, Any]:
         "Authentication": "enabled" if of.gateway.asks_for_users() else "disabled",
         "Users": {account.name: account.described for account in accounts},
         "Unowned": sorted(unowned),
+        "LockedOut": [*map(str, clients.locked_out(issued, accounts, has_kubernetes=has_kubernetes))],
     }
 
 

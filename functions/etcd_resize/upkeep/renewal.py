@@ -8,14 +8,16 @@ works without a quorum, and for a member whose certificate has expired.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 
 from etcd_resize.certificates.authority import CertificateAuthority
-from etcd_resize.errors import EtcdResizeError, OutOfTime, Refused, Retryable
+from etcd_resize.errors import EtcdResizeError, OutOfTime, Problem, Refused, Retryable
+from etcd_resize.model.issued import Clients
 from etcd_resize.model.membership import ClusterView, Identity, Member, host_of
 from etcd_resize.model.plan import Certify, Restart
 from etcd_resize.model.specs import REVOKED_KEY
+from etcd_resize.planning import clients as decisions
 from etcd_resize.planning.housekeeping import MemberTrust, plan_authorities
 from etcd_resize.services import Answer, Gateway, Services
 from etcd_resize.stack import Stack, rolls_back
@@ -41,6 +43,7 @@ def renew(services: Services) -> Answer:
         stack = Stack(services, prefix)
         try:
             renewed[prefix] = ", ".join(_renew(stack))
+            _keep_clients(stack)
             _copy(stack)
         except EtcdResizeError as problem:
             logger.warning("the certificates of %s are not renewed or not copied: %s", prefix, problem)
@@ -53,6 +56,16 @@ def renew(services: Services) -> Answer:
 def _copy(stack: Stack) -> None:
     if (state := stack.state).accepted and not state.deleting:
         copies.write_identity(stack, state)
+
+
+def try_copy(stack: Stack) -> bool:
+    """Copy the authorities and the clients now, because the region may be lost within the hour; False if that fails."""
+    try:
+        _copy(stack)
+    except EtcdResizeError as problem:
+        logger.warning("the authorities and the clients are not copied yet: %s", problem)
+        return False
+    return True
 
 
 def _renew(stack: Stack) -> list[str]:
@@ -73,6 +86,69 @@ def _renew(stack: Stack) -> list[str]:
         return []
     received = _hand_out(services, authority.revoked(), certificates)
     return [identity.name for identity in received if certificates[identity] != shown[identity]]
+
+
+def change_clients(stack: Stack, change: Callable[[Clients], Clients]) -> Clients:
+    """Change the record of the client certificates. If another command was faster, ``change`` gets its result."""
+    store = stack.services.state_store
+    while True:
+        before = store.clients(stack.prefix)
+        if (after := change(before)) == before or store.write_clients(stack.prefix, after):
+            return after
+
+
+def note_shared(stack: Stack, authority: CertificateAuthority, *, everywhere: bool = False) -> Clients:
+    """Write down the shared bundle: clients keep it after the bucket has a newer one. See ``with_shared``."""
+    bundle, now = authority.shared(), stack.services.clock.time()
+    return change_clients(
+        stack,
+        lambda clients: (
+            decisions.with_shared(clients, bundle, now, everywhere=everywhere) if bundle else clients
+        ),
+    )
+
+
+def _keep_clients(stack: Stack) -> None:
+    """Note the shared bundle, and finish a revocation. This may run in a resize: no member gets a new certificate."""
+    state = stack.state
+    if not state.accepted or state.deleting or not stack.authority:
+        return
+    clients = note_shared(stack, stack.authority)
+    if clients.uninformed or clients.uncopied:
+        for problem in spread(stack, stack.authority):
+            logger.warning("%s", problem)
+
+
+def spread(stack: Stack, authority: CertificateAuthority, *, is_new: bool = False) -> list[Problem]:
+    """Send the revoked certificates of clients to the members and to the other region; where that has failed.
+
+    ``is_new``: no member has the list yet, also none of another stack.
+    """
+    services, bucket = stack.services, stack.settings.copy_bucket
+    before = services.state_store.clients(stack.prefix)
+    revoked = authority.revoke(before.revoked)
+    state = stack.state  # a member that joins later gets the new list with its order
+    members = {managed.identity.address: managed.identity for managed in state.members}
+    received = _hand_out(services, revoked, _shown(services, members.values()))
+    try:
+        listed = [identity_of(stack.cluster, member) for member in stack.gateway(state).view().members]
+    except (Refused, Retryable):
+        listed = [Identity(stack.cluster, host, host, tls=True) for host in map(host_of, state.others)]
+    others = {identity.address: identity for identity in listed if identity.address not in members}
+    received += _hand_out(services, revoked, _shown(services, others.values()))
+    members |= others
+    lacking = members.keys() if is_new else members.keys() & before.uninformed
+    missed = tuple(sorted(lacking - {identity.address for identity in received}))
+    uncopied = not try_copy(stack) and before.uncopied
+
+    def noted(clients: Clients) -> Clients:
+        """After a later revocation, that command writes down who has its list."""
+        is_last = clients.revoked.keys() <= before.revoked.keys()
+        return replace(clients, uninformed=missed, uncopied=uncopied) if is_last else clients
+
+    change_clients(stack, noted)
+    names = {address: identity.name or address for address, identity in members.items()}
+    return [*decisions.unfinished(noted(before), names, bucket)]
 
 
 def revoke(stack: Stack, gateway: Gateway, view: ClusterView) -> None:
@@ -155,10 +231,7 @@ def change_authority(actions: Actions) -> None:
         logger.warning("the rollback leaves some members with other authorities: %s", reason)
         return
     lock.write(replace(lock.state, settled=True, authorities=trust.authorities, between=False))
-    try:  # the next hour may be too late: clients of a lost region trust only the new authority
-        _copy(stack)
-    except EtcdResizeError as problem:
-        logger.warning("the authorities are not copied yet: %s", problem)
+    try_copy(stack)
 
 
 class AuthorityChange:

@@ -11,6 +11,7 @@ from typing import Any
 from etcd_resize.cloudformation import response
 from etcd_resize.errors import REPAIR, REPLACE_ALL, Kind, Problem
 from etcd_resize.etcd.tuning import starts_slowly
+from etcd_resize.model.issued import Clients
 from etcd_resize.model.membership import (
     CORRUPT,
     LATE,
@@ -26,6 +27,7 @@ from etcd_resize.model.membership import (
 from etcd_resize.model.plan import Step, Wait
 from etcd_resize.model.records import Checked, Copied, ManagedMember, State
 from etcd_resize.model.specs import PROGRAMS, UNTUNED
+from etcd_resize.planning import clients
 from etcd_resize.planning.housekeeping import NEARLY_FULL
 from etcd_resize.planning.replacing import is_newer
 from etcd_resize.planning.rules import labels
@@ -67,6 +69,10 @@ class Observations:
     """Maximum age of the last snapshot check; None for any age."""
     shown_until: float = 0.0
     """Expiry of the certificate that this function presents to the members; 0 without one."""
+    clients: Clients | Problem = field(default_factory=Clients)
+    """The client certificates, or why they are not known."""
+    authorities: tuple[int, ...] = (1,)
+    """TlsAuthorities."""
     gone: frozenset[Identity] = frozenset()
     """Members whose data directory has lost its data, so that their etcd does not start."""
     newest_image: str = ""
@@ -320,6 +326,7 @@ def _warnings(members: Sequence[MemberReport], observed: Observations) -> Iterab
             text = f"{name} ends in {days:.0f} days, and was not renewed"
             remedy = "see the log of Provider" + (", or replace the member" if name in lifetimes else "")
             yield Problem("certificate", text, remedy, REPAIR)
+    yield from _of_clients(members, observed)
     full = [member for member in members if member.quota_used >= NEARLY_FULL and _has_less(member, observed)]
     if full:
         text = f"the quota of {labels(member.member for member in full)} is smaller than QuotaBackendBytes"
@@ -342,6 +349,16 @@ def _warnings(members: Sequence[MemberReport], observed: Observations) -> Iterab
     if observed.newest_image and observed.images.get(observed.newest_image) is None:
         text = f"new members would get the image {observed.newest_image}, which no longer exists"
         yield Problem("outdated", text, "change ImageId")
+
+
+def _of_clients(members: Iterable[MemberReport], observed: Observations) -> Iterable[Problem]:
+    if isinstance(observed.clients, Problem):
+        yield observed.clients
+        return
+    names = {host: seen.member.name or host for seen in members for host in seen.member.hosts}
+    names |= {managed.identity.address: managed.name for managed in observed.state.members}
+    yield from clients.unfinished(observed.clients, names, observed.copied.bucket if observed.copied else "")
+    yield from clients.warnings(observed.clients, observed.authorities, observed.now, WARNING_DAYS)
 
 
 def _has_less(member: MemberReport, observed: Observations) -> bool:
@@ -558,7 +575,9 @@ def _of_the_cluster(report: Report) -> Iterator[Metric]:
     if members:
         yield Metric("QuotaUsed", "Percent", max(member.quota_used for member in members) * 100)
         yield Metric("LagEntries", "Count", max(member.lag for member in members))
-    lifetimes = (*(member.certificate_days for member in members), _own_days(observed))
+    lifetimes = [*(member.certificate_days for member in members), _own_days(observed)]
+    if isinstance(observed.clients, Clients):
+        lifetimes += clients.days_left(observed.clients, observed.authorities, observed.now).values()
     if days := [value for value in lifetimes if value is not None]:
         yield Metric("CertificateDays", "Count", min(days))
     if (age := observed.age(observed.snapshot_at)) is not None:

@@ -1,0 +1,149 @@
+"""``etcd-resize client``: a certificate for each application. The function ``Provider`` signs and revokes them."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import sys
+from argparse import Namespace
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import cached_property
+from typing import Any
+
+from botocore.exceptions import BotoCoreError, ClientError
+from rich.console import Console
+
+from etcd_resize.model.issued import CLIENT, SHARED
+from etcd_resize.planning.clients import day
+from etcd_resize_cli import cells
+from etcd_resize_cli.access import bundles, connecting
+from etcd_resize_cli.access.bundles import Folder, Secret
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack, invoke_new
+from etcd_resize_cli.problem import Failed
+
+KEY_FILE = connecting.FILES["ETCDCTL_KEY"]
+
+
+def run(account: Account, stack: Stack, arguments: Namespace) -> None:
+    """Do what ``etcd-resize client`` asks for. Settings and tables go to the standard output."""
+    application = Application(account, stack, getattr(arguments, "client", ""))
+    match arguments.action:
+        case "list":
+            _list(application.ask("list")["Certificates"], as_data=arguments.json)
+        case "revoke":
+            _revoke(application, old=arguments.old, disconnects=arguments.disconnect)
+        case _:
+            _issue(application, arguments)
+
+
+class Application:
+    """One client of a stack."""
+
+    def __init__(self, account: Account, stack: Stack, name: str) -> None:
+        self.account, self.stack, self.name = account, stack, name
+
+    def ask(self, action: str, **more: object) -> dict[str, Any]:
+        """The function's answer, see ``etcd_resize.upkeep.applications``. Raises Failed if it refuses."""
+        stack = self.stack
+        event = {"stack": f"{stack.cluster}/stacks/{stack.name}", "action": action, "name": self.name, **more}
+        answer = invoke_new(self.account, f"{stack.name}-etcd-resize", {CLIENT: event})
+        if "Refused" in answer:
+            raise Failed(answer["Refused"])
+        return answer
+
+    def check(self, action: str, *, kubernetes: bool = False) -> dict[str, Any]:
+        """Raise Failed if ``issue`` would be refused. Nothing changes."""
+        return self.ask(action, check=True, kubernetes=kubernetes, proof=self._proof)
+
+    def destination(self, arguments: Namespace, last_secret: str = "") -> Folder | Secret:
+        """Where the options put the files. ``last_secret``: where they went the last time."""
+        if arguments.folder:
+            folder = arguments.folder.absolute()
+            if arguments.action == "add" and (folder / KEY_FILE).exists():
+                raise Failed(f"{folder} has the key of a client: name another folder, or remove {KEY_FILE}")
+            return Folder(folder, installed=folder)
+        if secret := arguments.secret or last_secret:
+            return Secret(self.account.client("secretsmanager"), secret, f"{self.stack.name}/{self.name}")
+        return Folder(connecting.own_folder(self.account, self.stack) / "clients" / self.name)
+
+    def issue(
+        self, action: str, where: Folder | Secret, *, kubernetes: bool = False, more: Mapping[str, str] = {}
+    ) -> str:
+        """Store a new certificate, and ``more``, in a place that is reserved; what to tell the user.
+
+        A certificate that cannot be stored is revoked. Otherwise it would count as the one that the client uses.
+        """
+        if self.name == SHARED:
+            where.store({name: self._shared(name) for name in connecting.FILES.values()})
+            self.ask(action, proof=self._proof)
+            return f"Give the newest shared bundle to each client that has an earlier one. {where}"
+        secret = where.name if isinstance(where, Secret) else ""
+        answer = self.ask(action, kubernetes=kubernetes, secret=secret, proof=self._proof)
+        try:
+            where.store({**answer["Files"], **more})
+        except BaseException:
+            with suppress(BotoCoreError, ClientError, Failed):
+                self.ask("revoke", serial=answer["Serial"])
+            raise
+        return f"The certificate of {self.name} is valid until {day(answer['Expires'])}. {where}"
+
+    @cached_property
+    def _proof(self) -> str:
+        """Empty without TLS, which the function refuses."""
+        has_tls = self.stack.parameters.get("Tls") != "off"
+        return hashlib.sha256(self._shared(KEY_FILE).encode()).hexdigest() if has_tls else ""
+
+    def _shared(self, file: str) -> str:
+        return connecting.shared(self.account, self.stack, file).decode()
+
+
+def _issue(application: Application, arguments: Namespace) -> None:
+    action, name = arguments.action, application.name
+    endpoints = application.stack.output("ClientEndpoints")
+    checked = application.check(action, kubernetes=getattr(arguments, "kubernetes", False))
+    where, kubernetes = application.destination(arguments, checked["Secret"]), checked["Kubernetes"]
+    with where.reserved():
+        notes = [application.issue(action, where, kubernetes=kubernetes)]
+    if action == "renew" and name != SHARED:
+        notes.append(f"When {name} uses the new files, run etcd-resize client revoke {name} --old")
+    elif kubernetes:
+        notes.append(f"etcd has the user {name} with the role root, which Kubernetes needs to compact.")
+    print(*notes, sep="\n", file=sys.stderr)
+    print(*(bundles.kubeadm if kubernetes else bundles.patroni)(endpoints, where.installed), sep="\n")
+
+
+def _list(certificates: list[dict[str, Any]], *, as_data: bool) -> None:
+    listed = sorted(certificates, key=lambda issued: issued["name"])
+    if as_data:
+        print(json.dumps(listed, indent=2))
+        return
+    rows = [("client", "state", "expires", "authority", "serial", "")]
+    for issued in listed:
+        notes = ("Kubernetes" * issued["kubernetes"], issued["secret"] and f"secret {issued['secret']}")
+        when, signer = day(issued["expires"]), str(issued["authorities"][0])
+        rows.append(
+            (issued["name"], issued["state"], when, signer, issued["serial"], ", ".join(filter(None, notes)))
+        )
+    print(*cells.aligned(rows), sep="\n")
+
+
+def _revoke(application: Application, *, old: bool, disconnects: bool) -> None:
+    name, console = application.name, Console(stderr=True)
+    with console.status("informing the members"):
+        answer = application.ask("revoke", old=old, disconnects=disconnects)
+    what = f"The {'older ' * old}certificates of {name} are revoked"
+    if unfinished := answer["Unfinished"]:
+        stays = "\nNo member was restarted: after that, run this command again." * disconnects
+        raise Failed(f"{what}, but {'. Also, '.join(unfinished)}{stays}")
+    print(f"{what}, and all members refuse new connections with them.", flush=True)
+    if not disconnects:
+        print(
+            f"Open connections stay. To close them, run etcd-resize client revoke {name}{' --old' * old} --disconnect"
+        )
+        return
+    print("The members restart one at a time, which closes the connections of all clients.", flush=True)
+    with console.status("restarting"):
+        restarted = application.ask("disconnect")["Restarted"]
+    print(f"Restarted {', '.join(restarted)}.")
