@@ -80,7 +80,13 @@ class Application:
             self.ask(action, proof=self._proof)
             return f"Give the newest shared bundle to each client that has an earlier one. {where}"
         secret = where.name if isinstance(where, Secret) else ""
-        answer = self.ask(action, kubernetes=kubernetes, secret=secret, proof=self._proof)
+        try:
+            answer = self.ask(action, kubernetes=kubernetes, secret=secret, proof=self._proof)
+        except (BotoCoreError, KeyboardInterrupt) as problem:
+            raise Failed(
+                f"no answer has arrived, so the key of {self.name}'s newest certificate may be lost: if etcd-resize"
+                f" client list shows a new one, run etcd-resize client renew {self.name}"
+            ) from problem
         try:
             where.store({**answer["Files"], **more})
         except BaseException:

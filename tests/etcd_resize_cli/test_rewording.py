@@ -66,6 +66,8 @@ def test_other_sentences_get_the_same_advice(trouble: str, reworded: dict[str, A
 
 
 ONLY_PRINTED = {
+    "client",
+    "uninformed",
     "bad snapshot",
     "old member",
     "memory",
@@ -114,7 +116,7 @@ def test_the_command_of_release_0_5_understands_these_functions(tmp_path: Path) 
     )
     otherwise = {
         "users": TROUBLES["no root"][1],
-        "password": "",
+        **dict.fromkeys(("password", "client", "uninformed"), ""),
         "failed update": "etcd-resize replace etcd-2",
     }
     for (trouble, report), (command, refused) in zip(reports.items(), json.loads(printed), strict=True):

@@ -13,6 +13,7 @@ from functools import cache
 from typing import Any
 
 from etcd_resize.errors import Problem
+from etcd_resize.model.issued import Clients, Issued
 from etcd_resize.model.membership import LATE, UNKNOWN, Health, Identity, Member, User
 from etcd_resize.model.records import Checked
 from etcd_resize.model.specs import InstanceStatus
@@ -135,6 +136,14 @@ def password_is_wrong(world: Watched) -> None:
     world.kill(2)
 
 
+def client_expires(world: Watched) -> None:
+    world.bucket.issued[PREFIX] = Clients((Issued("orders", "1", world.clock.now + 29 * DAY, (1,)),))
+
+
+def misses_a_revocation(world: Watched) -> None:
+    world.bucket.issued[PREFIX] = Clients(uninformed=("10.0.0.3",))
+
+
 def has_no_role(world: Watched) -> None:
     world.stacks.stack = replace(world.stacks.stack, role="")
 
@@ -160,6 +169,8 @@ TROUBLES: Mapping[str, tuple[Callable[[Watched], object], str]] = {
         "etcd-resize replace etcd-2",
     ),
     "certificate": (lambda world: world.certificates_end(29, 400, 400), "etcd-resize repair"),
+    "client": (client_expires, "etcd-resize client renew orders"),
+    "uninformed": (misses_a_revocation, "etcd-resize repair"),
     "no snapshot": (passes_days, "etcd-resize snapshot"),
     "bad snapshot": (check_fails, "etcd-resize snapshot --check"),
     "old member": (lambda world: world.change_member("etcd-2", settings=()), "etcd-resize replace --all"),
@@ -179,7 +190,7 @@ TROUBLES: Mapping[str, tuple[Callable[[Watched], object], str]] = {
 @cache
 def reported(trouble: str) -> dict[str, Any]:
     """The health function's answer after it, with healing."""
-    world = Watched(settings={"Tls": "on"} if trouble == "users" else {})
+    world = Watched(settings={"Tls": "on"} if trouble in {"users", "client", "uninformed"} else {})
     parameters = {**world.stacks.stack.parameters, "HealAfterMinutes": "10"}
     world.stacks.stack = replace(world.stacks.stack, parameters=parameters)
     TROUBLES[trouble][0](world)

@@ -180,9 +180,8 @@ def _disconnect(stack: Stack, authority: CertificateAuthority, budget: float) ->
         attempts[member.id] += 1
         try:
             change.restart(step)
-        except (
-            Retryable
-        ) as reason:  # etcd can take longer to stop and start than the function waits for an answer
+        except Retryable as reason:
+            # etcd can take longer to restart than the function waits for an answer
             if any(seen.id == member.id and seen.health.reachable for seen in gateway.view().members):
                 if attempts[member.id] < RESTART_ATTEMPTS:
                     raise

@@ -1,0 +1,84 @@
+"""Where ``etcd-resize client`` puts a certificate, and what it leaves behind after an error."""
+
+from __future__ import annotations
+
+import stat
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from etcd_resize_cli import commands
+from etcd_resize_cli.__main__ import main
+from etcd_resize_cli.access import bundles, connecting, issuing, logins
+from tests.etcd_resize_cli.test_users import STACK
+
+FILES = {name: f"new {name}" for name in connecting.FILES.values()}
+
+
+@pytest.fixture
+def events(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
+    """The changes that the functions are asked for, each with its serial."""
+    asked: list[tuple[str, str]] = []
+
+    def invoke(_: object, __: str, event: dict[str, Any]) -> dict[str, Any]:
+        event = event.get("client", event)
+        if not event.get("check"):
+            asked.append((event["action"], event.get("serial", "")))
+            if event.get("name") == "interrupted":
+                raise KeyboardInterrupt
+        issued = {"Files": FILES, "Serial": "1a", "Expires": 0, "Kubernetes": False, "Secret": ""}
+        return {**issued, "Authentication": "enabled", "Others": ""}
+
+    monkeypatch.setenv("AWS_REGION", "eu-west-1")
+    monkeypatch.setattr(commands, "existing", lambda *_: STACK)
+    monkeypatch.setattr(connecting, "shared", lambda *_: b"key")
+    for module in (issuing, logins):
+        monkeypatch.setattr(module, "invoke_new", invoke)
+    return asked
+
+
+@pytest.mark.usefixtures("events")
+def test_a_renewal_keeps_the_mode_by_which_the_client_reads_its_key(tmp_path: Path) -> None:
+    key = tmp_path / "files/client-key.pem"
+    key.parent.mkdir()
+    key.touch()
+    key.chmod(0o640)
+    assert main(["client", "renew", "orders", "--folder", str(key.parent)]) == 0
+    assert {path.name: path.read_text() for path in key.parent.iterdir()} == FILES
+    assert stat.S_IMODE(key.stat().st_mode) == 0o640
+
+
+@pytest.mark.parametrize(
+    ("folder", "reason"), [(".", "has the key of a client"), ("client-key.pem/a", "cannot use")]
+)
+def test_nothing_is_issued_for_a_folder_that_cannot_take_it(
+    folder: str,
+    reason: str,
+    events: list[tuple[str, str]],
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    (tmp_path / "client-key.pem").write_text("of another client")
+    assert main(["client", "add", "orders", "--folder", str(tmp_path / folder)]) == 1
+    assert (events, reason in capsys.readouterr().err) == ([], True)
+
+
+def test_neither_user_nor_certificate_stays_if_the_files_cannot_be_stored(
+    events: list[tuple[str, str]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(*_: object) -> None:
+        raise OSError("No space left on device")
+
+    monkeypatch.setattr(bundles.Folder, "store", full)
+    assert main(["user", "add", "orders", "--root", "--certificate", "--folder", str(tmp_path / "new")]) == 1
+    assert events == [("add-user", ""), ("add", ""), ("revoke", "1a"), ("remove-user", "")]
+    assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.usefixtures("events")
+def test_an_interrupted_renewal_says_that_its_key_may_be_lost(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["client", "renew", "interrupted", "--folder", str(tmp_path)]) == 1
+    assert "run etcd-resize client renew interrupted" in capsys.readouterr().err
