@@ -34,7 +34,7 @@ from playground.machines.booting import ContainerMachine
 from playground.machines.machines import Bootable, Launch, Machines
 from playground.machines.network import Network, NetworkError
 from playground.machines.process_machine import ProcessMachine
-from playground.server import ec2, hooks, parts, vpc
+from playground.server import alarms, ec2, hooks, parts, vpc
 from playground.server.calls import Recorded
 from playground.server.engine import Engine
 from playground.server.invocations import Invocations
@@ -66,6 +66,8 @@ def main(directory: Path, network: str, kind: str, source: Path, named: Mapping[
     hooks.keep_log_groups_deleted()
     hooks.copy_between_accounts()
     hooks.name_errors()
+    hooks.need_keys()
+    alarms.install(control)
     for region, first in REGIONS.items():
         with parts.request_scope(parts.get_account_id(), region):
             vpc.create(network, first, directory / "cloud" / f"network-{region}.json")
@@ -95,7 +97,7 @@ def _processes(
 
         return ProcessMachine(folder, launch, etcd=etcd, trusted=Path(certificate))
 
-    _answer_names(directory, f"{network}.0.2", Resolver({}).serve)
+    _answer_names(directory, f"{network}.0.2", Resolver({}, directory / "control").serve)
     yield make, []
 
 
@@ -106,7 +108,7 @@ def _containers(
     certificate, key = resolve_tls_material()
     with Network(network, directory) as within:
         archives.serve(within.listen(archives.PORT), named, certificate, key)
-        resolver = Resolver({archives.HOST: within.internet})
+        resolver = Resolver({archives.HOST: within.internet}, directory / "control")
         _answer_names(
             directory, within.bridge, lambda address: within.inside(lambda: resolver.serve(address))
         )

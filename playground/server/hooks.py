@@ -16,7 +16,7 @@ from typing import Any
 from urllib.parse import parse_qs
 
 from playground.machines import images
-from playground.server import functions, limits, nat, parts, service_roles, vpc, zones
+from playground.server import alarms, functions, limits, nat, parts, service_roles, vpc, zones
 from playground.server.ec2 import REPLACING_PROPERTIES, Ec2, delete_group
 from playground.server.engine import Engine, with_revision
 from playground.server.stack import Record
@@ -62,6 +62,12 @@ in CREATE_FAILED and UPDATE_FAILED
 
 RANDOM, LONGEST_LOGICAL = 13, 25
 """Characters of the random end of a generated name, and of the logical ID in a name that is too long."""
+
+UNUSABLE_KEYS = {
+    "Disabled": ("KMS.DisabledException", "disabled"),
+    "PendingDeletion": ("KMS.KMSInvalidStateException", "pending deletion"),
+}
+"""By the state of a KMS key: S3's error code, and the end of its message."""
 
 NETWORKS = {"AWS::EC2::VPC::Id": "_vpcs", "AWS::EC2::Subnet::Id": "_subnets"}
 """By parameter type: where ministack keeps these resources."""
@@ -529,6 +535,8 @@ def log_line(worker: Any, line: str) -> None:
         new: Record = {"events": [], "uploadSequenceToken": "1", "creationTime": now, **dict.fromkeys(times)}
         stream = group["streams"].setdefault(f"process/{worker._proc.pid}", new)
         logs._append_log_events(stream, [{"timestamp": now, "message": line, "ingestionTime": now}])
+        with parts.request_scope(account, region):
+            alarms.extract(line)
 
 
 def install_function_log(file: Path) -> None:
@@ -630,6 +638,27 @@ def copy_between_accounts() -> None:
         return buckets.get(name) or next(everywhere, None)
 
     parts.s3._ensure_bucket = find
+
+
+def need_keys() -> None:
+    """Let S3 refuse an object whose KMS key somebody has disabled, or scheduled for deletion. ministack never asks KMS.
+
+    A key that has left with its stack still works, so that tests can connect to the members after a failed deletion.
+    """
+    s3, header = parts.s3, "x-amz-server-side-encryption-aws-kms-key-id"
+    read, write = s3._check_sse_read_headers, s3._resolve_sse_write_headers
+
+    def refusal(headers: Mapping[str, str]) -> Any:
+        key = parts.kms._resolve_key(headers.get(header)) or {}
+        code, state = UNUSABLE_KEYS.get(key.get("KeyState", ""), ("", ""))
+        return s3._error(code, f"{key['Arn']} is {state}.", 400) if code and "_left" not in key else None
+
+    s3._check_sse_read_headers = lambda headers, stored: (
+        refusal(stored.get("preserved_headers", {})) or read(headers, stored)
+    )
+    s3._resolve_sse_write_headers = lambda headers, bucket: (
+        (None, refused) if (refused := refusal(headers)) else write(headers, bucket)
+    )
 
 
 def keep_log_groups_deleted() -> None:

@@ -227,8 +227,13 @@ class Policies(Plain):
     """A managed policy, or a role with its inline policies. IAM limits their size, without white space."""
 
     def create(self, job: Job) -> Result:
-        """Create it. Raises Failed if it is too large."""
+        """Create it. Raises Failed if it is too large, or if somebody has deleted one of its managed policies."""
         self._check(job)
+        for arn in job.properties.get("ManagedPolicyArns", ()):
+            if ":aws:policy/" not in arn and arn not in parts.iam._policies:
+                raise Failed(
+                    f"Policy {arn} does not exist or is not attachable. (Service: Iam, Status Code: 404)"
+                )
         return super().create(job)
 
     def update(self, job: Job, old: Record, before: Record) -> Result:
@@ -271,6 +276,11 @@ class Key(Plain):
                     "Error Code: AccessDeniedException)"
                 )
         return super().update(job, old, before)
+
+    def delete(self, job: Job, physical: str) -> None:
+        """Schedule the key's deletion. ``hooks.need_keys`` reads the mark."""
+        (parts.kms._resolve_key(physical) or {})["_left"] = True
+        super().delete(job, physical)
 
 
 Denial = Callable[[Record, str, str, Mapping[str, str]], str]

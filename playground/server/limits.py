@@ -17,8 +17,10 @@ SIZES = {"xlarge": 4, "2xlarge": 8, "4xlarge": 16}
 
 def lines(control: Path, order: str) -> list[str]:
     """The lines of an order for the whole account; none without it."""
-    file = control / order
-    return file.read_text(encoding="utf-8").splitlines() if file.exists() else []
+    try:
+        return (control / order).read_text(encoding="utf-8").splitlines()
+    except FileNotFoundError:
+        return []
 
 
 def quota(control: Path) -> int:

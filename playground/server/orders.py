@@ -20,6 +20,8 @@ These are for the whole account:
     vcpus             the quota of vCPUs in each region, instead of 1000
     launch-fails      in each line a nested stack, like `Member2`, whose new instance ends while it starts
     image-sizes       in each line an image, and the GiB that its volume needs, instead of 8
+    company-dns       any line: the VPC's name servers are those of a company, which know no private zone
+    alarms            CloudWatch judges its alarms. The line can say by how many seconds its clock is ahead
     throttle          in each line a function: its next invocation is answered with 429, and does not run. Then the line
                       is deleted
     unanswered        the same, but the function runs, and the connection ends without an answer

@@ -11,6 +11,7 @@ from ministack.core.responses import get_account_id, get_region, new_uuid, now_i
 from ministack.core.tls import trust_gateway_cert as trust_gateway
 from ministack.services import (
     cloudformation,
+    cloudwatch,
     cloudwatch_logs,
     ec2,
     eventbridge,
@@ -75,6 +76,7 @@ __all__ = [
     "as_strings",
     "changesets",
     "cloudformation",
+    "cloudwatch",
     "cloudwatch_logs",
     "custom_resource",
     "delete_resource",

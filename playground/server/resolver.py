@@ -9,6 +9,7 @@ import socketserver
 import struct
 import threading
 from collections.abc import Callable, Mapping
+from pathlib import Path
 
 import dns.exception
 import dns.message
@@ -17,7 +18,7 @@ import dns.rcode
 import dns.rdatatype
 import dns.rrset
 
-from playground.server import zones
+from playground.server import limits, zones
 
 PORT = 53
 DATAGRAM_BYTES = 512
@@ -28,7 +29,8 @@ STREAM_BYTES = 65_535
 class Resolver:
     """Answers DNS queries. `known` has names outside the private zones, with their addresses."""
 
-    def __init__(self, addresses: Mapping[str, str]) -> None:
+    def __init__(self, addresses: Mapping[str, str], control: Path) -> None:
+        self._control = control
         self._addresses = {f"{name}.": address for name, address in addresses.items()}
 
     def serve(self, address: str) -> None:
@@ -79,7 +81,8 @@ class Resolver:
     def _look_up(self, name: str, kind: str) -> tuple[list[tuple[int, str]], bool] | None:
         if name in self._addresses:
             return ([(60, self._addresses[name])] if kind == "A" else []), True
-        return zones.look_up(name, kind)
+        answer = zones.look_up(name, kind)
+        return ([], False) if answer and limits.lines(self._control, "company-dns") else answer
 
 
 def _rrset(question: dns.rrset.RRset, records: list[tuple[int, str]]) -> dns.rrset.RRset:

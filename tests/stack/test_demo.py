@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 from pathlib import Path
 from typing import Any
 
@@ -41,11 +42,19 @@ class Lent:
         pass
 
 
-def test_the_demo_ends_well_on_a_stack_that_is_deployed(
+def test_the_demo_ends_well_on_a_stack_that_is_deployed_also_behind_a_proxy(
     playground: Playground, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(demo, "Playground", lambda *_, **__: Lent(playground))
-    assert demo.main(["--plain", "--steps", "1", "--result", str(tmp_path / "result.json")]) == 0
+    with socket.create_server(("127.0.0.1", 0)) as proxy:  # it answers nobody
+        for name in ("HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"):
+            monkeypatch.setenv(name, f"http://127.0.0.1:{proxy.getsockname()[1]}")
+        for name in ("NO_PROXY", "no_proxy"):
+            monkeypatch.setenv(name, "example.org")
+        assert demo.main(["--plain", "--steps", "1", "--result", str(tmp_path / "result.json")]) == 0
+        proxy.settimeout(0)
+        with pytest.raises(BlockingIOError):
+            proxy.accept()
     result = json.loads((tmp_path / "result.json").read_text())
     assert [(row["from"], row["to"]) for row in result["steps"]] == [(0, 1), (1, 0)]
     assert (result["writes"]["failed"], result["writes"]["lost"]) == (0, 0)
