@@ -94,7 +94,7 @@ UNIT = {"name": "etcd.service", "contents": "[Service]\nExecStart=/opt/store\n"}
             "a second etcd in systemd.units",
         ),
         ("cloud-init", "#!/bin/sh\n" + "echo\n" * 20_000, "document must have at most 65536 bytes"),
-        ("cloud-init", PARTS.format("“parts”"), "no part of BaseUserData begins with the boundary"),
+        ("cloud-init", PARTS.format("“parts”"), "begins with the boundary '“parts”'"),
         ("cloud-init", PARTS.format('"parts"\\'), "no part of BaseUserData begins with the boundary"),
         ("cloud-init", PARTS.format('"other"'), "begins with the boundary 'other'"),
     ],

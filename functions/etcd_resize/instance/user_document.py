@@ -382,13 +382,16 @@ def check_cloud_init(base: bytes) -> None:
     if _MADE.search(text):
         raise InvalidRequest(MADE)
     if has_parts(base):
-        for part in email.message_from_bytes(base).walk():
+        for part in email.message_from_string(
+            text
+        ).walk():  # from bytes, a header would lose its curly quotes
             if part.get_content_maintype() == "multipart" and not part.is_multipart():
                 raise InvalidRequest(
                     f"no part of BaseUserData begins with the boundary {quoted(part.get_boundary(''), 64)} of its"
                     " Content-Type line, so cloud-init would ignore all parts: write the same boundary there, in"
                     " straight quotes"
                 )
+        for part in email.message_from_bytes(base).walk():
             if part.get_content_type() == "text/cloud-config":
                 cloud_config.read(cast("bytes", part.get_payload(decode=True)))
     elif other := next((name for start, name in _OTHERS.items() if text.startswith(start)), ""):
