@@ -36,6 +36,8 @@ This makes in the account {account}, in {region}:
 - the stack {client}: a function that writes to the cluster
 - a bucket for what sam uploads, and for a minute one in another region
 
+It also deletes a few parts of its own stack, and lets etcd-resize repair bring them back.
+
 It takes up to {hours:.0f} hours, most of them at the end: AWS is slow to delete the network interfaces of functions.
 It costs about ${dollars:.2f}, for up to four t4g.small.
 At the end, or after Ctrl-C, all of it is deleted, except a KMS key, which AWS deletes after seven days.
@@ -63,6 +65,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             for name in USERS_OWN:
                 os.environ.pop(name, None)
             os.environ.update(playground.environment)
+            (playground.control / "alarms").write_text("0", encoding="utf-8")
             return _tried(console, options.result, f"{playground.network}.128.0/20", ask=False)
 
     return commands.conducted(run)

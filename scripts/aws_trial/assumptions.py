@@ -78,6 +78,12 @@ class Facts:
     """The state changes of the alarm HealthSilentAlarm."""
     retyped: list[str] | None = None
     """The resources that CloudFormation changed in an update that also gave a resource another type."""
+    unnoticed: list[str] | None = None
+    """Those of the parts that the trial has deleted which ``etcd-resize status`` did not name."""
+    disturbed: list[str] | None = None
+    """The resources that CloudFormation updated while a repair took the deleted parts out of the template."""
+    unrepaired: list[str] | None = None
+    """What was still wrong after ``etcd-resize repair``."""
     written: int = 0
     failed: int = 0
     slowest: float = 0.0
@@ -289,8 +295,8 @@ def _invocations(facts: Facts) -> Seen | None:
     return (facts.cold < CHANGE_SECONDS, shown)
 
 
-def _left(facts: Facts) -> Seen | None:
-    return None if facts.left is None else (not facts.left, ", ".join(facts.left) or "nothing else")
+def _none(exceptions: Sequence[str] | None, otherwise: str = "no exception") -> Seen | None:
+    return None if exceptions is None else (not exceptions, ", ".join(exceptions) or otherwise)
 
 
 Assumptions: TypeAlias = Mapping[str, Callable[[Facts], Seen | None]]
@@ -307,6 +313,9 @@ ASSUMPTIONS: Assumptions = {
     "AWS tells the quota of vCPUs, and the default image fits the default volume": _limits,
     "`HealthSilentAlarm` does not ring while the stack is created": _silent,
     "CloudFormation refuses another type for a resource before it changes anything": _types,
+    "Each service says that a deleted part does not exist": lambda facts: _none(facts.unnoticed),
+    "A value in place of a reference to it updates no resource": lambda facts: _none(facts.disturbed),
+    "Two updates bring deleted parts back, also in a nested stack": lambda facts: _none(facts.unrepaired),
     "The interfaces of functions hold up a deletion for 45 minutes at most": _interfaces,
     "The function in the VPC reaches S3 by its gateway endpoint": _snapshot,
     "S3 leads a client of this region to a bucket in another one, and copies a snapshot there": _copied,
@@ -323,7 +332,9 @@ ASSUMPTIONS: Assumptions = {
     "EC2 refuses to terminate the instance of a member": _protected,
     "A client with a deadline and a second try sees no failed write, and no key is lost": _writes,
     "A client that was told the names once finds the cluster after all of this": _by_name,
-    "Only the KMS key is left, which AWS deletes after seven days": _left,
+    "Only the KMS key is left, which AWS deletes after seven days": lambda facts: _none(
+        facts.left, "nothing else"
+    ),
 }
 """The open questions come first."""
 HERE: Assumptions = {
@@ -332,6 +343,7 @@ HERE: Assumptions = {
 """Those that the playground can check. Its functions start at another speed, and its credentials do not end."""
 NOT_SEEN = (
     "What a function does first that was idle for two weeks: deploy another size after that time.",
+    "Whether repair brings back a managed policy, or the function that resizes. The trial needs both to clean up.",
     "The bill: look at it after a day.",
     "Whether the stack replaces a dead member: set HealAfterMinutes (docs/operations.md), and terminate an instance.",
 )

@@ -11,10 +11,11 @@ import os
 import subprocess
 import time
 import urllib.request
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import cached_property
+from itertools import takewhile
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -30,9 +31,13 @@ from etcd_resize.aws.ec2 import Instances
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.model.membership import host_of
 from etcd_resize.services import Members
+from etcd_resize_cli import __main__ as command
 from etcd_resize_cli import files
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import existing
+from etcd_resize_cli.cloud.watching import patiently
 from etcd_resize_cli.deployment import preflight, service_roles
+from etcd_resize_cli.repair import parts
 from playground.client.account import FUNCTION_SECONDS, PlaygroundError, Stacks, as_parameters
 from playground.host import tools
 from playground.host.threads import StoppableThread
@@ -82,6 +87,8 @@ class Trial(Stacks):
         self._bucket = f"etcd-resize-{self.account}-{self.region}-trial"  # which the service role may read
         self._own = Account(self.region)
         self._made_role = False
+        self._uploads = ""
+        """The bucket into which the repair uploads templates, if the account did not have it."""
         self._late: float | None = None
         """When the credentials have ended that CloudFormation got for the stack ``LATE``."""
 
@@ -150,6 +157,8 @@ class Trial(Stacks):
         with self._part("another type for a resource"):
             self._change_type()
         self.facts.denied = self._denials()
+        with self._part("delete parts, and repair"):
+            self._repair(self._tidy())
         self._end_late()
 
     def _copied(self, snapshot: str) -> str:
@@ -236,6 +245,47 @@ class Trial(Stacks):
             self._rest(CLIENT)
         updated = [event for event in self._events(CLIENT) if event.status.startswith("UPDATE")]
         self.facts.retyped = sorted({event.logical for event in updated if event.kind != STACK})
+
+    def _tidy(self) -> list[str]:
+        """Delete parts that the stack's deletion can do without. Returns their names."""
+        own, functions, route53 = self.resources(NAME), self.client("lambda"), self.client("route53")
+        layer = next(physical for physical in own.values() if ":layer:" in physical)
+        function, alarm = own["Watch/SnapshotCheck"], own["Watch/QuotaAlarm"]
+        zone, log, key = own["HostedZone"], own["HealthLog"], own["CertificatesKey"]
+        functions.delete_layer_version(
+            LayerName=layer.split(":")[-2], VersionNumber=int(layer.split(":")[-1])
+        )
+        functions.delete_function(FunctionName=function)
+        self.client("cloudwatch").delete_alarms(AlarmNames=[alarm])
+        self.client("logs").delete_log_group(logGroupName=log)
+        records = route53.list_resource_record_sets(HostedZoneId=zone)["ResourceRecordSets"]
+        changes = [{"Action": "DELETE", "ResourceRecordSet": it} for it in records if "SetIdentifier" in it]
+        changed = route53.change_resource_record_sets(HostedZoneId=zone, ChangeBatch={"Changes": changes})
+        route53.get_waiter("resource_record_sets_changed").wait(Id=changed["ChangeInfo"]["Id"])
+        route53.delete_hosted_zone(Id=zone)
+        self.client("kms").schedule_key_deletion(KeyId=key, PendingWindowInDays=7)
+        return [layer, function, alarm, zone, log, key]
+
+    def _repair(self, deleted: Sequence[str]) -> None:
+        def problems() -> list[str]:
+            stack = existing(self._own, NAME)
+            return [problem.text for problem in parts.inventory(self._own, stack).problems(stack.status)]
+
+        def are_noticed() -> bool:
+            named = " ".join(problems())
+            self.facts.unnoticed = [name for name in deleted if name not in named]
+            return not self.facts.unnoticed
+
+        patiently(are_noticed, TELL_SECONDS)
+        uploads = self._bucket.removesuffix("-trial")
+        self._uploads = "" if self._is_there("AWS::S3::Bucket", uploads) else uploads
+        before = {*self._events(NAME)}
+        command.main(["--region", self.region, "--stack", NAME, "repair", "--yes"])
+        events = [event for event in self._events(NAME) if event not in before]
+        first = takewhile(lambda event: (event.logical, event.status) != (NAME, "UPDATE_COMPLETE"), events)
+        updated = {event.logical for event in first if event.kind != STACK and "UPDATE" in event.status}
+        self.facts.disturbed = sorted(updated) if events else None
+        self.facts.unrepaired = problems() + [event.reason for event in events if "FAILED" in event.status]
 
     @contextmanager
     def _written_to(self) -> Iterator[None]:
@@ -420,7 +470,7 @@ class Trial(Stacks):
                     )
             self.facts.events = self._events(*created)
             stored = {event.physical for event in self.facts.events if event.kind == "AWS::S3::Bucket"}
-            for bucket in {self._bucket, *stored} - {""}:
+            for bucket in {self._bucket, self._uploads, *stored} - {""}:
                 with suppress(ClientError):
                     self._session.resource("s3").Bucket(bucket).object_versions.delete()
                     self.client("s3").delete_bucket(Bucket=bucket)

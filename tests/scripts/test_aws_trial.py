@@ -22,7 +22,7 @@ OTHERWISE = Path(__file__).parent / "otherwise"
 
 @pytest.mark.long
 @pytest.mark.stack
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(1200)
 def test_the_page_says_what_aws_does_otherwise(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     usual = Playground._cloud_environment
 
