@@ -22,7 +22,7 @@ Parameters:
     Default: ''
     Description: >-
       The three availability zones of the private subnets, like us-east-1a,us-east-1b,us-east-1d. If this is empty, they are
-      the first ones by name. You cannot change this later.
+      the first ones by name, which may lack a service: etcd-resize vpc --zones prints good ones. You cannot change this later.
 
 Conditions:
   FirstZones: !Equals [!Join ['', !Ref Zones], '']

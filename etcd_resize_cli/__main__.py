@@ -171,6 +171,7 @@ def parser() -> argparse.ArgumentParser:
     for in_vpc in (vpc, terraform):
         in_vpc.add_argument("vpc", nargs="?", default="", metavar="VPC-ID", help="(default: the default VPC)")
     vpc.add_argument("--instance-type", default="", help="of the members")
+    vpc.add_argument("--zones", action="store_true", help="print Zones for a new VPC of network.yaml instead")
     role = command(
         "role", "create or update the account's service role, with which CloudFormation changes stacks"
     )

@@ -66,7 +66,7 @@ def status(account: Account, name: str, arguments: Namespace) -> int:
         prefixes.show(account, existing(account, name), as_data=arguments.json)
         return 0
     if arguments.json:
-        health = health_report(account, existing(account, name), test_write=True)
+        health = situations.as_data(account, existing(account, name))
         print(json.dumps(health, indent=2))
         return 0 if summary.is_fine(health) else 1
     stack = stacks.named(account, name)
@@ -290,8 +290,9 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     stack = existing(account, name)
     if stack.status != STUCK:
         at_rest(stack)
-    if missing := parts.inventory(account, stack).missing:
-        stack = _restore_functions(account, stack, missing, asks=not arguments.yes)
+    inventory = parts.inventory(account, stack)
+    if missing := inventory.missing or inventory.damages:
+        stack = _restore_functions(account, stack, inventory, asks=not arguments.yes)
     stored = repairing.examine(account, stack)
     # without its stored state, nothing is known of the cluster
     repairs = stored.repairs or tuple(remedies.repairs(account, stack, situations.of_cluster(account, stack)))
@@ -320,12 +321,22 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     return _advise(account, name, situation, arguments)
 
 
-def _restore_functions(account: Account, stack: Stack, missing: Sequence[parts.Part], *, asks: bool) -> Stack:
+def _restore_functions(account: Account, stack: Stack, inventory: parts.Inventory, *, asks: bool) -> Stack:
     """Create deleted parts again, because the other repairs need them. Only members wait, as they need a quorum."""
-    print(f"- create {parts.named(missing)} again")
+    for damage in inventory.damages:
+        if not damage.problem.command:
+            raise Failed(str(damage.problem), "missing")
+        print(f"- {damage.problem}")
+    if inventory.missing:
+        print(f"- create {parts.named(inventory.missing)} again")
     if asks:
         confirm(stack.name)
-    if not all(part.is_member for part in missing):
+    for mend in filter(None, (damage.mend for damage in inventory.damages)):
+        try:
+            mend()
+        except ClientError as error:  # a lost quorum must not wait for a DNS record
+            print(error)
+    if not all(part.is_member for part in inventory.missing):
         _restore_stack(account, stack, "")
     return existing(account, stack.name)
 
@@ -509,6 +520,9 @@ def _say_how_to_restore(account: Account, stack: Stack, options: str) -> None:
 
 def vpc(account: Account, name: str, arguments: Namespace) -> int:
     """Print parameters for ``sam deploy --parameter-overrides ClusterSize=3 $(etcd-resize vpc)``."""
+    if arguments.zones:
+        print(networks.zones_of_new_vpc(account, name, arguments.instance_type))
+        return 0
     defaults, notes = networks.for_stack(account, name, arguments.vpc, arguments.instance_type)
     notes += preflight.warnings(account, name, defaults)
     print(*notes, sep="\n", end="\n" if notes else "", file=sys.stderr)

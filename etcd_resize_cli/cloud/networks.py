@@ -82,6 +82,16 @@ def for_stack(account: Account, name: str, vpc: str, instance_type: str) -> tupl
     return previous | ({"InstanceType": instance_type} if instance_type else {}), []
 
 
+def zones_of_new_vpc(account: Account, name: str, instance_type: str) -> str:
+    """The parameter ``Zones`` of network.yaml; empty for an existing stack, whose subnets it would replace."""
+    if (stack := find(account, name)) and stack.was_created:
+        return ""
+    offered = _zones(account, instance_type or INSTANCE_TYPE)
+    described = account.client("ec2").describe_availability_zones()["AvailabilityZones"]
+    names = sorted(zone["ZoneName"] for zone in described if zone["ZoneId"] in offered)
+    return f"Zones={','.join((names * ZONES)[:ZONES])}"
+
+
 def choose(subnets: Iterable[Described], tables: Sequence[Described]) -> list[str]:
     """One subnet in each of up to three zones, if possible a private one. PURE."""
     usable = [

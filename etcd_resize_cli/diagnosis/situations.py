@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import replace
+from dataclasses import asdict, replace
 
 from etcd_resize import errors
 from etcd_resize_cli import files
@@ -30,6 +30,18 @@ def of_stack(account: Account, stack: Stack) -> tuple[Situation, list[Failure]]:
         situation, failed, page = _of_any(account, stack), [*failures.result()], files.error_messages()
     commands = (advice(failure.message, page).command for failure in failed)
     return replace(situation, first=next(filter(None, commands), "")), failed
+
+
+def as_data(account: Account, stack: Stack) -> findings.Report:
+    """The health report for ``status --json``. The deleted parts are in ``missing``, and among its problems."""
+    with ThreadPoolExecutor() as pool:
+        report = pool.submit(health_report, account, stack, test_write=True)
+        deleted = parts.inventory(account, stack).problems(stack.status)
+    health = {} if deleted and report.exception() else report.result()
+    if texts := [*map(str, deleted)]:
+        health |= {name: [*health.get(name, ()), *texts] for name in ("text", "problems")}
+        health |= {"state": "degraded"} if summary.is_fine(health) else {}
+    return {**health, "missing": [*map(asdict, deleted)]}
 
 
 def _of_any(account: Account, stack: Stack) -> Situation:

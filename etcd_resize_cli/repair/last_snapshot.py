@@ -26,6 +26,8 @@ def examine(account: Account, stack: Stack) -> tuple[Report, str]:
     try:
         health = health_report(account, stack)
     except Failed as problem:
+        if inventory.damages:
+            return {}, f"{inventory.damages[0].problem.text}. Run etcd-resize status"
         if inventory.missing:
             return {}, _deleted(inventory)
         # the stack of an early release, or one whose creation has failed, has no such function

@@ -11,37 +11,57 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from itertools import takewhile
+from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 import yaml
 from botocore.exceptions import BotoCoreError, ClientError
 
+from etcd_resize.aws import code
 from etcd_resize.errors import REPAIR, Problem
+from etcd_resize.model.membership import DesiredMember
+from etcd_resize.planning import vpc
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK
 from etcd_resize_cli.cloud.stacks import INCOMPLETE, STUCK, Stack, find
 from etcd_resize_cli.templates import Loader
 
-FUNCTION, ROLE, LOG_GROUP = "AWS::Lambda::Function", "AWS::IAM::Role", "AWS::Logs::LogGroup"
-RULE, ALARM = "AWS::Events::Rule", "AWS::CloudWatch::Alarm"
-NOUNS = {
-    FUNCTION: "function",
-    ROLE: "role",
-    LOG_GROUP: "log group",
-    RULE: "schedule",
-    ALARM: "alarm",
-    STACK: "nested stack",
+FUNCTION, ALARM, KEY = "AWS::Lambda::Function", "AWS::CloudWatch::Alarm", "AWS::KMS::Key"
+BUCKET, ZONE, ENDPOINT = "AWS::S3::Bucket", "AWS::Route53::HostedZone", "Custom::EtcdS3Endpoint"
+
+
+class Kind(NamedTuple):
+    """A type of resources that are looked for."""
+
+    noun: str
+    look: str = ""
+    """The service, the call and its argument that fail for a resource that does not exist; empty for another way."""
+    arn: str = ""
+    """The attribute ``Arn`` after its partition, if a template refers to it."""
+
+
+KINDS = {
+    FUNCTION: Kind(
+        "function", "lambda get_function_configuration FunctionName", "lambda:{place}:function:{name}"
+    ),
+    "AWS::Lambda::LayerVersion": Kind("layer", "lambda get_layer_version_by_arn Arn"),
+    "AWS::IAM::Role": Kind("role", "iam get_role RoleName", "iam::{account}:role/{name}"),
+    "AWS::IAM::ManagedPolicy": Kind("policy", "iam get_policy PolicyArn"),
+    "AWS::Logs::LogGroup": Kind(
+        "log group", "logs describe_log_streams logGroupName", "logs:{place}:log-group:{name}:*"
+    ),
+    "AWS::Events::Rule": Kind("schedule", "events describe_rule Name", "events:{place}:rule/{name}"),
+    "AWS::CloudWatch::Dashboard": Kind("dashboard", "cloudwatch get_dashboard DashboardName"),
+    BUCKET: Kind("bucket", "s3 head_bucket Bucket"),
+    ALARM: Kind("alarm"),
+    KEY: Kind("KMS key"),
+    ZONE: Kind("hosted zone"),
+    ENDPOINT: Kind("S3 gateway endpoint"),
+    STACK: Kind("nested stack"),
 }
-"""The types of resources that are looked for."""
-LOOKS = {
-    FUNCTION: ("lambda", "get_function_configuration", "FunctionName"),
-    ROLE: ("iam", "get_role", "RoleName"),
-    LOG_GROUP: ("logs", "describe_log_streams", "logGroupName"),
-    RULE: ("events", "describe_rule", "Name"),
-}
-"""The service, the call and its argument that fail for a resource that does not exist."""
-NOT_FOUND = {"ResourceNotFoundException", "NoSuchEntity", "NoSuchBucket", "404"}
+NOT_FOUND = re.compile(r"NotFound|^NoSuch|^404$")
+"""The error codes for something that does not exist."""
 UNFINISHED = "EtcdResizeRepair"
 """The key in ``Metadata`` of a template from which ``recreating`` has taken resources out."""
 CALLS = 10
@@ -68,8 +88,17 @@ class Part:
         return self.type == STACK and self.logical.startswith("Member")
 
     def __str__(self) -> str:
-        name = self.logical if self.type == STACK else self.physical or self.logical
-        return f"the {NOUNS[self.type]} {name}"
+        name = self.logical if self.type in {STACK, ENDPOINT} else self.physical or self.logical
+        return f"the {KINDS[self.type].noun} {name}"
+
+
+@dataclass(frozen=True)
+class Damage:
+    """What no update of the stack brings back."""
+
+    problem: Problem
+    mend: Callable[[], object] | None = None
+    """What ``etcd-resize repair`` does about it."""
 
 
 @dataclass(frozen=True)
@@ -78,14 +107,16 @@ class Inventory:
 
     listed: tuple[Part, ...] = ()
     missing: tuple[Part, ...] = ()
+    """Those that CloudFormation can create again."""
     without_upload: tuple[Part, ...] = ()
     """Those whose code or template is no longer in S3. They work, but CloudFormation reads it for a change."""
+    damages: tuple[Damage, ...] = ()
 
     def problems(self, status: str) -> list[Problem]:
-        """What is wrong with a stack in this status. A repair needs the uploads, so they come first."""
+        """What is wrong with a stack in this status. Each problem comes before those whose remedy needs it solved."""
         if status in INCOMPLETE:  # it can only be deleted
             return []
-        problems = []
+        problems = [damage.problem for damage in self.damages]
         if self.without_upload:
             text = (
                 "templates or code that were uploaded for this stack are no longer in S3, so a resize, the replacement"
@@ -108,19 +139,16 @@ def inventory(account: Account, stack: Stack) -> Inventory:
     if stack.changes or not stack.was_created:
         return Inventory()
     with suppress(BotoCoreError, ClientError):
-        return _inventory(account, stack.id)
+        return _inventory(account, stack)
     return Inventory()
 
 
-def _inventory(account: Account, stack: str) -> Inventory:
+def _inventory(account: Account, stack: Stack) -> Inventory:
     with ThreadPoolExecutor(CALLS) as pool:
-        reading, listed = pool.submit(processed_template, account, stack), _listed(account, stack)
-        watch = next((part for part in listed if part.type == STACK and not part.is_member), None)
-        has_watch = watch and not _is_deleted(account, watch.physical)
-        nested = pool.submit(_inventory, account, watch.physical) if watch and has_watch else None
-        looks = {
-            part: pool.submit(_is_missing, account, part) for part in listed if part.type in {*LOOKS, STACK}
-        }
+        reading, zone = pool.submit(processed_template, account, stack.id), pool.submit(_zone, account, stack)
+        listed = _listed(account, stack.id)
+        nested = {part: pool.submit(_nested, account, part) for part in listed if part.type == STACK}
+        looks = [pool.submit(_look, account, stack, part) for part in listed if part.type in KINDS]
         alarms = pool.submit(_missing_alarms, account, [part for part in listed if part.type == ALARM])
         template = reading.result()
         uploads = {part: upload_of(template["Resources"].get(part.logical, {})) for part in listed}
@@ -128,20 +156,26 @@ def _inventory(account: Account, stack: str) -> Inventory:
             upload: pool.submit(_is_unknown, partial(_head, account, *upload))
             for upload in filter(None, {*uploads.values()})
         }
-    inner = nested.result() if nested else Inventory()
+        watch = next((answer.result() for part, answer in nested.items() if not part.is_member), None)
+        inner = _inventory(account, watch) if watch else Inventory()
+    members = [member for part, answer in nested.items() if part.is_member and (member := answer.result())]
+    faults = [*(look.result() for look in looks), _look_at_names(account, stack, members, zone.result())]
     taken_out = template.get("Metadata", {}).get(UNFINISHED, {}).get("Resources", {})
     return Inventory(
         (*listed, *inner.listed),
         (
-            *(part for part, look in looks.items() if look.result()),
+            *(fault for fault in faults if isinstance(fault, Part)),
+            *(part for part, answer in nested.items() if not answer.result()),
+            *(part for part in listed if part.type == ZONE and part.physical == zone.result()),
             *alarms.result(),
-            *(Part(stack, logical, kind) for logical, kind in taken_out.items()),
+            *(Part(stack.id, logical, kind) for logical, kind in taken_out.items()),
             *inner.missing,
         ),
         (
             *(part for part, upload in uploads.items() if upload and gone[upload].result()),
             *inner.without_upload,
         ),
+        tuple(fault for fault in faults if isinstance(fault, Damage)),
     )
 
 
@@ -167,8 +201,8 @@ def upload_of(definition: Mapping[str, Any]) -> tuple[str, str] | None:
     properties = definition.get("Properties", {})
     if isinstance(url := properties.get("TemplateURL"), str) and (match := _OBJECT.match(url)):
         return match[1] or match[2], unquote(match[3])
-    code = properties.get("Code") or properties.get("Content") or {}
-    bucket, key = code.get("S3Bucket"), code.get("S3Key")
+    archive = properties.get("Code") or properties.get("Content") or {}
+    bucket, key = archive.get("S3Bucket"), archive.get("S3Key")
     return (bucket, key) if isinstance(bucket, str) and isinstance(key, str) else None
 
 
@@ -181,21 +215,115 @@ def _is_unknown(call: Callable[[], object]) -> bool:
     try:
         call()
     except ClientError as error:
-        return error.response["Error"]["Code"] in NOT_FOUND
+        return bool(NOT_FOUND.search(code(error)))
     return False
 
 
-def _is_deleted(account: Account, stack: str) -> bool:
-    """Whether somebody has deleted a nested stack, or a part of it. It never takes an update again."""
-    nested = find(account, stack)
-    return nested is None or nested.status in {"DELETE_COMPLETE", "DELETE_FAILED"}
+def _nested(account: Account, part: Part) -> Stack | None:
+    """None if somebody has deleted the nested stack, or a part of it. It never takes an update again."""
+    nested = find(account, part.physical)
+    return None if nested and nested.status in {"DELETE_COMPLETE", "DELETE_FAILED"} else nested
 
 
-def _is_missing(account: Account, part: Part) -> bool:
-    if part.type == STACK:
-        return _is_deleted(account, part.physical)
-    service, call, argument = LOOKS[part.type]
-    return _is_unknown(partial(getattr(account.client(service), call), **{argument: part.physical}))
+def _look(account: Account, stack: Stack, part: Part) -> Part | Damage | None:
+    """The part if it is missing, or what else is wrong with it."""
+    try:
+        if part.type == KEY:
+            return _look_at_key(account.client("kms"), part)
+        if part.type == ENDPOINT:
+            return part if _lacks_endpoint(account, stack) else None
+        if look := KINDS[part.type].look:
+            service, call, argument = look.split()
+            getattr(account.client(service), call)(**{argument: part.physical})
+    except ClientError as error:
+        if NOT_FOUND.search(code(error)):
+            return _lost(stack, part) if part.type in {KEY, BUCKET} else part
+    return None
+
+
+def _lost(stack: Stack, part: Part) -> Damage:
+    """A new key would not open what the old one has encrypted, and a new bucket would be empty."""
+    remedy = (
+        "move to a new stack while the members work. Stop your applications, run etcdctl snapshot save last.db on an"
+        " instance, as docs/lost-quorum.md says, and copy this file into a bucket. Then run etcd-resize restore with"
+        f" it and --stack {stack.name}-2"
+    )
+    text = f"{part} is deleted for good, so no member can join, and no snapshot is taken"
+    return Damage(Problem("missing", text, remedy))
+
+
+def _look_at_key(kms: Any, part: Part) -> Damage | None:
+    key = kms.describe_key(KeyId=part.physical)["KeyMetadata"]
+    is_doomed = key["KeyState"] == "PendingDeletion"
+
+    def mend() -> None:
+        if is_doomed:
+            kms.cancel_key_deletion(KeyId=part.physical)
+        kms.enable_key(KeyId=part.physical)
+
+    if is_doomed:
+        text = f"AWS deletes {part} on {key['DeletionDate']:%Y-%m-%d}, and the certificate authority with it"
+        return Damage(Problem("missing", text, "cancel that", REPAIR), mend)
+    disabled = Problem("missing", f"{part} is disabled", "enable it", REPAIR)
+    return Damage(disabled, mend) if key["KeyState"] == "Disabled" else None
+
+
+def _lacks_endpoint(account: Account, stack: Stack) -> bool:
+    where = {"vpc-id": stack.parameters["VpcId"], "service-name": f"com.amazonaws.{account.region}.s3"}
+    filters = [{"Name": name, "Values": [value]} for name, value in where.items()]
+    endpoints = account.client("ec2").describe_vpc_endpoints(Filters=filters)["VpcEndpoints"]
+    served = {table for endpoint in endpoints for table in endpoint.get("RouteTableIds", ())}
+    return not served.issuperset(map(str.strip, stack.parameters["RouteTableIds"].split(",")))
+
+
+def _zone(account: Account, stack: Stack) -> set[object] | str:
+    """The keys of the records in the cluster's domain, or the ID of its zone if that is deleted. Empty if unknown."""
+    zone, domain = stack.outputs.get("HostedZoneId"), stack.outputs.get("Domain")
+    if not (zone and domain):
+        return ""
+    pages = account.client("route53").get_paginator("list_resource_record_sets")
+    records = pages.paginate(HostedZoneId=zone, StartRecordName=domain).search("ResourceRecordSets")
+    try:
+        return {*map(_key, takewhile(lambda record: f".{record['Name']}".endswith(f".{domain}."), records))}
+    except ClientError as error:
+        return zone if NOT_FOUND.search(code(error)) else ""
+
+
+def _key(record: Mapping[str, Any]) -> object:
+    return record["Name"].rstrip(".").lower(), record["Type"], record.get("SetIdentifier")
+
+
+def _look_at_names(
+    account: Account, stack: Stack, members: Collection[Stack], present: set[object] | str
+) -> Damage | None:
+    """Missing records are written directly: CloudFormation would first delete the others of their member."""
+    if isinstance(present, str):
+        text = f"somebody has deleted the hosted zone {present}, which is HostedZoneId"
+        remedy = "deploy with another one, or let the stack create its own"
+        problem = Problem("missing", text, remedy, "etcd-resize deploy HostedZoneId=")
+        return Damage(problem) if present and present == stack.parameters.get("HostedZoneId") else None
+    absent = [
+        record
+        for member in members
+        if (listed := DesiredMember.parse(member.outputs.get("Listed", "")))
+        for record in vpc.records(
+            stack.outputs["Domain"],
+            listed.name,
+            listed.identity.address,
+            member.parameters["Colour"],
+            tls=member.parameters.get("Tls") != "off",
+        )
+        if _key(record) not in present
+    ]
+    if not absent:
+        return None
+    changes = {"Changes": [{"Action": "UPSERT", "ResourceRecordSet": record} for record in absent]}
+    write = account.client("route53").change_resource_record_sets
+    names = ", ".join(dict.fromkeys(record["Name"] for record in absent))
+    return Damage(
+        Problem("missing", f"somebody has deleted DNS records of {names}", "write them again", REPAIR),
+        partial(write, HostedZoneId=stack.outputs["HostedZoneId"], ChangeBatch=changes),
+    )
 
 
 def _missing_alarms(account: Account, alarms: Collection[Part]) -> list[Part]:

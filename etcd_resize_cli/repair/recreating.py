@@ -19,7 +19,7 @@ from etcd_resize_cli.cloud import uploading
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK
 from etcd_resize_cli.cloud.reasons import newest_first
-from etcd_resize_cli.cloud.stacks import Stack, find
+from etcd_resize_cli.cloud.stacks import Stack, find, named
 from etcd_resize_cli.cloud.watching import Watcher
 from etcd_resize_cli.deployment.changing import CAPABILITIES
 from etcd_resize_cli.deployment.explaining import explained
@@ -29,14 +29,7 @@ from etcd_resize_cli.repair.parts import UNFINISHED, Inventory, Part
 
 ATTACHED = {"AWS::Lambda::Permission", "AWS::Lambda::EventInvokeConfig", "AWS::Logs::MetricFilter"}
 """AWS deletes these with their function or log group."""
-ARNS = {
-    parts.FUNCTION: "arn:{partition}:lambda:{region}:{account}:function:{name}",
-    parts.ROLE: "arn:{partition}:iam::{account}:role/{name}",
-    parts.LOG_GROUP: "arn:{partition}:logs:{region}:{account}:log-group:{name}:*",
-    parts.RULE: "arn:{partition}:events:{region}:{account}:rule/{name}",
-    parts.ALARM: "arn:{partition}:cloudwatch:{region}:{account}:alarm:{name}",
-}
-NO_CODE = re.compile("NoSuchKey|NoSuchBucket")
+NO_CODE = re.compile("NoSuchKey|NoSuchBucket|Layer version .* does not exist")
 _VARIABLE = re.compile(r"\$\{([\w.]+)\}")
 
 
@@ -112,18 +105,18 @@ def skipped(account: Account, inventory: Inventory, stack: Stack) -> list[str]:
 def recreate(
     account: Account, stack: Stack, missing: Collection[Part], console: Console, requested: Mapping[str, str]
 ) -> None:
-    """Create these parts again, first those of the stack itself. Raises Failed if an update fails.
+    """Create these parts again. Raises Failed if an update fails.
 
+    All are taken out before one comes back, because a new part of the stack itself can change its nested stack.
     ``requested``: parameters that change with the second update of the stack itself.
     """
-    for identity in sorted({part.stack for part in missing}, key=lambda identity: identity != stack.id):
-        owner = find(account, identity)
-        assert owner  # noqa: S101 - it has just listed its resources
-        role = {"RoleARN": stack.options["RoleARN"]} if "RoleARN" in stack.options else {}
-        updater = _Updater(account, owner, console, role)
-        whole = updater.take_out([part for part in missing if part.stack == identity])
-        updater.say("CloudFormation creates it again.")
-        updater.update(whole, requested if identity == stack.id else {})
+    role = {"RoleARN": stack.options["RoleARN"]} if "RoleARN" in stack.options else {}
+    owners = sorted({part.stack for part in missing}, key=lambda identity: identity != stack.id)
+    updaters = {identity: _Updater(account, named(account, identity), console, role) for identity in owners}
+    for identity, updater in updaters.items():
+        updater.take_out([part for part in missing if part.stack == identity and part.physical])
+    for identity, updater in updaters.items():
+        updater.put_back(requested if identity == stack.id else {})
 
 
 class _Updater:
@@ -133,24 +126,31 @@ class _Updater:
         self._account, self._stack, self._console, self._options = account, stack, console, options
         self._client = account.client("cloudformation")
 
-    def say(self, text: str) -> None:
-        """Tell the user what happens."""
+    def _say(self, text: str) -> None:
         self._console.print(f"{self._stack.name}: {text}", highlight=False, markup=False)
 
-    def take_out(self, missing: Collection[Part]) -> str:
-        """Make CloudFormation forget these resources. Returns the URL of the template that has them."""
-        template = parts.processed_template(self._account, self._stack.id)
-        metadata = template.get("Metadata", {})
-        note = metadata.get(UNFINISHED) or {"Template": self._upload(self._original()), "Resources": {}}
-        if listed := {part.logical: part.type for part in missing if part.physical}:
-            self.say("CloudFormation forgets what was deleted.")
+    def take_out(self, missing: Collection[Part]) -> None:
+        """Make CloudFormation forget these resources. The new template names the one that has them."""
+        if listed := {part.logical: part.type for part in missing}:
+            template = parts.processed_template(self._account, self._stack.id)
+            metadata = template.get("Metadata", {})
+            note = metadata.get(UNFINISHED) or {"Template": self._upload(self._original()), "Resources": {}}
+            self._say("CloudFormation forgets what was deleted.")
             reduced = without(template, listed, dict(self._values(missing)))
             reduced["Metadata"] = {**metadata, UNFINISHED: {**note, "Resources": note["Resources"] | listed}}
-            self.update(self._upload(json.dumps(reduced, default=str)), {})
-        return str(note["Template"])
+            self._update(self._upload(json.dumps(reduced, default=str)), {})
 
-    def update(self, url: str, requested: Mapping[str, str]) -> None:
-        """Update the stack to this template, and wait."""
+    def put_back(self, requested: Mapping[str, str]) -> None:
+        """Return to the whole template, unless the update of the parent stack has done that."""
+        if (
+            note := parts.processed_template(self._account, self._stack.id)
+            .get("Metadata", {})
+            .get(UNFINISHED)
+        ):
+            self._say("CloudFormation creates it again.")
+            self._update(note["Template"], requested)
+
+    def _update(self, url: str, requested: Mapping[str, str]) -> None:
         watcher = Watcher(self._account, self._stack, self._console)
         self._client.update_stack(
             StackName=self._stack.id,
@@ -172,7 +172,7 @@ class _Updater:
         return body if isinstance(body, str) else json.dumps(body)
 
     def _upload(self, template: str) -> str:
-        return uploading.upload_template(self._account, template, self.say)
+        return uploading.upload_template(self._account, template, self._say)
 
     def _values(self, missing: Collection[Part]) -> Iterator[tuple[str, str]]:
         """The last values of these resources, and of parameters from SSM: a newer image would call the functions."""
@@ -180,12 +180,12 @@ class _Updater:
             if "ResolvedValue" in parameter:
                 yield parameter["ParameterKey"], parameter["ResolvedValue"]
         _, partition, _, region, number, _ = self._stack.id.split(":")
-        for part in filter(lambda part: part.physical, missing):
+        for part in missing:
             yield part.logical, part.physical
-            if part.type != STACK:
-                where = {"partition": partition, "region": region, "account": number}
-                yield f"{part.logical}.Arn", ARNS[part.type].format(name=part.physical, **where)
-            elif nested := find(self._account, part.physical):
+            if arn := parts.KINDS[part.type].arn:
+                arn = arn.format(name=part.physical, account=number, place=f"{region}:{number}")
+                yield f"{part.logical}.Arn", f"arn:{partition}:{arn}"
+            elif part.type == STACK and (nested := find(self._account, part.physical)):
                 yield from (
                     (f"{part.logical}.Outputs.{name}", value) for name, value in nested.outputs.items()
                 )

@@ -42,6 +42,21 @@ def test_what_the_user_cannot_look_at_is_not_missing(code: str) -> None:
     assert parts.inventory(account_that_answers(code, {}), ROOT) == Inventory((PROVIDER,))
 
 
+@pytest.mark.parametrize(
+    ("code", "advice"), [("NotFoundException", ["move to a new stack"]), ("AccessDeniedException", [])]
+)
+def test_a_key_that_is_deleted_for_good_is_not_created_again(code: str, advice: list[str]) -> None:
+    """A new key would not open the certificate authority."""
+    account = account_that_answers("403", {})
+    key = {"LogicalResourceId": "Key", "ResourceType": parts.KEY, "ResourceStatus": "CREATE_COMPLETE"}
+    account.client().get_paginator().paginate.return_value = [
+        {"StackResourceSummaries": [{**key, "PhysicalResourceId": "1234"}]}
+    ]
+    account.client().describe_key.side_effect = ClientError({"Error": {"Code": code}}, "DescribeKey")
+    problems = parts.inventory(account, ROOT).problems(ROOT.status)
+    assert [problem.remedy.partition(" while")[0] + problem.command for problem in problems] == advice
+
+
 def test_uploads_come_back_before_the_parts_but_after_a_rollback() -> None:
     inventory = parts.inventory(account_that_answers("404", {}), ROOT)
     assert [problem.command for problem in inventory.problems(ROOT.status)] == ["etcd-resize deploy", REPAIR]

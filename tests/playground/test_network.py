@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import os
+from unittest import mock
+
 import pytest
 
+from etcd_resize_cli import __main__ as command
 from playground.host.tools import ROOT
+from playground.load.world import World
 from tests.playground.client import Cloud
 
 pytestmark = pytest.mark.stack
@@ -57,3 +62,17 @@ def test_the_zones_can_be_named(cloud: Cloud) -> None:
     assert cloud.create("chosen", TEMPLATE, Zones=named, NatGateway="off") == "CREATE_COMPLETE"
     assert zones(cloud, "chosen") == [*"cac"]
     assert cloud.delete("chosen") == "DELETE_COMPLETE"
+
+
+def test_the_command_names_zones_that_have_the_instance_type_but_not_for_an_existing_stack(
+    cloud: Cloud, capsys: pytest.CaptureFixture[str]
+) -> None:
+    words = ["--stack", "offered", "vpc", "--zones"]
+    lacking = World(cloud.playground, "offered").ordered("not-offered", "t4g.small us-east-1a")
+    with lacking, mock.patch.dict(os.environ, cloud.playground.environment):
+        assert command.main(words) == 0
+        name, _, value = capsys.readouterr().out.strip().partition("=")
+        assert cloud.create("offered", TEMPLATE, **{name: value}, NatGateway="off") == "CREATE_COMPLETE"
+        assert zones(cloud, "offered") == [*"bcb"]
+        assert (command.main(words), capsys.readouterr().out) == (0, "\n")
+    assert cloud.delete("offered") == "DELETE_COMPLETE"

@@ -59,3 +59,16 @@ def new_world() -> Iterator[Callable[[Playground, str], World]]:
             return world
 
         yield make
+
+
+@pytest.fixture
+def without_endpoint(playground: Playground) -> Iterator[None]:
+    """The VPC of a new account. Later tests get their S3 endpoint back."""
+    playground.remove_endpoint()
+    yield
+    playground.remove_endpoint()
+    playground.client("ec2").create_vpc_endpoint(
+        VpcId=playground.vpc_id,
+        ServiceName="com.amazonaws.us-east-1.s3",
+        RouteTableIds=[playground.route_table],
+    )

@@ -30,19 +30,6 @@ def account(playground: Playground) -> Iterator[Account]:
         yield Account()
 
 
-@pytest.fixture
-def _without_endpoint(playground: Playground) -> Iterator[None]:
-    """The VPC of a new account. Later tests get their S3 endpoint back."""
-    playground.remove_endpoint()
-    yield
-    playground.remove_endpoint()
-    playground.client("ec2").create_vpc_endpoint(
-        VpcId=playground.vpc_id,
-        ServiceName="com.amazonaws.us-east-1.s3",
-        RouteTableIds=[playground.route_table],
-    )
-
-
 def refusal(account: Account, playground: Playground, name: str, **requested: str) -> str:
     """What ``etcd-resize deploy`` says before it has created anything."""
     with pytest.raises(Failed) as problem:
@@ -104,7 +91,7 @@ def test_a_zone_that_would_hide_names_is_refused(account: Account, playground: P
 
 
 @pytest.mark.ci
-@pytest.mark.usefixtures("_without_endpoint")
+@pytest.mark.usefixtures("without_endpoint")
 def test_first_deploy_over_the_quota_says_why_and_the_next_one_fits_its_volume_and_tags_its_endpoint(
     account: Account,
     playground: Playground,

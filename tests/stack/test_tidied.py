@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from playground.client.local import Playground
+from playground.host.waiting import wait_until
 from playground.load.world import World
 from tests.support.desk import Desk
 
@@ -18,10 +21,7 @@ NewWorld = Callable[[Playground, str], World]
 
 
 def follow(desk: Desk, most: int = 5) -> list[str]:
-    """Do what ``status`` says until it is content. Returns what it has said while the cluster was not fine.
-
-    In the playground, the errors of another stack's functions raise this stack's alarms, too.
-    """
+    """Do what ``status`` says until it is content. Returns what it has said while the cluster was not fine."""
     statuses, printed = list[str](), ""
     while command := re.search(
         r"^Next: (.+)$", status := desk.type(["etcd-resize status || true"]), re.MULTILINE
@@ -100,6 +100,107 @@ def test_deleted_parts_come_back_and_no_deletion_begins_without_them(
     assert (world.machines, world.exists) == ([], False)
     stacks = playground.client("cloudformation").describe_stacks()["Stacks"]
     assert [stack["StackName"] for stack in stacks if stack["StackName"].startswith("tidied")] == []
+
+
+def names(playground: Playground, zone: str) -> list[dict[str, Any]]:
+    records = playground.client("route53").list_resource_record_sets(HostedZoneId=zone)["ResourceRecordSets"]
+    own = (record for record in records if "SetIdentifier" in record)
+    return sorted(own, key=lambda record: (record["Name"], record["SetIdentifier"]))
+
+
+def delete_names(playground: Playground, zone: str, records: list[dict[str, Any]]) -> None:
+    changes = [{"Action": "DELETE", "ResourceRecordSet": record} for record in records]
+    playground.client("route53").change_resource_record_sets(
+        HostedZoneId=zone, ChangeBatch={"Changes": changes}
+    )
+
+
+def delete_zone(playground: Playground, zone: str) -> None:
+    delete_names(playground, zone, names(playground, zone))
+    playground.client("route53").delete_hosted_zone(Id=zone)
+
+
+@pytest.mark.ci
+@pytest.mark.usefixtures("without_endpoint")
+def test_key_names_layers_policy_and_endpoint_come_back_under_the_role_also_after_an_interruption(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    world = new_world(playground, "swept")
+    desk, kms, iam = Desk(world, tmp_path), playground.client("kms"), playground.client("iam")
+    had_role = playground.status("etcd-resize-role")
+    deploy = (
+        "etcd-resize deploy --role-arn etcd-resize ClusterName=swept ClusterSize=1 CloudWatchMetrics=all …"
+    )
+    desk.deploy(["etcd-resize role", deploy])
+    etcdctl(desk, "put kept yes")
+    before, own = world.identities(), resources(playground, "swept")
+    watch, records = resources(playground, own["Watch"]), names(playground, own["HostedZone"])
+
+    kms.schedule_key_deletion(KeyId=own["CertificatesKey"], PendingWindowInDays=7)
+    delete_names(playground, own["HostedZone"], records[:1])
+    key, record = json.loads(desk.type(["! etcd-resize status --json"]))["missing"]
+    assert f"AWS deletes the KMS key {own['CertificatesKey']} on " in key["text"]
+    assert record["text"].endswith(f"DNS records of {records[0]['Name'].rstrip('.')}")
+    assert "nothing was deleted" in desk.type(["! etcd-resize delete --yes"])
+    assert len(follow(desk)) == 1
+    assert names(playground, own["HostedZone"]) == records
+
+    layers = [physical for physical in own.values() if ":layer:" in physical]
+    for name, version in (layer.split(":")[-2:] for layer in layers):
+        playground.client("lambda").delete_layer_version(LayerName=name, VersionNumber=int(version))
+    for user in iam.list_entities_for_policy(PolicyArn=own["InterfacesPolicy"])["PolicyRoles"]:
+        iam.detach_role_policy(RoleName=user["RoleName"], PolicyArn=own["InterfacesPolicy"])
+    iam.delete_policy(PolicyArn=own["InterfacesPolicy"])
+    delete_zone(playground, own["HostedZone"])
+    playground.remove_endpoint()
+    playground.client("lambda").delete_function(FunctionName=watch["ClusterMaintenance"])  # it needs a layer
+    playground.client("cloudwatch").delete_dashboards(DashboardNames=[watch["Dashboard"]])
+    report = json.loads(desk.type(["! etcd-resize status --json"]))
+    assert (report["state"], len(layers)) == ("degraded", 2)
+    for name in (*layers, own["InterfacesPolicy"], own["HostedZone"], "S3 gateway", watch["Dashboard"]):
+        assert name in report["problems"][-1]
+
+    until_begun = "until grep -q 'swept-Watch.*forgets' printed || ! kill -0 $!; do sleep 0.1; done"
+    desk.type(["etcd-resize repair --yes >printed 2>&1 &", until_begun, "kill $! || ! cat printed"])
+    wait_until(lambda: not playground.status(own["Watch"]).endswith("IN_PROGRESS"), "the nested stack rests")
+    (status,) = follow(desk)
+    assert "the hosted zone HostedZone" in status
+    after = resources(playground, "swept")
+    assert (after.keys(), resources(playground, own["Watch"]).keys()) == (own.keys(), watch.keys())
+    assert names(playground, after["HostedZone"]) == records
+    assert playground.describe("swept")["RoleARN"].endswith("role/etcd-resize")
+    desk.type(["etcd-resize snapshot"])
+    assert (world.identities(), "yes" in etcdctl(desk, "get kept")) == (before, True)
+    world.delete()
+    if not had_role:
+        desk.type(["etcd-resize role --delete"])
+
+
+@pytest.mark.long
+def test_a_given_zone_is_replaced_and_a_stack_without_its_bucket_says_so_and_can_be_deleted(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    world, vpc = new_world(playground, "bare"), {"VPCRegion": "us-east-1", "VPCId": playground.vpc_id}
+    created = playground.client("route53").create_hosted_zone(
+        Name="team.test", CallerReference="bare", VPC=vpc
+    )
+    desk, zone = Desk(world, tmp_path), created["HostedZone"]["Id"].rpartition("/")[2]
+    given = f"HostedZoneId={zone} Domain=etcd.team.test"
+    desk.deploy([f"etcd-resize deploy ClusterName=bare ClusterSize=1 {given} …"])
+    own = resources(playground, "bare")
+    delete_zone(playground, zone)
+    playground.client("kms").disable_key(KeyId=own["CertificatesKey"])
+    assert [status.split()[-1] for status in follow(desk)] == ["repair", "HostedZoneId="]
+    assert len(names(playground, playground.outputs("bare")["HostedZoneId"])) == 4
+
+    s3 = playground.client("s3")
+    for version in s3.list_object_versions(Bucket=own["Snapshots"])["Versions"]:
+        s3.delete_object(Bucket=own["Snapshots"], Key=version["Key"], VersionId=version["VersionId"])
+    s3.delete_bucket(Bucket=own["Snapshots"])
+    for command in ("status", "repair --yes", "delete --yes"):
+        assert f"the bucket {own['Snapshots']} is deleted for good" in desk.type([f"! etcd-resize {command}"])
+    desk.type(["etcd-resize delete --yes --without-snapshot"])
+    assert (world.machines, world.exists) == ([], False)
 
 
 @pytest.mark.long

@@ -339,7 +339,13 @@ class Zone:
 
     def check_empty(self) -> None:
         """Raise Refused if the zone has records besides its own two."""
-        if names := [record["Name"] for record in self._records() if record["Type"] not in {"NS", "SOA"}]:
+        try:
+            names = [record["Name"] for record in self._records() if record["Type"] not in {"NS", "SOA"}]
+        except Refused as refused:
+            if code(refused) in _NOT_FOUND:
+                return
+            raise
+        if names:
             raise Refused(f"the hosted zone {self._id} still has the name {names[0]}", "delete it")
 
     def _records(self, **start: str) -> list[dict[str, Any]]:
