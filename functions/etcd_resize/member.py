@@ -174,7 +174,7 @@ def spec_of(stack: Stack, identity: Identity, token: str, version: str) -> Membe
             *metrics,
             *releases.corruption_checks(etcd.version, configured),
             *log_settings(etcd.version, dict(settings.instance)["InstanceType"], configured),
-            *client_settings(configured),
+            *client_settings(etcd.version, configured),
         ),
         release=etcd.release,
         image=etcd.image,

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import base64
+import gzip
 import re
 
 import pytest
 
 from etcd_resize.cloudformation.request import MEMBER
 from etcd_resize.errors import Missing, Refused
+from etcd_resize.etcd.tuning import CLIENT_SETTINGS, client_settings
 from etcd_resize.model.membership import Identity
 from tests.support import events
 from tests.support.events import event, member_properties
@@ -53,6 +55,35 @@ def test_settings_for_many_clients_are_set_unless_the_user_document_has_them(
     stack = FakeStack(settings={"BaseUserData": base64.b64encode(own.encode()).decode()})
     values = [re.findall(rf"{variable}=(\d+)", world.user_data(IDENTITY)) for world in (FakeStack(), stack)]
     assert values == [[value], ["12"]]
+
+
+@pytest.mark.parametrize(
+    ("dialect", "version", "old"),
+    [
+        ("cloud-init", "3.6.17", ""),
+        ("ignition", "3.7.4", ""),
+        ("coreos-cloudinit", "distribution", "EXPERIMENTAL_"),
+    ],
+)
+def test_idle_watches_hear_of_progress_as_with_kubeadm(dialect: str, version: str, old: str) -> None:
+    text = FakeStack(settings={"Dialect": dialect, "EtcdVersion": version}).user_data(IDENTITY)
+    for packed in re.findall(r'data:;base64,([^"]+)', text):  # of Ignition
+        text += gzip.decompress(base64.b64decode(packed)).decode()
+    assert set(re.findall(r"ETCD_(\w*)WATCH_PROGRESS_NOTIFY_INTERVAL=(\w+)", text)) == {(old, "5s")}
+
+
+@pytest.mark.parametrize(
+    "own",
+    [
+        b"ETCD_WATCH_PROGRESS_NOTIFY_INTERVAL=1m",
+        b"--experimental-watch-progress-notify-interval 1m",
+        b"experimental_watch_progress_notify_interval: 1m",
+    ],
+)
+@pytest.mark.parametrize("version", ["", "3.4.23", "3.6.17", "3.7.4"])
+def test_progress_interval_of_the_user_wins_by_either_name(version: str, own: bytes) -> None:
+    """etcd 3.6 does not start with both names."""
+    assert dict(client_settings(version, own)) == CLIENT_SETTINGS
 
 
 def test_an_event_that_lambda_runs_again_is_answered_again() -> None:

@@ -29,22 +29,27 @@ _OWN_SNAPSHOTS = re.compile(rb"snapshot.count", re.IGNORECASE)
 _OWN_CATCH_UP = re.compile(rb"snapshot.catch.?up.entries", re.IGNORECASE)
 
 
+def _once_experimental(option: str, version: str) -> str:
+    """The variable of an option that was experimental until etcd 3.5.
+
+    3.7 knows only the new name, 3.5 only the old one, and 3.6 both. An unknown version is that of a distribution, so
+    3.6 or older.
+    """
+    parsed = parse(version)
+    return f"ETCD_{option}" if parsed and parsed >= _RENAMED else f"ETCD_EXPERIMENTAL_{option}"
+
+
 def log_settings(version: str, instance_type: str, configured: bytes) -> tuple[tuple[str, str], ...]:
     """The variables that limit the log in memory, as ``version`` of etcd calls them.
 
-    3.7 knows only the new name, 3.5 only the old one, and 3.6 both. An unknown version is that of a distribution, so
-    3.6 or older. 3.4 has no such variable, and ignores it. ``configured``: the part of the user's own UserData that
+    3.4 has no variable for the entries, and ignores it. ``configured``: the part of the user's own UserData that
     configures etcd. Its settings win.
     """
-    parsed, entries = parse(version), CATCH_UP_SMALL.get(instance_type.rpartition(".")[2], CATCH_UP)
-    name = (
-        "SNAPSHOT_CATCHUP_ENTRIES"
-        if parsed and parsed >= _RENAMED
-        else "EXPERIMENTAL_SNAPSHOT_CATCHUP_ENTRIES"
-    )
+    entries = CATCH_UP_SMALL.get(instance_type.rpartition(".")[2], CATCH_UP)
+    name = _once_experimental("SNAPSHOT_CATCHUP_ENTRIES", version)
     return (
         *((("ETCD_SNAPSHOT_COUNT", str(SNAPSHOTS)),) if not _OWN_SNAPSHOTS.search(configured) else ()),
-        *(((f"ETCD_{name}", str(entries)),) if not _OWN_CATCH_UP.search(configured) else ()),
+        *(((name, str(entries)),) if not _OWN_CATCH_UP.search(configured) else ()),
     )
 
 
@@ -59,13 +64,22 @@ member share them, and further requests wait for ever. This number is the larges
 """
 
 
-def client_settings(configured: bytes) -> tuple[tuple[str, str], ...]:
-    """``CLIENT_SETTINGS``, less what the user has set. ``configured`` is as in ``log_settings``."""
-    own = configured.lower().replace(b"_", b"-")
+PROGRESS_INTERVAL = "5s"
+"""How often an idle watch is told the current revision, if it has asked for that. kubeadm sets the same.
+
+A watch whose member leaves continues at another one, from the last revision that it was told. With etcd's default of
+ten minutes, Kubernetes may have compacted that revision, and must then read all objects of the watch again.
+"""
+
+
+def client_settings(version: str, configured: bytes) -> tuple[tuple[str, str], ...]:
+    """The variables for clients, less what the user has set. The arguments are as in ``log_settings``."""
+    progress = _once_experimental("WATCH_PROGRESS_NOTIFY_INTERVAL", version)
+    own = configured.upper().replace(b"-", b"_")
     return tuple(
         (name, value)
-        for name, value in CLIENT_SETTINGS.items()
-        if name.removeprefix("ETCD_").lower().replace("_", "-").encode() not in own
+        for name, value in {**CLIENT_SETTINGS, progress: PROGRESS_INTERVAL}.items()
+        if name.removeprefix("ETCD_").removeprefix("EXPERIMENTAL_").encode() not in own
     )
 
 
