@@ -35,8 +35,9 @@ from etcd_resize.model.membership import (
 )
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.records import plain, restored
-from etcd_resize.model.specs import InstanceStatus
+from etcd_resize.model.specs import Drain, InstanceStatus
 from etcd_resize.planning import v2_api
+from etcd_resize.planning.rules import may_drain
 
 Store = Callable[..., str]
 """``Snapshots.store``, which returns a URI."""
@@ -116,6 +117,12 @@ IDLE_SECONDS = 30.0
 FRESH_SECONDS = 0.5
 """How long a look at the cluster is new enough for a change. Mostly, the function that asks for the change has just
 looked. For a removal, there is always another look."""
+
+DRAIN_SECONDS = 0.3
+"""How long a member that takes no new requests has for its last ones, before it is removed."""
+SHUTDOWN_SECONDS = 2.0
+"""How long its etcd may take to begin its shutdown, and to end after its removal."""
+POLL_SECONDS = 0.05
 
 Event = Mapping[str, Any]
 
@@ -202,9 +209,35 @@ class Inside:
         }
         if action in {"promote", "remove"}:
             _check_quorum(view, action, restored_arguments["member"])
+        if (drain := restored_arguments.pop("drain", None)) and may_drain(view, restored_arguments["member"]):
+            return self._drain_and_remove(etcd, event, restored_arguments["member"], restored(Drain, drain))
         if action == "copy":
             return copy(etcd, self.store, **restored_arguments)
         return _CHANGES[action](etcd)(**restored_arguments)
+
+    def _drain_and_remove(self, etcd: EtcdClient, event: Event, member: Member, drain: Drain) -> None:
+        """Remove a member when its clients send their requests to the others.
+
+        A removed member fails the requests that it has, and a client must not repeat a write that may have been
+        applied. An etcd that shuts down answers them, and takes no new ones.
+        """
+        with etcd.keeping_up(member) as has_ended:
+            try:
+                self.talk.order(drain.identity, drain.order)
+            except Retryable as reason:
+                logger.warning("%s is removed while it may have clients: %s", member.label, reason)
+            else:
+                self._wait(lambda: not etcd.answers(member))
+                self.clock.sleep(DRAIN_SECONDS)
+            _check_quorum(etcd.view(), "remove", member)
+            self._check_time(event)
+            etcd.remove(member=member)
+            self._wait(has_ended)  # if it ends before it knows of its removal, its instance starts it again
+
+    def _wait(self, is_reached: Callable[[], bool]) -> None:
+        until = self.clock.monotonic() + SHUTDOWN_SECONDS
+        while not is_reached() and self.clock.monotonic() < until:
+            self.clock.sleep(POLL_SECONDS)
 
     def _check_time(self, event: Event) -> None:
         if self.clock.time() > event.get("not_after", float("inf")):

@@ -23,7 +23,7 @@ from etcd_resize.instance.agent import download
 from etcd_resize.model.membership import NO_SPACE, ClusterView, Credentials, Examined, Identity, Member, User
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.records import restored
-from etcd_resize.model.specs import Archives, InstanceStatus
+from etcd_resize.model.specs import Archives, Drain, InstanceStatus
 
 LOOK_SECONDS = 40.0
 """How long an answer may take. Only a snapshot and a defragmentation take longer."""
@@ -194,8 +194,8 @@ class Gateway:
         """Make a learner a voter; Retryable until it is in sync with the leader."""
         self._change("promote", member=member)
 
-    def remove(self, member: Member) -> None:
-        """Take a member out of the cluster.
+    def remove(self, member: Member, drain: Drain | None = None) -> None:
+        """Take a member out of the cluster. With ``drain``, its clients move to other members first, if that is safe.
 
         The etcd of a removed member panics if it is asked. So from now on, it is asked only if the others still list
         it, even if the answer to this is lost. All given endpoints may be of members that have left, so the others that
@@ -203,7 +203,8 @@ class Gateway:
         """
         known = dict.fromkeys((*self._endpoints, *self._listed))
         self._endpoints = tuple(url for url in known if url not in member.client_urls) or self._endpoints
-        self._change("remove", member=member)
+        draining: dict[str, Any] = {"drain": drain} if drain else {}  # release 0.6 knows no such argument
+        self._change("remove", member=member, **draining)
 
     def move_leader(self, leader: Member, target: Member) -> None:
         """Hand the leadership from ``leader`` to ``target``."""

@@ -24,7 +24,7 @@ from etcd_resize.errors import (
     Unanswered,
     Unfinished,
 )
-from etcd_resize.instance.agent import OWN_DATA, to_join, to_rest, to_start
+from etcd_resize.instance.agent import OWN_DATA, to_drain, to_join, to_rest, to_start
 from etcd_resize.model.membership import Identity, Member
 from etcd_resize.model.plan import (
     STATUS,
@@ -49,7 +49,7 @@ from etcd_resize.model.plan import (
     Wait,
 )
 from etcd_resize.model.records import ManagedMember, Recovery, cluster_token
-from etcd_resize.model.specs import InstanceStatus
+from etcd_resize.model.specs import Drain, InstanceStatus
 from etcd_resize.planning.rules import HEALTH_PATIENCE, Progress
 from etcd_resize.services import COPY_SECONDS, Gateway, Services
 from etcd_resize.stack import Stack
@@ -281,6 +281,8 @@ class Actions:
     """The last snapshot that this event has taken."""
     _sent: dict[Identity, str] = field(default_factory=dict)
     """The certificate, and the list of revoked ones, that each instance got with its order."""
+    _drained: set[int] = field(default_factory=set)
+    """IDs of the members whose clients were to be sent away."""
 
     def loop(self, gateway: Gateway | None, more: Mapping[type, Action] | None = None) -> Loop:
         """A loop that can take these steps, and ``more``. Without a gateway it changes no member."""
@@ -296,7 +298,7 @@ class Actions:
                 StartEtcd: self._start,
                 Promote: lambda step: gateway.promote(step.member),
                 MoveLeader: lambda step: gateway.move_leader(step.leader, step.target),
-                Remove: lambda step: gateway.remove(step.member),
+                Remove: lambda step: gateway.remove(step.member, self._drain(step.member)),
                 Snapshot: lambda step: self._snapshot(gateway, step),
                 Disarm: lambda _: gateway.disarm(),
             }
@@ -412,6 +414,22 @@ class Actions:
             if added := gateway.view().at(step.identity.peer_url):
                 gateway.remove(added)
             raise
+
+    def _drain(self, member: Member) -> Drain | None:
+        """The order for the instance of a healthy voter that leaves; None if it does not know that order.
+
+        Each member gets it once. It restarts if etcd refuses its removal, and after a restart etcd may refuse again.
+        """
+        stack, authority = self.stack, self.stack.authority
+        identities = [managed.identity for managed in stack.state.members]
+        identity = next((identity for identity in identities if identity.address in member.hosts), None)
+        if identity is None or member.is_learner or not member.health.serving or member.id in self._drained:
+            return None
+        self._drained.add(member.id)
+        status = stack.services.members.ask([identity])[identity]
+        order = to_drain(status.certificate + authority.revoked() if authority else "")
+        stack.lock.check()  # an instance can take seconds to answer
+        return Drain(identity, order) if status.drains else None
 
     def _start(self, step: StartEtcd) -> None:
         """This only saves time: an instance that does not hear it starts its etcd by itself."""

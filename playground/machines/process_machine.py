@@ -296,6 +296,9 @@ class ProcessMachine(Supervised):
             if "etcd-prepare.service" in rest:
                 self._beside(self._prepare)
             return 0, ""
+        if verb == "kill":  # --signal=KILL
+            machines.send(self._machine(), signal.SIGKILL)
+            return 0, ""
         if verb in {"restart", "stop"}:
             return self._restart(running=verb == "restart", wait="--no-block" not in words), ""
         self._log(f"systemd: nobody knows how to {' '.join(words)}")
@@ -303,6 +306,8 @@ class ProcessMachine(Supervised):
 
     def _restart(self, *, running: bool, wait: bool) -> int:
         """Restart or stop etcd. Return the exit status of `systemctl`."""
+        if not machines.orders(self.folder)["running"]:  # its programs go on after a power cut
+            return 1
         before = self._state.starts
         starts = running and self._met()
         if not starts:  # systemd looks at a condition only when it is told to start the unit
@@ -312,8 +317,7 @@ class ProcessMachine(Supervised):
         if not wait:
             return 0
         if not starts:  # an unmet condition is no failure
-            self._wait(lambda: self._state.active == "inactive")
-            self.save(state="exited", pid=None)
+            self._wait_for_end(before)
             return 0
         while not self._over.is_set():  # TimeoutStartSec=infinity
             if self._state.failures > before:
@@ -322,6 +326,14 @@ class ProcessMachine(Supervised):
                 return 0
             time.sleep(POLL_SECONDS)
         return 1
+
+    def _wait_for_end(self, starts: int) -> None:
+        """Wait until etcd has ended, which takes seven seconds while a client watches, or has started again."""
+        while self._state.starts == starts and not self._over.is_set():
+            if self._state.active == "inactive":
+                self.save(state="exited", pid=None)
+                return
+            time.sleep(POLL_SECONDS)
 
     def _listen(self) -> None:
         """While the machine is up, start a program for each connection from the function."""

@@ -6,7 +6,8 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
@@ -237,6 +238,13 @@ class FakeGateway:
         del cluster.members[place]
         cluster.history.append(f"remove {member.name or member.peer_urls[0]}")
         cluster.elect()
+
+    @contextmanager
+    def keeping_up(self, member: Member) -> Iterator[Callable[[], bool]]:
+        yield lambda: all(listed.id != member.id for listed in self.cluster.members)
+
+    def answers(self, member: Member) -> bool:
+        return self.cluster.health(member).reachable
 
     def move_leader(self, leader: Member, target: Member) -> None:
         if leader.id != self.cluster.leader:

@@ -31,6 +31,7 @@ from tests.support.inside import invoked
 
 STABILIZATION = 5
 RESTART_SECONDS = 2.0
+DRAIN_SECONDS = 7.0
 
 
 @cache
@@ -73,6 +74,12 @@ class Etcd:
     """What is in its data."""
     restarts_until: float = 0.0
     """Until then, it restarts to trust other certificate authorities, and its member is down."""
+    drains: bool = True
+    """False on an instance of release 0.6."""
+    drained_at: list[float] = field(default_factory=list)
+    """When it got the order to send its clients away. For DRAIN_SECONDS, its member then votes, but does not answer."""
+    draining: int = 0
+    """The ID of that member, during this time."""
 
 
 @dataclass
@@ -231,6 +238,16 @@ class FakeStack(CloudFormation):
         if text.startswith("START\n"):  # in `tick`, it starts by itself
             assert text == f"START\n{machine.certificate}{machine.revoked}"
             return
+        if text.startswith("DRAIN\n"):
+            assert machine.drains, "an older instance does not know this order"
+            assert machine.certificate in text
+            assert self.tls == ("BEGIN X509 CRL" in text)
+            (machine.draining,) = (
+                voter.id for voter in self.etcd.voters if identity.peer_url in voter.peer_urls
+            )
+            machine.drained_at.append(self.clock.now)
+            self.etcd.hidden.add(machine.draining)
+            return
         if text.startswith(("SEND=", "WAKE\n")):
             self._send_or_wake(machine, *text.partition("\n")[0].removeprefix("SEND=").split())
             return
@@ -329,6 +346,7 @@ class FakeStack(CloudFormation):
             joined=machine.joined_at is not None or (machine.has_data and machine.initial_size == 1),
             resting=machine.resting,
             upload=machine.upload,
+            drains=machine.drains,
             revision=machine.revision if machine.resting and machine.has_data else 0,
         )
 
@@ -352,6 +370,9 @@ class FakeStack(CloudFormation):
     def tick(self) -> None:
         """Time passes. An etcd joins if its order has as many members as the cluster. Restarts end when it is time."""
         for restarting in self.machines.values():
+            if restarting.draining and self.clock.now >= restarting.drained_at[-1] + DRAIN_SECONDS:
+                self.etcd.hidden.discard(restarting.draining)
+                restarting.draining = 0
             if 0 < restarting.restarts_until <= self.clock.now:
                 restarting.restarts_until = 0
                 self.etcd.down -= {

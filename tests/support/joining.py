@@ -16,7 +16,7 @@ import pytest
 from etcd_resize.certificates import pki
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.instance.agent import BUMP, OWN_DATA, Agent, to_join, to_rest
+from etcd_resize.instance.agent import BUMP, OWN_DATA, Agent, to_drain, to_join, to_rest
 from etcd_resize.instance.instance_files import PORT
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import (
@@ -145,7 +145,14 @@ class Cluster:
         with self.gateway() as gateway:
             member = gateway.view().at(self.identity.peer_url)
             assert member
-            removed(gateway, member)
+            with gateway.keeping_up(member) as has_ended:
+                self.drain()
+                removed(gateway, member)
+                wait_until(has_ended, "the removed member has ended", PATIENCE)
+
+    def drain(self) -> None:
+        """Let the new member send its clients away."""
+        self.send(to_drain(self.issuer.member(self.identity, self.key()).certificate + self.issuer.revoke()))
 
     def _whole(self, gateway: EtcdClient) -> bool:
         view = seen(gateway)
@@ -196,8 +203,12 @@ def joins(cluster: Cluster, machine: Container, unit: str, data: str) -> list[st
     renews(cluster, machine, unit)
     misses_its_data(cluster, machine, unit, data)
 
+    runs = machine.run("systemctl", "show", "--property=MainPID", "--value", unit).strip()
+    cluster.drain()  # and the function dies before the removal
+    machine.until("sh", "-c", f"systemctl show --property=MainPID --value {unit} | grep -vx -e 0 -e {runs}")
+    cluster.wait_whole()
     cluster.remove()
-    machine.until("sh", "-c", f"! systemctl is-active {unit}")
+    machine.until("sh", "-c", f"systemctl is-active {unit} | grep -x -e inactive -e failed")
     with pytest.raises(Retryable, match="refused: "):
         Agent().order(cluster.identity, "ETCD_INITIAL_CLUSTER=a=b\nETCD_INITIAL_CLUSTER_STATE=new\n")
     cluster.order()  # as in a rollback

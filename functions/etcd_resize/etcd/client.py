@@ -12,9 +12,10 @@ import time
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from queue import SimpleQueue
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
@@ -521,6 +522,24 @@ class EtcdClient:
         # (https://github.com/etcd-io/etcd/issues/21966), and systemd would then start it again: it must exit by itself
         led = (url for url, identity in self._answered.items() if identity == member.id)
         self._removed |= dict.fromkeys((*member.client_urls, *led), member.id)
+
+    @contextmanager
+    def keeping_up(self, member: Member) -> Iterator[Callable[[], bool]]:
+        """Keep a stream to ``member`` open. Yields a function that says whether the member has ended it.
+
+        An etcd that shuts down waits some seconds for its streams, and votes meanwhile.
+        """
+        requests = SimpleQueue[None]()
+        stream = etcdrpc.WatchStub(self._client(member).channel).Watch(iter(requests.get, None))
+        try:
+            yield stream.done
+        finally:
+            stream.cancel()
+            requests.put(None)
+
+    def answers(self, member: Member) -> bool:
+        """Whether ``member`` takes new requests."""
+        return isinstance(self._probe(self._url(member)), Probe)
 
     def move_leader(self, leader: Member, target: Member) -> None:
         """Hand the leadership from ``leader`` to ``target``. Only the leader accepts this call."""

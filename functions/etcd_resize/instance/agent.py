@@ -81,7 +81,7 @@ CONNECTION_SECONDS = 5.0
 """How long one connection may take. The instance starts a small program for each."""
 LIMIT = 16_384
 """Bytes of an answer that are read."""
-START, REST, WAKE, SEND = "START", "REST", "WAKE", "SEND"
+START, REST, WAKE, SEND, DRAIN = "START", "REST", "WAKE", "SEND", "DRAIN"
 OWN_DATA = "data -"
 """In ``to_join``, the source of a restore that is the instance's own data."""
 BUMP = 1_000_000_000
@@ -141,6 +141,14 @@ def to_wake(pem: str = "") -> str:
     return f"{WAKE}\n{pem}"
 
 
+def to_drain(pem: str = "") -> str:
+    """The order to shut etcd down gracefully before its member is removed. ``pem`` as above.
+
+    The instance starts etcd again unless the member has been removed by then, so this order needs no undoing.
+    """
+    return f"{DRAIN}\n{pem}"
+
+
 def to_send(name: str, part_bytes: int, urls: Iterable[str], pem: str = "") -> str:
     """The order to upload the member's database as a snapshot, a part to each URL. ``pem`` as above.
 
@@ -185,6 +193,7 @@ def read(text: str) -> InstanceStatus:
             resting=resting is not None,
             revision=int(resting[1]) if resting else 0,
             upload=sent and Upload(sent[1] or "", int(sent[2] or 0), int(sent[3] or 0), sent[4] or ""),
+            drains="drains" in rest.splitlines(),
         )
     if state.startswith("failed: "):
         return InstanceStatus(FAILED, words=state.removeprefix("failed: "))
@@ -202,7 +211,7 @@ def _exchange(address: str, text: str) -> str:
 
     After an order that takes long, an instance keeps the connection open until the end. Nobody waits for that.
     """
-    watches = re.search(f"^(?:{START}|{REST}|{WAKE}|{SEND})", text, re.MULTILINE)  # also RESTORE=
+    watches = re.search(f"^(?:{START}|{REST}|{WAKE}|{SEND}|{DRAIN})", text, re.MULTILINE)  # also RESTORE=
     with socket.create_connection((address, PORT), CONNECTION_SECONDS) as connection:
         connection.sendall(text.encode())
         connection.shutdown(socket.SHUT_WR)

@@ -105,6 +105,8 @@ class InstanceStatus:
     """Revision of the resting data; 0 without readable data."""
     upload: Upload | None = None
     """None if the instance is of release 0.5 or older. It can neither upload its data nor wake after a rest."""
+    drains: bool = False
+    """Whether the instance takes the order to send the clients of its member away. Older ones do not know it."""
 
     @property
     def waits(self) -> str:
@@ -117,6 +119,14 @@ class InstanceStatus:
     def waits_to_be_added(self) -> bool:
         """Whether its etcd has reached the other members, and only needs to be added: the cluster lacks one member."""
         return "member count is unequal" in self.words and not self.joined
+
+
+@dataclass(frozen=True)
+class Drain:
+    """The order with which an instance sends the clients of its member away."""
+
+    identity: Identity
+    order: str
 
 
 TERMINATED = "terminated"

@@ -251,6 +251,16 @@ def next_leader(candidates: Iterable[Member]) -> Member:
     return max(candidates, key=lambda member: (member.health.applied, -member.id))
 
 
+def may_drain(view: ClusterView, member: Member) -> bool:
+    """Whether the etcd of a member may begin to shut down before its removal.
+
+    If the removal fails, that etcd restarts. So all voters must be healthy, and the others must be a quorum.
+    """
+    voters = view.voters
+    follows = any(voter.id == member.id and voter != view.leader for voter in voters)
+    return follows and all(voter.health.serving for voter in voters) and len(voters) > quorum(len(voters))
+
+
 def snapshot_source(view: ClusterView, *, avoid: Collection[Member] = ()) -> Member:
     """A healthy voter, if possible neither the leader, which has most work, nor one of ``avoid``."""
     serving = [member for member in view.voters if member.health.serving]

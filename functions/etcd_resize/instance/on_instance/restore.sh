@@ -60,6 +60,18 @@ rest() {
     echo "${found:-0}" >revision && sync && rm -f words && { [ ! -e join ] || mv join rested; }
 }
 
+removed() { journalctl -qo cat -n 300 "_SYSTEMD_UNIT=$UNIT" | grep -oE 'ready to serve|permanently removed' | tail -n 1 | grep -q removed; }
+
+drain() { # etcd sends its clients to other members, and votes for as long as a stream is open, up to seven seconds
+    systemctl stop "$UNIT" &
+    while kill -0 $! 2>/dev/null; do
+        # a removed member would keep the streams open for the rest of that time, and deliver no events
+        ! removed || systemctl kill --signal=KILL "$UNIT"
+        sleep 0.1
+    done
+    removed || systemctl restart --no-block "$UNIT"
+}
+
 wake() {
     undo
     [ -e rested ] && mv rested join && sync && rm -f revision words && systemctl restart --no-block "$UNIT"

@@ -51,6 +51,7 @@ if [ ! -s "$new/order" ]; then # it is only asked how it is
     fi
     # while an order is carried out, its etcd may start soon
     [ -e join ] || [ ! -s revision ] || flock -sn lock sed 's/^/resting /' revision
+    [ ! -e join ] || echo drains
     [ -z "$UPLOADS" ] || echo "sent: $(cat sent 2>/dev/null)"
     # where etcd is a container, others write to its journal as well
     words=$([ ! -e join ] && grep -s . words || journalctl -qo cat -n 600 "_SYSTEMD_UNIT=$UNIT" | tr '\t' ' ' | tr -cd ' -~\n')
@@ -82,7 +83,7 @@ if [ -e ca.pem ]; then # the certificate is the proof that the order is for this
     else
         rm "$new/ca.pem"
     fi
-    if [ ! -s "$new/join" ] && ! grep -qxE 'START|REST|WAKE|SEND=.*' "$new/order"; then # a member reads its certificate at each new connection, and authorities when it starts
+    if [ ! -s "$new/join" ] && ! grep -qxE 'START|REST|WAKE|DRAIN|SEND=.*' "$new/order"; then # a member reads its certificate at each new connection, and authorities when it starts
         restart=$(ls "$new" | grep -x ca.pem)
         rm "$new/join" "$new/order" && take && { [ -z "$restart" ] || systemctl restart "$UNIT"; } && echo taken
         exit
@@ -118,7 +119,7 @@ if grep -qx START "$new/order"; then # its member was added, and systemd would w
         systemctl restart --no-block "$UNIT"
     exit
 fi
-task=$(sed -nE 's/^REST$/rest/p; s/^WAKE$/wake/p; s/^SEND=([[:alnum:]]+ [0-9]+( https:[!-~]+)*)$/send \1/p' "$new/order" | head -n 1)
+task=$(sed -nE 's/^REST$/rest/p; s/^WAKE$/wake/p; s/^DRAIN$/drain/p; s/^SEND=([[:alnum:]]+ [0-9]+( https:[!-~]+)*)$/send \1/p' "$new/order" | head -n 1)
 if [ -n "$task" ]; then
     # only the stack's own functions can sign a URL there, so an order cannot send the data anywhere else
     echo "$task" | tr ' ' '\n' | tail -n +4 | awk -v own="${UPLOADS:--}" 'index($0, own) != 1 || /\/\.\./ { exit 1 }' ||
