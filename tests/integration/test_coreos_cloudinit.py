@@ -1,7 +1,8 @@
 """The dialect coreos-cloudinit: the script that fetches a document, and machines like CoreOS that run real etcd.
 
 There is no image of CoreOS here. The machines have Debian 13 with its real systemd, and CoreOS's ``etcd2.service`` with
-a real etcd. ``tests/support/coreos.py`` replaces coreos-cloudinit, and runs at every boot.
+a real etcd. coreos-cloudinit runs at every boot: the one on the PATH, or else ``tests/support/coreos.py``, because no
+package has it.
 """
 
 from __future__ import annotations
@@ -221,7 +222,10 @@ def coreos_files(root: Path, base: Path, document: bytes, address: str) -> None:
     for name in ("etcdctl", "etcdutl"):
         shutil.copy(program(ETCD).with_name(name), root / "usr/bin" / name)
     cloudinit = root / "usr/bin/coreos-cloudinit"
-    cloudinit.write_text("#!/usr/bin/python3\n" + Path(coreos.__file__).read_text())
+    if real := shutil.which("coreos-cloudinit"):
+        shutil.copy(real, cloudinit)
+    else:
+        cloudinit.write_text("#!/usr/bin/python3\n" + Path(coreos.__file__).read_text())
     cloudinit.chmod(0o755)
     (root / "var/lib/etcd2").mkdir()
     os.chown(root / "var/lib/etcd2", ETCD_UID, ETCD_UID)
