@@ -351,7 +351,7 @@ def _restore_stack(account: Account, stack: Stack, lost: str) -> None:
         _continue_rollback(account, stack, recreating.skipped(account, inventory, stack))
     stack, replaced = existing(account, stack.name), dict[str, str]()
     if lost:
-        console.print(f"{stack.name}: {lost} will be replaced. The cluster works meanwhile.", highlight=False)
+        console.print(f"{stack.name}: {lost} will be replaced. The cluster works meanwhile.")
         replaced = members.replacement(account, stack, [] if lost == "all" else lost.split(", "))
     recreating.recreate(account, stack, inventory.missing, console, replaced)
     if replaced and all(part.stack != stack.id for part in inventory.missing):
@@ -479,7 +479,6 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
         )
         + ("\nThe last cluster in the VPC deletes the S3 endpoint that clusters share." if shares else "")
         + (f"\n{hcl.RECREATES}" if stack.parameters.get(hcl.MANAGED_BY) else ""),
-        highlight=False,
     )
     if not arguments.yes:
         confirm(name, "delete it", "nothing was deleted")
@@ -564,4 +563,4 @@ def user_data(_: Account, __: str, arguments: Namespace) -> int:
 
 
 def _console() -> Console:
-    return Console(soft_wrap=True)
+    return Console(soft_wrap=True, markup=False, highlight=False)

@@ -13,6 +13,7 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
+from etcd_resize.aws import entries
 from etcd_resize_cli.cloud.events import STACK, Event, begins, failures, message
 
 CANCELLED = "the update was cancelled, and CloudFormation has restored the earlier settings"
@@ -79,8 +80,7 @@ def _failures(cloudformation: Any, operation: Iterable[Event], since: datetime) 
 
 def newest_first(cloudformation: Any, stack: str) -> Iterator[Event]:
     """The events of a stack. The next page is only read when it is needed."""
-    for page in cloudformation.get_paginator("describe_stack_events").paginate(StackName=stack):
-        yield from page["StackEvents"]
+    return entries(cloudformation, "describe_stack_events", "StackEvents", StackName=stack)
 
 
 def _refusals(cloudformation: Any, stack: str) -> list[Failure]:

@@ -10,6 +10,7 @@ from typing import Any
 from botocore.exceptions import ClientError
 
 from etcd_resize import errors
+from etcd_resize.aws import entries, parameters_of
 from etcd_resize.aws.apis import failed_creations
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.problem import Failed
@@ -93,8 +94,8 @@ def find(account: Account, name: str) -> Stack | None:
 
 def every(account: Account) -> Iterator[Stack]:
     """All stacks of the region, also nested ones, without those that have only a change set."""
-    for page in account.client("cloudformation").get_paginator("describe_stacks").paginate():
-        yield from (stack for stack in map(_read, page["Stacks"]) if stack.status != IN_REVIEW)
+    described = entries(account.client("cloudformation"), "describe_stacks", "Stacks")
+    return (stack for stack in map(_read, described) if stack.status != IN_REVIEW)
 
 
 def failed_creation(account: Account, name: str) -> Stack | None:
@@ -108,10 +109,7 @@ def _read(described: Mapping[str, Any]) -> Stack:
         described["StackName"],
         described["StackId"],
         described["StackStatus"],
-        {
-            parameter["ParameterKey"]: parameter["ParameterValue"]
-            for parameter in described.get("Parameters", [])
-        },
+        parameters_of(described),
         {output["OutputKey"]: output["OutputValue"] for output in described.get("Outputs", [])},
         {name: described[name] for name in OPTIONS if described.get(name)},
         described.get("EnableTerminationProtection", False),

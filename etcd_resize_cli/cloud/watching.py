@@ -14,6 +14,7 @@ from rich.console import Console
 
 from etcd_resize_cli.cloud import events
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.lines import log_events
 from etcd_resize_cli.cloud.reasons import newest_first
 from etcd_resize_cli.cloud.stacks import Stack, find
 
@@ -49,9 +50,7 @@ class Watcher:
                 self._tell(rolls_back="ROLLBACK" in status)
                 seconds = time.time() - self._begin
                 if not stack or (not stack.changes and (self._begun or seconds > BEGIN_SECONDS)):
-                    self._console.print(
-                        f"{self._stack.name}: {status} after {seconds:.0f} s", highlight=False
-                    )
+                    self._console.print(f"{self._stack.name}: {status} after {seconds:.0f} s")
                     return status
                 waits = f": {self._waits_for}" if self._waits_for else ""
                 spinner.update(f"{self._stack.name}: {status}, {seconds:.0f} s{waits}")
@@ -84,7 +83,7 @@ class Watcher:
         ]
         for at, text in sorted([*reversed(happened), *self._steps()], key=lambda line_at: line_at[0]):
             if text:
-                self._console.print(f"  {at.astimezone():%H:%M:%S}  {text}", highlight=False, markup=False)
+                self._console.print(f"  {at.astimezone():%H:%M:%S}  {text}")
 
     def _new(self, stack: str) -> Iterator[events.Event]:
         """The new events of a stack, the newest first. The nested stacks that they name are followed, too."""
@@ -100,16 +99,8 @@ class Watcher:
 
     def _steps(self) -> list[tuple[datetime, str]]:
         """The new steps of the function, from its log. Empty if the user has no right to read the log."""
-        query = {
-            "logGroupName": f"/aws/lambda/{self._stack.name}-etcd-resize",
-            "startTime": int(self._begin * 1000),
-            "filterPattern": '"plan: "',
-        }
         try:
-            pages = self._account.client("logs").get_paginator("filter_log_events").paginate(**query)
-            lines = [
-                line for page in pages for line in page["events"]
-            ]  # a page can be empty, and not the last one
+            lines = [*log_events(self._account, self._stack, "resize", self._begin, filterPattern='"plan: "')]
         except ClientError:
             return []
         new_steps = []

@@ -10,12 +10,13 @@ from typing import Any
 from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
+from etcd_resize.aws import as_parameters, as_tags, code, entries, tags_of
 from etcd_resize_cli import files
 from etcd_resize_cli.cloud import networks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import IN_REVIEW, Stack, at_rest, check, existing, failed_creation, find
 from etcd_resize_cli.cloud.watching import Watcher
-from etcd_resize_cli.deployment import hcl, parameters, preflight, preview
+from etcd_resize_cli.deployment import documents, hcl, parameters, preflight, preview
 from etcd_resize_cli.deployment.explaining import explained
 from etcd_resize_cli.problem import Failed
 
@@ -46,7 +47,7 @@ class Changer:
 
     def say(self, text: str) -> None:
         """Tell the user what happens."""
-        self.console.print(text, highlight=False, markup=False)
+        self.console.print(text)
 
     def deploy(self, url: str, requested: Mapping[str, str], declared: Collection[str]) -> Stack | None:
         """Create the stack from a template, or update it to this template. Raises Failed if that fails.
@@ -117,10 +118,7 @@ class Changer:
         if requested.get("VpcId", previous.get("VpcId")) != previous.get("VpcId"):
             previous = {name: value for name, value in previous.items() if name not in networks.OF_VPC}
         previous = {name: value for name, value in previous.items() if name not in requested}
-        usual = {
-            name: str(declared_name.get("Default"))
-            for name, declared_name in files.template()["Parameters"].items()
-        }
+        usual = documents.defaults()
         self.say(
             f"The first deploy of {self.name} failed, so this one keeps its parameters: "
             + " ".join(f"{name}={value}" for name, value in previous.items() if value != usual.get(name))
@@ -142,17 +140,13 @@ class Changer:
     ) -> Stack | None:
         preflight.check(self.account, self.name, requested, stack.parameters if stack else {}, self.say)
         client = self.account.client("cloudformation")
-        unchanged = set(declared) & set(stack.parameters if stack else ()) - set(requested)
         request = {**template, **self._options(stack.options if stack else template)}
         change_set = client.create_change_set(
             StackName=self.name,
             ChangeSetName=f"etcd-resize-{time.time_ns()}",
             ChangeSetType="UPDATE" if stack else "CREATE",
             Capabilities=CAPABILITIES,
-            Parameters=[
-                *({"ParameterKey": name, "ParameterValue": value} for name, value in requested.items()),
-                *({"ParameterKey": name, "UsePreviousValue": True} for name in sorted(unchanged)),
-            ],
+            Parameters=as_parameters(requested, {*declared} & {*(stack.parameters if stack else ())}),
             **request,
         )
         changing = find(self.account, change_set["StackId"])
@@ -187,7 +181,7 @@ class Changer:
         try:
             client.execute_change_set(ChangeSetName=change_set["Id"])
         except ClientError as error:
-            if error.response["Error"]["Code"] not in OVERTAKEN:
+            if code(error) not in OVERTAKEN:
                 raise
             raise Failed(
                 f"nothing was changed, because another change of {self.name} has begun: run etcd-resize status"
@@ -209,12 +203,8 @@ class Changer:
 
     def _options(self, before: Mapping[str, Any]) -> dict[str, object]:
         """What the user has given besides parameters. CloudFormation keeps all that is not named."""
-        tags = {**{tag["Key"]: tag["Value"] for tag in before.get("Tags", ())}, **self.tags}
-        options = {
-            "RoleARN": self.role,
-            "NotificationARNs": [*self.topics],
-            "Tags": [{"Key": key, "Value": value} for key, value in tags.items()] if self.tags else (),
-        }
+        tags = as_tags({**tags_of(before), **self.tags}) if self.tags else ()
+        options = {"RoleARN": self.role, "NotificationARNs": [*self.topics], "Tags": tags}
         return {name: value for name, value in options.items() if value}
 
     def _preview(
@@ -228,8 +218,8 @@ class Changer:
     ) -> None:
         """Print what a change set would do, and delete it. A new stack goes, too, unless it has other change sets."""
         client = self.account.client("cloudformation")
-        pages = client.get_paginator("describe_change_set").paginate(ChangeSetName=change_set)
-        changes = [change["ResourceChange"] for page in pages for change in page["Changes"]]
+        listed = entries(client, "describe_change_set", "Changes", ChangeSetName=change_set)
+        changes = [change["ResourceChange"] for change in listed]
         client.delete_change_set(ChangeSetName=change_set)
         if stack.status == IN_REVIEW and not client.list_change_sets(StackName=stack.name)["Summaries"]:
             client.delete_stack(StackName=stack.id)

@@ -14,7 +14,7 @@ from urllib.parse import unquote
 
 import yaml
 
-from etcd_resize.cloudformation.request import SETTINGS, settings_of
+from etcd_resize.cloudformation.request import settings_of
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import user_document, userdata
 from etcd_resize.member import spec_of
@@ -22,6 +22,7 @@ from etcd_resize.model.membership import Identity
 from etcd_resize.stack import Stack
 from etcd_resize_cli import files
 from etcd_resize_cli.deployment import parameters
+from etcd_resize_cli.templates import Template
 
 IMAGE, ADDRESS = "ami-00000000", "10.0.0.11"
 AUTHORITY = SimpleNamespace(
@@ -57,12 +58,19 @@ def declared() -> dict[str, str]:
     return {name: parameter["Type"] for name, parameter in files.template()["Parameters"].items()}
 
 
+def defaults() -> dict[str, str]:
+    """The parameters of the stack, with their defaults; empty for none."""
+    return {
+        name: str(declared.get("Default", "")) for name, declared in files.template()["Parameters"].items()
+    }
+
+
 def changed(values: Mapping[str, str], ignored: Collection[str]) -> list[str]:
     """The parameters of a stack that differ from the defaults, like ``ClusterSize=5``, without the ``ignored`` ones."""
     return [
         f"{name}={values[name]}"
-        for name, parameter in files.template()["Parameters"].items()
-        if name not in ignored and values.get(name, "") not in {"", str(parameter.get("Default", ""))}
+        for name, default in defaults().items()
+        if name not in ignored and values.get(name, "") not in {"", default}
     ]
 
 
@@ -70,35 +78,16 @@ def allowed() -> dict[str, list[str]]:
     """The values that a parameter of the stack can have, where the template lists them."""
     declared = files.template()["Parameters"]
     return {
-        name: [*map(str, parameter_name["AllowedValues"])]
-        for name, parameter_name in declared.items()
-        if "AllowedValues" in parameter_name
+        name: [*map(str, parameter["AllowedValues"])]
+        for name, parameter in declared.items()
+        if "AllowedValues" in parameter
     }
 
 
 def _properties(words: Sequence[str]) -> dict[str, str]:
-    """The properties of ``Custom::EtcdSettings``, which the template makes from its parameters."""
-    template, requested = files.template(), parameters.read(words, declared())
-    (properties,) = [
-        resource["Properties"] for resource in template["Resources"].values() if resource["Type"] == SETTINGS
-    ]
-    values = {
-        name: str(parameter_name.get("Default", ""))
-        for name, parameter_name in template["Parameters"].items()
-    } | requested
-    defaults = {
-        name: values[value["Ref"]] if isinstance(value, dict) and "Ref" in value else str(value)
-        for name, value in properties.items()
-        if name not in {"ServiceToken", "ServiceTimeout", "Replacements"}
-    }
-    return defaults | {
-        "ClusterName": values["ClusterName"] or "etcd",
-        "Dialect": values["Dialect"],
-        "Domain": requested.get("Domain", ""),
-        "ImageId": IMAGE,
-        "Prometheus": "on" if values["PrometheusSecurityGroupId"] else "off",
-        "PublicAddresses": "on" if values["PublicAddresses"] == "on" else "off",
-    }
+    """The properties of ``Custom::EtcdSettings`` in a stack ``etcd`` with these parameters."""
+    values = {**defaults(), **parameters.read(words, declared()), "ImageId": IMAGE}
+    return Template(files.template(), {**values, "AWS::StackName": "etcd", "Provider.Arn": ""}).settings()
 
 
 def stack_part(written: bytes) -> bytes:

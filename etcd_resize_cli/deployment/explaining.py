@@ -7,6 +7,7 @@ from itertools import takewhile
 
 from botocore.exceptions import ClientError
 
+from etcd_resize.aws import entries
 from etcd_resize_cli import files
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import begins
@@ -33,10 +34,8 @@ def left_bucket(account: Account, stack: str) -> str:
         for event in events:
             if (event["ResourceType"], event["ResourceStatus"]) == ("AWS::S3::Bucket", "DELETE_SKIPPED"):
                 bucket = event["PhysicalResourceId"]
-                pages = account.client("s3").get_paginator("list_object_versions").paginate(Bucket=bucket)
-                if not any(
-                    "/snapshots/" in entry["Key"] for page in pages for entry in page.get("Versions", ())
-                ):
+                stored = entries(account.client("s3"), "list_object_versions", "Versions", Bucket=bucket)
+                if not any("/snapshots/" in entry["Key"] for entry in stored):
                     return (
                         f"The bucket {bucket} is left. It has no snapshot, and the next deploy creates another one."
                         " To remove it, choose Empty and then Delete in the S3 console."

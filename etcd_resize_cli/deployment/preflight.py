@@ -14,12 +14,13 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from etcd_resize.aws import instances_with
 from etcd_resize.aws.ec2 import image_of
 from etcd_resize.errors import Problem
 from etcd_resize.planning.rules import larger_volume
-from etcd_resize_cli import files
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import find
+from etcd_resize_cli.deployment.documents import defaults
 from etcd_resize_cli.problem import Failed
 
 QUOTA = "L-1216C47A"
@@ -33,7 +34,7 @@ Check = Callable[[Account, str, Values, Values], Iterator[Problem]]
 
 def check(account: Account, name: str, requested: Values, before: Values, say: Callable[[str], None]) -> None:
     """Raise Failed with all that would make a change fail, or do harm. ``before``: empty for a new stack."""
-    values = {**(before or _defaults()), **requested}
+    values = {**(before or defaults()), **requested}
     if not values.keys() >= NEEDED:  # a template of the user's own
         return
     if obstacles := _found(account, name, values, before, _quota, _zones, _names):
@@ -51,14 +52,8 @@ def warnings(account: Account, name: str, known: Values) -> list[str]:
         if (stack := find(account, name)) and stack.was_created:
             return []
     network = (_zones, _names) if "VpcId" in known else ()
-    found = _found(account, name, {**_defaults(), **known}, {}, _quota, _image, *network)
+    found = _found(account, name, {**defaults(), **known}, {}, _quota, _image, *network)
     return [f"Warning: {sentence}" for sentence in found]
-
-
-def _defaults() -> dict[str, str]:
-    return {
-        name: str(declared.get("Default", "")) for name, declared in files.template()["Parameters"].items()
-    }
 
 
 def _found(account: Account, name: str, values: Values, before: Values, *checks: Check) -> list[str]:
@@ -98,12 +93,9 @@ def _quota(account: Account, _: str, values: Values, before: Values) -> Iterator
 
 def _running(ec2: Any) -> Counter[str]:
     """How many instances of each type count towards the quota. Spot instances and dedicated hosts have their own."""
-    states = [{"Name": "instance-state-name", "Values": ["pending", "running"]}]
     return Counter(
         instance["InstanceType"]
-        for page in ec2.get_paginator("describe_instances").paginate(Filters=states)
-        for reservation in page["Reservations"]
-        for instance in reservation["Instances"]
+        for instance in instances_with(ec2, {"instance-state-name": ["pending", "running"]})
         if STANDARD.match(instance["InstanceType"])
         and "InstanceLifecycle" not in instance
         and instance["Placement"].get("Tenancy") != "host"

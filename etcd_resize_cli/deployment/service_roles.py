@@ -14,6 +14,7 @@ from typing import Any
 from botocore.exceptions import ClientError, WaiterError
 from rich.console import Console
 
+from etcd_resize.aws import as_parameters, as_tags, code, entries, tags_of
 from etcd_resize_cli import files
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import NEVER_CREATED, Stack, failed_creation, find
@@ -87,12 +88,12 @@ def choose(role: ServiceRole | None, named: str, stack: Stack | None, requested:
 
 def look_up(account: Account) -> ServiceRole | None:
     """The service role of the account; None if there is none. Raises ClientError if the user may not look."""
-    role_description = _described(account)
-    tags = {tag["Key"]: tag["Value"] for tag in (role_description or {}).get("Tags", [])}
-    if not role_description or f"{TAG}revision" not in tags:
+    described = _described(account)
+    tags = tags_of(described or {})
+    if not described or f"{TAG}revision" not in tags:
         return None  # a role that somebody made for something else
     return ServiceRole(
-        role_description["Arn"], tags[f"{TAG}boundary"], int(tags[f"{TAG}revision"]), tags[f"{TAG}stack"]
+        described["Arn"], tags[f"{TAG}boundary"], int(tags[f"{TAG}revision"]), tags[f"{TAG}stack"]
     )
 
 
@@ -101,7 +102,7 @@ def _described(account: Account) -> Mapping[str, Any] | None:
     try:
         description: Mapping[str, Any] = account.client("iam").get_role(RoleName=NAME)["Role"]
     except ClientError as error:
-        if error.response["Error"]["Code"] == "NoSuchEntity":
+        if code(error) == "NoSuchEntity":
             return None
         raise
     return description
@@ -154,7 +155,7 @@ def for_deletion(account: Account, stack: Stack, console: Console) -> dict[str, 
     with suppress(ClientError):
         if role := look_up(account):
             return {"RoleARN": role.arn}
-    console.print(without(account.seconds_left(), choose(None, "", None, {}).remark), highlight=False)
+    console.print(without(account.seconds_left(), choose(None, "", None, {}).remark))
     return {}
 
 
@@ -176,8 +177,7 @@ def without(seconds: float | None, remark: str) -> str:
 
 def revision() -> int:
     """The revision of the role that this release needs."""
-    tags = files.template(FILE)["Resources"]["Role"]["Properties"]["Tags"]
-    return next(int(tag["Value"]) for tag in tags if tag["Key"] == f"{TAG}revision")
+    return int(tags_of(files.template(FILE)["Resources"]["Role"]["Properties"])[f"{TAG}revision"])
 
 
 def create(
@@ -186,7 +186,7 @@ def create(
     """Create the service role, or update it to this release. Parameters and tags that are not named stay."""
     role, template = look_up(account), files.template(FILE)
     requested = parameters.read(
-        words, {name: parameter_name["Type"] for name, parameter_name in template["Parameters"].items()}
+        words, {name: parameter["Type"] for name, parameter in template["Parameters"].items()}
     )
     if role and not (requested or tags) and role.revision >= revision():
         return role
@@ -198,13 +198,10 @@ def create(
         _remove(here, stack.id)
         stack = None
     say(f"{'updating' if stack else 'creating'} the service role {NAME}, which takes half a minute")
-    if (
-        stack and _described(account) is None
-    ):  # somebody has deleted it, and CloudFormation takes it for complete
+    # If somebody has deleted the role, CloudFormation takes it for complete. All clusters need the boundary meanwhile
+    if stack and _described(account) is None:
         body = {name: part for name, part in template.items() if name != "Outputs"}
-        body["Resources"] = {
-            "Boundary": template["Resources"]["Boundary"]
-        }  # the functions of all clusters need it
+        body["Resources"] = {"Boundary": template["Resources"]["Boundary"]}
         _deploy(here, stack, requested, template["Parameters"], json.dumps(body))
         requested = {}
     _deploy(here, stack, requested, template["Parameters"], tags=tags)
@@ -227,10 +224,9 @@ def _users(account: Account, role: str) -> Iterator[str]:
     """The stacks of all regions that have this role, without those that are nested in them."""
     for region in account.client("ec2").describe_regions()["Regions"]:
         client = account.client("cloudformation", region["RegionName"])
-        for page in client.get_paginator("describe_stacks").paginate():
-            for stack in page["Stacks"]:
-                if stack.get("RoleARN") == role and not stack.get("ParentId"):
-                    yield f"{stack['StackName']} in {region['RegionName']}"
+        for stack in entries(client, "describe_stacks", "Stacks"):
+            if stack.get("RoleARN") == role and not stack.get("ParentId"):
+                yield f"{stack['StackName']} in {region['RegionName']}"
 
 
 def _deploy(
@@ -243,18 +239,13 @@ def _deploy(
     tags: Mapping[str, str] | None = None,
 ) -> None:
     client = account.client("cloudformation")
-    unchanged = set(declared) & set(stack.parameters if stack else ()) - set(requested)
     arguments: dict[str, Any] = {
         "TemplateBody": body or files.text(FILE),
         "Capabilities": ["CAPABILITY_NAMED_IAM"],
-        "Parameters": [
-            *({"ParameterKey": name, "ParameterValue": value} for name, value in requested.items()),
-            *({"ParameterKey": name, "UsePreviousValue": True} for name in sorted(unchanged)),
-        ],
+        "Parameters": as_parameters(requested, {*declared} & {*(stack.parameters if stack else ())}),
     }
     if tags:
-        before = {tag["Key"]: tag["Value"] for tag in (stack.options.get("Tags", ()) if stack else ())}
-        arguments["Tags"] = [{"Key": key, "Value": value} for key, value in {**before, **tags}.items()]
+        arguments["Tags"] = as_tags({**tags_of(stack.options if stack else {}), **tags})
     if stack is None:  # nobody deletes by accident what all clusters need
         created = client.create_stack(StackName=STACK, EnableTerminationProtection=True, **arguments)
         _wait(account, "stack_create_complete", created["StackId"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -13,6 +13,8 @@ from typing import Any
 
 from botocore.exceptions import ClientError, WaiterError
 
+from etcd_resize.aws import PRESENT, PROVIDER, code, entries, instances_with, tags_of
+from etcd_resize.aws.apis import resources_of
 from etcd_resize.errors import Missing
 from etcd_resize.etcd.releases import of_machine
 from etcd_resize.model.records import AUTOMATIC, KeptSettings, child_of, restored, stack_name
@@ -20,16 +22,14 @@ from etcd_resize.model.specs import TERMINATED
 from etcd_resize.planning.replacing import next_replacement
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.cloud.watching import patiently
 from etcd_resize_cli.diagnosis.findings import Instance
 from etcd_resize_cli.problem import Failed
 
 STOP_SECONDS = 60.0
 """How long EC2 may take to apply a change of an instance's state or protection."""
-PROVIDER = "etcd-resize:provider"
-"""The tag of the stack's instances, without which its functions may not change them."""
 BOOT = timedelta(minutes=1)
 """The volumes of a new instance are attached within this time."""
-STATES = ["pending", "running", "stopping", "stopped"]
 
 
 def replacement(account: Account, stack: Stack, members: Iterable[str]) -> dict[str, str]:
@@ -64,7 +64,7 @@ def _settings(account: Account, stack: Stack) -> KeptSettings | None:
     except s3.exceptions.NoSuchKey as missing:
         raise Failed(str(Missing(key))) from missing
     except ClientError as refused:
-        if refused.response["Error"]["Code"] != "AccessDenied":
+        if code(refused) != "AccessDenied":
             raise
         return None
     return restored(KeptSettings, json.loads(stored))
@@ -81,13 +81,11 @@ def instances(
 
     The stack's tag finds them. ``managed``: members of the health report, whose instances are described in any case.
     """
-    tag = {"Name": f"tag:{PROVIDER}", "Values": [stack.output("Provider")]}
-    named = [{"Name": "tag:Name", "Values": [member]}] if member else []
-    exist = {"Name": "instance-state-name", "Values": STATES}
-    described = {instance.id: instance for instance in _instances(account, [tag, exist, *named])}
+    tags = {f"tag:{PROVIDER}": [stack.output("Provider")], **({"tag:Name": [member]} if member else {})}
+    described = {instance.id: instance for instance in _instances(account, {**tags, **PRESENT})}
     names = {own["instance"]: own for own in managed if own["instance"] not in described}
     if names:
-        for instance in _instances(account, [{"Name": "instance-id", "Values": [*names]}]):
+        for instance in _instances(account, {"instance-id": [*names]}):
             if own := names.pop(instance.id, None):
                 tagged = instance.state == TERMINATED
                 described[instance.id] = replace(
@@ -106,12 +104,8 @@ def owned_instances(account: Account, stack: Stack, nested: str = "") -> list[st
 
     Another stack may use the same functions, so its instances have the same tag.
     """
-    filters = {
-        "tag:aws:cloudformation:stack-name": [nested or f"{stack.name}-Member*"],
-        "instance-state-name": STATES,
-    }
-    named = [{"Name": name, "Values": values} for name, values in filters.items()]
-    return [instance.id for instance in _instances(account, named)]
+    named = {"tag:aws:cloudformation:stack-name": [nested or f"{stack.name}-Member*"]}
+    return [instance.id for instance in _instances(account, {**named, **PRESENT})]
 
 
 def delete_left_over(account: Account, stack: Stack, *, also_own: bool = False) -> bool:
@@ -140,27 +134,18 @@ def delete_left_over(account: Account, stack: Stack, *, also_own: bool = False) 
 
 
 def _left_over(client: Any, stack: Stack, *, also_own: bool) -> list[str]:
-    summaries = client.get_paginator("list_stacks").paginate(StackStatusFilter=["DELETE_FAILED"])
-    failed = [summary["StackId"] for page in summaries for summary in page["StackSummaries"]]
-    resources = client.get_paginator("list_stack_resources").paginate(StackName=stack.id)
-    owned = {
-        resource.get("PhysicalResourceId")
-        for page in resources
-        for resource in page["StackResourceSummaries"]
-    }
+    summaries = entries(client, "list_stacks", "StackSummaries", StackStatusFilter=["DELETE_FAILED"])
+    failed = [summary["StackId"] for summary in summaries]
+    owned = {resource.get("PhysicalResourceId") for resource in resources_of(client, stack.id)}
     return [nested for nested in failed if child_of(stack.id, nested) and (also_own or nested not in owned)]
 
 
-def _instances(account: Account, filters: list[dict[str, Any]]) -> Iterator[Instance]:
-    for page in account.client("ec2").get_paginator("describe_instances").paginate(Filters=filters):
-        for instance in (instance for entry in page["Reservations"] for instance in entry["Instances"]):
-            yield Instance(
-                next((tag["Value"] for tag in instance.get("Tags", ()) if tag["Key"] == "Name"), ""),
-                instance.get("PrivateIpAddress", ""),
-                instance["InstanceId"],
-                instance["State"]["Name"],
-                _restarted(instance),
-            )
+def _instances(account: Account, criteria: Mapping[str, Sequence[str]]) -> Iterator[Instance]:
+    for described in instances_with(account.client("ec2"), criteria):
+        name, address = tags_of(described).get("Name", ""), described.get("PrivateIpAddress", "")
+        yield Instance(
+            name, address, described["InstanceId"], described["State"]["Name"], _restarted(described)
+        )
 
 
 def _restarted(instance: Mapping[str, Any]) -> float:
@@ -203,23 +188,18 @@ def restart(account: Account, instance: str, user_data: bytes | None = None) -> 
 def stop(account: Account, instance: str) -> None:
     """Stop an instance. EC2 protects it as before."""
     ec2 = account.client("ec2")
-    with _unprotected(account, instance):
-        _insist(
-            lambda: ec2.stop_instances(InstanceIds=[instance]),
-            "OperationNotPermitted",
-            "UnsupportedOperation",
-        )
+    with _unprotected(ec2, instance):
+        refusals = ("OperationNotPermitted", "UnsupportedOperation")
+        _insist(lambda: ec2.stop_instances(InstanceIds=[instance]), *refusals)
         # one that hangs is stopped by force after some minutes
         patience = {"Delay": 5, "MaxAttempts": 120}
         ec2.get_waiter("instance_stopped").wait(InstanceIds=[instance], WaiterConfig=patience)
 
 
 @contextmanager
-def _unprotected(account: Account, instance: str) -> Iterator[None]:
+def _unprotected(ec2: Any, instance: str) -> Iterator[None]:
     """Turn off stop protection for a while. The instances of voting members have it."""
-    ec2 = account.client("ec2")
-    shown = ec2.describe_instance_attribute(InstanceId=instance, Attribute="disableApiStop")
-    if not shown["DisableApiStop"]["Value"]:
+    if not _is_protected(ec2, instance, "DisableApiStop"):
         yield
         return
     ec2.modify_instance_attribute(InstanceId=instance, DisableApiStop={"Value": False})
@@ -236,7 +216,7 @@ def _insist(call: Callable[[], object], *codes: str) -> None:
         try:
             call()
         except ClientError as error:
-            if error.response["Error"]["Code"] not in codes or time.monotonic() > deadline:
+            if code(error) not in codes or time.monotonic() > deadline:
                 raise
             time.sleep(3)
         else:
@@ -250,9 +230,7 @@ def release(ec2: Any, instances: Iterable[str]) -> None:
     ]
     for instance, name in attributes:
         ec2.modify_instance_attribute(InstanceId=instance, **{name: {"Value": False}})
-    deadline = time.monotonic() + STOP_SECONDS
-    while any(_is_protected(ec2, *attribute) for attribute in attributes) and time.monotonic() < deadline:
-        time.sleep(2)
+    patiently(lambda: not any(_is_protected(ec2, *attribute) for attribute in attributes), STOP_SECONDS)
 
 
 def _is_protected(ec2: Any, instance: str, name: str) -> bool:
@@ -264,35 +242,28 @@ def _is_protected(ec2: Any, instance: str, name: str) -> bool:
 def alarms(account: Account, stack: Stack) -> dict[str, str]:
     """The stack's alarms in the state ALARM, by their short names; none if the user has no right to see them."""
     prefix = f"{stack.name}-Watch-"
-    pages = account.client("cloudwatch").get_paginator("describe_alarms")
-    try:
-        answers = list(pages.paginate(AlarmNamePrefix=prefix, StateValue="ALARM"))
-    except ClientError:
-        return {}
-    names = sorted(alarm["AlarmName"] for answer in answers for alarm in answer["MetricAlarms"])
+    query = {"AlarmNamePrefix": prefix, "StateValue": "ALARM"}
+    names: list[str] = []
+    with suppress(ClientError):
+        firing = entries(account.client("cloudwatch"), "describe_alarms", "MetricAlarms", **query)
+        names = sorted(alarm["AlarmName"] for alarm in firing)
     return {short[0]: name for name in names if (short := re.search(r"\w+Alarm", name.removeprefix(prefix)))}
 
 
 def idle_schedules(account: Account, stack: Stack) -> list[str]:
     """The rules that run the stack's functions, and that somebody has disabled; none if the user may not see them."""
     own = re.compile(rf"{re.escape(stack.name)}-(etcd-health$|Provider|Watch-)")
-    pages = account.client("events").get_paginator("list_rules").paginate(NamePrefix=f"{stack.name}-")
-    try:
-        rules = [rule for page in pages for rule in page["Rules"] if own.match(rule["Name"])]
-    except ClientError:
-        return []
-    return [rule["Name"] for rule in rules if rule["State"] == "DISABLED"]
+    with suppress(ClientError):
+        rules = entries(account.client("events"), "list_rules", "Rules", NamePrefix=f"{stack.name}-")
+        return [rule["Name"] for rule in rules if own.match(rule["Name"]) and rule["State"] == "DISABLED"]
+    return []
 
 
 def snapshots(account: Account, stack: Stack) -> list[str]:
     """The snapshots in the bucket, a line each, the newest last."""
-    bucket = stack.output("SnapshotsBucket")
-    pages = account.client("s3").get_paginator("list_objects_v2")
-    object_pages = pages.paginate(Bucket=bucket, Prefix=f"{stack.cluster}/snapshots/")
-    stored = sorted(
-        (entry for page in object_pages for entry in page.get("Contents", [])),
-        key=lambda entry: entry["LastModified"],
-    )
+    bucket, prefix = stack.output("SnapshotsBucket"), f"{stack.cluster}/snapshots/"
+    listed = entries(account.client("s3"), "list_objects_v2", "Contents", Bucket=bucket, Prefix=prefix)
+    stored = sorted(listed, key=lambda entry: entry["LastModified"])
     return [
         f"{entry['LastModified'].astimezone():%Y-%m-%d %H:%M:%S}  {entry['Size'] / 1024**2:8.1f} MiB  s3://{bucket}/{entry['Key']}"
         for entry in stored

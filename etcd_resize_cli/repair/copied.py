@@ -9,7 +9,7 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import cause
+from etcd_resize.aws import cause, entries
 from etcd_resize.aws.bucket import region_of
 from etcd_resize.model.records import AUTOMATIC, MEMBERS
 from etcd_resize.upkeep.copies import AUTHORITY, PARAMETERS, SNAPSHOTS
@@ -48,8 +48,9 @@ def parameters(account: Account, address: str, words: Sequence[str], say: Callab
                 f"the bucket {bucket} is in {region}, so the cluster must be, too: add --region {region}"
             )
         prefix = key if key.endswith("/") else key.partition(SNAPSHOTS)[0]
-        pages = s3.get_paginator("list_objects_v2").paginate(Bucket=bucket, Prefix=prefix)
-        keys = [entry["Key"] for page in pages for entry in page.get("Contents", [])]
+        keys = [
+            entry["Key"] for entry in entries(s3, "list_objects_v2", "Contents", Bucket=bucket, Prefix=prefix)
+        ]
         snapshot = key if key in keys else newest(f"s3://{bucket}/", prefix, keys)
         folder = snapshot.rpartition(SNAPSHOTS)[0]
         stored = f"{folder}{PARAMETERS}"

@@ -8,6 +8,7 @@ from functools import partial
 
 from botocore.exceptions import ClientError
 
+from etcd_resize.aws import PROVIDER, as_tags, instances_with
 from etcd_resize.errors import REPAIR, Retryable
 from etcd_resize.model.membership import CORRUPT, hex_id
 from etcd_resize.model.specs import TERMINATED
@@ -28,10 +29,10 @@ def repairs(account: Account, stack: Stack, situation: Situation) -> Iterator[Re
     """What can be repaired in this situation. Nothing is changed yet."""
     if untagged := [instance for instance in situation.instances if not instance.tagged]:
         names = ", ".join(instance.label for instance in untagged)
-        tags = [{"Key": members.PROVIDER, "Value": stack.output("Provider")}]
+        tags = as_tags({PROVIDER: stack.output("Provider")})
         ids = [instance.id for instance in untagged]
         yield Repair(
-            f"put the tag {members.PROVIDER} back on the instances of {names}",
+            f"put the tag {PROVIDER} back on the instances of {names}",
             lambda: account.client("ec2").create_tags(Resources=ids, Tags=tags),
         )
     for rule in situation.idle:
@@ -97,9 +98,9 @@ def _delete_left_over(account: Account, stack: Stack, instances: list[str]) -> N
     ec2.terminate_instances(InstanceIds=instances)
 
     def have_ended() -> bool:
-        filters = [{"Name": "instance-id", "Values": instances}]
-        reservations = ec2.describe_instances(Filters=filters)["Reservations"]
-        return all(it["State"]["Name"] == TERMINATED for entry in reservations for it in entry["Instances"])
+        return all(
+            it["State"]["Name"] == TERMINATED for it in instances_with(ec2, {"instance-id": instances})
+        )
 
     if not patiently(have_ended, TERMINATION_SECONDS):
         raise Failed(

@@ -15,7 +15,9 @@ from datetime import UTC, datetime
 from functools import cached_property, partial
 from typing import Any
 
-from etcd_resize.aws.apis import KEY_OF_SECRET, password_in
+from etcd_resize.aws import instances_with
+from etcd_resize.aws.apis import KEY_OF_SECRET, password_in, resources_of
+from etcd_resize.aws.bucket import record_key
 from etcd_resize.cloudformation.request import settings_of
 from etcd_resize.instance import user_document
 from etcd_resize.model.membership import Credentials, DesiredMember, User
@@ -25,10 +27,12 @@ from etcd_resize.planning.rules import snapshot_source
 from etcd_resize.services import Gateway, Members
 from etcd_resize_cli.access import connecting
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.events import STACK
 from etcd_resize_cli.cloud.stacks import STUCK, Stack, invoke
 from etcd_resize_cli.problem import Failed
 from etcd_resize_cli.repair import rebuilding
 from etcd_resize_cli.repair.histories import History, histories, wrong_authorities
+from etcd_resize_cli.templates import Template
 
 AUTHORITY, FUNCTION = "pki/authority", "pki/function"
 RENEW = {"renew": True}
@@ -88,17 +92,13 @@ class StoredState:
             )
         if untrusted := self._wrong_authorities():
             key = self._key(AUTHORITY)
-            newer = [
-                *untrusted,
-                *self._histories[key].markers,
-            ]  # there may be a delete marker below the wrong version
+            newer = [*untrusted, *self._histories[key].markers]  # one may be below the wrong version
             action = f"delete {len(untrusted)} newer version of {key}, which no member trusts"
             yield Repair(action, lambda: self._delete((key, version) for version in newer))
         if self.lost:
             yield Repair("take a snapshot, for a new stack", self._take_snapshot)
-        if not self.lost or self._restorable(
-            self._key(FUNCTION)
-        ):  # without it, no function can ask the members
+        # without their certificate, no function can ask the members
+        if not self.lost or self._restorable(self._key(FUNCTION)):
             yield from self._rebuilt()
         if self._is_tls and not self.lost and not self._is_accepted():
             yield Repair("renew the certificates of the functions and of the clients", self._renew)
@@ -109,8 +109,8 @@ class StoredState:
         if not self._restorable(settings):
             yield Repair(f"write {settings} again, from the parameters of the stack", self._rebuild_settings)
         for listed in self._listed:
-            if not self._restorable(_record_key(listed)):
-                action = f"write {_record_key(listed)} again, from the instance {listed.instance}"
+            if not self._restorable(record_key(listed.identity)):
+                action = f"write {record_key(listed.identity)} again, from the instance {listed.instance}"
                 yield Repair(action, partial(self._rebuild_record, listed))
         if not self._right_state:
             yield Repair(f"write {state} again, from the members and their instances", self._rebuild_state)
@@ -232,12 +232,10 @@ class StoredState:
     def _listed(self) -> tuple[DesiredMember, ...]:
         """The members of the stack, as its resource ``Cluster`` has them."""
         client = self._account.client("cloudformation")
-        resources = client.describe_stack_resources(StackName=self._stack.id)["StackResources"]
         nested = {
             resource["LogicalResourceId"]: resource["PhysicalResourceId"]
-            for resource in resources
-            if resource["LogicalResourceId"].startswith("Member")
-            and resource["ResourceType"] == "AWS::CloudFormation::Stack"
+            for resource in resources_of(client, self._stack.id)
+            if resource["LogicalResourceId"].startswith("Member") and resource["ResourceType"] == STACK
         }
         members = []
         for name in sorted(nested):
@@ -327,7 +325,7 @@ class StoredState:
         values |= {"AWS::Partition": partition, "AWS::AccountId": account}
         values["Provider.Arn"] = self._stack.output("Provider")
         body = client.get_template(StackName=self._stack.id, TemplateStage="Processed")["TemplateBody"]
-        return rebuilding.Template(body, values).settings()
+        return Template(body, values).settings()
 
     def _resolved(self, value: str) -> str:
         """The value of a parameter: what is in the SSM parameter that it names, or the value itself."""
@@ -361,34 +359,31 @@ class StoredState:
         stored = self._settings()
         settings = settings_of(dict(stored.properties), stored.documents)
         record = rebuilding.record(listed.name, self._instance(listed.instance), settings, stored.version)
-        self._write(_record_key(listed), {**asdict(record), "answer": dict(record.answer)})
+        self._write(record_key(listed.identity), {**asdict(record), "answer": dict(record.answer)})
         self._look_again()
 
     def _instance(self, instance: str) -> rebuilding.Instance:
         ec2 = self._account.client("ec2")
-        ((instance_description,),) = (
-            reservation["Instances"]
-            for reservation in ec2.describe_instances(InstanceIds=[instance])["Reservations"]
-        )
+        (described,) = instances_with(ec2, {"instance-id": [instance]})
 
         def attribute(name: str) -> Any:
             shown = ec2.describe_instance_attribute(InstanceId=instance, Attribute=name)
             return shown[name[0].upper() + name[1:]].get("Value", "")
 
-        root = instance_description["RootDeviceName"]
+        root = described["RootDeviceName"]
         disks = {
             device["DeviceName"]: device["Ebs"]["VolumeId"]
-            for device in instance_description.get("BlockDeviceMappings", ())
+            for device in described.get("BlockDeviceMappings", ())
         }
         volume = {"Size": int(self._stack.parameters["VolumeSize"])}
         if root in disks:  # a terminated instance has none
             (volume,) = ec2.describe_volumes(VolumeIds=[disks[root]])["Volumes"]
         return rebuilding.Instance(
-            image=instance_description["ImageId"],
-            type=instance_description["InstanceType"],
+            image=described["ImageId"],
+            type=described["InstanceType"],
             root_device=root,
             volume=volume["Size"],
-            http_tokens=instance_description.get("MetadataOptions", {}).get("HttpTokens", "required"),
+            http_tokens=described.get("MetadataOptions", {}).get("HttpTokens", "required"),
             user_data=attribute("userData"),
             protected=bool(attribute("disableApiTermination")),
         )
@@ -399,7 +394,7 @@ class StoredState:
         rolls_back = self._stack.status == STUCK
         listed = [desired for desired in self._listed if not rolls_back or view.at(desired.identity.peer_url)]
         made_with = {
-            desired: tuple(map(tuple, json.loads(self._read(_record_key(desired)))["settings"]))
+            desired: tuple(map(tuple, json.loads(self._read(record_key(desired.identity)))["settings"]))
             for desired in listed
         }
         protected = [desired for desired in listed if self._instance(desired.instance).protected]
@@ -414,11 +409,6 @@ class StoredState:
     def _look_again(self) -> None:
         """Forget the versions that were listed before something was written."""
         self.__dict__.pop("_histories", None)
-
-
-def _record_key(listed: DesiredMember) -> str:
-    identity = listed.identity
-    return f"{identity.cluster}/members/{identity.name}@{identity.address}.json"
 
 
 def _certificates(text: str) -> set[str]:

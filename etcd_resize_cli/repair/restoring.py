@@ -76,7 +76,7 @@ class Recovery:
             raise Failed(NO_DATA)
         accepted: dict[str, Any] = {}
         if outlook is None or outlook.sources:
-            self._say(f"{self._stack.name}: no majority of the members comes back.")
+            self._console.print(f"{self._stack.name}: no majority of the members comes back.")
             self._confirm(confirmation.of_repair(outlook, self._leases))
         if outlook and outlook.sources:
             first, survey = outlook.sources[0], outlook.survey
@@ -90,7 +90,7 @@ class Recovery:
             return str(answer["Replace"])
         if not answer["NoData"]:
             raise Failed(NO_DATA)
-        self._say("No member has its data any more. New instances begin with the newest snapshot:")
+        self._console.print("No member has its data any more. New instances begin with the newest snapshot:")
         self._confirm([self._described(answer["NoData"]), "All writes since then are lost."])
         return str(self._ask(snapshot=self._readable(answer["NoData"]))["Replace"])
 
@@ -123,7 +123,7 @@ class Recovery:
             *confirmation.of_restore(outlook, checked.get("Users", ""), self._leases),
         ]
         if dry_run:
-            self._say("\n".join([*lines, "This was a dry run: nothing has changed."]))
+            self._console.print("\n".join([*lines, "This was a dry run: nothing has changed."]))
             return ""
         self._confirm(lines)
         self._stop_silent()
@@ -156,7 +156,7 @@ class Recovery:
         names = {instance.id: instance.member for instance in instances}
         if not names:
             return
-        self._say(f"Restarting {', '.join(names.values())}. The data stays.")
+        self._console.print(f"Restarting {', '.join(names.values())}. The data stays.")
         with self._console.status("restarting"), ThreadPoolExecutor(len(names)) as pool:
             list(pool.map(lambda instance: members.restart(self._account, instance), names))
             patiently(lambda: not self._silent(), BOOT_SECONDS)
@@ -174,7 +174,7 @@ class Recovery:
     def _stop_silent(self) -> None:
         """Stop them, because their members may still run."""
         for instance in self._silent():
-            self._say(f"{instance} does not answer, so it is stopped.")
+            self._console.print(f"{instance} does not answer, so it is stopped.")
             try:
                 members.stop(self._account, instance)
             except WaiterError as unstopped:
@@ -199,20 +199,15 @@ class Recovery:
 
     def _readable(self, uri: str) -> str:
         """A copy of the snapshot. Only there, the functions may read one, and only for some days."""
-        bucket, (source, _, key) = (
-            self._stack.output("SnapshotsBucket"),
-            uri.removeprefix("s3://").partition("/"),
-        )
+        bucket = self._stack.output("SnapshotsBucket")
+        source, _, key = uri.removeprefix("s3://").partition("/")
         copy = f"{self._stack.cluster}/restore/{key.rpartition('/')[2]}"
         self._account.client("s3").copy({"Bucket": source, "Key": key}, bucket, copy)
         return f"s3://{bucket}/{copy}"
 
     # --- the user ---
 
-    def _say(self, text: str) -> None:
-        self._console.print(text, highlight=False, markup=False)
-
     def _confirm(self, lines: Iterable[str]) -> None:
-        self._say("\n".join(lines))
+        self._console.print("\n".join(lines))
         if self._asks:
             confirm(self._stack.name)

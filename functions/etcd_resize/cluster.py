@@ -242,9 +242,7 @@ class ClusterEvent:
         with ProtectMachines=false.
         """
         state, now = self._stack.state, tuple(map(str, self._listed))
-        if (
-            state.recovery.unfinished
-        ):  # then this is a rollback, and the command that stopped the members goes on
+        if state.recovery.unfinished:  # so this is a rollback. The command that stopped the members goes on
             logger.warning("the rollback leaves the cluster as it is: it has not begun anew yet")
             return self._answer()
         shrinks = {*now} < {str(managed.listed) for managed in state.members}

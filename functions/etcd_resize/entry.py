@@ -70,13 +70,4 @@ def refuse(reason: Unbuilt, event: object, context: Any) -> None:
     refused = f"refused/{envelope['LogicalResourceId']}"
     physical_id = envelope.get("PhysicalResourceId") or refused
     deleted = envelope["RequestType"] == "Delete" and physical_id == refused
-    response.send(
-        envelope["ResponseURL"],
-        {
-            "Status": "SUCCESS" if deleted else "FAILED",
-            "Reason": str(reason),
-            "PhysicalResourceId": physical_id,
-            **{name: envelope[name] for name in ("StackId", "RequestId", "LogicalResourceId")},
-        },
-        lambda: context.get_remaining_time_in_millis() / 1000,
-    )
+    response.reply(envelope, context, physical_id, str(reason), {}, failed=not deleted)

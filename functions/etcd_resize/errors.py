@@ -7,7 +7,6 @@ become a FAILED answer only in ``provider``.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from types import TracebackType
 from typing import Literal, Self
 
 REASON_LIMIT = 240
@@ -110,30 +109,6 @@ class InvalidRequest(EtcdResizeError):
     def __init__(self, *problems: str) -> None:
         super().__init__("; ".join(problems))
         self.args, self.problems = (listed(problems),), problems
-
-
-class Problems:
-    """Collects what several checks refuse, so that one message names all of it.
-
-    Each ``with`` ends at the first InvalidRequest in it. ``refuse`` raises one for all of them, if there are any.
-    """
-
-    def __init__(self) -> None:
-        self.found: list[str] = []
-
-    def __enter__(self) -> None:
-        """Begin another check."""
-
-    def __exit__(self, _: object, problem: BaseException | None, __: TracebackType | None) -> bool:
-        if not isinstance(problem, InvalidRequest):
-            return False
-        self.found += [text for text in problem.problems if text not in self.found]
-        return True
-
-    def refuse(self) -> None:
-        """Raise InvalidRequest if a check has refused something."""
-        if self.found:
-            raise InvalidRequest(*self.found)
 
 
 class Refused(EtcdResizeError):

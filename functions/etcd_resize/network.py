@@ -21,6 +21,7 @@ from functools import partial
 from typing import Any, TypeAlias
 from uuid import uuid4
 
+from etcd_resize.aws import retried
 from etcd_resize.aws.apis import Stacks
 from etcd_resize.aws.ec2 import Interfaces, S3Endpoints, Zone
 from etcd_resize.cloudformation import response
@@ -73,18 +74,8 @@ def handler(event: object, context: Any) -> None:
         problem = f"the function has a bug ({type(bug).__name__}): {BUG} net"
         logger.exception("a defect of this function")
     # The deletion of a stack must not fail because of something that costs nothing
-    failed = problem and request["RequestType"] != "Delete"
-    response.send(
-        request["ResponseURL"],
-        {
-            "Status": "FAILED" if failed else "SUCCESS",
-            "Reason": problem,
-            "PhysicalResourceId": answer.physical_id,
-            "Data": answer.attributes,
-            **{name: request[name] for name in ("StackId", "RequestId", "LogicalResourceId")},
-        },
-        lambda: context.get_remaining_time_in_millis() / 1000,
-    )
+    failed = bool(problem) and request["RequestType"] != "Delete"
+    response.reply(request, context, answer.physical_id, problem, answer.attributes, failed=failed)
 
 
 def share_endpoint(request: Event) -> Answer:
@@ -256,12 +247,4 @@ def pursue(endpoints: S3Endpoints, plan: Callable[[], Step | None]) -> None:
 
 def patiently(call: Callable[[], Any], clock: Any = time) -> Any:
     """The result of a call. Raises what the call raises, if EC2 refuses it for too long."""
-    deadline = clock.monotonic() + PATIENCE_SECONDS
-    while True:
-        try:
-            return call()
-        except Refused as reason:
-            if clock.monotonic() > deadline:
-                raise
-            logger.info("%s", reason.whole)
-            clock.sleep(PAUSE_SECONDS)
+    return retried(call, (Refused,), PATIENCE_SECONDS, PAUSE_SECONDS, clock)

@@ -17,7 +17,7 @@ from functools import cache
 from typing import TypeVar
 
 from etcd_resize import member, takeover
-from etcd_resize.aws import Forbidden
+from etcd_resize.aws import Forbidden, retried
 from etcd_resize.cloudformation.forms import replacements
 from etcd_resize.cloudformation.request import Request, Settings, settings_of
 from etcd_resize.errors import GaveUp, InvalidRequest, Overtaken, Refused, Retryable
@@ -92,14 +92,7 @@ def _patiently(services: Services, call: Callable[[], _T], refusal: type[Refused
 
     Raises Refused after a while.
     """
-    end = services.clock.monotonic() + PATIENCE
-    while True:
-        try:
-            return call()
-        except (refusal, Retryable) as problem:
-            if services.clock.monotonic() >= end:
-                raise Refused.of(problem.problem) from problem
-        services.clock.sleep(PAUSE)
+    return retried(call, (refusal, Retryable), PATIENCE, PAUSE, services.clock)
 
 
 NESTED_MEMBER = re.compile("-Member([1-7])-[A-Z0-9]+$")

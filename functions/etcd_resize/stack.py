@@ -19,12 +19,7 @@ from functools import cached_property
 from etcd_resize.aws.bucket import StateStore, record_key
 from etcd_resize.certificates.authority import AUTHORITY, FUNCTION, CertificateAuthority
 from etcd_resize.cloudformation.request import Request, Settings, settings_of
-from etcd_resize.errors import (
-    Missing,
-    Overtaken,
-    Refused,
-    Retryable,
-)
+from etcd_resize.errors import Missing, Overtaken, Refused, Retryable
 from etcd_resize.model.membership import User
 from etcd_resize.model.records import KeptSettings, LockRecord, State
 from etcd_resize.model.specs import Archives

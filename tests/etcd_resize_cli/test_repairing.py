@@ -25,7 +25,8 @@ from etcd_resize_cli.deployment.documents import declared
 from etcd_resize_cli.problem import Failed
 from etcd_resize_cli.repair import last_snapshot, parts
 from etcd_resize_cli.repair.histories import History, Version, histories, wrong_authorities
-from etcd_resize_cli.repair.rebuilding import Instance, Template, record, serial, state
+from etcd_resize_cli.repair.rebuilding import Instance, record, serial, state
+from etcd_resize_cli.templates import Template
 from tests.support import events
 from tests.support.fake_stack import FakeStack
 

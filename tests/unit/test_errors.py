@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_resize.errors import REASON_LIMIT, InvalidRequest, Problems, Refused, sentence
+from etcd_resize.errors import REASON_LIMIT, InvalidRequest, Refused, sentence
 
 
 def test_a_short_sentence_stays_as_it_is() -> None:
@@ -30,15 +29,6 @@ def test_remedy_stays_whole_behind_a_long_text() -> None:
 def test_no_text_is_too_long_or_has_a_second_line(text: str) -> None:
     assert len(sentence(text)) <= REASON_LIMIT
     assert len(sentence(text).splitlines()) <= 1
-
-
-def test_problems_of_several_checks_are_one_message() -> None:
-    problems = Problems()
-    for size in ("0", "8", "8"):
-        with problems:
-            raise InvalidRequest(f"the size {size} is wrong")
-    with pytest.raises(InvalidRequest, match=r"^the size 0 is wrong; the size 8 is wrong$"):
-        problems.refuse()
 
 
 def test_problems_that_do_not_fit_are_counted_and_stay_whole_in_the_log() -> None:

@@ -4,14 +4,25 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
-from functools import cache, cached_property
+from functools import cache
 from typing import Any
 
 import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError, ConnectTimeoutError, EndpointConnectionError
 
-from etcd_resize.aws import CONFIG, calling, cause, code, kept_alive, parameters_of, patient
+from etcd_resize.aws import (
+    CONFIG,
+    as_parameters,
+    calling,
+    cause,
+    code,
+    entries,
+    kept_alive,
+    lazy,
+    parameters_of,
+    tags_of,
+)
 from etcd_resize.errors import LATER, Refused, Unanswered, Unreached
 from etcd_resize.model.plan import STATUS
 from etcd_resize.model.records import Deployed, as_json
@@ -85,54 +96,42 @@ def failed_creations(cloudformation: Any, name: str) -> Iterator[Mapping[str, An
 
     It ends at the last stack that was complete. CloudFormation keeps deleted stacks for 90 days.
     """
-    pages = cloudformation.get_paginator("list_stacks").paginate(StackStatusFilter=["DELETE_COMPLETE"])
-    deleted = [stack for page in pages for stack in page["StackSummaries"] if stack["StackName"] == name]
-    for stack in sorted(deleted, key=lambda stack: stack["CreationTime"], reverse=True):
-        events = cloudformation.get_paginator("describe_stack_events").paginate(StackName=stack["StackId"])
-        statuses = {
-            event["ResourceStatus"]
-            for page in events
-            for event in page["StackEvents"]
-            if event["PhysicalResourceId"] == stack["StackId"]
-        }
+    deleted = entries(cloudformation, "list_stacks", "StackSummaries", StackStatusFilter=["DELETE_COMPLETE"])
+    named = [stack for stack in deleted if stack["StackName"] == name]
+    for stack in sorted(named, key=lambda stack: stack["CreationTime"], reverse=True):
+        own = stack["StackId"]
+        events = entries(cloudformation, "describe_stack_events", "StackEvents", StackName=own)
+        statuses = {event["ResourceStatus"] for event in events if event["PhysicalResourceId"] == own}
         if "CREATE_IN_PROGRESS" in statuses and not statuses & _COMPLETE:
-            yield cloudformation.describe_stacks(StackName=stack["StackId"])["Stacks"][0]
+            yield cloudformation.describe_stacks(StackName=own)["Stacks"][0]
         elif "REVIEW_IN_PROGRESS" not in statuses or statuses & _COMPLETE:  # else it had only a change set
             return
+
+
+def resources_of(cloudformation: Any, stack: str) -> list[Mapping[str, Any]]:
+    """The resources that a stack has now, as ListStackResources has them."""
+    listed = entries(cloudformation, "list_stack_resources", "StackResourceSummaries", StackName=stack)
+    return [resource for resource in listed if resource["ResourceStatus"] not in _DELETED]
 
 
 class Stacks:
     """Stacks of CloudFormation."""
 
-    @cached_property
-    def _cloudformation(self) -> Any:
-        return patient("cloudformation")
+    _cloudformation = lazy("cloudformation", patient=True)
 
     def deployed(self, name: str) -> Deployed:
         """The stack of that name or ID."""
         with calling(f"look up the stack {name}"):
             response = self._cloudformation.describe_stacks(StackName=name)["Stacks"][0]
-        tags = {
-            tag["Key"]: tag["Value"] for tag in response.get("Tags", []) if not tag["Key"].startswith("aws:")
-        }
-        return Deployed(
-            response["StackStatus"],
-            response.get("RoleARN", ""),
-            response.get("ParentId", ""),
-            parameters_of(response),
-            tags,
-        )
+        tags = {key: value for key, value in tags_of(response).items() if not key.startswith("aws:")}
+        role, parent = response.get("RoleARN", ""), response.get("ParentId", "")
+        return Deployed(response["StackStatus"], role, parent, parameters_of(response), tags)
 
     def resources(self, name: str) -> dict[str, str]:
         """The physical IDs of a stack's resources, by logical ID. Raises Refused."""
-        pages = self._cloudformation.get_paginator("list_stack_resources").paginate(StackName=name)
         with calling(f"list the resources of the stack {name}"):
-            return {
-                resource["LogicalResourceId"]: resource.get("PhysicalResourceId", "")
-                for page in [*pages]
-                for resource in page["StackResourceSummaries"]
-                if resource["ResourceStatus"] not in _DELETED
-            }
+            listed = resources_of(self._cloudformation, name)
+        return {resource["LogicalResourceId"]: resource.get("PhysicalResourceId", "") for resource in listed}
 
     def failed_creations(self, name: str) -> list[Mapping[str, str]]:
         """The parameters of the deleted stacks of that name that were never complete, back to the last one that was.
@@ -150,17 +149,12 @@ class Stacks:
         What is not named stays: the service role, the tags, and who is notified
         (https://docs.aws.amazon.com/AWSCloudFormation/latest/APIReference/API_UpdateStack.html).
         """
-        unchanged = [
-            {"ParameterKey": key, "UsePreviousValue": True}
-            for key in self.deployed(name).parameters
-            if key not in changed
-        ]
-        parameters = [{"ParameterKey": key, "ParameterValue": value} for key, value in changed.items()]
+        parameters = as_parameters(changed, self.deployed(name).parameters)
         with calling(f"update the stack {name}"):
             self._cloudformation.update_stack(
                 StackName=name,
                 UsePreviousTemplate=True,
-                Parameters=[*parameters, *unchanged],
+                Parameters=parameters,
                 Capabilities=_CAPABILITIES,
                 ClientRequestToken=token,
             )

@@ -1,6 +1,6 @@
 """The S3 bucket of a stack: stored state, snapshots, keys and certificates.
 
-``Bucket`` lists the objects. The functions delete none of them, and replace an object only as they have read it: by a
+The functions delete none of its objects, and replace an object only as they have read it: by a
 conditional write, which S3 decides. If it comes too late, nothing is written.
 """
 
@@ -10,7 +10,7 @@ import hashlib
 import io
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from dataclasses import asdict
 from functools import cached_property
 from http import HTTPStatus
@@ -22,8 +22,8 @@ from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws import CONFIG, cause, code
-from etcd_resize.errors import Missing, Overtaken, Refused, Retryable
+from etcd_resize.aws import CONFIG, code, entries, refusing
+from etcd_resize.errors import Missing, Overtaken, Refused
 from etcd_resize.model.issued import Clients
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import (
@@ -113,25 +113,13 @@ class Objects:
             raise
         return True
 
-    def _list(self, prefix: str) -> list[dict[str, Any]]:
-        return self._listed(prefix, "Contents")
-
-    def _listed(self, prefix: str, action: str, **more: str) -> list[dict[str, Any]]:
-        pages = self._s3.get_paginator("list_objects_v2")
+    def _list(self, prefix: str, key: str = "Contents", **more: str) -> list[dict[str, Any]]:
         with self._calling(f"list {prefix}"):
-            return [
-                entry
-                for page in pages.paginate(Bucket=self._name, Prefix=prefix, **more)
-                for entry in page.get(action, [])
-            ]
+            return [*entries(self._s3, "list_objects_v2", key, Bucket=self._name, Prefix=prefix, **more)]
 
-    @contextmanager
-    def _calling(self, action: str) -> Iterator[None]:
-        try:
-            yield
-        except (ClientError, BotoCoreError) as problem:
-            text = f"cannot {action} in the bucket {self._name}: {cause(problem)}"
-            raise Refused(text, "correct the policy of this bucket, or try again later") from problem
+    def _calling(self, action: str) -> AbstractContextManager[None]:
+        remedy = "correct the policy of this bucket, or try again later"
+        return refusing(f"{action} in the bucket {self._name}", remedy)
 
 
 def _retry_conflict(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
@@ -160,7 +148,7 @@ class StateStore(Objects):
         A stack whose state was deleted is left out. Certificates are renewed two years before they expire, and the
         health report fails within a minute.
         """
-        folders = self._listed("", "CommonPrefixes", Delimiter="/")
+        folders = self._list("", "CommonPrefixes", Delimiter="/")
         keys = [entry["Key"] for cluster in folders for entry in self._list(f"{cluster['Prefix']}stacks/")]
         return [key.removesuffix("/state.json") for key in keys if key.endswith("/state.json")]
 
@@ -253,11 +241,11 @@ class StateStore(Objects):
 
     def record_member(self, identity: Identity, record: MemberRecord) -> None:
         """Replace the member's record."""
-        self._put(record_key(identity), _record_json(record))
+        self._put(record_key(identity), record_json(record))
 
     def add_member(self, identity: Identity, record: MemberRecord) -> bool:
         """The same, but False, and nothing is written, if somebody else has written one since ``member`` read it."""
-        return self._replace(record_key(identity), _record_json(record))
+        return self._replace(record_key(identity), record_json(record))
 
     def earlier(self, cluster: str) -> tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]] | None:
         """What release 0.2 wrote of the cluster, and of each member by ``name@address``; None if it wrote nothing."""
@@ -282,7 +270,7 @@ def record_key(identity: Identity) -> str:
     return f"{identity.cluster}/members/{identity.name}@{identity.address}.json"
 
 
-def _record_json(record: MemberRecord) -> bytes:
+def record_json(record: MemberRecord) -> bytes:
     """The answer is an object, as release 0.2 has it."""
     return _json({**asdict(record), "answer": dict(record.answer)})
 
@@ -335,12 +323,8 @@ class SnapshotStore(Objects):
 
         By S3's own time.
         """
-        stored = self._oldest_first(cluster)
-        return (
-            (stored[-1]["LastModified"].timestamp(), f"s3://{self._name}/{stored[-1]['Key']}")
-            if stored
-            else None
-        )
+        last = self._oldest_first(cluster)[-1:]
+        return (last[0]["LastModified"].timestamp(), f"s3://{self._name}/{last[0]['Key']}") if last else None
 
     def _oldest_first(self, cluster: str) -> list[dict[str, Any]]:
         return sorted(self._list(f"{cluster}/snapshots/"), key=itemgetter("LastModified", "Key"))
@@ -373,10 +357,7 @@ class SnapshotStore(Objects):
         """
         digest = hashlib.sha256(document).hexdigest()
         key = f"{identity.cluster}/userdata/{identity.name}@{identity.address}-{digest[:16]}"
-
-        with self._calling(f"store {key}"):
-            self._s3.put_object(Bucket=self._name, Key=key, Body=document)
-        return self._presigned(self._name, key)
+        return self.lend(self._store(key, document))
 
     def archived(self, cluster: str, name: str) -> str:
         """The URI of etcd's archive of that name, which is kept for the instances; empty if there is none."""
@@ -385,7 +366,9 @@ class SnapshotStore(Objects):
 
     def archive(self, cluster: str, name: str, data: bytes) -> str:
         """Keep that archive; its URI."""
-        key = f"{cluster}/etcd/{name}"
+        return self._store(f"{cluster}/etcd/{name}", data)
+
+    def _store(self, key: str, data: bytes) -> str:
         with self._calling(f"store {key}"):
             self._s3.put_object(Bucket=self._name, Key=key, Body=data)
         return f"s3://{self._name}/{key}"
@@ -401,13 +384,10 @@ class SnapshotStore(Objects):
         Raises Retryable if this is not allowed: a new right counts only after some seconds.
         """
         name, _, key = uri.removeprefix("s3://").partition("/")
-        try:
+        with refusing(
+            f"read {uri}", "check BaseUserData, and the policy of that bucket", passing="AccessDenied"
+        ):
             return bytes(self._s3.get_object(Bucket=name, Key=key)["Body"].read(size))
-        except (ClientError, BotoCoreError) as problem:
-            denied = code(problem) == "AccessDenied"
-            raise (Retryable if denied else Refused)(
-                f"cannot read {uri}: {cause(problem)}", "check BaseUserData, and the policy of that bucket"
-            ) from problem
 
     def _presigned(self, name: str, key: str, operation: str = "get_object") -> str:
         asked_for = {"Bucket": name, "Key": key}
@@ -485,11 +465,4 @@ class KeyStore(Objects):
 
 
 class Bucket(StateStore, SnapshotStore, KeyStore):
-    """All that the functions keep.
-
-    ``<cluster>/stacks/<stack name>/`` has ``settings.json``, ``state.json``, ``checked.json``, ``copied.json``,
-    ``outages.json``, ``refresh.json`` and ``clients.json``. Beside it are ``<cluster>/members/<name>@<address>.json``,
-    ``<cluster>/snapshots/<time>-r<revision>-<member>.db``, the same with ``last-`` before the time,
-    ``<cluster>/userdata/<name>@<address>-<sha256>``, and etcd's archives in ``<cluster>/etcd/``; with TLS also
-    ``<cluster>/pki/`` and ``<cluster>/client/``, of which ``authority`` tells.
-    """
+    """All that the functions keep. docs/design.md lists the objects."""

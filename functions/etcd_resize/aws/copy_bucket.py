@@ -6,16 +6,15 @@ ask for tags and annotations, for which the functions have no permission.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from typing import Any
 
-from botocore.exceptions import BotoCoreError, ClientError
+from botocore.exceptions import ClientError
 
-from etcd_resize.aws import cause, code, lazy
+from etcd_resize.aws import code, lazy, refusing
 from etcd_resize.aws.bucket import region_of
-from etcd_resize.errors import Refused, Retryable
+from etcd_resize.errors import Refused
 
 PART_BYTES = 256 * 1024 * 1024
 """S3 copies up to 5 GB in one request. Smaller parts need no long timeout, and are copied side by side."""
@@ -107,13 +106,7 @@ class CopyBucket:
         except ClientError:  # S3 has just allowed the same request without this condition
             return False
 
-    @contextmanager
-    def _calling(self, action: str) -> Iterator[None]:
-        try:
-            yield
-        except (ClientError, BotoCoreError) as problem:
-            denied = code(problem) == "AccessDenied"
-            raise (Retryable if denied else Refused)(
-                f"cannot {action} SnapshotCopyBucket {self._name}: {cause(problem)}",
-                "see docs/lost-region.md",
-            ) from problem
+    def _calling(self, action: str) -> AbstractContextManager[None]:
+        return refusing(
+            f"{action} SnapshotCopyBucket {self._name}", "see docs/lost-region.md", passing="AccessDenied"
+        )

@@ -11,9 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 
-from botocore.exceptions import BotoCoreError, ClientError
-
-from etcd_resize.aws import cause
+from etcd_resize.aws import refusing
 from etcd_resize.aws.bucket import SnapshotStore, region_of
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import bolt, snapshot_file
@@ -114,10 +112,8 @@ class RestoreFolder(SnapshotStore):
 def _reading(uri: str) -> Iterator[None]:
     another = "choose another snapshot"
     try:
-        yield
-    except (ClientError, BotoCoreError) as problem:
-        remedy = "check this address, and the policy of that bucket"
-        raise Refused(f"cannot read {uri}: {cause(problem)}", remedy) from problem
+        with refusing(f"read {uri}", "check this address, and the policy of that bucket"):
+            yield
     except Retryable as problem:
         raise Refused(f"the snapshot {uri} is damaged", another) from problem
     except OSError as problem:

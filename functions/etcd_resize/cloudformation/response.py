@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from functools import cache, partial
 from http.client import HTTPException, HTTPSConnection
+from typing import Any
 from urllib.parse import SplitResult, urlsplit
 
 from etcd_resize.errors import InvalidRequest, quoted
@@ -37,6 +38,7 @@ _SUFFIXES = {
     "aws-us-gov": "amazonaws.com",
 }
 """What the names of S3's hosts end in, by partition (botocore's ``endpoints.json``)."""
+_LOOPBACK = re.compile(r"127(\.[0-9]{1,3}){3}(:[0-9]{1,5})?")
 _clip = partial(quoted, limit=80)
 _GLOBAL_REGION = "us-east-1"
 """The one region whose buckets are also reached without its name."""
@@ -65,7 +67,7 @@ def check(event: object, function: str, *, local: bool = False) -> None:
     ):
         raise InvalidRequest(f"not answered: the event's StackId {_clip(stack)} must start with {place}")
     url = _split(fields.get("ResponseURL"))
-    if not (_is_loopback(url) if local else _is_bucket(url, partition, region)):
+    if not (_LOOPBACK.fullmatch(url.netloc) if local else url.netloc in _buckets(partition, region)):
         expected = "a loopback address" if local else f"that of CloudFormation's bucket in {region}"
         raise InvalidRequest(
             f"not answered: the host of the event's ResponseURL, {_clip(url.netloc)}, must be {expected}"
@@ -82,10 +84,6 @@ def _split(url: object) -> SplitResult:
         return SplitResult("", "", "", "", "")
 
 
-def _is_bucket(url: SplitResult, partition: str, region: str) -> bool:
-    return url.netloc in _buckets(partition, region)
-
-
 def _buckets(partition: str, region: str) -> Iterator[str]:
     """The hosts of the bucket that CloudFormation reads answers from, in the forms that events were seen with.
 
@@ -99,10 +97,6 @@ def _buckets(partition: str, region: str) -> Iterator[str]:
     yield f"{bucket}.s3-{region}.{suffix}"
     if region == _GLOBAL_REGION:
         yield f"{bucket}.s3.{suffix}"
-
-
-def _is_loopback(url: SplitResult) -> bool:
-    return re.fullmatch(r"127(\.[0-9]{1,3}){3}(:[0-9]{1,5})?", url.netloc) is not None
 
 
 TRY_SECONDS = 5.0
@@ -161,6 +155,23 @@ def send(
         logger.warning("CloudFormation did not get the answer yet: %s", problem)
         sleep(pause)
         pause = min(2 * pause, LONGEST_PAUSE)
+
+
+def reply(
+    event: Mapping[str, Any],
+    context: Any,
+    physical: str,
+    reason: str,
+    data: Mapping[str, str],
+    *,
+    failed: bool,
+) -> None:
+    """Send the answer to an event without crhelper, for a function that has no packages."""
+    answer = {name: event[name] for name in ("StackId", "RequestId", "LogicalResourceId")}
+    answer |= {"Status": "FAILED" if failed else "SUCCESS", "Reason": reason, "PhysicalResourceId": physical}
+    send(
+        event["ResponseURL"], {**answer, "Data": data}, lambda: context.get_remaining_time_in_millis() / 1000
+    )
 
 
 def _patience(remaining: Callable[[], float]) -> float:

@@ -6,6 +6,7 @@ import logging
 from dataclasses import dataclass
 from uuid import uuid4
 
+from etcd_resize.aws import retried
 from etcd_resize.aws.restore_folder import PART_BYTES
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.instance.agent import to_send, to_wake
@@ -74,12 +75,5 @@ class MemberData:
 
     def _order(self, member: DesiredMember, text: str) -> None:
         """These orders do no harm twice, so they are repeated for a while."""
-        clock = self.stack.services.clock
-        end = clock.monotonic() + HEALTH_PATIENCE
-        while True:
-            try:
-                return self.stack.services.members.order(member.identity, text)
-            except Retryable as reason:
-                if clock.monotonic() >= end:
-                    raise Refused.of(reason.problem) from reason
-            clock.sleep(1)
+        members, clock = self.stack.services.members, self.stack.services.clock
+        retried(lambda: members.order(member.identity, text), (Retryable,), HEALTH_PATIENCE, 1, clock)

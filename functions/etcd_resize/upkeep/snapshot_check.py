@@ -134,9 +134,7 @@ def restored(snapshot: Path, programs: Path, deadline: float) -> Iterator[Restor
     _run([programs / "etcdutl", "snapshot", "restore", snapshot, "--data-dir", data], deadline)
     snapshot.unlink()
     with (data / "member/snap/db").open("r+b") as database:
-        disable_users(
-            database
-        )  # the functions may log in with a certificate, for which this etcd would need TLS
+        disable_users(database)  # the functions may log in with a certificate, and this etcd has no TLS
     port, peer = _free_ports()
     command = [str(programs / "etcd"), f"--data-dir={data}", "--unsafe-no-fsync", "--log-level=warn"]
     command += [
