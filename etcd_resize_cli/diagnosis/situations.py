@@ -71,9 +71,7 @@ def of_cluster(account: Account, stack: Stack) -> Situation:
             health, unreported = {}, errors.Problem(problem.kind, str(problem), command=problem.command)
     instances, managed = tagged.result(), health.get("managed", ())
     if len(looks) > 1 or {own["instance"] for own in managed} - {instance.id for instance in instances}:
-        instances = members.instances(
-            account, stack, managed=managed
-        )  # the first answer is old, or lacks one
+        instances = members.instances(account, stack, managed=managed)  # the first is old, or lacks one
     if deleted := inventory.result().problems(stack.status):
         health = {**health, "state": "degraded"} if summary.is_fine(health) else health
         unreported = None if unreported and unreported.kind == "stack" else unreported  # no such function

@@ -127,7 +127,7 @@ class _Updater:
         self._client = account.client("cloudformation")
 
     def _say(self, text: str) -> None:
-        self._console.print(f"{self._stack.name}: {text}", highlight=False, markup=False)
+        self._console.print(f"{self._stack.name}: {text}")
 
     def take_out(self, missing: Collection[Part]) -> None:
         """Make CloudFormation forget these resources. The new template names the one that has them."""

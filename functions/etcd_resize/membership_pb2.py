@@ -14,39 +14,31 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1c\x65tcd_resize/membership.proto\x12\netcdresize\"/\n\x06Header\x12\x12\n\ncluster_id\x18\x01 \x01(\x04\x12\x11\n\tmember_id\x18\x02 \x01(\x04\"[\n\x06Member\x12\n\n\x02ID\x18\x01 \x01(\x04\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08peerURLs\x18\x03 \x03(\t\x12\x12\n\nclientURLs\x18\x04 \x03(\t\x12\x11\n\tisLearner\x18\x05 \x01(\x08\")\n\x11MemberListRequest\x12\x14\n\x0clinearizable\x18\x01 \x01(\x08\"]\n\x12MemberListResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12#\n\x07members\x18\x02 \x03(\x0b\x32\x12.etcdresize.Member\"7\n\x10MemberAddRequest\x12\x10\n\x08peerURLs\x18\x01 \x03(\t\x12\x11\n\tisLearner\x18\x02 \x01(\x08\"[\n\x11MemberAddResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12\"\n\x06member\x18\x02 \x01(\x0b\x32\x12.etcdresize.Member\"\"\n\x14MemberPromoteRequest\x12\n\n\x02ID\x18\x01 \x01(\x04\";\n\x15MemberPromoteResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\"!\n\rHashKVRequest\x12\x10\n\x08revision\x18\x01 \x01(\x03\"\\\n\x0eHashKVResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12\x0c\n\x04hash\x18\x02 \x01(\r\x12\x18\n\x10\x63ompact_revision\x18\x03 \x01(\x03\"\x0f\n\rStatusRequest\"\xdc\x01\n\x0eStatusResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12\x0f\n\x07version\x18\x02 \x01(\t\x12\x0e\n\x06\x64\x62Size\x18\x03 \x01(\x03\x12\x0e\n\x06leader\x18\x04 \x01(\x04\x12\x11\n\traftIndex\x18\x05 \x01(\x04\x12\x10\n\x08raftTerm\x18\x06 \x01(\x04\x12\x18\n\x10raftAppliedIndex\x18\x07 \x01(\x04\x12\x0e\n\x06\x65rrors\x18\x08 \x03(\t\x12\x13\n\x0b\x64\x62SizeInUse\x18\t \x01(\x03\x12\x11\n\tisLearner\x18\n \x01(\x08\"\x13\n\x11\x41uthStatusRequest\"I\n\x12\x41uthStatusResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12\x0f\n\x07\x65nabled\x18\x02 \x01(\x08\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1c\x65tcd_resize/membership.proto\x12\netcdresize\"\t\n\x07Nothing\"/\n\x06Header\x12\x12\n\ncluster_id\x18\x01 \x01(\x04\x12\x11\n\tmember_id\x18\x02 \x01(\x04\"[\n\x06Member\x12\n\n\x02ID\x18\x01 \x01(\x04\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x10\n\x08peerURLs\x18\x03 \x03(\t\x12\x12\n\nclientURLs\x18\x04 \x03(\t\x12\x11\n\tisLearner\x18\x05 \x01(\x08\"]\n\x12MemberListResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12#\n\x07members\x18\x02 \x03(\x0b\x32\x12.etcdresize.Member\"7\n\x10MemberAddRequest\x12\x10\n\x08peerURLs\x18\x01 \x03(\t\x12\x11\n\tisLearner\x18\x02 \x01(\x08\"\"\n\x14MemberPromoteRequest\x12\n\n\x02ID\x18\x01 \x01(\x04\"!\n\rHashKVRequest\x12\x10\n\x08revision\x18\x01 \x01(\x03\"\\\n\x0eHashKVResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12\x0c\n\x04hash\x18\x02 \x01(\r\x12\x18\n\x10\x63ompact_revision\x18\x03 \x01(\x03\"\xdc\x01\n\x0eStatusResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12\x0f\n\x07version\x18\x02 \x01(\t\x12\x0e\n\x06\x64\x62Size\x18\x03 \x01(\x03\x12\x0e\n\x06leader\x18\x04 \x01(\x04\x12\x11\n\traftIndex\x18\x05 \x01(\x04\x12\x10\n\x08raftTerm\x18\x06 \x01(\x04\x12\x18\n\x10raftAppliedIndex\x18\x07 \x01(\x04\x12\x0e\n\x06\x65rrors\x18\x08 \x03(\t\x12\x13\n\x0b\x64\x62SizeInUse\x18\t \x01(\x03\x12\x11\n\tisLearner\x18\n \x01(\x08\"I\n\x12\x41uthStatusResponse\x12\"\n\x06header\x18\x01 \x01(\x0b\x32\x12.etcdresize.Header\x12\x0f\n\x07\x65nabled\x18\x02 \x01(\x08\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'etcd_resize.membership_pb2', _globals)
 if _descriptor._USE_C_DESCRIPTORS == False:
   DESCRIPTOR._options = None
-  _globals['_HEADER']._serialized_start=44
-  _globals['_HEADER']._serialized_end=91
-  _globals['_MEMBER']._serialized_start=93
-  _globals['_MEMBER']._serialized_end=184
-  _globals['_MEMBERLISTREQUEST']._serialized_start=186
-  _globals['_MEMBERLISTREQUEST']._serialized_end=227
-  _globals['_MEMBERLISTRESPONSE']._serialized_start=229
-  _globals['_MEMBERLISTRESPONSE']._serialized_end=322
-  _globals['_MEMBERADDREQUEST']._serialized_start=324
-  _globals['_MEMBERADDREQUEST']._serialized_end=379
-  _globals['_MEMBERADDRESPONSE']._serialized_start=381
-  _globals['_MEMBERADDRESPONSE']._serialized_end=472
-  _globals['_MEMBERPROMOTEREQUEST']._serialized_start=474
-  _globals['_MEMBERPROMOTEREQUEST']._serialized_end=508
-  _globals['_MEMBERPROMOTERESPONSE']._serialized_start=510
-  _globals['_MEMBERPROMOTERESPONSE']._serialized_end=569
-  _globals['_HASHKVREQUEST']._serialized_start=571
-  _globals['_HASHKVREQUEST']._serialized_end=604
-  _globals['_HASHKVRESPONSE']._serialized_start=606
-  _globals['_HASHKVRESPONSE']._serialized_end=698
-  _globals['_STATUSREQUEST']._serialized_start=700
-  _globals['_STATUSREQUEST']._serialized_end=715
-  _globals['_STATUSRESPONSE']._serialized_start=718
-  _globals['_STATUSRESPONSE']._serialized_end=938
-  _globals['_AUTHSTATUSREQUEST']._serialized_start=940
-  _globals['_AUTHSTATUSREQUEST']._serialized_end=959
-  _globals['_AUTHSTATUSRESPONSE']._serialized_start=961
-  _globals['_AUTHSTATUSRESPONSE']._serialized_end=1034
+  _globals['_NOTHING']._serialized_start=44
+  _globals['_NOTHING']._serialized_end=53
+  _globals['_HEADER']._serialized_start=55
+  _globals['_HEADER']._serialized_end=102
+  _globals['_MEMBER']._serialized_start=104
+  _globals['_MEMBER']._serialized_end=195
+  _globals['_MEMBERLISTRESPONSE']._serialized_start=197
+  _globals['_MEMBERLISTRESPONSE']._serialized_end=290
+  _globals['_MEMBERADDREQUEST']._serialized_start=292
+  _globals['_MEMBERADDREQUEST']._serialized_end=347
+  _globals['_MEMBERPROMOTEREQUEST']._serialized_start=349
+  _globals['_MEMBERPROMOTEREQUEST']._serialized_end=383
+  _globals['_HASHKVREQUEST']._serialized_start=385
+  _globals['_HASHKVREQUEST']._serialized_end=418
+  _globals['_HASHKVRESPONSE']._serialized_start=420
+  _globals['_HASHKVRESPONSE']._serialized_end=512
+  _globals['_STATUSRESPONSE']._serialized_start=515
+  _globals['_STATUSRESPONSE']._serialized_end=735
+  _globals['_AUTHSTATUSRESPONSE']._serialized_start=737
+  _globals['_AUTHSTATUSRESPONSE']._serialized_end=810
 # @@protoc_insertion_point(module_scope)

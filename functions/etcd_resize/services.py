@@ -212,9 +212,7 @@ class Gateway:
 
     def disarm(self, alarm: str = NO_SPACE) -> None:
         """Turn off every alarm of this kind, also of a member that has left."""
-        other: dict[str, Any] = (
-            {} if alarm == NO_SPACE else {"alarm": alarm}
-        )  # release 0.4 knows only NOSPACE
+        other: dict[str, Any] = {} if alarm == NO_SPACE else {"alarm": alarm}  # 0.4 knows only NOSPACE
         self._change("disarm", **other)
 
     def publish(self, key: str, text: str) -> None:

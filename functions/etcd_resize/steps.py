@@ -15,15 +15,7 @@ from itertools import takewhile
 from typing import Any, TypeAlias, TypeVar
 
 from etcd_resize.cloudformation.request import Request
-from etcd_resize.errors import (
-    GaveUp,
-    OutOfTime,
-    Overtaken,
-    Refused,
-    Retryable,
-    Unanswered,
-    Unfinished,
-)
+from etcd_resize.errors import GaveUp, OutOfTime, Overtaken, Refused, Retryable, Unanswered, Unfinished
 from etcd_resize.instance.agent import OWN_DATA, to_drain, to_join, to_rest, to_start
 from etcd_resize.model.membership import Identity, Member
 from etcd_resize.model.plan import (

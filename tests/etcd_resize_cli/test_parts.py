@@ -128,11 +128,11 @@ def test_a_left_over_instance_ends_before_its_stack_deletes_its_network_interfac
     account, happened = Mock(), list[str]()
     states = iter(["shutting-down", "terminated"])
 
-    def describe(**_: object) -> dict[str, Any]:
+    def describe() -> dict[str, Any]:
         happened.append(next(states))
         return {"Reservations": [{"Instances": [{"State": {"Name": happened[-1]}}]}]}
 
-    account.client().describe_instances = describe
+    account.client().get_paginator().paginate = lambda **_: [describe()]
     account.client().terminate_instances = lambda **_: happened.append("terminate")
     monkeypatch.setattr("time.sleep", lambda _: None)
     monkeypatch.setattr(members, "release", lambda *_: happened.append("release"))

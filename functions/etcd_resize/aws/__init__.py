@@ -66,11 +66,6 @@ def lazy(service: str, config: Config = CONFIG, *, patient: bool = False) -> Any
     return cached_property(client)
 
 
-def patient(service: str) -> Any:
-    """A new client, see ``lazy``."""
-    return lazy(service, patient=True).func(None)
-
-
 def _retry_throttled(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
     """The pause before boto3 tries again; None for no retry. boto3 asks after its own retries."""
     throttled = response is not None and response[1].get("Error", {}).get("Code") in _THROTTLED

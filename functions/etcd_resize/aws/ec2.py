@@ -6,13 +6,23 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
-from functools import cached_property
 from typing import Any, TypeAlias
 
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws import CONFIG, calling, code, lazy, parameters_of, patient
+from etcd_resize.aws import (
+    CONFIG,
+    PRESENT,
+    PROVIDER,
+    as_tags,
+    calling,
+    code,
+    instances_with,
+    lazy,
+    parameters_of,
+    tags_of,
+)
 from etcd_resize.errors import LATER, Refused
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import child_of
@@ -32,9 +42,7 @@ _LINE = 200
 class Instances:
     """The instances of members."""
 
-    @cached_property
-    def _ec2(self) -> Any:
-        return patient("ec2")
+    _ec2 = lazy("ec2", patient=True)
 
     def image(self, image: str) -> Image:
         """What EC2 says of an image."""
@@ -62,11 +70,8 @@ class Instances:
 
     def stacks(self, provider: str) -> set[str]:
         """The IDs of the stacks that have created instances with the function ``provider``."""
-        where = [{"Name": "tag:etcd-resize:provider", "Values": [provider]}]
-        pages = self._ec2.get_paginator("describe_instances").paginate(Filters=where)
         with calling("look up the instances"):
-            response = [reservation for page in pages for reservation in page["Reservations"]]
-        return {_stack_of(instance) for reservation in response for instance in reservation["Instances"]}
+            return {*map(_stack_of, instances_with(self._ec2, {f"tag:{PROVIDER}": [provider]}))}
 
     def protect(self, instance: str) -> None:
         """Let EC2 refuse to stop and to terminate the instance, unless it is terminated already."""
@@ -165,10 +170,8 @@ class Instances:
         EC2 lists a terminated instance for about an hour, and refuses to change it with IncorrectInstanceState. Later
         it has no tags, and without them the function has no right to change it.
         """
-        where = [{"Name": "instance-id", "Values": [instance]}]
         with calling(f"look up the instance {instance}"):
-            response = self._ec2.describe_instances(Filters=where)["Reservations"]
-        return [described for reservation in response for described in reservation["Instances"]]
+            return instances_with(self._ec2, {"instance-id": [instance]})
 
 
 def image_of(described: Mapping[str, Any]) -> Image:
@@ -187,7 +190,7 @@ def _has_ended(described: Mapping[str, Any]) -> bool:
 
 def _stack_of(described: Mapping[str, Any]) -> str:
     """The ID of the stack that has created the instance; empty if it has no such tag."""
-    return next((str(tag["Value"]) for tag in described.get("Tags", []) if tag["Key"] == _STACK), "")
+    return tags_of(described).get(_STACK, "")
 
 
 def _is_gone(refused: Refused) -> bool:
@@ -257,8 +260,6 @@ Record: TypeAlias = Mapping[str, Any]
 _GOING = ("deleting", "deleted")
 _NOT_FOUND = {"InvalidChangeBatch", "NoSuchHostedZone"}
 """What Route 53 says if a record that is to be deleted does not exist."""
-_PRESENT = ["pending", "running", "stopping", "stopped"]
-"""The states of instances that are not terminated."""
 
 
 class Interfaces:
@@ -268,14 +269,13 @@ class Interfaces:
 
     def has_members(self, provider: str) -> bool:
         """Whether the function with this ARN has members."""
-        return bool(_members(self._ec2, {"tag:etcd-resize:provider": [provider]}))
+        return bool(_members(self._ec2, {f"tag:{PROVIDER}": [provider]}))
 
     def providers(self, members: Mapping[str, str]) -> set[str]:
         """The functions of these members: their names by address. Instances that are terminated do not count."""
         criteria = {"private-ip-address": [*members], "tag:Name": [*members.values()]}
         instances = _members(self._ec2, criteria) if members else []
-        tags = [tag for instance in instances for tag in instance["Tags"]]
-        return {str(tag["Value"]) for tag in tags if tag["Key"] == "etcd-resize:provider"}
+        return {tags[PROVIDER] for tags in map(tags_of, instances) if PROVIDER in tags}
 
     def maps_public(self, subnet: str) -> bool:
         """Whether instances in the subnet get a public address by default."""
@@ -381,11 +381,7 @@ class S3Endpoints:
         """All of them, the one with the lowest ID first."""
         described = self._described({"vpc-id": self._vpc, "service-name": self._service})
         endpoints = [
-            Endpoint(
-                endpoint["VpcEndpointId"],
-                frozenset(endpoint["RouteTableIds"]),
-                {tag["Key"]: tag["Value"] for tag in endpoint.get("Tags", [])},
-            )
+            Endpoint(endpoint["VpcEndpointId"], frozenset(endpoint["RouteTableIds"]), tags_of(endpoint))
             for endpoint in described
             if endpoint["VpcEndpointType"] == "Gateway" and endpoint["State"].lower() not in _GOING
         ]
@@ -393,7 +389,7 @@ class S3Endpoints:
 
     def are_needed(self) -> bool:
         """Whether the VPC has members of etcd clusters of this project."""
-        return bool(_members(self._ec2, {"vpc-id": [self._vpc], "tag-key": ["etcd-resize:provider"]}))
+        return bool(_members(self._ec2, {"vpc-id": [self._vpc], "tag-key": [PROVIDER]}))
 
     def take(self, step: Step) -> None:
         """Take a step of the plan."""
@@ -406,7 +402,7 @@ class S3Endpoints:
                         self._modify(endpoint, {change: sorted(tables)})
             case Tag(endpoint, tags):
                 with calling(f"tag {endpoint}"):
-                    self._ec2.create_tags(Resources=[endpoint], Tags=_listed(tags))
+                    self._ec2.create_tags(Resources=[endpoint], Tags=as_tags(tags))
             case Untag(endpoint, keys):
                 with calling(f"remove tags of {endpoint}"):
                     self._ec2.delete_tags(Resources=[endpoint], Tags=[{"Key": key} for key in sorted(keys)])
@@ -426,7 +422,7 @@ class S3Endpoints:
                 VpcId=self._vpc,
                 ServiceName=self._service,
                 RouteTableIds=sorted(step.tables),
-                TagSpecifications=[{"ResourceType": "vpc-endpoint", "Tags": _listed(step.tags)}],
+                TagSpecifications=[{"ResourceType": "vpc-endpoint", "Tags": as_tags(step.tags)}],
                 **policy,
             )
 
@@ -444,13 +440,5 @@ class S3Endpoints:
 
 def _members(ec2: Any, criteria: Mapping[str, list[str]]) -> list[dict[str, Any]]:
     """The instances that fit these filters, and are not terminated."""
-    filters = {**criteria, "instance-state-name": _PRESENT}
     with calling("look up the members"):
-        response = ec2.describe_instances(
-            Filters=[{"Name": name, "Values": values} for name, values in filters.items()]
-        )
-    return [instance for reservation in response["Reservations"] for instance in reservation["Instances"]]
-
-
-def _listed(tags: Mapping[str, str]) -> list[dict[str, str]]:
-    return [{"Key": key, "Value": value} for key, value in tags.items()]
+        return instances_with(ec2, {**criteria, **PRESENT})

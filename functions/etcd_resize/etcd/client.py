@@ -394,7 +394,7 @@ class EtcdClient:
         patience = LEARNER_SECONDS if starts else PROBE_SECONDS
         try:
             status = connection.call(
-                "Maintenance/Status", wire.StatusRequest(), wire.StatusResponse, patience, starts=starts
+                "Maintenance/Status", wire.Nothing(), wire.StatusResponse, patience, starts=starts
             )
         except grpc.RpcError as unanswered:
             if starts:  # gRPC would wait before it connects again, also after a restart of the learner's etcd
@@ -409,9 +409,7 @@ class EtcdClient:
                 problem = ""  # only a quorum can answer "permission denied"
         try:
             # a list straight after a linearizable read of the same member is as fresh as that read
-            listed = connection.call(
-                "Cluster/MemberList", wire.MemberListRequest(), wire.MemberListResponse
-            ).members
+            listed = connection.call("Cluster/MemberList", wire.Nothing(), wire.MemberListResponse).members
         except grpc.RpcError as unlisted:
             listed = []  # a learner does not list
             problem = problem or ("" if status.isLearner else brief(unlisted))
@@ -486,10 +484,10 @@ class EtcdClient:
 
         def call(voter: Connection) -> bool:
             try:
-                request = wire.AuthStatusRequest()
-                return bool(
-                    voter.call("Auth/AuthStatus", request, wire.AuthStatusResponse, CHANGE_SECONDS).enabled
+                status = voter.call(
+                    "Auth/AuthStatus", wire.Nothing(), wire.AuthStatusResponse, CHANGE_SECONDS
                 )
+                return bool(status.enabled)
             except grpc.RpcError as problem:
                 if problem.code() is not grpc.StatusCode.UNIMPLEMENTED:
                     raise
@@ -680,8 +678,7 @@ class EtcdClient:
 
     def _newer(self, action: str, path: str, request: Any) -> Any:
         """``_change`` for a call that is newer than etcd3."""
-        response = getattr(wire, f"{path.partition('/')[2]}Response")
-        return self._change(action, lambda voter: voter.call(path, request, response, CHANGE_SECONDS))
+        return self._change(action, lambda voter: voter.call(path, request, wire.Nothing, CHANGE_SECONDS))
 
     def _change(self, action: str, call: Callable[[Connection], _T], avoid: Member | None = None) -> _T:
         """One try, at the leader if possible. For a second try, there must be a new look."""
