@@ -130,7 +130,7 @@ def _row(account: Account, stack: stacks.Stack, arguments: Namespace) -> Row | N
         if stacks.CLUSTER not in template:
             return None
         release = match[1] if (match := RELEASE.search(template)) else ""
-        situation, _ = situations.of_stack(account, stack)
+        situation, _ = situations.of_stack(account, stack, brief=True)
         health = {**situation.report}
         command = findings.next_command(findings.findings(situation), options)
     except (BotoCoreError, ClientError, Failed):

@@ -21,13 +21,21 @@ STARTING_SECONDS = 10.0
 """How long a member may answer late after a start or an election."""
 
 
-def of_stack(account: Account, stack: Stack) -> tuple[Situation, list[Failure]]:
+def of_stack(account: Account, stack: Stack, *, brief: bool = False) -> tuple[Situation, list[Failure]]:
     """The situation, also of a stack without a cluster, and why its last change has failed, if it has."""
+
+    def look() -> Situation:
+        return (
+            of_cluster(account, stack, brief=brief)
+            if stack.has_cluster
+            else Situation({}, status=stack.status)
+        )
+
     if not summary.has_failed(stack.status):
-        return _of_any(account, stack), []
+        return look(), []
     with ThreadPoolExecutor() as pool:
         failures = pool.submit(last_failure, account.client("cloudformation"), stack.id)
-        situation, failed, page = _of_any(account, stack), [*failures.result()], files.error_messages()
+        situation, failed, page = look(), [*failures.result()], files.error_messages()
     commands = (advice(failure.message, page).command for failure in failed)
     return replace(situation, first=next(filter(None, commands), "")), failed
 
@@ -44,12 +52,11 @@ def as_data(account: Account, stack: Stack) -> findings.Report:
     return {**health, "missing": [*map(asdict, deleted)]}
 
 
-def _of_any(account: Account, stack: Stack) -> Situation:
-    return of_cluster(account, stack) if stack.has_cluster else Situation({}, status=stack.status)
+def of_cluster(account: Account, stack: Stack, *, brief: bool = False) -> Situation:
+    """What they say of the cluster now.
 
-
-def of_cluster(account: Account, stack: Stack) -> Situation:
-    """What they say of the cluster now."""
+    ``brief``: look for deleted parts only if something is wrong. That takes some fifty calls, and AWS throttles them.
+    """
     health: findings.Report = {}
     looks: list[bool] = []
     unreported = None
@@ -64,7 +71,7 @@ def of_cluster(account: Account, stack: Stack) -> Situation:
         tagged = pool.submit(members.instances, account, stack)
         alarms = pool.submit(members.alarms, account, stack)
         idle = pool.submit(members.idle_schedules, account, stack)
-        inventory = pool.submit(parts.inventory, account, stack)
+        early = None if brief else pool.submit(parts.inventory, account, stack)
         try:
             patiently(is_steady, STARTING_SECONDS)
         except Failed as problem:
@@ -72,7 +79,10 @@ def of_cluster(account: Account, stack: Stack) -> Situation:
     instances, managed = tagged.result(), health.get("managed", ())
     if len(looks) > 1 or {own["instance"] for own in managed} - {instance.id for instance in instances}:
         instances = members.instances(account, stack, managed=managed)  # the first is old, or lacks one
-    if deleted := inventory.result().problems(stack.status):
+    inventory = early.result() if early else parts.Inventory()
+    if brief and not summary.is_fine(health):
+        inventory = parts.inventory(account, stack)
+    if deleted := inventory.problems(stack.status):
         health = {**health, "state": "degraded"} if summary.is_fine(health) else health
         unreported = None if unreported and unreported.kind == "stack" else unreported  # no such function
     return Situation(

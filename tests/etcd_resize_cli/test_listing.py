@@ -153,8 +153,8 @@ def test_a_cluster_that_does_not_answer_delays_no_other(
 def test_all_calls_about_all_clusters_are_under_way_together(command: str, clusters: int, first: int) -> None:
     """``first``: the calls that find the clusters. Each other call is answered only when all of them have begun."""
     cloud = Cloud(*(f"etcd-{number}" for number in range(clusters)))
-    together = 5 * clusters if command == "list" else 6
+    together = 4 * clusters if command == "list" else 6
     barrier = threading.Barrier(together, timeout=30)
     cloud.before = lambda operation, _: operation in {"describe_stacks", "get_template"} or barrier.wait()
     assert cloud.run(command) == 0
-    assert len(cloud.calls) == first + together + clusters, "and the template of each, for its uploads"
+    assert len(cloud.calls) == first + together + (command == "status"), "and the template, for its uploads"
