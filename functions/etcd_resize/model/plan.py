@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import ClassVar, Protocol
 
 from etcd_resize.model.membership import DesiredMember, Identity, Member
 
@@ -25,7 +25,13 @@ STATUS = "run etcd-resize status"
 
 
 class Step:
-    """One step of a plan. As text, it says what it does."""
+    """One step of a plan."""
+
+    text: ClassVar[str]
+    """What it does, with its fields in braces."""
+
+    def __str__(self) -> str:
+        return self.text.format_map(vars(self))
 
 
 @dataclass(frozen=True)
@@ -43,9 +49,7 @@ class Wait(Step):
     """What to do after the timeout; empty for ``STATUS``."""
     command: str = ""
     """The command that ends the wait."""
-
-    def __str__(self) -> str:
-        return f"wait: {self.reason}"
+    text = "wait: {reason}"
 
 
 @dataclass(frozen=True)
@@ -54,9 +58,7 @@ class Refuse(Step):
 
     reason: str
     remedy: str
-
-    def __str__(self) -> str:
-        return f"refuse: {self.reason}: {self.remedy}"
+    text = "refuse: {reason}: {remedy}"
 
 
 @dataclass(frozen=True)
@@ -84,9 +86,7 @@ class Rest(Step):
     """Let the instance stop its etcd and keep the data, until it gets another order."""
 
     listed: DesiredMember
-
-    def __str__(self) -> str:
-        return f"stop the etcd of {self.listed.name}"
+    text = "stop the etcd of {listed.name}"
 
 
 @dataclass(frozen=True)
@@ -94,9 +94,7 @@ class AddLearner(Step):
     """Register the peer URL as a learner: it costs no quorum, whatever its instance does."""
 
     identity: Identity
-
-    def __str__(self) -> str:
-        return f"add {self.identity.peer_url} as a learner"
+    text = "add {identity.peer_url} as a learner"
 
 
 @dataclass(frozen=True)
@@ -104,9 +102,7 @@ class StartEtcd(Step):
     """Let an instance start its etcd at once, when its member was added: systemd would wait for a second."""
 
     listed: DesiredMember
-
-    def __str__(self) -> str:
-        return f"start the etcd of {self.listed.name}"
+    text = "start the etcd of {listed.name}"
 
 
 @dataclass(frozen=True)
@@ -114,9 +110,7 @@ class Promote(Step):
     """Make the learner a voter; etcd refuses until it is in sync with the leader."""
 
     member: Member
-
-    def __str__(self) -> str:
-        return f"promote {self.member.label}"
+    text = "promote {member.label}"
 
 
 @dataclass(frozen=True)
@@ -124,9 +118,7 @@ class Hold(Step):
     """Watch the members stay healthy without a break, for ``seconds``."""
 
     seconds: float
-
-    def __str__(self) -> str:
-        return f"watch the members for {self.seconds:g} s"
+    text = "watch the members for {seconds:g} s"
 
 
 @dataclass(frozen=True)
@@ -136,9 +128,7 @@ class Snapshot(Step):
     source: Member
     last: bool = False
     """Whether this is the last snapshot before the whole stack is deleted."""
-
-    def __str__(self) -> str:
-        return f"snapshot from {self.source.label}"
+    text = "snapshot from {source.label}"
 
 
 @dataclass(frozen=True)
@@ -147,9 +137,7 @@ class MoveLeader(Step):
 
     leader: Member
     target: Member
-
-    def __str__(self) -> str:
-        return f"move the leadership from {self.leader.label} to {self.target.label}"
+    text = "move the leadership from {leader.label} to {target.label}"
 
 
 @dataclass(frozen=True)
@@ -157,9 +145,7 @@ class Remove(Step):
     """Take the member out of the cluster. Its etcd then exits by itself."""
 
     member: Member
-
-    def __str__(self) -> str:
-        return f"remove {self.member.label}"
+    text = "remove {member.label}"
 
 
 @dataclass(frozen=True)
@@ -167,9 +153,7 @@ class Protect(Step):
     """Let EC2 refuse to stop and to terminate the instance, as long as its member votes."""
 
     instance: str
-
-    def __str__(self) -> str:
-        return f"protect the instance {self.instance}"
+    text = "protect the instance {instance}"
 
 
 @dataclass(frozen=True)
@@ -177,9 +161,7 @@ class Unprotect(Step):
     """Let CloudFormation terminate the instance: its member has left."""
 
     instance: str
-
-    def __str__(self) -> str:
-        return f"lift the protection of the instance {self.instance}"
+    text = "lift the protection of the instance {instance}"
 
 
 @dataclass(frozen=True)
@@ -187,17 +169,14 @@ class Defragment(Step):
     """Let the member give unused space back to its file system. It does not answer meanwhile."""
 
     member: Member
-
-    def __str__(self) -> str:
-        return f"defragment {self.member.label}"
+    text = "defragment {member.label}"
 
 
 @dataclass(frozen=True)
 class Disarm(Step):
     """Turn off the alarm NOSPACE of all members, so that etcd takes writes again."""
 
-    def __str__(self) -> str:
-        return "disarm the alarm NOSPACE"
+    text = "disarm the alarm NOSPACE"
 
 
 @dataclass(frozen=True)
@@ -205,9 +184,7 @@ class Certify(Step):
     """Give the member a certificate of the authority that signs now. Its etcd goes on."""
 
     member: Member
-
-    def __str__(self) -> str:
-        return f"renew the certificate of {self.member.label}"
+    text = "renew the certificate of {member.label}"
 
 
 @dataclass(frozen=True)
@@ -215,9 +192,7 @@ class Restart(Step):
     """Let the member trust other authorities, which etcd reads only when it starts."""
 
     member: Member
-
-    def __str__(self) -> str:
-        return f"restart {self.member.label} with the new authorities"
+    text = "restart {member.label} with the new authorities"
 
 
 @dataclass(frozen=True)
@@ -225,9 +200,7 @@ class Start(Step):
     """Start an instance that was stopped. Its member still has its data."""
 
     listed: DesiredMember
-
-    def __str__(self) -> str:
-        return f"start {self.listed.instance}, the instance of {self.listed.name}"
+    text = "start {listed.instance}, the instance of {listed.name}"
 
 
 @dataclass(frozen=True)
@@ -235,9 +208,7 @@ class Reboot(Step):
     """Restart an instance whose etcd does not answer. Its member still has its data."""
 
     listed: DesiredMember
-
-    def __str__(self) -> str:
-        return f"restart {self.listed.instance}, the instance of {self.listed.name}"
+    text = "restart {listed.instance}, the instance of {listed.name}"
 
 
 @dataclass(frozen=True)
@@ -245,9 +216,7 @@ class Replace(Step):
     """Update the stack, so that it replaces this member."""
 
     listed: DesiredMember
-
-    def __str__(self) -> str:
-        return f"replace {self.listed.name}"
+    text = "replace {listed.name}"
 
 
 @dataclass(frozen=True)
@@ -255,9 +224,7 @@ class ReplaceAll(Step):
     """Update the stack, so that it replaces all members, which get this image."""
 
     image: str
-
-    def __str__(self) -> str:
-        return f"replace all members, which get {self.image}"
+    text = "replace all members, which get {image}"
 
 
 @dataclass(frozen=True)

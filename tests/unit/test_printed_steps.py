@@ -1,0 +1,27 @@
+"""People read the plan in the log, so each step can be printed."""
+
+from __future__ import annotations
+
+from dataclasses import MISSING, fields
+from typing import Any
+
+import pytest
+
+from etcd_resize.model.membership import DesiredMember, Identity, Member
+from etcd_resize.model.plan import Step
+
+IDENTITY = Identity("etcd", "etcd-2", "10.0.0.2")
+VALUES = {
+    "str": "{a text}",
+    "float": 5.0,
+    "Identity": IDENTITY,
+    "DesiredMember": DesiredMember(IDENTITY, "i-2"),
+    "Member": Member(2, "etcd-2", (IDENTITY.peer_url,)),
+}
+
+
+@pytest.mark.parametrize("kind", Step.__subclasses__())
+def test_a_step_is_printed_with_its_values_as_they_are(kind: Any) -> None:
+    step = kind(*(VALUES[str(field.type)] for field in fields(kind) if field.default is MISSING))
+    assert "{" not in str(step).replace("{a text}", "")
+    assert str(step)[0].islower()
