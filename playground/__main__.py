@@ -175,6 +175,7 @@ def _instructions(playground: Playground, page: str) -> str:
     create = "etcd-resize deploy ClusterSize=1"
     if tools.ETCD not in playground.etcds:  # a new cluster gets this version if EtcdVersion is empty
         create += f" EtcdVersion={playground.etcd_version(playground.version)}"
+    in_vpc = "".join(f"{shlex.quote(str(_relative(Path(program))))} " for program in playground.in_vpc[:1])
     return f"""
 The playground is up. To resize the cluster and kill machines, open this page in a browser on this computer:
 
@@ -189,7 +190,7 @@ Then create a cluster, resize it, check it, write into it, print why a change fa
   {create}
   etcd-resize resize 3
   etcd-resize status
-  eval "$(etcd-resize connect)" && etcdctl put hello world
+  eval "$(etcd-resize connect)" && {in_vpc}etcdctl put hello world
   etcd-resize why
   etcd-resize delete
 

@@ -86,6 +86,8 @@ def test_the_first_command_names_an_etcd_that_the_machines_can_install(
         in_vpc=[],
     )
     assert create in _instructions(cast("Playground", here), "http://127.0.0.1:1/")
+    here.in_vpc = ["/a b/in-vpc"]  # with names in DNS, etcdctl finds the members only through this program
+    assert "&& '/a b/in-vpc' etcdctl put" in _instructions(cast("Playground", here), "http://127.0.0.1:1/")
 
 
 @pytest.mark.ci
