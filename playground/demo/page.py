@@ -18,14 +18,14 @@ from typing import Any
 from playground.demo.timeline import member_name
 from playground.demo.view import event_line
 
-WIDTH, LEFT_WIDTH, RIGHT_WIDTH = 1000.0, 108.0, 12.0
+WIDTH, LEFT_WIDTH, RIGHT_WIDTH = 860.0, 132.0, 16.0
 """The width of the picture, and of its parts to the left and to the right of the time axis."""
-HEAD, EVENTS, ROW, GAP, LATENCY, FOOT = 30.0, 34.0, 24.0, 16.0, 110.0, 48.0
+HEAD, EVENTS, ROW, GAP, LATENCY, FOOT = 30.0, 34.0, 22.0, 16.0, 72.0, 54.0
 """Heights of the picture's parts, from top to bottom: steps, events, one member, a gap, writes, axis and legend."""
+LEGEND = {"booting": "boots", "learner": "learner", "voter": "member", "leader": "leader", "halt": "stops"}
+"""What the legend calls each kind of box."""
 FLOOR_MS, CEILING_MS = 1.0, 10_000.0
 """The shortest and the longest time on the axis of the writes. Its end is a power of ten above the slowest write."""
-GOAL_MS = 100.0
-"""No write should take longer than this. The picture has a line for it."""
 GOOD = "With retries, no write failed, and nothing was lost."
 """The text on the page if there is no problem."""
 TICKS = 10
@@ -38,10 +38,10 @@ PICTURE_STYLE = """
 @media (prefers-color-scheme: dark) { :root {
   --paper: #14181f; --ink: #e6eaf0; --quiet: #9aa6b6; --line: #343c48; --band: #1c222b;
   --voter: #5b93e6; --learner: #e9ae43; --leader: #b9d3ff; --bad: #ff7466; --good: #62c98a; --write: #b990ef; } }
-.picture text { font: 12px system-ui, sans-serif; fill: var(--ink); }
-.picture .quiet { fill: var(--quiet); }
+.picture text { font: 14px system-ui, sans-serif; fill: var(--ink); }
+.picture .step { font-weight: 600; } .picture .quiet { fill: var(--quiet); }
 .paper { fill: var(--paper); } .band { fill: var(--band); }
-.grid { stroke: var(--line); } .goal { stroke: var(--bad); stroke-dasharray: 4 4; }
+.grid { stroke: var(--line); }
 .voter { fill: var(--voter); } .learner { fill: var(--learner); } .leader { fill: var(--leader); }
 .unstarted { fill: var(--quiet); }
 .booting { fill: var(--paper); stroke: var(--quiet); stroke-dasharray: 3 2; }
@@ -75,7 +75,7 @@ def render(result: Mapping[str, Any]) -> str:
 <style>{PICTURE_STYLE}{PAGE_STYLE}</style>
 <h1>{escape(_headline(result))}</h1>
 {f'<ul class="verdict failed">{problems}</ul>' if problems else f'<p class="verdict ok">{GOOD}</p>'}
-<div class="wide">{picture(result, styled=False)}</div>
+<div class="wide">{picture(result, brief=False)}</div>
 <h2>etcd {versions(result)}</h2>
 <div class="wide">{_table(result["steps"])}</div>
 {"".join(f"<p>{escape(line)}</p>" for line in figures(result))}
@@ -149,15 +149,34 @@ def _headline(result: Mapping[str, Any]) -> str:
 # ---- the timeline ----
 
 
-def picture(result: Mapping[str, Any], *, styled: bool = True) -> str:
-    """The timeline as SVG. Set ``styled`` if it becomes a file of its own."""
-    drawing = _Drawing(result)
-    style = f"<style>{PICTURE_STYLE}</style>" if styled else ""
+def picture(result: Mapping[str, Any], *, brief: bool = True) -> str:
+    """The timeline as SVG. ``brief``: as a file for the README, with only what a newcomer can see and understand."""
+    drawing = _Drawing(_abridged(result) if brief else result)
+    style = f"<style>{PICTURE_STYLE}</style>" if brief else ""
     return (
         f'<svg class="picture" xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH:.0f} {drawing.height:.0f}"'
-        f' role="img" aria-label="{escape(_headline(result))}: events, members and writes over time">{style}'
+        f' role="img" aria-label="{escape(_headline(result))}: members and writes over time">{style}'
         f'<rect class="paper" width="{WIDTH:.0f}" height="{drawing.height:.0f}"/>{"".join(drawing.parts())}</svg>'
     )
+
+
+def _abridged(result: Mapping[str, Any]) -> dict[str, Any]:
+    """The result without events, creation and deletion, and without learners, which last less than a second."""
+    steps = [step for step in result["steps"] if step["from"] and step["to"]] or result["steps"]
+    begin = min((step["at"] for step in steps), default=0.0)
+    seconds = max((step["at"] + step["seconds"] for step in steps), default=0.0) - begin
+    bars = [
+        {**bar, "begin": max(bar["begin"] - begin, 0.0), "end": min(bar["end"] - begin, seconds)}
+        for bar in result["members"]
+        if bar["role"] != "learner"
+    ]
+    return {
+        **result,
+        "events": [],
+        "steps": [{**step, "at": step["at"] - begin} for step in steps],
+        "members": [bar for bar in bars if bar["begin"] < bar["end"]],
+        "latency": [(at - begin, took) for at, took in result["latency"] if 0 <= at - begin <= seconds],
+    }
 
 
 def _text(x: float, y: float, text: str, attributes: str = "") -> str:
@@ -188,6 +207,7 @@ class _Drawing:
     def __init__(self, result: Mapping[str, Any]) -> None:
         self.steps, self.events, self.bars = result["steps"], result["events"], result["members"]
         self.writes: Sequence[Sequence[float]] = result["latency"]
+        self.totals = result["writes"]
         machines = {member_name(event) for event in self.events if event["kind"] == "machine"}
         self.names = sorted(machines | {str(bar["name"]) for bar in self.bars})
         times = [*(event["at"] for event in self.events), *(bar["end"] for bar in self.bars)]
@@ -195,8 +215,8 @@ class _Drawing:
         self.begin = min((step["at"] for step in self.steps), default=0.0)
         self.end = max(times, default=self.begin) + 0.5
         slowest = max((milliseconds for _, milliseconds in self.writes), default=FLOOR_MS)
-        self.ceiling = min(CEILING_MS, 10 ** math.ceil(math.log10(max(slowest, GOAL_MS) * 1.01)))
-        self.members_top = HEAD + EVENTS + GAP
+        self.ceiling = min(CEILING_MS, 10 ** math.ceil(math.log10(max(slowest, FLOOR_MS) * 1.01)))
+        self.members_top = HEAD + (EVENTS + GAP if self.events else 0)
         self.writes_top = self.members_top + ROW * len(self.names) + GAP
         self.bottom = self.writes_top + LATENCY
         self.height = self.bottom + FOOT
@@ -217,13 +237,14 @@ class _Drawing:
         """All parts of the picture, the lowest layer first."""
         for step in self.steps:
             x, width = self.x(step["at"]), self.x(step["at"] + step["seconds"]) - self.x(step["at"])
-            yield _box("band", x, 4, width, self.bottom - 4, f"{step['seconds']:.1f} s")
-            yield _text(x + 4, 18, short_title(step))
+            yield _box("band", x + 1, 4, width - 2, self.bottom - 4, f"{step['seconds']:.1f} s")
+            unit = " members" if not self.events and step["from"] != step["to"] else ""
+            yield _text(x + 6, 21, short_title(step) + unit, 'class="step"')
         for time in ticks(self.begin, self.end):
-            yield _line("grid", (self.x(time), HEAD), (self.x(time), self.bottom))
-            yield _text(self.x(time), self.bottom + 16, f"{time} s", 'class="quiet" text-anchor="middle"')
+            yield _line("grid", (self.x(time), self.bottom), (self.x(time), self.bottom + 4))
+            yield _text(self.x(time), self.bottom + 19, f"{time} s", 'class="quiet" text-anchor="middle"')
         yield from self._members()
-        yield from self._answers()
+        yield from self._answers() if self.events else ()
         yield from self._latency()
         yield from self._legend()
 
@@ -253,26 +274,28 @@ class _Drawing:
         for exponent in range(round(math.log10(self.ceiling / FLOOR_MS)) + 1):
             milliseconds = FLOOR_MS * 10**exponent
             y = self.y(milliseconds)
-            yield _line(
-                "goal" if milliseconds == GOAL_MS else "grid", (LEFT_WIDTH, y), (WIDTH - RIGHT_WIDTH, y)
-            )
+            yield _line("grid", (LEFT_WIDTH, y), (WIDTH - RIGHT_WIDTH, y))
             yield _text(LEFT_WIDTH - 6, y + 4, f"{milliseconds:g} ms", 'class="quiet" text-anchor="end"')
-        yield _text(6, self.writes_top + LATENCY / 2 + 4, "writes")
+        yield _text(6, self.writes_top + LATENCY / 2 - 4, "slowest")
+        yield _text(6, self.writes_top + LATENCY / 2 + 14, "write")
         if points := " ".join(f"{self.x(time):.1f},{self.y(duration):.1f}" for time, duration in self.writes):
             yield f'<polyline class="write" points="{points}"/>'
 
     def _legend(self) -> Iterator[str]:
-        x, y = LEFT_WIDTH, self.height - 8
-        for kind, label in (("booting", "installs etcd"), ("learner",) * 2, ("voter",) * 2, ("leader",) * 2):
-            yield _box(kind, x, y - 10, 18, 11)
-            yield _text(x + 24, y, label)
-            x += 34 + 7 * len(label)
-        yield _box("halt", x + 4, y - 8, 6, 6)
-        yield _text(x + 16, y, "instance stops")
-        yield _cross(x + 123, y - 4)
-        yield _text(x + 134, y, "refused")
-        yield _line("write", (x + 196, y - 4), (x + 216, y - 4))
-        yield _text(x + 222, y, "slowest write of each quarter second")
+        """Only what the picture has, and the number of writes."""
+        x, y = 6.0, self.height - 10
+        drawn = {bar["role"] for bar in self.bars} | {
+            "halt" for it in self.events if it.get("what") == "stop"
+        }
+        for kind in filter(drawn.__contains__, LEGEND):
+            yield _box(kind, x + 9, y - 8, 6, 6) if kind == "halt" else _box(kind, x, y - 11, 18, 12)
+            yield _text(x + 24, y, LEGEND[kind])
+            x += 46 + 8 * len(LEGEND[kind])
+        if any(event.get("status") == "FAILED" for event in self.events):
+            yield _cross(x + 8, y - 5)
+            yield _text(x + 20, y, "refused")
+        totals = f"in all, {self.totals['acked']:,} writes with retries, {self.totals['failed']} failed"
+        yield _text(WIDTH - RIGHT_WIDTH, y, totals, 'text-anchor="end"')
 
 
 def ticks(begin: float, end: float) -> range:

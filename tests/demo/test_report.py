@@ -168,10 +168,24 @@ def elements(picture: str, kind: str) -> list[ET.Element]:
     ]
 
 
-def test_the_command_draws_the_timeline_of_a_result(tmp_path: Path) -> None:
+def test_the_picture_of_the_readme_has_only_the_resizes_and_a_legend_of_what_it_shows(tmp_path: Path) -> None:
     (tmp_path / "result.json").write_text(json.dumps(RESULT))
     page.main([str(tmp_path / "result.json"), str(tmp_path / "demo.svg")])
     picture = (tmp_path / "demo.svg").read_text()
+    texts = set(re.findall(r">([^<>]+)</text>", picture))
+    assert {
+        "1 → 2 members",
+        "boots",
+        "member",
+        "leader",
+        "in all, 900 writes with retries, 0 failed",
+    } <= texts
+    assert not {"0 → 1 members", "events", "learner", "stops", "refused"} & texts
+    assert len(elements(picture, "booting")) == 1
+
+
+def test_the_timeline_of_the_page_has_all_members_and_events() -> None:
+    picture = page.picture(RESULT, brief=False)
     counts = {"booting": 2, "learner": 1, "voter": 2, "leader": 3, "halt": 1, "answer": 1, "refusal": 1}
     assert {kind: len(elements(picture, kind)) for kind in counts} == counts
     assert REFUSAL in str(elements(picture, "refusal")[0].findtext(f"{SVG}title"))
