@@ -81,15 +81,14 @@ class Parser(argparse.ArgumentParser):
 
 
 class Version(argparse.Action):
-    """Prints the release. Only this option needs the template, which takes long to read."""
+    """Prints the release and its build. Only this option needs the template, which takes long to read."""
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
         """See argparse."""
         from etcd_resize_cli import files  # noqa: PLC0415 - it loads a parser of YAML
 
-        print(
-            parser.prog, files.template()["Metadata"]["AWS::ServerlessRepo::Application"]["SemanticVersion"]
-        )
+        release = files.template()["Metadata"]["AWS::ServerlessRepo::Application"]["SemanticVersion"]
+        print(f"{parser.prog} {release} (build {files.build()})")
         parser.exit()
 
 
@@ -208,6 +207,9 @@ def parser() -> argparse.ArgumentParser:
 def _take_reports(status: argparse.ArgumentParser) -> None:
     """Add the options that choose what ``etcd-resize status`` prints."""
     status.add_argument("--json", action="store_true", help="print the health report as data")
+    status.add_argument(
+        "--parameters", action="store_true", help="print the parameters that differ from their defaults"
+    )
     status.add_argument(
         "--by-prefix",
         action="store_true",

@@ -62,6 +62,12 @@ OF_DELETED_STACK = copied.OF_LOST_STACK - {*networks.OF_VPC, "SnapshotCopyBucket
 
 def status(account: Account, name: str, arguments: Namespace) -> int:
     """Say whether the cluster is fine, show its members, and say what to do next."""
+    if arguments.parameters:
+        changed = documents.changed(existing(account, name).parameters, ())
+        print(
+            json.dumps(dict(word.split("=", 1) for word in changed)) if arguments.json else "\n".join(changed)
+        )
+        return 0
     if arguments.by_prefix:
         prefixes.show(account, existing(account, name), as_data=arguments.json)
         return 0

@@ -58,6 +58,15 @@ def text(name: str) -> str:
     return ((folder if folder.exists() else CHECKOUT) / name).read_text(encoding="utf-8")
 
 
+def build() -> str:
+    """The checksum of the sources, which tells builds with the same version apart."""
+    if (stored := PACKAGE / "build.txt").exists():
+        return stored.read_text(encoding="utf-8")
+    from scripts import release  # noqa: PLC0415 - a checkout alone has this
+
+    return release.checksum(CHECKOUT)
+
+
 def error_messages() -> str:
     """The page that says what to do about each error message."""
     page = PACKAGE / "errors.md"

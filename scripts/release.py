@@ -17,7 +17,7 @@ import shutil
 import subprocess
 import sys
 import zipfile
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -38,6 +38,16 @@ PLACE = "RELEASE"
 """Placeholder in the templates and in upload.sh for the place of the release in the bucket."""
 INSTALLED = "etcd_resize_cli/release/"
 """The folder of the release in the wheel."""
+BUILD = "etcd_resize_cli/build.txt"
+"""The file in the wheel with the ``checksum`` of its sources."""
+SOURCES = (
+    "etcd_resize_cli/**/*.py",
+    "functions/**/*.py",
+    "functions/**/*.sh",
+    "layers/*.txt",
+    "docs/errors.md",
+)
+"""What the command and the stack are made of, besides the templates."""
 SECTION = re.compile(
     r"^## \[(?P<version>.+?)\](?P<date> - \d{4}-\d\d-\d\d)?\n(?P<text>.*?)(?=^## |\Z)",
     re.MULTILINE | re.DOTALL,
@@ -49,6 +59,13 @@ def version(checkout: Path = ROOT) -> str:
     """The version in template.yaml."""
     (number,) = re.findall(r"^ +SemanticVersion: (\S+)$", _read(checkout / "template.yaml"), re.MULTILINE)
     return str(number)
+
+
+def checksum(checkout: Path = ROOT) -> str:
+    """Names a build. It needs no git, so a clone, a wheel and an archive of the same sources have the same one."""
+    return fingerprint(
+        checkout, [file for pattern in (*SOURCES, *TEMPLATES) for file in checkout.glob(pattern)]
+    )
 
 
 def obstacles(checkout: Path = ROOT) -> list[str]:
@@ -108,10 +125,10 @@ def write(built: Path, folder: Path) -> None:
         (folder / name).write_text(text, encoding="utf-8")
 
 
-def fingerprint(folder: Path) -> str:
+def fingerprint(folder: Path, only: Sequence[Path] = ()) -> str:
     """Eight digits of a hash of the files. A zip file is not the same on each machine, because zlib differs."""
     digest = hashlib.sha256()
-    for file in _files(folder):
+    for file in sorted(only) or _files(folder):
         content = hashlib.sha256(file.read_bytes()).hexdigest()
         digest.update(f"{file.relative_to(folder).as_posix()} {content}\n".encode())
     return digest.hexdigest()[:8]

@@ -32,7 +32,10 @@ class ReleaseHook(BuildHookInterface):  # type: ignore[misc]
             release.assemble(written)
         except BuildError as problem:
             sys.exit(str(problem))
+        checksum = Path(self._scratch.name, "checksum")
+        checksum.write_text(release.checksum(), encoding="utf-8")
         build_data["force_include"] |= {
+            str(checksum): release.BUILD,
             str(written): release.INSTALLED,
             str(Path(self.root, "docs/errors.md")): "etcd_resize_cli/errors.md",
         }

@@ -91,7 +91,22 @@ def test_broken_pipe_does_not_kill_program_that_calls_command() -> None:
 def test_the_version_is_that_of_the_release(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="0"):
         main(["--version"])
-    assert capsys.readouterr().out == f"etcd-resize {release.version()}\n"
+    assert capsys.readouterr().out == f"etcd-resize {release.version()} (build {release.checksum()})\n"
+
+
+@pytest.mark.parametrize(
+    "changed", ["member.yaml", "etcd_resize_cli/a/b.py", "functions/a/b.sh", "layers/a.txt"]
+)
+def test_builds_of_one_version_differ_if_their_sources_do(changed: str, tmp_path: Path) -> None:
+    file = tmp_path / changed
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text("1")
+    before = release.checksum(tmp_path)
+    (tmp_path / "README.md").touch()
+    file.with_suffix(".pyc").touch()
+    assert release.checksum(tmp_path) == before
+    file.write_text("2")
+    assert release.checksum(tmp_path) != before
 
 
 @pytest.mark.parametrize(

@@ -22,6 +22,7 @@ def installed(playground: Playground) -> Path:
     if not program.exists():
         shutil.copytree(ROOT / package.name, package, ignore=shutil.ignore_patterns("__pycache__"))
         shutil.copy(ROOT / "docs/errors.md", package)
+        (folder / release.BUILD).write_text(release.checksum(), encoding="utf-8")
         release.write(playground.directory / "build", package / "release")
         program.write_text(PROGRAM.format(folder=folder, python=sys.executable), encoding="utf-8")
         program.chmod(0o755)

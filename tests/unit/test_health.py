@@ -486,7 +486,10 @@ def test_status_command_changes_nothing(
         capsys.readouterr()
         for _ in range(2):
             assert (
-                commands.status(Account("eu-central-1"), "etcd", Namespace(json=False, by_prefix=False)) == 1
+                commands.status(
+                    Account("eu-central-1"), "etcd", Namespace(json=False, by_prefix=False, parameters=False)
+                )
+                == 1
             )
             printed = capsys.readouterr().out
             assert "the stack does this automatically: start i-00000000000000003" in printed
