@@ -110,8 +110,7 @@ Parameters:
     AllowedPattern: ([1-9][0-9]{0,8}-([1-7](,[1-7]){0,6}|all))?
     ConstraintDescription: must be empty, or a value that the stack has set, like 3-2 or 4-all
     Description: >-
-      The stack and the command etcd-resize set this when they replace members. Omit it when you deploy. An earlier or an
-      empty value replaces nothing.
+      Internal. Do not set it.
   ClusterName:
     Type: String
     Default: etcd

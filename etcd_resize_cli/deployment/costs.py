@@ -115,7 +115,9 @@ def members(parameters: Mapping[str, str]) -> Iterator[Row]:
 def monitoring(parameters: Mapping[str, str], whole: Template, watch: Template) -> Iterator[Row]:
     """The costs of monitoring. ``whole`` and ``watch``: the resources of template.yaml and of watch.yaml."""
     size, all_metrics = int(parameters["ClusterSize"]), parameters["CloudWatchMetrics"] == "all"
-    kinds = [resource["Type"] for resource in watch.values() if resource.get("Condition") != "Refreshes"]
+    automatic = {"Heals": "HealAfterMinutes", "Refreshes": "RefreshDays"}
+    off = {condition for condition, name in automatic.items() if parameters.get(name, "0") == "0"}
+    kinds = [resource["Type"] for resource in watch.values() if resource.get("Condition") not in off]
     sent = as_metrics(healthy(size))
     yield _counted("custom metrics", METRIC, len(sent if all_metrics else alarming(sent)))
     yield _counted("alarms", ALARM, kinds.count("AWS::CloudWatch::Alarm"))

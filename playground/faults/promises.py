@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import statistics
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -31,104 +30,54 @@ class Promise:
 
 
 PROMISES = (
+    Promise("A function that is killed at any step continues, or rolls back", ("killed ",)),
     Promise(
-        "If the function is killed at any step of a resize, nothing is lost. Its next run goes on, or the rollback"
-        " does",
-        ("killed ",),
+        "A cancelled update makes at most one more removal, which the next resize repairs", ("cancelled ",)
     ),
+    Promise("A lost or repeated response costs at most a rollback", ("answer lost ", "answers twice")),
     Promise(
-        "After you cancel an update, its function changes nothing any more, except for a removal that it was"
-        " about to ask for. The next resize repairs that",
-        ("cancelled ",),
-    ),
-    Promise(
-        "If an answer is lost or sent twice, the worst result is a rollback",
-        ("answer lost ", "answers twice"),
-    ),
-    Promise(
-        "If Lambda is busy, or an answer from inside the VPC is lost, the function looks again, and does nothing twice",
+        "A busy Lambda or a lost response from the VPC repeats no change",
         ("Lambda is busy ", "an answer from inside "),
     ),
+    Promise("A repeated event changes nothing", ("events one after", "events at the same time")),
     Promise(
-        "An event that comes twice changes nothing the second time",
-        ("events one after", "events at the same time"),
-    ),
-    Promise(
-        "Only the stack that made a member removes it",
+        "Only the stack that added a member removes it",
         ("Delete for what never was", "events of another stack"),
     ),
-    Promise(
-        "Without a quorum nothing is changed, and the error message names the members to start",
-        ("no quorum before ",),
-    ),
-    Promise(
-        "If the quorum is lost during a resize, the function waits for it, and no member leaves meanwhile",
-        ("quorum lost in the middle of ",),
-    ),
+    Promise("Without a quorum, nothing changes", ("no quorum before ",)),
+    Promise("If the quorum is lost during a resize, the function waits", ("quorum lost in the middle of ",)),
     Promise("An etcd that has had data never starts without it", ("the first of three comes back ",)),
-    Promise("You can delete a stack whose cluster is dead", ("stack deleted ",)),
+    Promise("A stack with a dead cluster can be deleted", ("stack deleted ",)),
     Promise(
-        "If a member that stays dies, hangs or is cut off during a resize, the update waits for it, or rolls back",
+        "If a remaining member dies, hangs or is cut off, the update waits or rolls back",
         ("the leader ", "another voter "),
     ),
     Promise(
-        "A dead member that is to leave does not stop the resize",
+        "A dead member can be removed",
         ("the one that leaves ", "two of five are dead", "five are replaced, "),
     ),
     Promise(
-        "If a new member dies, the cluster is not affected. If it may vote already, its instance is kept",
+        "A new member can die, and keeps its instance if it may vote",
         ("the newcomer ", "the successor ", "the second of two dies "),
     ),
-    Promise(
-        "If an instance does not get ready, the stack rolls back and says why. The cluster is not changed",
-        ("the instance ", "etcd never starts"),
-    ),
-    Promise("If a new etcd does not stay up, the stack rolls back", ("etcd crashes ", "the disk is full")),
-    Promise(
-        "An upgrade to etcd 3.6 is refused while the v2 API is served. Old v2 keys cost a rollback, never the quorum",
-        ("an upgrade ",),
-    ),
+    Promise("An instance that does not get ready costs a rollback", ("the instance ", "etcd never starts")),
+    Promise("A new etcd that crashes costs a rollback", ("etcd crashes ", "the disk is full")),
+    Promise("Old v2 keys cost a rollback, never the quorum", ("an upgrade ",)),
     Promise("A wrong clock has no effect", ("a machine's clock", "the function's clock")),
+    Promise("Changes of the members by other clients are kept", ("somebody ",)),
+    Promise("A full cluster gets a larger quota, and takes writes again", ("a full cluster",)),
+    Promise("A failing EC2 costs a rollback", ("EC2 ",)),
+    Promise("A failing S3 costs a rollback", ("S3 ",)),
+    Promise("One update grows from one member to seven, or adds none", ("one to seven, ",)),
+    Promise("Two stacks can join one cluster at once", ("two stacks join ",)),
+    Promise("Certificates are renewed without a restart, even expired ones", ("certificates ",)),
+    Promise("Only a healthy cluster at rest is defragmented", ("half of the database ",)),
     Promise(
-        "If another client changes the list of members at the same time, the function keeps these changes",
-        ("somebody ",),
+        "Dead members are replaced one at a time, and not again after a failure", ("nobody comes when ",)
     ),
-    Promise(
-        "A full cluster gets a larger quota while clients write, and takes writes again when every member has room",
-        ("a full cluster",),
-    ),
-    Promise("EC2 that refuses, is slow or away costs a rollback", ("EC2 ",)),
-    Promise("S3 that refuses or is slow costs a rollback", ("S3 ",)),
-    Promise(
-        "One to seven and back in one update each; if the sixth instance fails, no member joins",
-        ("one to seven, ",),
-    ),
-    Promise("Two stacks may join one cluster at the same time", ("two stacks join ",)),
-    Promise(
-        "Certificates are renewed without a restart. An instance whose certificate expired while it was off can rejoin",
-        ("certificates ",),
-    ),
-    Promise(
-        "Members are defragmented only if all are healthy and no resize is running, the leader last",
-        ("half of the database ",),
-    ),
-    Promise(
-        "With HealAfterMinutes, the stack replaces dead members by itself: one at a time, with a quorum of the"
-        " others, and not again after a failure",
-        ("nobody comes when ",),
-    ),
-    Promise(
-        "With RefreshDays, the stack gives all members a newer image by itself, and tries no image twice",
-        ("images are old, ",),
-    ),
-    Promise(
-        "If an object of the stored state is deleted, values are large, or etcd's users are enabled during a resize, no"
-        " acknowledged write is lost",
-        ("a resize while ",),
-    ),
-    Promise(
-        "If a restore fails before the cluster has begun anew, the old cluster serves again", ("a restore ",)
-    ),
+    Promise("Old images are replaced, and no image is tried twice", ("images are old, ",)),
+    Promise("Deleted state, large values or new users lose no write", ("a resize while ",)),
+    Promise("If a restore fails early, the old cluster serves again", ("a restore ",)),
 )
 
 
@@ -141,12 +90,12 @@ def lines(results: Sequence[dict[str, Any]]) -> list[str]:
     """The text between the marks: one line for each etcd version, then the table."""
     text = [BEGIN, ""]
     text += [
-        f"- etcd {run['version']}: {len(run['faults'])} faults in {run['seconds']:.0f} s, {run['held']} held,"
-        f" {run['not_held']} did not, {run['skipped']} skipped; {run['acked']:,} writes acknowledged,"
+        f"- etcd {run['version']}: {len(run['faults'])} faults in {run['seconds']:.0f} s, {run['held']} held"
+        f"{_repeated(run)}, {run['not_held']} did not, {run['skipped']} skipped; {run['acked']:,} writes acknowledged,"
         f" {run['lost']} lost, {run['failed']} failed."
         for run in results
     ]
-    text += ["", f"| promise | {' | '.join('etcd ' + run['version'] for run in results)} |"]
+    text += ["", f"| promise | {' | '.join('held, etcd ' + run['version'] for run in results)} |"]
     text += ["|---|" + "---|" * len(results)]
     for promise in PROMISES:
         figures = " | ".join(_figures(promise, run["faults"]) for run in results)
@@ -158,12 +107,14 @@ def together(results: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     """One result for each etcd version. If a fault ran twice, its later row counts."""
     by_version: dict[str, dict[str, Any]] = {}
     for run in results:
-        before = by_version.get(run["version"], {"faults": [], "seconds": 0.0})
+        before = by_version.get(run["version"], {"faults": [], "seconds": 0.0, "once_failed": set()})
         rows = {row["name"]: row for row in (*before["faults"], *run["faults"])}
         held = [row["held"] for row in rows.values()]
         by_version[run["version"]] = {
             "version": run["version"],
             "seconds": before["seconds"] + run["seconds"],
+            "once_failed": before["once_failed"]
+            | {row["name"] for row in run["faults"] if row["held"] is False},
             "held": held.count(True),
             "not_held": held.count(False),
             "skipped": held.count(None),
@@ -173,15 +124,24 @@ def together(results: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     return list(by_version.values())
 
 
+def _repeated(run: dict[str, Any]) -> str:
+    names = [
+        f"`{row['name']}`"
+        for row in run["faults"]
+        if row["held"] and row["name"] in run.get("once_failed", ())
+    ]
+    return f" ({len(names)} only when repeated: {', '.join(names)})" if names else ""
+
+
 def _figures(promise: Promise, rows: Sequence[dict[str, Any]]) -> str:
     rows_of_promise = [row for row in rows if row["name"] in of(promise, [row["name"] for row in rows])]
     tried = [row for row in rows_of_promise if row["held"] is not None]
     if not tried:
         return "skipped"
-    held, seconds = sum(row["held"] for row in tried), statistics.median(row["seconds"] for row in tried)
+    held = sum(row["held"] for row in tried)
     writes = {key: sum(row[key] for row in tried) for key in ("lost", "failed")}
-    without = "".join(f", {key} writes: {count}" for key, count in writes.items() if count)
-    return f"{held} of {len(rows_of_promise)} held, {seconds:.0f} s{without}"
+    without = "".join(f", {count} writes {key}" for key, count in writes.items() if count)
+    return f"{held}/{len(rows_of_promise)}{without}"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -345,7 +345,7 @@ NOT_SEEN = (
     "What a function does first that was idle for two weeks: deploy another size after that time.",
     "Whether repair brings back a managed policy, or the function that resizes. The trial needs both to clean up.",
     "The bill: look at it after a day.",
-    "Whether the stack replaces a dead member: set HealAfterMinutes (docs/operations.md), and terminate an instance.",
+    "Whether the stack replaces a dead member: set HealAfterMinutes (docs/production.md), and terminate an instance.",
 )
 
 

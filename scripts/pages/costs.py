@@ -17,10 +17,11 @@ PAGE = ROOT / "docs/costs.md"
 SIZES = (3, 7)
 
 HEAD = """\
+<a id="what-it-costs-to-look-after-a-cluster"></a><a id="what-a-cluster-costs"></a>
+
 # Costs
 
-These are AWS's list prices of us-east-1 for one month, before the free tier. `make costs`
-calculates them from the templates.
+`make costs` calculates these monthly list prices of us-east-1 from the templates.
 """
 NOT_COUNTED = f"""
 Not included:
@@ -30,10 +31,13 @@ Not included:
 - Traffic between availability zones costs ${costs.BETWEEN_ZONES:.2f} per gigabyte: writes, and reads from another zone.
 """
 MORE = """
+<a id="cloudwatchmetricsalarms-the-default"></a>\
+<a id="cloudwatchmetricsall-also-the-figures-of-each-member-and-a-dashboard"></a>
+
 ## CloudWatchMetrics=all
 
-By default, CloudWatch receives a metric only while it can make an alarm fire. With `CloudWatchMetrics=all`, CloudWatch
-receives all metrics, and has a dashboard. In place of the custom metrics above, you then pay for these:
+By default, CloudWatch receives a metric only while it can make an alarm fire. With `all`, the metrics and a
+dashboard cost ${:.2f} for {} members, and ${:.2f} for {}.
 """
 
 
@@ -55,7 +59,8 @@ def page() -> str:
         [row for row in rows(size, CloudWatchMetrics="all") if row not in rows_of_default]
         for size, rows_of_default in zip(SIZES, default, strict=True)
     ]
-    return f"{HEAD}\n{_table(default)}{NOT_COUNTED}{MORE}\n{_table(more)}"
+    few, many = (sum(dollars for _, dollars in column) for column in more)
+    return f"{HEAD}\n{_table(default)}{NOT_COUNTED}{MORE.format(few, SIZES[0], many, SIZES[1])}"
 
 
 def _table(columns: Sequence[Sequence[costs.Row]]) -> str:

@@ -25,30 +25,34 @@ MORE = {
     "EtcdVersion": "replacing.md#upgrade-etcd",
     "ExistingEndpoints": "existing-cluster.md",
     "ExistingTlsBucketKey": "existing-cluster.md#with-tls",
-    "HealAfterMinutes": "operations.md#replace-dead-members-automatically",
+    "HealAfterMinutes": "production.md#replace-dead-members-automatically",
     "Members": "replacing.md",
     "RefreshDays": "replacing.md#replace-members-automatically",
-    "RestoreLeases": "snapshots.md#leases",
-    "RestoreFrom": "snapshots.md#a-new-stack-from-a-snapshot",
+    "RestoreLeases": "operations.md#leases",
+    "RestoreFrom": "operations.md#a-new-stack-from-a-snapshot",
     "SnapshotCopyBucket": "lost-region.md",
     "Tls": "tls.md",
     "TlsAuthorities": "tls.md#change-the-certificate-authority",
 }
 """The page with more about a parameter."""
+EARLIER = {
+    "Cluster": "the-cluster",
+    "Replace members": "replace-members-by-choosing-the-other-colour",
+    "Authentication": "users-of-etcd",
+    "Instances": "machines",
+    "Functions": "the-function",
+}
+"""The anchor that a group had in earlier releases."""
 HEAD = """\
 # Parameters
 
-`etcd-resize deploy ClusterSize=3` sets a parameter. The others keep their values. `'EtcdUser=""'` makes a parameter
-empty again.
+`etcd-resize deploy ClusterSize=3` sets a parameter, and `'EtcdUser=""'` empties one. If a parameter applies to new
+members, the output `Outdated` lists those that keep the old value until you [replace them](replacing.md).
 
-A change takes effect immediately, unless the description says something else. If it applies to new members, existing
-members keep the old value until you [replace them](replacing.md). The output `Outdated` lists these members.
+`sam deploy --parameter-overrides ClusterSize=3` also works, as does `file://parameters.yaml`. But `sam` ignores
+misspelled names, and drops what follows a space.
 
-For amd64 instances, set `ImageId=/aws/service/debian/release/13/latest/amd64 InstanceType=t3.small`.
-
-In a clone, `sam deploy --parameter-overrides ClusterSize=3` does the same. Write lists without spaces, because `sam`
-drops what follows a space. `sam` also reads a file in UTF-8, with lines like `ClusterSize: 5`:
-`--parameter-overrides file://parameters.yaml`.
+For amd64, set `ImageId=/aws/service/debian/release/13/latest/amd64 InstanceType=t3.small`.
 """
 
 
@@ -57,7 +61,9 @@ def page(template: Mapping[str, Any]) -> str:
     parts = [HEAD]
     for group in template["Metadata"]["AWS::CloudFormation::Interface"]["ParameterGroups"]:
         rows = {name: _row(template["Parameters"][name]) for name in group["Parameters"]}
-        parts.append(f"\n## {group['Label']['default']}\n\n| parameter | default | |\n|---|---|---|\n")
+        title = group["Label"]["default"]
+        anchor = f'\n<a id="{EARLIER[title]}"></a>\n' if title in EARLIER else ""
+        parts.append(f"{anchor}\n## {title}\n\n| parameter | default | |\n|---|---|---|\n")
         parts += [f"| {names} | {row} |\n" for row, names in _alike(rows).items()]
     return "".join(parts)
 
@@ -73,7 +79,7 @@ def _form(parameter: Mapping[str, Any], text: str) -> str:
     """The limits of the value, or the allowed values if ``text`` does not mention all of them."""
     allowed = list(dict.fromkeys(str(value).lower() for value in parameter.get("AllowedValues", ())))
     if not all(re.search(rf"\b{re.escape(value)}\b", text) for value in allowed):
-        return f"Possible values: {', '.join(f'`{value}`' for value in allowed)}."
+        return f"Values: {', '.join(f'`{value}`' for value in allowed)}."
     if "MinValue" in parameter:
         return f"From {parameter['MinValue']} to {parameter['MaxValue']}."
     return ""

@@ -27,7 +27,7 @@ def test_the_figures_are_the_sums_of_the_rows() -> None:
     ]
     run = {"version": "3.5.16", "seconds": 9.0, "held": 1, "not_held": 1, "skipped": 0, "faults": rows}
     table = "\n".join(lines([{**run, "acked": 3000, "lost": 0, "failed": 2}]))
-    assert "1 of 2 held, 2 s, failed writes: 2 |" in table
+    assert "1/2, 2 writes failed |" in table
     assert "etcd 3.5.16: 2 faults in 9 s, 1 held, 1 did not, 0 skipped; 3,000 writes acknowledged" in table
 
 
@@ -44,6 +44,7 @@ def test_the_command_writes_the_whole_table_into_the_page_from_one_run_or_more_a
     )
     second.write_text(json.dumps({"version": "3.5.99", "seconds": 9.0, "faults": [rows[0], *rows[5:]]}))
     assert promises.main([str(first), str(second)]) == 0
-    assert f"etcd 3.5.99: {len(rows)} faults in 18 s, {len(rows)} held, 0 did not" in page.read_text()
+    held = f"{len(rows)} held (1 only when repeated: `{rows[0]['name']}`), 0 did not"
+    assert f"etcd 3.5.99: {len(rows)} faults in 18 s, {held}" in page.read_text()
     assert promises.main([str(second)]) == 1
     assert "run make faults" in capsys.readouterr().err

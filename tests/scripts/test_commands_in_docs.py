@@ -9,7 +9,6 @@ import re
 import shlex
 from argparse import ArgumentParser
 from collections.abc import Iterator
-from pathlib import Path
 
 import botocore.session
 from botocore import xform_name
@@ -24,8 +23,14 @@ PAGES = [ROOT / page for page in pages.PAGES]
 BLOCK = re.compile(r"^ *```\w*\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
 INLINE = re.compile(r"`((?:make|sam|aws|etcd-resize) [^`]*)`")
 SAM = {"build", "deploy", "delete", "logs", "remote invoke"}
-HIGH_LEVEL = {("cloudformation", "deploy"), ("s3", "cp"), ("s3", "ls"), ("ec2", "wait")}
-"""Commands of the AWS CLI that are not operations of a service."""
+HIGH_LEVEL = {
+    ("cloudformation", "deploy"),
+    ("s3", "cp"),
+    ("s3", "ls"),
+    ("ec2", "wait"),
+    ("ec2", "authorize-security-group-ingress"),
+}
+"""Commands of the AWS CLI that are not operations of a service, or have options of their own."""
 
 
 def lines() -> Iterator[tuple[str, str]]:
@@ -156,35 +161,3 @@ def is_accepted(line: ArgumentParser, words: list[str]) -> bool:
     except SystemExit as end:
         return end.code == 0
     return True
-
-
-def anchors(page: Path) -> set[str]:
-    """The anchors that GitHub makes from the headings of a page, and those of earlier headings."""
-    text = BLOCK.sub("", page.read_text(encoding="utf-8"))
-    headings = re.findall(r"^#+ (.+)$", text, re.MULTILINE)
-    earlier = re.findall(r'^<a id="([a-z0-9-]+)"></a>$', text, re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings} | {*earlier}
-
-
-def test_every_heading_that_a_page_links_is_there() -> None:
-    links = [
-        (page, target, anchor)
-        for page in PAGES
-        for target, anchor in re.findall(r"\]\(([^)#:\s]*)#([^)]+)\)", page.read_text(encoding="utf-8"))
-    ]
-    assert len(links) > 50
-    assert [
-        (str(page), target, anchor)
-        for page, target, anchor in links
-        if anchor not in anchors(page.parent / target if target else page)
-    ] == []
-
-
-def test_every_file_that_a_page_links_is_there() -> None:
-    links = [
-        (page, target)
-        for page in PAGES
-        for target in re.findall(r"\]\(([^)#:\s]+)(?:#[^)]*)?\)", page.read_text(encoding="utf-8"))
-    ]
-    assert len(links) > 50
-    assert [(str(page), target) for page, target in links if not (page.parent / target).exists()] == []

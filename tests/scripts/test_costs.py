@@ -36,6 +36,13 @@ def test_three_members_are_monitored_for_less_than_four_dollars_a_month_by_defau
     assert monitoring("alarms") < MOST < monitoring("all")
 
 
+def test_alarms_of_automatic_replacements_are_counted_only_if_these_are_on() -> None:
+    def alarms(**parameters: str) -> float:
+        return dict(costs.rows(3, **parameters))["alarms, $0.10 each"]
+
+    assert alarms(HealAfterMinutes="10", RefreshDays="30") == pytest.approx(alarms() + 2 * model.ALARM)
+
+
 def test_the_readme_has_the_sum() -> None:
     total = sum(dollars for _, dollars in costs.rows(3))
     assert f"about ${round(total, -1):.0f} a month" in (ROOT / "README.md").read_text()

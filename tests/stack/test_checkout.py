@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 NewWorld = Callable[[Playground, str], World]
 
 PAGE = blocks("README.md")
-(*BUILD, CREATE), _ = PAGE["Create a cluster in your AWS account"]
+_, (*BUILD, CREATE) = PAGE["Create a cluster in your AWS account"]
 (RESIZE,), (DELETE,) = PAGE["Resize the cluster"], PAGE["Delete the cluster"]
 HEALTH, CONNECT = PAGE["Check the cluster"]
 RESIZING = blocks("docs/resizing.md")

@@ -22,7 +22,9 @@ from tests.support.pages import blocks, inline
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 
-_, (INSTALL, ROLE, DEPLOY) = blocks("README.md")["Create a cluster in your AWS account"]
+(FROM_GIT, ROLE, DEPLOY), _ = blocks("README.md")["Create a cluster in your AWS account"]
+(INSTALL,) = inline("README.md", "pip install")
+(VERSION,) = inline("docs/releases.md", "etcd-resize --version")
 (RESIZE,) = inline("README.md", "etcd-resize resize")
 
 
@@ -35,8 +37,8 @@ class Computer:
         python = ["--python", sys.executable, str(self._environment)]
         subprocess.run([tools.uv(), "venv", "--quiet", "--seed", *python], check=True)
 
-    def type(self, line: str, settings: Mapping[str, str] | None = None) -> None:
-        """Type a line, which must succeed."""
+    def type(self, line: str, settings: Mapping[str, str] | None = None) -> str:
+        """Type a line, which must succeed. Return what it prints."""
         path = os.pathsep.join([str(self._environment / "bin"), os.environ["PATH"]])
         process = subprocess.run(
             ["sh", "-euc", line],
@@ -49,6 +51,7 @@ class Computer:
             check=False,
         )
         assert process.returncode == 0, f"{line} ended with {process.returncode}:\n{process.stdout}"
+        return process.stdout
 
     def installed(self) -> dict[str, str]:
         """The hashes of the project's own files."""
@@ -92,13 +95,15 @@ def test_a_repository_installs_the_same_as_its_release(
     }
     computer.type("etcd-resize user-data")  # it runs code of the functions, without their packages
     other, origin = Computer(tmp_path / "other"), Origin(tmp_path / "origin")
-    other.type(f"pip install git+file://{origin.folder}")
+    other.type(FROM_GIT.replace("<URL>", f"file://{origin.folder}"))
+    assert other.type(VERSION) == f"etcd-resize {release.version()} (build {release.checksum()})\n"
     assert other.installed() == versions
 
 
 def test_the_installed_command_creates_a_cluster_and_changes_its_size(
     computer: Computer, tmp_path: Path
 ) -> None:
+    assert computer.type(VERSION) == f"etcd-resize {release.version()} (build {release.checksum()})\n"
     with Playground(tmp_path, network=COMMAND, port=free_port(), etcd=program()) as playground:
         world = World(playground, "etcd")
         parameters = {**world.patience, "EtcdVersion": playground.parameters()["EtcdVersion"]}

@@ -25,8 +25,8 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
 WRITES, LAST_WRITES = 500, 20
 """How many writes come before the outage, and how many of them can be lost: those of the last milliseconds."""
-(REPAIR,) = blocks("docs/lost-quorum.md")["Repair a lost quorum"]
-(RESTORE,) = blocks("docs/snapshots.md")["Go back to a snapshot"]
+(REPAIR,) = blocks("docs/operations.md")["Lost quorum"]
+(RESTORE,) = blocks("docs/operations.md")["Go back to a snapshot"]
 
 
 def terminate(world: World, numbers: Iterable[int]) -> None:

@@ -30,7 +30,7 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 NewWorld = Callable[[Playground, str], World]
 
 EXAMPLE = "s3://<bucket>/etcd/snapshots/<name>.db"
-(WITH_LEASES,) = blocks("docs/snapshots.md")["Leases"]
+(WITH_LEASES,) = blocks("docs/operations.md")["Leases"]
 LOCK, SUBNET = b"k/locks/leader", b"k/subnets/10.1"
 COUNTED = "Leases: 1 are revoked with their keys, 1 stay."
 

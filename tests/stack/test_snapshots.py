@@ -25,7 +25,7 @@ from tests.support.permissions import Role, calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
-PAGE = blocks("docs/snapshots.md")
+PAGE = blocks("docs/operations.md")
 TAKE, LIST = PAGE["Snapshots"][0]
 (RESTORE,) = PAGE["A new stack from a snapshot"]
 REVISIONS_BUMPED = 10**9

@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(1500)]
 ((ROLE, PRINT, _, APPLY),) = blocks("docs/terraform.md")["Create or import a cluster"]
 (SNIPPET,) = texts("docs/terraform.md", "hcl")
 (DESTROY,) = inline("docs/terraform.md", "terraform destroy")
-(LIST,) = blocks("docs/operations.md")["List all clusters"]
+(LIST,) = blocks("docs/production.md")["List all clusters"]
 PROVIDER = 'provider "aws" {\n  skip_metadata_api_check = true\n}\n'
 """The variables of the playground give it its region and its endpoint."""
 IDS = re.compile(r'(?<== )"(?:https:|arn:|vpc-|subnet-|rtb-|[0-9.]+/).*"|(?<=a provider in ).*')
