@@ -12,7 +12,7 @@ from difflib import get_close_matches
 from functools import cache, partial
 from itertools import pairwise
 from pathlib import Path
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from botocore.exceptions import (
     BotoCoreError,
@@ -106,12 +106,7 @@ def parser() -> argparse.ArgumentParser:
     subcommands = whole.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
     def command(name: str, description: str) -> argparse.ArgumentParser:
-        subparser = subcommands.add_parser(
-            name,
-            help=description,
-            description=f"{description[0].upper()}{description[1:]}.",
-            parents=[common],
-        )
+        subparser = _add(subcommands, common, name, description)
         subparser.set_defaults(command=name.replace("-", "_"))
         return subparser
 
@@ -236,16 +231,15 @@ def _actions(
 ) -> Callable[[str, str], argparse.ArgumentParser]:
     """A function that adds an action to the command, with the ``common`` options."""
     actions = command.add_subparsers(title="actions", metavar="ACTION", dest="action", required=True)
+    return partial(_add, actions, common)
 
-    def action(name: str, description: str) -> argparse.ArgumentParser:
-        return actions.add_parser(
-            name,
-            help=description,
-            description=f"{description[0].upper()}{description[1:]}.",
-            parents=[common],
-        )
 
-    return action
+def _add(choices: Any, common: argparse.ArgumentParser, name: str, text: str) -> argparse.ArgumentParser:
+    sentence = f"{text[0].upper()}{text[1:]}."
+    added: argparse.ArgumentParser = choices.add_parser(
+        name, help=text, description=sentence, parents=[common]
+    )
+    return added
 
 
 def _take_clients(client: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
