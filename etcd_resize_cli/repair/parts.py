@@ -153,8 +153,7 @@ def _inventory(account: Account, stack: Stack) -> Inventory:
         template = reading.result()
         uploads = {part: upload_of(template["Resources"].get(part.logical, {})) for part in listed}
         gone = {
-            upload: pool.submit(_is_unknown, partial(_head, account, *upload))
-            for upload in filter(None, {*uploads.values()})
+            upload: pool.submit(_is_gone, account, *upload) for upload in filter(None, {*uploads.values()})
         }
         watch = next((answer.result() for part, answer in nested.items() if not part.is_member), None)
         inner = _inventory(account, watch) if watch else Inventory()
@@ -206,14 +205,9 @@ def upload_of(definition: Mapping[str, Any]) -> tuple[str, str] | None:
     return (bucket, key) if isinstance(bucket, str) and isinstance(key, str) else None
 
 
-def _head(account: Account, bucket: str, key: str) -> object:
-    return account.client("s3").head_object(Bucket=bucket, Key=key)
-
-
-def _is_unknown(call: Callable[[], object]) -> bool:
-    """Whether the service answers that the thing does not exist."""
+def _is_gone(account: Account, bucket: str, key: str) -> bool:
     try:
-        call()
+        account.client("s3").head_object(Bucket=bucket, Key=key)
     except ClientError as error:
         return bool(NOT_FOUND.search(code(error)))
     return False
@@ -244,9 +238,9 @@ def _look(account: Account, stack: Stack, part: Part) -> Part | Damage | None:
 def _lost(stack: Stack, part: Part) -> Damage:
     """A new key would not open what the old one has encrypted, and a new bucket would be empty."""
     remedy = (
-        "move to a new stack while the members work. Stop your applications, run etcdctl snapshot save last.db on an"
-        " instance, as docs/lost-quorum.md says, and copy this file into a bucket. Then run etcd-resize restore with"
-        f" it and --stack {stack.name}-2"
+        "move to a new stack while the members work. Stop your applications, log in to an instance as"
+        " docs/lost-quorum.md says, run etcdctl snapshot save last.db as root, and copy this file into a bucket. Then"
+        f" run etcd-resize restore with it and --stack {stack.name}-2"
     )
     text = f"{part} is deleted for good, so no member can join, and no snapshot is taken"
     return Damage(Problem("missing", text, remedy))
@@ -273,7 +267,7 @@ def _lacks_endpoint(account: Account, stack: Stack) -> bool:
     filters = [{"Name": name, "Values": [value]} for name, value in where.items()]
     endpoints = account.client("ec2").describe_vpc_endpoints(Filters=filters)["VpcEndpoints"]
     served = {table for endpoint in endpoints for table in endpoint.get("RouteTableIds", ())}
-    return not served.issuperset(map(str.strip, stack.parameters["RouteTableIds"].split(",")))
+    return not served.issuperset(stack.parameters["RouteTableIds"].replace(",", " ").split())
 
 
 def _zone(account: Account, stack: Stack) -> set[object] | str:
