@@ -66,7 +66,10 @@ drain() { # etcd sends its clients to other members, and votes for as long as a 
     systemctl stop "$UNIT" &
     while kill -0 $! 2>/dev/null; do
         # a removed member would keep the streams open for the rest of that time, and deliver no events
-        ! removed || systemctl kill --signal=KILL "$UNIT"
+        if removed; then
+            systemctl kill --signal=KILL "$UNIT"
+            [ "$UNIT" != etcd-member.service ] || $(command -v podman || echo docker) kill etcd-member # on Flatcar, it runs outside the unit
+        fi
         sleep 0.1
     done
     removed || systemctl restart --no-block "$UNIT"
