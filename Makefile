@@ -54,8 +54,11 @@ judges: $(addprefix .tools/,$(addsuffix /stamp,ignition podman runtime clients $
 .PHONY: terraform
 terraform: .tools/terraform/stamp ## fetch OpenTofu and the AWS provider for the tests, if micromamba is there
 
-.tools/terraform/stamp: scripts/tools/terraform.sh
-	@sh $<
+.PHONY: kubernetes
+kubernetes: .tools/kubernetes/stamp ## fetch kube-apiserver and kubeadm for the tests, if micromamba is there
+
+.tools/terraform/stamp .tools/kubernetes/stamp: scripts/tools/conda.sh
+	@sh $< $(notdir $(@D))
 
 $(INSTALLER): scripts/tools/bootstrap.sh requirements/bootstrap.txt
 	@sh scripts/tools/bootstrap.sh
@@ -162,13 +165,13 @@ test-system: .tools/system/stamp ## import all tests with /usr/bin/python3, and 
 
 .PHONY: test-ci
 test-ci: tools ## run one test of each kind that needs root or judges or takes longer
-	@-$(MAKE) --keep-going etcd-versions judges terraform
+	@-$(MAKE) --keep-going etcd-versions judges terraform kubernetes
 	@-test "$$(id -u)" != 0 || $(MAKE) trees
 	$(TEST) -m "ci and not long"
 
 .PHONY: test-long
 test-long: tools ## run the rest, for a release, and draw more examples where tests draw them
-	@-$(MAKE) --keep-going etcd-versions judges terraform
+	@-$(MAKE) --keep-going etcd-versions judges terraform kubernetes
 	@-test "$$(id -u)" != 0 || $(MAKE) trees
 	$(TEST) -m "long or hypothesis" --hypothesis-profile=many
 

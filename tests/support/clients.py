@@ -44,6 +44,49 @@ func main() {
 	panic(err)
 }
 """
+GO_LEASES = """package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func main() {
+	client, ctx := must(connect()), context.Background()
+	for number := range 50 {
+		key, lease := fmt.Sprint("/services/", number), clientv3.NoLease
+		if os.Getenv("LEASES") == "continue" {
+			lease = clientv3.LeaseID(must(client.Get(ctx, key)).Kvs[0].Lease)
+		} else {
+			lease = must(client.Grant(ctx, 10)).ID
+			must(client.Put(ctx, key, "up", clientv3.WithLease(lease)))
+		}
+		go func() {
+			last := time.Now()
+			for range must(client.KeepAlive(ctx, lease)) {
+				fmt.Printf("renewed after %.1f\\n", time.Since(last).Seconds())
+				if last = time.Now(); number == 49 {
+					fmt.Println("written")
+				}
+			}
+			panic("lost the lease of " + key)
+		}()
+	}
+	select {}
+}
+"""
+"""A service registry: it keeps 50 leases of 10 seconds alive on one stream, and ends when one is lost."""
 PYTHON_WRITES = """
 while True:
     put("/app/python", str(time.time()))
@@ -63,11 +106,11 @@ def program(name: str, patroni: str = tools.PATRONI) -> Path:
         pytest.skip(str(reason))
 
 
-def in_go(folder: Path, text: str) -> Path:
-    """Build the page's Go code as a program that writes. If Go cannot be installed, the test is skipped."""
+def in_go(folder: Path, text: str, main: str = GO_WRITES) -> Path:
+    """Build the page's Go code with this main program. If Go cannot be installed, the test is skipped."""
     shutil.copytree(tools.ROOT / "requirements/etcd-client", folder)
     (folder / "client.go").write_text(text, encoding="utf-8")
-    (folder / "main.go").write_text(GO_WRITES, encoding="utf-8")
+    (folder / "main.go").write_text(main, encoding="utf-8")
     try:
         go()
     except Unavailable as reason:
