@@ -240,7 +240,7 @@ def test_bad_input_changes_nothing_and_a_new_stack_accepts_no_revoked_certificat
 
     desk.type([REVOKE])
     other = new_world(playground, "typos-2")
-    desk.type([f"etcd-resize restore {snapshot} --stack typos-2 ClusterName=typos-2 …"])
+    desk.type([f"etcd-resize restore {snapshot} --stack typos-2 ClusterName=typos-2 ClusterSize=1 …"])
     trusting = other.client_bundle()
     assert trusting
     revoked = files_of(desk, "orders")

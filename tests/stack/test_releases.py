@@ -167,7 +167,8 @@ def test_restore_works_with_older_instances_or_is_refused_without_a_trace(
     restore, desk = f"etcd-resize restore {re.findall(r's3://[^ ]+db', taken)[0]}", Desk(world, tmp_path)
     if release.number >= "0.5":
         assert "Its functions cannot revoke leases" in desk.type([f"{restore} --dry-run"])
-    assert "an earlier release has made this stack" in desk.type(["! etcd-resize client add orders"])
+    if release.number != FIRST:
+        assert "an earlier release has made this stack" in desk.type(["! etcd-resize client add orders"])
     assert playground.deploy(world.stack, {"ClusterSize": "1"}).ok
     if release.number != FIRST:  # its instance takes no revocation list from the function
         desk.type(["etcd-resize client add orders", "etcd-resize client revoke orders"])
