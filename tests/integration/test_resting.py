@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
+from itertools import groupby
 from pathlib import Path
 
 import pytest
 
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.instance.agent import BUMP, OWN_DATA, to_join, to_rest
+from etcd_resize.instance.agent import BUMP, OWN_DATA, to_drain, to_join, to_rest
+from etcd_resize.model.specs import FOLDER, Drain
 from playground.host.waiting import wait_until
 from playground.machines import machines
+from tests.support import inside
 from tests.support.changes import added, promoted
 from tests.support.resting import PATIENCE, Member, served
 
@@ -181,3 +186,31 @@ def test_a_full_volume_keeps_its_data_and_the_same_order_works_when_there_is_roo
     finally:
         member.machine.terminate()
         subprocess.run(["umount", member.data], check=True)
+
+
+def test_a_member_without_tls_shuts_down_before_its_removal_and_stays_down(make: Make) -> None:
+    started = make(3)
+    gateway = inside.members().connect([member.identity.client_url for member in started], None, None)
+    view = gateway.view()
+    follower = next(voter for voter in view.voters if voter != view.leader)
+    leaving = next(member for member in started if member.identity.name == follower.name)
+    log = leaving.machine.folder / "etcd.log"
+    connected = time.monotonic() + 5  # until then, etcd refuses a removal
+    wait_until(lambda: time.monotonic() > connected, "the members have been connected for long enough")
+    assert leaving.status().drains
+
+    gateway.remove(follower, Drain(leaving.identity, to_drain()))
+    wait_until(
+        lambda: leaving.machine.run("systemctl", "is-active", "etcd")[1] == "inactive\n", "it has ended"
+    )
+    wait_until(
+        lambda: leaving.machine.run("flock", "-n", f"{FOLDER}/lock", "true")[0] == 0, "the order is done"
+    )
+    assert len(gateway.view().members) == 2
+    assert leaving.machine.run("systemctl", "is-active", "etcd") == (3, "inactive\n")
+    story = re.findall("ready to serve|received signal|permanently removed", log.read_text(encoding="utf-8"))
+    assert [step for step, _ in groupby(story)] == [
+        "ready to serve",
+        "received signal",
+        "permanently removed",
+    ]
