@@ -11,6 +11,7 @@ from pathlib import Path
 
 from botocore.exceptions import ClientError
 
+from etcd_resize.aws import code
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.files import TEMPLATE
 
@@ -23,29 +24,24 @@ def upload(account: Account, release: Path, say: Callable[[str], None]) -> str:
     bucket = _bucket(account, say)
     for package in sorted(release.glob("*.zip")):  # the name has its hash already
         _put(account, bucket, package.name, package.read_bytes(), say)
-    place = f"{account.client('s3').meta.endpoint_url}/{bucket}"  # its host depends on the partition
-    names: dict[str, str] = {}
+    urls: dict[str, str] = {}
     for name in (*NESTED, TEMPLATE):  # the last one has the URLs of the others
-        text = located((release / name).read_text(encoding="utf-8"), bucket, place, names)
-        names[name] = f"{hashlib.sha256(text.encode()).hexdigest()[:16]}-{name}"
-        _put(account, bucket, names[name], text.encode(), say)
-    return f"{place}/{names[TEMPLATE]}"
+        text = (release / name).read_text(encoding="utf-8").replace("s3://RELEASE/", f"s3://{bucket}/")
+        for nested, url in urls.items():
+            text = text.replace(f"https://RELEASE/{nested}", url)
+        urls[name] = _put_template(account, bucket, name, text, say)
+    return urls[TEMPLATE]
 
 
 def upload_template(account: Account, template: str, say: Callable[[str], None]) -> str:
     """Upload a template that is not of the release, and return its URL."""
-    bucket, content = _bucket(account, say), template.encode()
-    key = f"{hashlib.sha256(content).hexdigest()[:16]}-{TEMPLATE}"
-    _put(account, bucket, key, content, say)
-    return f"{account.client('s3').meta.endpoint_url}/{bucket}/{key}"
+    return _put_template(account, _bucket(account, say), TEMPLATE, template, say)
 
 
-def located(template: str, bucket: str, place: str, names: dict[str, str]) -> str:
-    """A template of a release, with the URLs of the uploaded files in it. PURE."""
-    text = template.replace("s3://RELEASE/", f"s3://{bucket}/")
-    for name, stored in names.items():
-        text = text.replace(f"https://RELEASE/{name}", f"{place}/{stored}")
-    return text
+def _put_template(account: Account, bucket: str, name: str, text: str, say: Callable[[str], None]) -> str:
+    key = f"{hashlib.sha256(text.encode()).hexdigest()[:16]}-{name}"
+    _put(account, bucket, key, text.encode(), say)
+    return f"{account.client('s3').meta.endpoint_url}/{bucket}/{key}"  # the host depends on the partition
 
 
 def _bucket(account: Account, say: Callable[[str], None]) -> str:
@@ -57,7 +53,7 @@ def _bucket(account: Account, say: Callable[[str], None]) -> str:
     try:
         s3.head_bucket(Bucket=name, ExpectedBucketOwner=account.number)
     except ClientError as error:
-        if error.response["Error"]["Code"] not in MISSING:
+        if code(error) not in MISSING:
             raise
         say(f"creating the bucket {name}, from which Lambda takes the functions")
         place = {"LocationConstraint": account.region}
@@ -72,7 +68,7 @@ def _put(account: Account, bucket: str, key: str, content: bytes, say: Callable[
     try:
         s3.head_object(**where)
     except ClientError as error:
-        if error.response["Error"]["Code"] not in MISSING:
+        if code(error) not in MISSING:
             raise
         say(f"uploading {key}")
         s3.put_object(**where, Body=content)

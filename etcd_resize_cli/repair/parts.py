@@ -18,7 +18,8 @@ from urllib.parse import unquote
 import yaml
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws import code
+from etcd_resize.aws import code, entries
+from etcd_resize.aws.apis import resources_of
 from etcd_resize.errors import REPAIR, Problem
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.planning import vpc
@@ -179,12 +180,10 @@ def _inventory(account: Account, stack: Stack) -> Inventory:
 
 
 def _listed(account: Account, stack: str) -> list[Part]:
-    pages = account.client("cloudformation").get_paginator("list_stack_resources").paginate(StackName=stack)
     return [
         Part(stack, entry["LogicalResourceId"], entry["ResourceType"], physical, entry["ResourceStatus"])
-        for page in pages
-        for entry in page["StackResourceSummaries"]
-        if (physical := entry.get("PhysicalResourceId")) and entry["ResourceStatus"] != "DELETE_COMPLETE"
+        for entry in resources_of(account.client("cloudformation"), stack)
+        if (physical := entry.get("PhysicalResourceId"))
     ]
 
 
@@ -324,8 +323,8 @@ def _missing_alarms(account: Account, alarms: Collection[Part]) -> list[Part]:
     """One call for all, because CloudWatch allows few in a second."""
     with suppress(ClientError):
         if alarms:
-            pages = account.client("cloudwatch").get_paginator("describe_alarms")
-            answers = pages.paginate(AlarmNames=[part.physical for part in alarms])
-            present = {alarm["AlarmName"] for answer in answers for alarm in answer["MetricAlarms"]}
+            names = [part.physical for part in alarms]
+            shown = entries(account.client("cloudwatch"), "describe_alarms", "MetricAlarms", AlarmNames=names)
+            present = {alarm["AlarmName"] for alarm in shown}
             return [part for part in alarms if part.physical not in present]
     return []

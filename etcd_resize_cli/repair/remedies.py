@@ -11,6 +11,7 @@ from botocore.exceptions import ClientError
 from etcd_resize.aws import PROVIDER, as_tags, instances_with
 from etcd_resize.errors import REPAIR, Retryable
 from etcd_resize.model.membership import CORRUPT, hex_id
+from etcd_resize.model.records import RENEW
 from etcd_resize.model.specs import TERMINATED
 from etcd_resize.planning.rules import next_leader
 from etcd_resize_cli.cloud.account import Account
@@ -19,7 +20,7 @@ from etcd_resize_cli.cloud.watching import patiently
 from etcd_resize_cli.diagnosis import findings, members
 from etcd_resize_cli.diagnosis.findings import Situation
 from etcd_resize_cli.problem import Failed
-from etcd_resize_cli.repair.repairing import RENEW, Repair, StoredState
+from etcd_resize_cli.repair.repairing import Repair, StoredState
 
 ELECTION_SECONDS = 30.0
 TERMINATION_SECONDS = 600.0

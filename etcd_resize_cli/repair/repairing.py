@@ -21,7 +21,7 @@ from etcd_resize.aws.bucket import record_key
 from etcd_resize.cloudformation.request import settings_of
 from etcd_resize.instance import user_document
 from etcd_resize.model.membership import Credentials, DesiredMember, User
-from etcd_resize.model.records import KeptSettings, State, plain, restored
+from etcd_resize.model.records import RENEW, KeptSettings, State, plain, restored
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning.rules import snapshot_source
 from etcd_resize.services import Gateway, Members
@@ -35,8 +35,6 @@ from etcd_resize_cli.repair.histories import History, histories, wrong_authoriti
 from etcd_resize_cli.templates import Template
 
 AUTHORITY, FUNCTION = "pki/authority", "pki/function"
-RENEW = {"renew": True}
-"""The event with which the function renews certificates, and makes its own if that is missing."""
 AT_ONCE = 1000
 """How many objects one request of S3 can delete."""
 

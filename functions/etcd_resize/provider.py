@@ -32,7 +32,7 @@ from etcd_resize.cloudformation.request import CLUSTER, MEMBER, SETTINGS, Reques
 from etcd_resize.cluster import find_members
 from etcd_resize.errors import BUG, EtcdResizeError, InvalidRequest, Overtaken, Refused, Unfinished
 from etcd_resize.model.issued import CLIENT
-from etcd_resize.model.records import RECOVER, State, stack_name
+from etcd_resize.model.records import RECOVER, RENEW, State, stack_name
 from etcd_resize.services import Answer, Services, budget_of, real_services
 from etcd_resize.stack import Stack, rolls_back
 from etcd_resize.upkeep import applications
@@ -91,10 +91,6 @@ def _handle_settings(services: Services, request: Request, budget: float) -> Ans
     if request.action == "Create":
         heartbeat.send(stack_name(request.stack_id), services.clock.time())
     return answer
-
-
-RENEW = {"renew": True}
-"""The event that a schedule sends each hour, to renew certificates."""
 
 
 @contextmanager

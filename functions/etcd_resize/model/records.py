@@ -227,6 +227,8 @@ class LockRecord:
     """Whether the event was refused, and none of its changes is still in progress."""
 
 
+RENEW = {"renew": True}
+"""The event with which ``Provider`` renews certificates, and makes its own if that is missing."""
 RECOVER = "recover"
 """The key of the event with which ``etcd-resize`` asks for a recovery."""
 

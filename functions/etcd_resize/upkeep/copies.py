@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import releases
-from etcd_resize.instance import userdata
+from etcd_resize.member import etcd_of
 from etcd_resize.model.records import Copied, State, stack_name
 from etcd_resize.stack import Stack
 
@@ -53,10 +53,8 @@ def write_identity(stack: Stack, state: State) -> None:
 
 def _version(stack: Stack, voters: str) -> str:
     """The etcd of the next member; empty for that of the image. ``voters``: the version of the cluster."""
-    settings, stored = stack.settings, stack.stored
-    configured = userdata.configuring(settings.base)
-    installs = userdata.RENDERERS[settings.dialect].installs
-    version = releases.choose(settings.version, installs, configured, [voters]).version
+    stored = stack.stored
+    version = etcd_of(replace(stack.settings, release=None, image=""), voters).version
     architecture = releases.of_machine("{arch}", stored.architecture)
     checksum = stored.published.get(version, {}).get(architecture)
     return f"{version}#sha256={checksum}" if checksum and version not in releases.ARCHIVES else version
