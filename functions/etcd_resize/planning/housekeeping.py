@@ -81,8 +81,8 @@ LEAST_FREE_BYTES = 100 * 10**6
 MUCH_FREE, SOME_FREE = 0.5, 0.2
 """The part of its database that must be free for that. The second one counts if the database is NEARLY_FULL."""
 CALM_BYTES = 500 * 10**6
-"""A leader with more data does not read its whole database for a comparison: the cluster would take no writes
-meanwhile."""
+"""With more data, a pause costs clients their short leases. So a leader does not read its whole database for a
+comparison, and a member is defragmented automatically only if it is NEARLY_FULL."""
 NEARLY_FULL = 0.8
 """Part of its quota. For etcd, free space in the database counts, too."""
 
@@ -138,7 +138,10 @@ def plan_tidying(view: ClusterView, progress: Progress, *, quotas: Mapping[str, 
 def worth_it(health: Health, quota: int) -> bool:
     """Whether a defragmentation gives back enough of a member's database, and its etcd does it safely."""
     free, size = health.db_size - health.db_in_use, health.db_size
-    part = SOME_FREE if size > NEARLY_FULL * quota else MUCH_FREE
+    is_urgent = size > NEARLY_FULL * quota
+    if health.db_in_use > CALM_BYTES and not is_urgent:
+        return False
+    part = SOME_FREE if is_urgent else MUCH_FREE
     return free >= max(LEAST_FREE_BYTES, part * size) and releases.defragments_safely(health.version)
 
 
