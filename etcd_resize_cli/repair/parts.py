@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import takewhile
 from typing import Any, NamedTuple
@@ -65,8 +65,8 @@ NOT_FOUND = re.compile(r"NotFound|^NoSuch|^404$")
 """The error codes for something that does not exist."""
 UNFINISHED = "EtcdResizeRepair"
 """The key in ``Metadata`` of a template from which ``recreating`` has taken resources out."""
-CALLS = 10
-"""How many calls run at the same time. A client of boto3 has as many connections."""
+CALLS = 64
+"""How many calls can run at the same time: more than a stack needs. They go to ten services."""
 _OBJECT = re.compile(r"https?://(?:([^/]+)\.s3[.-][^/]+|[^/]+/([^/]+))/([^?]+)")
 """The URL of an object, with its bucket in the host or in the path."""
 
@@ -149,6 +149,11 @@ def _inventory(account: Account, stack: Stack) -> Inventory:
         reading, zone = pool.submit(processed_template, account, stack.id), pool.submit(_zone, account, stack)
         listed = _listed(account, stack.id)
         nested = {part: pool.submit(_nested, account, part) for part in listed if part.type == STACK}
+        below = {  # before it is known whether that stack exists
+            part: pool.submit(_inventory, account, replace(stack, id=part.physical, outputs={}))
+            for part in nested
+            if not part.is_member
+        }
         looks = [pool.submit(_look, account, stack, part) for part in listed if part.type in KINDS]
         alarms = pool.submit(_missing_alarms, account, [part for part in listed if part.type == ALARM])
         template = reading.result()
@@ -156,8 +161,7 @@ def _inventory(account: Account, stack: Stack) -> Inventory:
         gone = {
             upload: pool.submit(_is_gone, account, *upload) for upload in filter(None, {*uploads.values()})
         }
-        watch = next((answer.result() for part, answer in nested.items() if not part.is_member), None)
-        inner = _inventory(account, watch) if watch else Inventory()
+    inner = next((answer.result() for part, answer in below.items() if nested[part].result()), Inventory())
     members = [member for part, answer in nested.items() if part.is_member and (member := answer.result())]
     faults = [*(look.result() for look in looks), _look_at_names(account, stack, members, zone.result())]
     taken_out = template.get("Metadata", {}).get(UNFINISHED, {}).get("Resources", {})
