@@ -258,6 +258,10 @@ bench: tools ## measure how long it takes to add members while clients write, be
 bench-page: .venv/stamp ## write the figures of the last make bench into docs/bench.md
 	@$(PY) -m bench.page
 
+.PHONY: bench-list
+bench-list: tools ## measure etcd-resize list for one cluster and for ten, and count the calls of status; 2 minutes
+	@$(PY) -m bench.overview
+
 .PHONY: bench-patroni
 bench-patroni: tools .tools/clients/stamp ## count the primaries that 300 Patroni clusters demote while their etcd changes; 10 minutes, on a quiet machine (root)
 	@-$(MAKE) --keep-going etcd-versions
