@@ -202,7 +202,7 @@ def assert_a_forged_event_gets_no_certificate(world: World) -> None:
 
 def fetched(folder: Path) -> Credentials:
     """The certificates and the key in this folder."""
-    assert sorted(path.name for path in folder.iterdir()) == sorted(CLIENT_FILES)
+    assert {path.name for path in folder.iterdir()} - {"account"} == {*CLIENT_FILES}
     return Credentials(*((folder / name).read_text() for name in CLIENT_FILES))
 
 
