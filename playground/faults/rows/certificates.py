@@ -9,8 +9,9 @@ from playground.faults.mailbox import Mailbox
 from playground.faults.world import Breakable
 from playground.host.waiting import wait_until
 
-LIVES = 20
-"""Seconds that a certificate lives. The function takes one or two to renew all of them."""
+LIVES = 45
+"""Seconds that a certificate lives. It must outlast a renewal that misses its member, because the function gives up an
+order that is late. On a busy machine, one renewal takes ten seconds."""
 GENERATIONS = 10
 
 
