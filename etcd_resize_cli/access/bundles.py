@@ -14,9 +14,9 @@ from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.parse import urlsplit
 
-from etcd_resize_cli.access.connecting import FILES
 from etcd_resize_cli.problem import Failed
 
+FILES = {"ETCDCTL_CACERT": "ca.pem", "ETCDCTL_CERT": "client.pem", "ETCDCTL_KEY": "client-key.pem"}
 BUNDLE = Path("/etc/etcd-client")
 """Where docs/clients.md puts the certificates."""
 OWNER = "client"

@@ -11,11 +11,11 @@ from pathlib import Path
 
 from botocore.exceptions import ClientError
 
+from etcd_resize_cli.access.bundles import FILES, Folder
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.problem import Failed
 
-FILES = {"ETCDCTL_CACERT": "ca.pem", "ETCDCTL_CERT": "client.pem", "ETCDCTL_KEY": "client-key.pem"}
 OWNER = "account"
 """The file that has the ID of the account whose certificates are in a folder."""
 
@@ -25,9 +25,8 @@ def connect(account: Account, stack: Stack) -> list[str]:
     variables = {"ETCDCTL_ENDPOINTS": stack.output("ClientEndpoints")}
     if stack.parameters.get("Tls") != "off":
         folder = own_folder(account, stack)
-        for name, file in FILES.items():
-            _write(folder / file, shared(account, stack, file))
-            variables[name] = str(folder / file)
+        Folder(folder).store({file: shared(account, stack, file).decode() for file in FILES.values()})
+        variables |= {name: str(folder / file) for name, file in FILES.items()}
     exports = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
     return ["unset ETCDCTL_DISCOVERY_SRV", *exports]  # etcdctl prefers it to the endpoints
 
@@ -58,13 +57,15 @@ def folder_of(account: Account, name: str) -> Path:
 
 def own_folder(account: Account, stack: Stack) -> Path:
     """Create the folder for the certificates of a stack, which only the user can read."""
+    folder = folder_of(account, stack.name)
     try:
         folder = _folder(account, stack, partial(_has_had, account, stack))
         folder.mkdir(parents=True, exist_ok=True)
         folder.chmod(0o700)
-        _write(folder / OWNER, _owner(stack).encode())
+        if not (folder / OWNER).exists():
+            Folder(folder).store({OWNER: _owner(stack)})
     except OSError as problem:
-        raise Failed(f"cannot write into {folder_of(account, stack.name)}: {problem.strerror}") from problem
+        raise Failed(f"cannot write into {folder}: {problem.strerror}") from problem
     return folder
 
 
@@ -102,12 +103,3 @@ def _has_had(account: Account, stack: Stack, authorities: bytes) -> bool:
 
 def _in_bucket(stack: Stack, file: str) -> dict[str, str]:
     return {"Bucket": stack.output("SnapshotsBucket"), "Key": f"{stack.cluster}/client/{file}"}
-
-
-def _write(file: Path, content: bytes) -> None:
-    """Replace a file in one step, because a program may be reading the old one."""
-    new = file.with_suffix(".new")
-    new.unlink(missing_ok=True)
-    new.touch(mode=0o600)
-    new.write_bytes(content)
-    new.replace(file)

@@ -23,7 +23,7 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, invoke_new
 from etcd_resize_cli.problem import Failed
 
-KEY_FILE = connecting.FILES["ETCDCTL_KEY"]
+KEY_FILE = bundles.FILES["ETCDCTL_KEY"]
 
 
 def run(account: Account, stack: Stack, arguments: Namespace) -> None:
@@ -47,7 +47,7 @@ class Application:
     def ask(self, action: str, **more: object) -> dict[str, Any]:
         """The function's answer, see ``etcd_resize.upkeep.applications``. Raises Failed if it refuses."""
         stack = self.stack
-        event = {"stack": f"{stack.cluster}/stacks/{stack.name}", "action": action, "name": self.name, **more}
+        event = {"stack": stack.prefix, "action": action, "name": self.name, **more}
         answer = invoke_new(self.account, f"{stack.name}-etcd-resize", {CLIENT: event})
         if "Refused" in answer:
             raise Failed(answer["Refused"])
@@ -76,7 +76,7 @@ class Application:
         A certificate that cannot be stored is revoked. Otherwise it would count as the one that the client uses.
         """
         if self.name == SHARED:
-            where.store({name: self._shared(name) for name in connecting.FILES.values()})
+            where.store({name: self._shared(name) for name in bundles.FILES.values()})
             self.ask(action, proof=self._proof)
             return f"Give the newest shared bundle to each client that has an earlier one. {where}"
         secret = where.name if isinstance(where, Secret) else ""

@@ -63,6 +63,11 @@ class Stack:
         """The cluster's name. The names of its members begin with it."""
         return self.parameters.get("ClusterName", "etcd")
 
+    @property
+    def prefix(self) -> str:
+        """The folder of its stored state in the bucket."""
+        return f"{self.cluster}/stacks/{self.name}"
+
     def output(self, name: str) -> str:
         """An output that stacks have since release 0.3. Raises Failed if this stack does not have it."""
         if name not in self.outputs or self.status in NEVER_CREATED:

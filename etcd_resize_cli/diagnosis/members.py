@@ -58,7 +58,7 @@ def architecture(account: Account, stack: Stack) -> str:
 
 def _settings(account: Account, stack: Stack) -> KeptSettings | None:
     """The stored settings; None if the user may not read the bucket. Raises Failed if somebody has deleted them."""
-    s3, key = account.client("s3"), f"{stack.cluster}/stacks/{stack.name}/settings.json"
+    s3, key = account.client("s3"), f"{stack.prefix}/settings.json"
     try:
         stored = s3.get_object(Bucket=stack.output("SnapshotsBucket"), Key=key)["Body"].read()
     except s3.exceptions.NoSuchKey as missing:

@@ -25,7 +25,7 @@ from etcd_resize.model.records import RENEW, KeptSettings, State, plain, restore
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning.rules import snapshot_source
 from etcd_resize.services import Gateway, Members
-from etcd_resize_cli.access import connecting
+from etcd_resize_cli.access import bundles, connecting
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK
 from etcd_resize_cli.cloud.stacks import STUCK, Stack, invoke
@@ -76,7 +76,7 @@ class StoredState:
     def __init__(self, account: Account, stack: Stack) -> None:
         self._account, self._stack = account, stack
         self._s3, self._bucket = account.client("s3"), stack.output("SnapshotsBucket")
-        self._prefix = f"{stack.cluster}/stacks/{stack.name}"
+        self._prefix = stack.prefix
 
     def repairs(self) -> Iterator[Repair]:
         """What is missing or wrong."""
@@ -266,7 +266,7 @@ class StoredState:
         """A certificate that the members accept: that of the functions, or else that of the clients."""
         for _, shown in self._functions():
             return Credentials(shown["authority"], shown["certificate"], shown["key"])
-        files = [self._key(f"client/{name}") for name in connecting.FILES.values()]
+        files = [self._key(f"client/{name}") for name in bundles.FILES.values()]
         if all(map(self._restorable, files)):
             return Credentials(*(self._read(file).decode() for file in files))
         if downloaded := connecting.downloaded(self._account, self._stack):

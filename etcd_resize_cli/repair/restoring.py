@@ -133,8 +133,7 @@ class Recovery:
 
     def _ask(self, **asked: Any) -> dict[str, Any]:
         """Ask ``Provider``, as often as it needs. Raises Failed if it refuses."""
-        prefix = f"{self._stack.cluster}/stacks/{self._stack.name}"
-        event = {RECOVER: {"stack": prefix, "run": self._run, "leases": self._leases, **asked}}
+        event = {RECOVER: {"stack": self._stack.prefix, "run": self._run, "leases": self._leases, **asked}}
         watcher = Watcher(self._account, self._stack, self._console)
         while True:
             answer = watcher.during(lambda: invoke(self._account, f"{self._stack.name}-etcd-resize", event))

@@ -13,7 +13,7 @@ from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access import bundles, connecting, issuing, logins
 from tests.etcd_resize_cli.test_users import STACK
 
-FILES = {name: f"new {name}" for name in connecting.FILES.values()}
+FILES = {name: f"new {name}" for name in bundles.FILES.values()}
 
 
 @pytest.fixture
