@@ -96,7 +96,7 @@ Resources:
                 - {Effect: Allow, Action: 's3:GetObject*', Resource: !Sub 'arn:${AWS::Partition}:s3:::${UploadBucket}/*'}
                 - !Ref AWS::NoValue
       Tags: # for the command etcd-resize
-        - {Key: 'etcd-resize:revision', Value: '19'}
+        - {Key: 'etcd-resize:revision', Value: '20'}
         - {Key: 'etcd-resize:stack', Value: !Ref 'AWS::StackId'}
         - {Key: 'etcd-resize:boundary', Value: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]}
 
@@ -235,6 +235,7 @@ Resources:
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/outages.json'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/pki/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/refresh.json'
+              - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/restarts.json'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/restore/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/snapshots/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/stacks/*'

@@ -317,6 +317,9 @@ Resources:
               - Effect: Allow # a missing object must not look like a forbidden one
                 Action: s3:ListBucket
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}
+              - Effect: Allow # only one function at a time restarts members
+                Action: s3:PutObject
+                Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/restarts.json
               - !If # what the function shows the members; the authority lies elsewhere
                 - WithTls
                 - {Effect: Allow, Action: kms:Decrypt, Resource: !Ref CertificatesKey}

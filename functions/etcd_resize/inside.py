@@ -35,7 +35,7 @@ from etcd_resize.model.membership import (
 )
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.records import plain, restored
-from etcd_resize.model.specs import Drain, InstanceStatus
+from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.rules import may_drain
 
@@ -199,7 +199,7 @@ class Inside:
         if action == "examine":
             return examine(etcd, **arguments)
         view = self._last_view
-        if view is None or action == "remove" or self.clock.time() - self._looked >= FRESH_SECONDS:
+        if view is None or action in {"remove", "drain"} or self.clock.time() - self._looked >= FRESH_SECONDS:
             view = self._view(etcd)
         self._looked = 0.0
         self._check_time(event)
@@ -210,25 +210,35 @@ class Inside:
         if action in {"promote", "remove"}:
             _check_quorum(view, action, restored_arguments["member"])
         if (drain := restored_arguments.pop("drain", None)) and may_drain(view, restored_arguments["member"]):
-            return self._drain_and_remove(etcd, event, restored_arguments["member"], restored(Drain, drain))
+            change = self._drain if action == "drain" else self._drain_and_remove
+            return change(etcd, event, restored_arguments["member"], restored(Identity, drain))
+        if action == "drain":
+            raise Retryable(
+                f"{restored_arguments['member'].label} cannot restart now: it leads, or one is down"
+            )
         if action == "copy":
             return copy(etcd, self.store, **restored_arguments)
         return _CHANGES[action](etcd)(**restored_arguments)
 
-    def _drain_and_remove(self, etcd: EtcdClient, event: Event, member: Member, drain: Drain) -> None:
+    def _drain(self, etcd: EtcdClient, event: Event, member: Member, identity: Identity) -> None:
+        """Let the instance of a member shut its etcd down, and wait until that takes no new requests."""
+        credentials = event["access"]["credentials"]
+        try:
+            self.talk.order(identity, agent.to_drain(credentials["certificate"] if credentials else ""))
+        except Retryable as reason:
+            logger.warning("%s may keep its clients: %s", member.label, reason)
+        else:
+            self._wait(lambda: not etcd.answers(member))
+            self.clock.sleep(DRAIN_SECONDS)
+
+    def _drain_and_remove(self, etcd: EtcdClient, event: Event, member: Member, identity: Identity) -> None:
         """Remove a member when its clients send their requests to the others.
 
         A removed member fails the requests that it has, and a client must not repeat a write that may have been
         applied. An etcd that shuts down answers them, and takes no new ones.
         """
         with etcd.keeping_up(member) as has_ended:
-            try:
-                self.talk.order(drain.identity, drain.order)
-            except Retryable as reason:
-                logger.warning("%s is removed while it may have clients: %s", member.label, reason)
-            else:
-                self._wait(lambda: not etcd.answers(member))
-                self.clock.sleep(DRAIN_SECONDS)
+            self._drain(etcd, event, member, identity)
             _check_quorum(etcd.view(), "remove", member)
             self._check_time(event)
             etcd.remove(member=member)

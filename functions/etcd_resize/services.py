@@ -23,7 +23,7 @@ from etcd_resize.instance.agent import download
 from etcd_resize.model.membership import NO_SPACE, ClusterView, Credentials, Examined, Identity, Member, User
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.records import restored
-from etcd_resize.model.specs import Archives, Drain, InstanceStatus
+from etcd_resize.model.specs import Archives, InstanceStatus
 
 LOOK_SECONDS = 40.0
 """How long an answer may take. Only a snapshot and a defragmentation take longer."""
@@ -194,8 +194,8 @@ class Gateway:
         """Make a learner a voter; Retryable until it is in sync with the leader."""
         self._change("promote", member=member)
 
-    def remove(self, member: Member, drain: Drain | None = None) -> None:
-        """Take a member out of the cluster. With ``drain``, its clients move to other members first, if that is safe.
+    def remove(self, member: Member, drain: Identity | None = None) -> None:
+        """Take a member out of the cluster. The instance ``drain`` first sends its clients away, if that is safe.
 
         The etcd of a removed member panics if it is asked. So from now on, it is asked only if the others still list
         it, even if the answer to this is lost. All given endpoints may be of members that have left, so the others that
@@ -205,6 +205,10 @@ class Gateway:
         self._endpoints = tuple(url for url in known if url not in member.client_urls) or self._endpoints
         draining: dict[str, Any] = {"drain": drain} if drain else {}  # release 0.6 knows no such argument
         self._change("remove", member=member, **draining)
+
+    def drain(self, member: Member, identity: Identity) -> None:
+        """Let the instance restart ``member``, and wait until it stops answering. Its clients move to others."""
+        self._change("drain", member=member, drain=identity)
 
     def move_leader(self, leader: Member, target: Member) -> None:
         """Hand the leadership from ``leader`` to ``target``."""

@@ -11,8 +11,9 @@ that holds the lock, and is written only over what was read. An older event stop
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
-from contextlib import suppress
+import math
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property
 
@@ -90,6 +91,25 @@ class Stack:
         """See ``Lock``."""
         self.lock = Lock(self.services.state_store, request, self.services.clock.time())
         return self.lock
+
+    @contextmanager
+    def restarting(self, seconds: float) -> Iterator[None]:
+        """Be the only one who restarts members between two updates, at most for so long. Two could cost the quorum.
+
+        Raises Refused if another one does.
+        """
+        store, now = self.services.state_store, self.services.clock.time()
+        until = store.restarts(self.prefix)
+        if until > now or not store.write_restarts(self.prefix, now + seconds):
+            minutes = math.ceil((until - now if until > now else seconds) / 60)
+            raise Refused(
+                "another command restarts the members",
+                f"run this again after it, in at most {minutes} minutes",
+            )
+        try:
+            yield
+        finally:
+            store.write_restarts(self.prefix, 0.0)
 
     def with_newest(self, version: str) -> Settings:
         """The settings, for which the newest releases of this minor version of etcd are known, too."""

@@ -16,7 +16,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from etcd_resize.cloudformation.request import Request
 from etcd_resize.errors import GaveUp, OutOfTime, Overtaken, Refused, Retryable, Unanswered, Unfinished
-from etcd_resize.instance.agent import OWN_DATA, to_drain, to_join, to_rest, to_start
+from etcd_resize.instance.agent import OWN_DATA, to_join, to_rest, to_start
 from etcd_resize.model.membership import Identity, Member
 from etcd_resize.model.plan import (
     STATUS,
@@ -24,6 +24,7 @@ from etcd_resize.model.plan import (
     Clock,
     Defragment,
     Disarm,
+    Drain,
     Hold,
     MoveLeader,
     Order,
@@ -41,7 +42,7 @@ from etcd_resize.model.plan import (
     Wait,
 )
 from etcd_resize.model.records import ManagedMember, Recovery, cluster_token
-from etcd_resize.model.specs import Drain, InstanceStatus
+from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning.rules import HEALTH_PATIENCE, Progress
 from etcd_resize.services import COPY_SECONDS, Gateway, Services
 from etcd_resize.stack import Stack
@@ -171,7 +172,7 @@ def _first(steps: tuple[Step, ...]) -> tuple[Step, ...]:
     )
 
 
-def _after(step: Step, progress: Progress) -> Progress:
+def _after(step: Step, progress: Progress) -> Progress:  # noqa: C901 - one case for each step
     match step:
         case Order():
             changes = {"ordered": progress.ordered | {step}, "joined": progress.joined or step.state == "new"}
@@ -196,6 +197,8 @@ def _after(step: Step, progress: Progress) -> Progress:
             changes = {"snapshot_taken": True}
         case Disarm():
             changes = {"disarmed": True}
+        case Drain():
+            changes = {"drained": progress.drained | {step.member.id}}
         case Defragment():
             changes = {"defragmented": progress.defragmented | {step.member.id}}
         case Protect():
@@ -244,6 +247,14 @@ def _arrived(services: Services, cluster: str, begin: str, until: float) -> str:
         if services.clock.monotonic() >= until:
             return ""
         services.clock.sleep(LOOK_SECONDS)
+
+
+def draining(stack: Stack, members: Iterable[Member]) -> dict[int, Identity]:
+    """By the member's ID, the stack's instances that can send its clients away. Older ones do not know that order."""
+    own = {managed.identity.address: managed.identity for managed in stack.state.members}
+    identities = {member.id: own[host] for member in members for host in member.hosts & own.keys()}
+    statuses = stack.services.members.ask(identities.values())
+    return {member: identity for member, identity in identities.items() if statuses[identity].drains}
 
 
 MAX_ATTEMPTS = 3
@@ -407,21 +418,17 @@ class Actions:
                 gateway.remove(added)
             raise
 
-    def _drain(self, member: Member) -> Drain | None:
-        """The order for the instance of a healthy voter that leaves; None if it does not know that order.
+    def _drain(self, member: Member) -> Identity | None:
+        """The instance of a healthy voter that leaves, if it can send its clients away.
 
-        Each member gets it once. It restarts if etcd refuses its removal, and after a restart etcd may refuse again.
+        Each member does that once. It restarts if etcd refuses its removal, and after a restart etcd may refuse again.
         """
-        stack, authority = self.stack, self.stack.authority
-        identities = [managed.identity for managed in stack.state.members]
-        identity = next((identity for identity in identities if identity.address in member.hosts), None)
-        if identity is None or member.is_learner or not member.health.serving or member.id in self._drained:
+        if member.is_learner or not member.health.serving or member.id in self._drained:
             return None
         self._drained.add(member.id)
-        status = stack.services.members.ask([identity])[identity]
-        order = to_drain(status.certificate + authority.revoked() if authority else "")
-        stack.lock.check()  # an instance can take seconds to answer
-        return Drain(identity, order) if status.drains else None
+        identity = draining(self.stack, [member]).get(member.id)
+        self.stack.lock.check()  # an instance can take seconds to answer
+        return identity
 
     def _start(self, step: StartEtcd) -> None:
         """This only saves time: an instance that does not hear it starts its etcd by itself."""

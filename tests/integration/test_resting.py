@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.instance.agent import BUMP, OWN_DATA, to_drain, to_join, to_rest
-from etcd_resize.model.specs import FOLDER, Drain
+from etcd_resize.instance.agent import BUMP, OWN_DATA, to_join, to_rest
+from etcd_resize.model.specs import FOLDER
 from playground.host.waiting import wait_until
 from playground.machines import machines
 from tests.support import inside
@@ -199,7 +199,7 @@ def test_a_member_without_tls_shuts_down_before_its_removal_and_stays_down(make:
     wait_until(lambda: time.monotonic() > connected, "the members have been connected for long enough")
     assert leaving.status().drains
 
-    gateway.remove(follower, Drain(leaving.identity, to_drain()))
+    gateway.remove(follower, leaving.identity)
     wait_until(
         lambda: leaving.machine.run("systemctl", "is-active", "etcd")[1] == "inactive\n", "it has ended"
     )

@@ -5,6 +5,7 @@ With ``-s``, these tests print the figures of docs/kubernetes.md.
 
 from __future__ import annotations
 
+import os
 import re
 import time
 from collections.abc import Callable, Iterator
@@ -14,6 +15,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from etcd_resize.etcd.client import client
+from etcd_resize.planning.housekeeping import BRIEF_BYTES
 from playground.client.local import Playground
 from playground.host import tools
 from playground.host.waiting import wait_until
@@ -126,6 +129,26 @@ class Cluster:
             self.desk.type([f"etcd-resize {command}" for command in commands])
         assert [error for error in traffic.failed if not OF_LEADERS.search(error)] == []
 
+    @contextmanager
+    def filled(self, megabytes: int) -> Iterator[None]:
+        """etcd has so much more during the block."""
+        with client(self.world.endpoints[0], self.world.client_bundle(), timeout=30) as etcd:
+            for number in range(megabytes):
+                etcd.put(f"/ballast/{number}", b"-" * 10**6)
+                if number % 20 == 0:
+                    os.sync()  # all members share one disk, and must not wait for it later
+        yield
+        with client(self.world.endpoints[0], self.world.client_bundle(), timeout=30) as etcd:
+            etcd.delete_prefix("/ballast/")
+
+    def defragment(self) -> None:
+        """With a large database. Each member has restarted before its turn, and has not led since then."""
+        self.change("defragment")
+        for number in (1, 2, 3):
+            log = (self.world.machine(number).folder / "etcd.log").read_text(encoding="utf-8")
+            story = re.findall('received signal|became leader|"defragmenting"', log)
+            assert story[story.index('"defragmenting"') - 1] == "received signal"
+
     def lose_leader(self) -> None:
         leader = self.world.wait_whole(3).leader
         assert leader
@@ -172,9 +195,11 @@ def cluster(
 def test_kubernetes_and_short_leases_lose_nothing_while_members_change(cluster: Cluster) -> None:
     cluster.create()
     cluster.change("resize 5", "resize 3")
+    with cluster.filled(BRIEF_BYTES // 10**6 + 1):
+        cluster.defragment()
     patroni = cluster.enable_users_with_patroni()
-    cluster.change("replace --all")
     cluster.change("defragment")
+    cluster.change("replace --all")
     cluster.lose_leader()
     patroni.wait_for_renewal()
     patroni.assert_unharmed()
@@ -196,3 +221,10 @@ def test_kubernetes_and_short_leases_lose_nothing_in_upgrades_and_with_another_a
         cluster.change(f"deploy TlsAuthorities={authorities}")
         cluster.start_clients(RENEW, LEASES="continue")
     cluster.change("client add other", "client revoke other --disconnect")  # it restarts each member
+
+
+@pytest.mark.long
+def test_short_leases_outlast_the_defragmentation_of_a_large_database(cluster: Cluster) -> None:
+    cluster.create()
+    with cluster.filled(1000):
+        cluster.defragment()

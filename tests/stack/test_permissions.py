@@ -26,6 +26,7 @@ UNSEEN = {
     ("s3:AbortMultipartUpload", "/*/restore/*"): RECOVERY,
     ("s3:GetObject", "/*/snapshots/*"): RECOVERY,
     ("s3:AbortMultipartUpload", "/*/snapshots/last-*"): RECOVERY,
+    ("s3:PutObject", "/may/stacks/may/restarts.json"): "only for a large database, as in test_kubernetes.py",
     ("s3:ListBucket", ""): "without it S3 answers a read of what is not there as if it were forbidden",
     ("cloudformation:DescribeStackEvents", ""): "only if a stack of this name was deleted before",
     ("ssm:GetParameter", ""): "one of the account's own, which ImageId may be",

@@ -47,6 +47,7 @@ class FakeBucket:
     """The outages that were read last. They are only replaced if nobody has changed them since."""
     refreshes: dict[str, Refresh] = field(default_factory=dict)
     issued: dict[str, Clients] = field(default_factory=dict)
+    restarting: dict[str, float] = field(default_factory=dict)
     issued_read: dict[str, Clients | None] = field(default_factory=dict)
     members_read: dict[str, MemberRecord | None] = field(default_factory=dict)
     refreshes_read: dict[str, Refresh] = field(default_factory=dict)
@@ -105,6 +106,15 @@ class FakeBucket:
         if self.issued.get(prefix) != self.issued_read.get(prefix):
             return False
         self.issued[prefix] = self.issued_read[prefix] = clients
+        return True
+
+    def restarts(self, prefix: str) -> float:
+        self._answer()
+        return self.restarting.get(prefix, 0.0)
+
+    def write_restarts(self, prefix: str, until: float) -> bool:
+        self._answer()
+        self.restarting[prefix] = until
         return True
 
     def checked(self, prefix: str) -> Checked | None:

@@ -240,8 +240,8 @@ class FakeStack(CloudFormation):
             return
         if text.startswith("DRAIN\n"):
             assert machine.drains, "an older instance does not know this order"
-            assert machine.certificate in text
-            assert self.tls == ("BEGIN X509 CRL" in text)
+            shown = self.etcd.shown[-1]
+            assert text == f"DRAIN\n{shown.certificate if shown else ''}"
             (machine.draining,) = (
                 voter.id for voter in self.etcd.voters if identity.peer_url in voter.peer_urls
             )

@@ -152,7 +152,7 @@ class Cluster:
 
     def drain(self) -> None:
         """Let the new member send its clients away."""
-        self.send(to_drain(self.issuer.member(self.identity, self.key()).certificate + self.issuer.revoke()))
+        self.send(to_drain(self.issuer.client().certificate))
 
     def _whole(self, gateway: EtcdClient) -> bool:
         view = seen(gateway)
@@ -204,6 +204,10 @@ def joins(cluster: Cluster, machine: Container, unit: str, data: str) -> list[st
     misses_its_data(cluster, machine, unit, data)
 
     runs = machine.run("systemctl", "show", "--property=MainPID", "--value", unit).strip()
+    strangers = (cluster.issuer.client(pki.CLIENT), Issuer("etcd", cluster.issuer.folder).client())
+    for certificate in ("", *(stranger.certificate for stranger in strangers)):
+        with pytest.raises(Retryable, match="refused: the certificate is not that of the functions"):
+            Agent().order(cluster.identity, to_drain(certificate))
     cluster.drain()  # and the function dies before the removal
     machine.until("sh", "-c", f"systemctl show --property=MainPID --value {unit} | grep -vx -e 0 -e {runs}")
     cluster.wait_whole()

@@ -232,6 +232,14 @@ class StateStore(Objects):
         """Replace them; False if somebody else has changed them since ``clients`` read them."""
         return self._replace(f"{prefix}/clients.json", _json(asdict(clients)))
 
+    def restarts(self, prefix: str) -> float:
+        """Until when a function may be restarting members, in seconds since the epoch."""
+        return float((self._read(f"{prefix}/restarts.json") or {}).get("until", 0.0))
+
+    def write_restarts(self, prefix: str, until: float) -> bool:
+        """Replace it; False if somebody else has changed it since ``restarts`` read it."""
+        return self._replace(f"{prefix}/restarts.json", _json({"until": until}))
+
     def member(self, identity: Identity) -> MemberRecord | None:
         """What was answered for the member, or None."""
         stored = self._read(record_key(identity))

@@ -141,12 +141,12 @@ def to_wake(pem: str = "") -> str:
     return f"{WAKE}\n{pem}"
 
 
-def to_drain(pem: str = "") -> str:
-    """The order to shut etcd down gracefully before its member is removed. ``pem`` as above.
+def to_drain(certificate: str = "") -> str:
+    """The order to shut etcd down gracefully, so that its clients move. ``certificate``: of the functions, with TLS.
 
     The instance starts etcd again unless the member has been removed by then, so this order needs no undoing.
     """
-    return f"{DRAIN}\n{pem}"
+    return f"{DRAIN}\n{certificate}"
 
 
 def to_send(name: str, part_bytes: int, urls: Iterable[str], pem: str = "") -> str:

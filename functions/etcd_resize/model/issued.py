@@ -38,8 +38,6 @@ class Clients:
     """The addresses of the members that lack the revocation list."""
     uncopied: bool = False
     """Whether ``SnapshotCopyBucket`` lacks it."""
-    restarting_until: float = 0.0
-    """Until then, a command may be restarting members to close connections."""
 
     def of(self, name: str) -> list[Issued]:
         """The certificates of a client that are not revoked, the newest last. They may have expired."""

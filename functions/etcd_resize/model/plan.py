@@ -165,6 +165,14 @@ class Unprotect(Step):
 
 
 @dataclass(frozen=True)
+class Drain(Step):
+    """Restart the member gracefully. Its clients move their streams to other members, where they stay."""
+
+    member: Member
+    text = "send the clients of {member.label} to other members"
+
+
+@dataclass(frozen=True)
 class Defragment(Step):
     """Let the member give unused space back to its file system. It does not answer meanwhile."""
 

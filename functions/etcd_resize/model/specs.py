@@ -121,14 +121,6 @@ class InstanceStatus:
         return "member count is unequal" in self.words and not self.joined
 
 
-@dataclass(frozen=True)
-class Drain:
-    """The order with which an instance sends the clients of its member away."""
-
-    identity: Identity
-    order: str
-
-
 TERMINATED = "terminated"
 """The state of an instance that does not exist any more."""
 

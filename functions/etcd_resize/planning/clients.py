@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -104,16 +103,6 @@ def with_revoked(
     )
     uninformed = tuple(sorted({*clients.uninformed, *members}))
     return replace(clients, certificates=tuple(certificates), uninformed=uninformed, uncopied=True)
-
-
-def with_restarts(clients: Clients, now: float, seconds: float) -> Clients:
-    """With a command that restarts members for so long. Raises Refused for a second one: that could cost the quorum."""
-    if clients.restarting_until > now:
-        minutes = math.ceil((clients.restarting_until - now) / 60)
-        raise Refused(
-            "another command restarts the members", f"run this again after it, in at most {minutes} minutes"
-        )
-    return replace(clients, restarting_until=now + seconds)
 
 
 def state_of(issued: Issued, authorities: Sequence[int], now: float) -> str:

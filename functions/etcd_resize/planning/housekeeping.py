@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from etcd_resize.etcd import releases
 from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.model.plan import (
     Certify,
     Defragment,
+    Drain,
     Hold,
     MoveLeader,
     Plan,
@@ -28,6 +29,7 @@ from etcd_resize.planning.rules import (
     corrupt,
     disarming,
     labels,
+    may_restart,
     next_leader,
     no_quorum,
     pending_learner,
@@ -81,8 +83,13 @@ LEAST_FREE_BYTES = 100 * 10**6
 MUCH_FREE, SOME_FREE = 0.5, 0.2
 """The part of its database that must be free for that. The second one counts if the database is NEARLY_FULL."""
 CALM_BYTES = 500 * 10**6
-"""With more data, a pause costs clients their short leases. So a leader does not read its whole database for a
-comparison, and a member is defragmented automatically only if it is NEARLY_FULL."""
+"""With more data, a pause lets requests time out. So a leader does not read its whole database for a comparison, and a
+member is defragmented automatically only if it is NEARLY_FULL."""
+BRIEF_BYTES = 100 * 10**6
+"""With more data, a member sends its clients away before its defragmentation, during which it renews no lease. A slow
+disk needs four seconds for so much, and a lease of ten seconds allows six."""
+RESTART_PATIENCE = 300.0
+"""Seconds in which such a member must be healthy again. It may need the whole database of the leader."""
 NEARLY_FULL = 0.8
 """Part of its quota. For etcd, free space in the database counts, too."""
 
@@ -95,34 +102,43 @@ def plan_snapshot(view: ClusterView, progress: Progress) -> Plan:
     return Plan(goal, (no_quorum(view) or corrupt(view) or Snapshot(snapshot_source(view)),))
 
 
-def plan_defragmentation(view: ClusterView, progress: Progress, *, quotas: Mapping[str, int]) -> Plan:
+def plan_defragmentation(
+    view: ClusterView, progress: Progress, *, quotas: Mapping[str, int], draining: Collection[int]
+) -> Plan:
     """One member after the other, the leader last, because a member does not answer while it is defragmented.
 
     ``quotas``: bytes that a database may have, by the member's address. If all have room then, etcd takes writes again.
+    ``draining``: IDs of the members whose instances can send their clients away.
     """
     goal = "defragment the cluster"
     remaining = [member for member in view.voters if member.id not in progress.defragmented]
-    obstacle = (
+    obstacle = _restarting(view, progress) or (
         _obstacle(view, quotas)
         if remaining
         else no_quorum(view) or corrupt(view) or unhealthy(view.voters, quotas)
     )
-    return Plan(
-        goal,
-        (obstacle,)
-        if obstacle
-        else _leader_last(view, remaining) or disarming(view, quotas, disarmed=progress.disarmed),
-    )
+    if obstacle:
+        return Plan(goal, (obstacle,))
+    steps = _leader_last(view, remaining, progress, draining)
+    return Plan(goal, steps or disarming(view, quotas, disarmed=progress.disarmed))
 
 
-def plan_tidying(view: ClusterView, progress: Progress, *, quotas: Mapping[str, int], resizing: bool) -> Plan:
+def plan_tidying(
+    view: ClusterView,
+    progress: Progress,
+    *,
+    quotas: Mapping[str, int],
+    draining: Collection[int],
+    resizing: bool,
+) -> Plan:
     """The automatic defragmentation: only members for which it is worth it, and only if nothing is in the way.
 
     The others have their turn the next time. But if a member is not healthy after its defragmentation, the plan waits
     for it, and then refuses with its name. ``resizing``: a resize is under way.
     """
     goal = "defragment the members for which it is worth it"
-    if progress.defragmented and (missing := unhealthy(view.voters, quotas)):
+    has_begun = progress.defragmented or progress.drained
+    if has_begun and (missing := _restarting(view, progress) or unhealthy(view.voters, quotas)):
         return Plan(goal, (missing,))
     if resizing or _obstacle(view, quotas):
         return Plan(goal)
@@ -132,7 +148,13 @@ def plan_tidying(view: ClusterView, progress: Progress, *, quotas: Mapping[str, 
         for member in view.voters
         if member.id not in progress.defragmented and worth_it(member.health, quota)
     ]
-    return Plan(goal, _leader_last(view, remaining) or disarming(view, quotas, disarmed=progress.disarmed))
+    steps = _leader_last(view, remaining, progress, draining)
+    return Plan(goal, steps or disarming(view, quotas, disarmed=progress.disarmed))
+
+
+def pauses_long(member: Member) -> bool:
+    """Whether the defragmentation of a member could outlast the short leases of its clients."""
+    return member.health.db_in_use > BRIEF_BYTES
 
 
 def worth_it(health: Health, quota: int) -> bool:
@@ -195,5 +217,33 @@ def _obstacle(view: ClusterView, own_hosts: Collection[str]) -> Wait | Refuse | 
     return no_quorum(view) or corrupt(view) or unhealthy(view.voters, own_hosts) or pending_learner(view)
 
 
-def _leader_last(view: ClusterView, members: Iterable[Member]) -> tuple[Defragment, ...]:
-    return tuple(map(Defragment, sorted(members, key=lambda member: (member == view.leader, member.name))))
+def _restarting(view: ClusterView, progress: Progress) -> Wait | None:
+    """The member that has sent its clients away, until it is healthy again."""
+    waiting = unhealthy(
+        [voter for voter in view.voters if voter.id in progress.drained - progress.defragmented]
+    )
+    return waiting and replace(waiting, cause="restart", patience=RESTART_PATIENCE)
+
+
+def _leader_last(
+    view: ClusterView, members: Iterable[Member], progress: Progress, draining: Collection[int]
+) -> tuple[Step, ...]:
+    """The steps for these members. One that has sent its clients away is next, before new ones find it.
+
+    A leader renews the leases of all clients, so one that would pause long hands the leadership over first. The member
+    is defragmented after its restart, not while it is down: then it would often fall so far behind that it got the
+    leader's database, with all its free space.
+    """
+    steps: list[Step] = []
+    for member in sorted(
+        members, key=lambda one: (one.id not in progress.drained, one == view.leader, one.name)
+    ):
+        if pauses_long(member) and member.id in draining and may_restart(view):
+            if member == view.leader:
+                steps.append(
+                    MoveLeader(member, next_leader(voter for voter in view.voters if voter != member))
+                )
+            if member.id not in progress.drained:
+                steps.append(Drain(member))
+        steps.append(Defragment(member))
+    return tuple(steps)

@@ -44,6 +44,8 @@ class Progress:
     """IDs of the instances whose protection this event has removed."""
     unstarted: tuple[str, ...] = ()
     """Peer URL of each learner that was removed because it did not start, once per attempt."""
+    drained: frozenset[int] = frozenset()
+    """IDs of the members that have sent their clients away before a defragmentation."""
     defragmented: frozenset[int] = frozenset()
     """IDs of the defragmented members."""
     disarmed: bool = False
@@ -251,14 +253,16 @@ def next_leader(candidates: Iterable[Member]) -> Member:
     return max(candidates, key=lambda member: (member.health.applied, -member.id))
 
 
-def may_drain(view: ClusterView, member: Member) -> bool:
-    """Whether the etcd of a member may begin to shut down before its removal.
-
-    If the removal fails, that etcd restarts. So all voters must be healthy, and the others must be a quorum.
-    """
+def may_restart(view: ClusterView) -> bool:
+    """Whether a voter may restart: all are healthy, and the others are a quorum."""
     voters = view.voters
-    follows = any(voter.id == member.id and voter != view.leader for voter in voters)
-    return follows and all(voter.health.serving for voter in voters) and len(voters) > quorum(len(voters))
+    return all(voter.health.serving for voter in voters) and len(voters) > quorum(len(voters))
+
+
+def may_drain(view: ClusterView, member: Member) -> bool:
+    """Whether the etcd of a member may shut down to send its clients away. It restarts unless the member is removed."""
+    follows = any(voter.id == member.id and voter != view.leader for voter in view.voters)
+    return follows and may_restart(view)
 
 
 def snapshot_source(view: ClusterView, *, avoid: Collection[Member] = ()) -> Member:

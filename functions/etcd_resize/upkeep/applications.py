@@ -201,9 +201,6 @@ def _disconnect(stack: Stack, authority: CertificateAuthority, budget: float) ->
         MoveLeader: lambda step: gateway.move_leader(step.leader, step.target),
     }
     clock = services.clock
-    renewal.change_clients(stack, lambda clients: decisions.with_restarts(clients, clock.time(), budget))
-    try:
+    with stack.restarting(budget):
         Loop(actions, clock, clock.monotonic() + budget).run(change.look, plan)
-    finally:
-        renewal.change_clients(stack, lambda clients: replace(clients, restarting_until=0.0))
     return {"Restarted": [*restarted.values()]}

@@ -6,15 +6,14 @@ import logging
 import os
 import secrets
 from collections.abc import Callable, Mapping
-from contextlib import suppress
-from dataclasses import dataclass
-from functools import partial
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_resize import steps
 from etcd_resize.errors import EtcdResizeError, GaveUp, InvalidRequest, Refused, Retryable
-from etcd_resize.model.membership import ClusterView, User
-from etcd_resize.model.plan import Defragment, Disarm, Plan, Snapshot
+from etcd_resize.model.membership import ClusterView, Identity, Member, User
+from etcd_resize.model.plan import Defragment, Disarm, Drain, MoveLeader, Plan, Snapshot
 from etcd_resize.planning import clients, housekeeping, users
 from etcd_resize.planning.rules import Progress
 from etcd_resize.planning.users import BY_CERTIFICATE, RESCUER
@@ -79,45 +78,79 @@ def snapshot(of: Maintained) -> Answer:
 
 def defragment(of: Maintained) -> Answer:
     """Defragment one member after the other, the leader last."""
-    return _defragment(of, partial(housekeeping.plan_defragmentation, quotas=of.stack.state.quotas))
+    return Defragmentation(of, automatic=False).run()
 
 
 def tidy(of: Maintained) -> Answer:
     """Defragment the members for which it is worth it, if nothing is in the way."""
-
-    def plan(view: ClusterView, progress: Progress) -> Plan:
-        state = of.stack.state  # a resize may begin at any time
-        return housekeeping.plan_tidying(view, progress, quotas=state.quotas, resizing=not state.settled)
-
-    return _defragment(of, plan)
+    return Defragmentation(of, automatic=True).run()
 
 
-def _defragment(of: Maintained, plan: Callable[[ClusterView, Progress], Plan]) -> Answer:
-    """Defragment by this plan; how many bytes each member had, and has.
+@dataclass
+class Defragmentation:
+    """One run over the members. If it fails in the middle, the other members are as they were."""
 
-    If it fails in the middle, the other members are as they were. No member begins if less time is left than the
-    slowest one needed.
-    """
-    sizes: dict[str, int] = {}
-    longest, clock = 0.0, of.stack.services.clock
+    of: Maintained
+    automatic: bool
+    _sizes: dict[str, int] = field(default_factory=dict)
+    """The bytes that each defragmented member had, by its name."""
+    _longest: float = 0.0
+    """Seconds that the slowest member needed."""
+    _draining: dict[int, Identity] | None = None
+    _ending: ExitStack = field(default_factory=ExitStack)
+    _restarts: bool = False
 
-    def defragment_one(step: Defragment) -> None:
-        nonlocal longest
-        begin = clock.monotonic()
-        if begin + longest > of.deadline:
-            raise GaveUp(
-                f"no time was left for {step.member.label}",
-                f"use etcdctl defrag (done: {', '.join(sizes) or 'none'})",
+    def run(self) -> Answer:
+        """How many bytes each member had, and has."""
+        of = self.of
+        actions: dict[type, steps.Action] = {
+            MoveLeader: lambda step: of.gateway.move_leader(step.leader, step.target),
+            Drain: self._drain,
+            Defragment: self._defragment,
+            Disarm: lambda _: of.gateway.disarm(),
+        }
+        with self._ending:
+            view = Loop(actions, of.stack.services.clock, of.deadline).run(of.look, self._plan)
+        after = {member.name: member.health.db_size for member in view.members}
+        changes = [f"{name} from {size} to {after[name]} bytes" for name, size in self._sizes.items()]
+        return {"Defragmented": "; ".join(changes) or "none"}
+
+    def _plan(self, view: ClusterView, progress: Progress) -> Plan:
+        state = self.of.stack.state  # a resize may begin at any time, and then no member restarts
+        if self._draining is None and any(map(housekeeping.pauses_long, view.voters)):
+            self._draining = steps.draining(self.of.stack, view.voters)
+        draining = (self._draining or {}) if state.settled else {}
+        if self.automatic:
+            return housekeeping.plan_tidying(
+                view, progress, quotas=state.quotas, draining=draining, resizing=not state.settled
             )
-        of.gateway.defragment(step.member)
-        longest = max(longest, clock.monotonic() - begin)
-        sizes[step.member.name] = step.member.health.db_size
+        return housekeeping.plan_defragmentation(view, progress, quotas=state.quotas, draining=draining)
 
-    actions = {Defragment: defragment_one, Disarm: lambda _: of.gateway.disarm()}
-    view = Loop(actions, clock, of.deadline).run(of.look, plan)
-    after = {member.name: member.health.db_size for member in view.members}
-    changes = [f"{name} from {size} to {after[name]} bytes" for name, size in sizes.items()]
-    return {"Defragmented": "; ".join(changes) or "none"}
+    def _drain(self, step: Drain) -> None:
+        left = self._time_for(step.member)
+        if not self._restarts:
+            self._ending.enter_context(self.of.stack.restarting(left))
+            self._restarts = True
+        self.of.gateway.drain(step.member, (self._draining or {})[step.member.id])
+
+    def _defragment(self, step: Defragment) -> None:
+        left = self._time_for(step.member)
+        self.of.gateway.defragment(step.member)
+        self._longest = max(self._longest, left - self._left)
+        self._sizes[step.member.name] = step.member.health.db_size
+
+    @property
+    def _left(self) -> float:
+        return self.of.deadline - self.of.stack.services.clock.monotonic()
+
+    def _time_for(self, member: Member) -> float:
+        """The seconds that are left. Raises GaveUp if the slowest member needed more."""
+        if self._longest > self._left:
+            raise GaveUp(
+                f"no time was left for {member.label}",
+                f"use etcdctl defrag (done: {', '.join(self._sizes) or 'none'})",
+            )
+        return self._left
 
 
 LOGIN_SECONDS = 10.0

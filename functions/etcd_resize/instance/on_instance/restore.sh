@@ -72,7 +72,8 @@ drain() { # etcd sends its clients to other members, and votes for as long as a 
         fi
         sleep 0.1
     done
-    removed || systemctl restart --no-block "$UNIT"
+    # a client opens its streams again within a second, and must find this member down
+    removed || { sleep 2 && systemctl restart --no-block "$UNIT"; }
 }
 
 wake() {

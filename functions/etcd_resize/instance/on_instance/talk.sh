@@ -63,6 +63,15 @@ if [ ! -s "$new/order" ]; then # it is only asked how it is
     exit 0
 fi
 grep -q '^ready ' state || refuse "etcd is not installed yet"
+if grep -qx DRAIN "$new/order"; then # the proof is the functions' certificate, because ClusterMaintenance cannot sign
+    part CERTIFICATE >"$new/proof"
+    [ ! -e ca.pem ] || { openssl verify -CAfile ca.pem "$new/proof" >/dev/null 2>&1 &&
+        openssl x509 -in "$new/proof" -noout -subject | tr -d ' /' | grep -qx subject=CN=etcd-resize; } ||
+        refuse "the certificate is not that of the functions"
+    echo taken
+    flock lock sh ./restore.sh drain >log 2>&1
+    exit
+fi
 grep -Ex 'ETCD_INITIAL_CLUSTER(_TOKEN)?=[A-Za-z0-9_.:/=,-]+|ETCD_INITIAL_CLUSTER_STATE=(new|existing)' "$new/order" >"$new/join"
 if [ -e ca.pem ]; then # the certificate is the proof that the order is for this instance
     part CERTIFICATE >"$new/member.pem"
@@ -83,7 +92,7 @@ if [ -e ca.pem ]; then # the certificate is the proof that the order is for this
     else
         rm "$new/ca.pem"
     fi
-    if [ ! -s "$new/join" ] && ! grep -qxE 'START|REST|WAKE|DRAIN|SEND=.*' "$new/order"; then # a member reads its certificate at each new connection, and authorities when it starts
+    if [ ! -s "$new/join" ] && ! grep -qxE 'START|REST|WAKE|SEND=.*' "$new/order"; then # a member reads its certificate at each new connection, and authorities when it starts
         restart=$(ls "$new" | grep -x ca.pem)
         rm "$new/join" "$new/order" && take && { [ -z "$restart" ] || systemctl restart "$UNIT"; } && echo taken
         exit
@@ -119,7 +128,7 @@ if grep -qx START "$new/order"; then # its member was added, and systemd would w
         systemctl restart --no-block "$UNIT"
     exit
 fi
-task=$(sed -nE 's/^REST$/rest/p; s/^WAKE$/wake/p; s/^DRAIN$/drain/p; s/^SEND=([[:alnum:]]+ [0-9]+( https:[!-~]+)*)$/send \1/p' "$new/order" | head -n 1)
+task=$(sed -nE 's/^REST$/rest/p; s/^WAKE$/wake/p; s/^SEND=([[:alnum:]]+ [0-9]+( https:[!-~]+)*)$/send \1/p' "$new/order" | head -n 1)
 if [ -n "$task" ]; then
     # only the stack's own functions can sign a URL there, so an order cannot send the data anywhere else
     echo "$task" | tr ' ' '\n' | tail -n +4 | awk -v own="${UPLOADS:--}" 'index($0, own) != 1 || /\/\.\./ { exit 1 }' ||
