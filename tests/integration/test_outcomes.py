@@ -16,7 +16,7 @@ from tests.support.outcomes import HEALTHY, KEY, TIMEOUT, Instance
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
-RELEASES = ("bookworm", "trixie")
+RELEASES = (pytest.param("bookworm", marks=pytest.mark.long), "trixie")
 
 
 @pytest.mark.ci

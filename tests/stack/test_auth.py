@@ -136,7 +136,7 @@ def test_databases_have_their_own_users_also_after_a_restore(
     assert found(playground, [password, admin]) == []
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_users_that_the_stack_was_not_told_of_are_reported_and_stay_while_the_authority_changes(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

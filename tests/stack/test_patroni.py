@@ -166,6 +166,7 @@ def test_restore_under_running_patronis_loses_no_row(stack: Stack, version: str)
     assert "/service/orders/" in printed
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("version", VERSIONS)
 def test_restore_in_the_safe_order_loses_no_row(stack: Stack, version: str) -> None:
     stack.create(1)

@@ -127,7 +127,7 @@ def kept_by_ec2(world: World, number: int) -> Iterator[None]:
             protecting.result()
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_what_cloudformation_could_not_delete_does_not_keep_the_stack_from_being_deleted(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

@@ -73,7 +73,7 @@ def test_all_members_get_a_newer_image_without_a_person(
     assert_a_function_gone_bad_is_refused(roles["Health"])
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_members_get_a_patch_release_that_this_project_does_not_know(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

@@ -122,7 +122,7 @@ def test_restore_brings_no_lock_back_keeps_the_last_write_and_is_not_undone_by_a
         assert read_back(connections, world.endpoints, Keys("all"), of_old_cluster) == []
 
 
-@pytest.mark.parametrize("newest", ["snapshot", "member"])
+@pytest.mark.parametrize("newest", [pytest.param("snapshot", marks=pytest.mark.long), "member"])
 def test_repair_begins_with_the_newest_data_and_without_its_locks(
     newest: str, playground: Playground, new_world: NewWorld, etcd_of: dict[str, str], tmp_path: Path
 ) -> None:
@@ -153,6 +153,7 @@ def test_repair_begins_with_the_newest_data_and_without_its_locks(
     assert keys(world) == {SUBNET, *([b"keen"] if newest == "snapshot" else [])}
 
 
+@pytest.mark.long
 def test_new_stack_begins_without_the_locks_of_its_snapshot(
     playground: Playground, new_world: NewWorld, etcd_of: dict[str, str], tmp_path: Path
 ) -> None:

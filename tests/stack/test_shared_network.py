@@ -57,6 +57,7 @@ def test_members_with_public_addresses_need_no_nat_gateway_to_get_etcd_from_the_
     assert public(world) == [True]
 
 
+@pytest.mark.long
 def test_update_from_an_earlier_release_keeps_the_way_to_s3_and_to_the_internet(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

@@ -89,6 +89,7 @@ def created(world: World, resource: str) -> bool:
     return status.get(resource) == "CREATE_COMPLETE"
 
 
+@pytest.mark.long
 def test_an_update_during_which_the_bucket_is_emptied_is_rolled_back_by_the_repair(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

@@ -120,7 +120,7 @@ def delete_zone(playground: Playground, zone: str) -> None:
     playground.client("route53").delete_hosted_zone(Id=zone)
 
 
-@pytest.mark.ci
+@pytest.mark.long
 @pytest.mark.usefixtures("without_endpoint")
 def test_key_names_layers_policy_and_endpoint_come_back_under_the_role_also_after_an_interruption(
     playground: Playground, new_world: NewWorld, tmp_path: Path
