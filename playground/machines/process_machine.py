@@ -308,12 +308,13 @@ class ProcessMachine(Supervised):
         """Restart or stop etcd. Return the exit status of `systemctl`."""
         if not machines.orders(self.folder)["running"]:  # its programs go on after a power cut
             return 1
-        before = self._state.starts
+        before, has_ended = self._state.starts, self._state.active == "inactive"
         starts = running and self._met()
         if not starts:  # systemd looks at a condition only when it is told to start the unit
             self._stopped = machines.orders(self.folder)["number"] + 1
         machines.order(self.folder, running=True)
-        machines.send(self._machine(), signal.SIGTERM)
+        if not has_ended:  # else the signal could hit the etcd that this order starts
+            machines.send(self._machine(), signal.SIGTERM)
         if not wait:
             return 0
         if not starts:  # an unmet condition is no failure
