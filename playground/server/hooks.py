@@ -569,6 +569,23 @@ def install_function_log(file: Path) -> None:
     runtime.Worker._drain_stderr_bounded = collect
 
 
+def end_deleted_functions() -> None:
+    """End the idle processes of a function that a stack deletes. ministack would keep one of 90 MB for ever."""
+    runtime, handler = parts.lambda_runtime, parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
+    delete = handler["delete"]
+
+    def delete_and_end(name: str, properties: Record) -> None:
+        delete(name, properties)
+        idle: list[Any] = []
+        with runtime._lock:
+            for workers in runtime._workers.values():
+                idle += [worker for worker in workers if worker.func_name == name and not worker.in_use]
+                workers[:] = [worker for worker in workers if worker not in idle]
+        runtime.kill_workers(idle)
+
+    handler["delete"] = delete_and_end
+
+
 def place_functions(cold: Path) -> None:
     """Let each function reach only what it would reach on AWS.
 

@@ -413,6 +413,25 @@ def test_the_name_of_a_function_has_at_most_64_characters(cloud: Cloud) -> None:
     assert cloud.create("s" * 52, HEAD + NAMED) == "CREATE_COMPLETE"
 
 
+def test_the_process_of_a_function_ends_with_its_stack(cloud: Cloud) -> None:
+    function = """
+  Function:
+    Type: AWS::Lambda::Function
+    Properties:
+      FunctionName: ending
+      Runtime: python3.13
+      Handler: index.handler
+      Role: arn:aws:iam::000000000000:role/any
+      Code: {ZipFile: "import os\\nhandler = lambda *_: os.getpid()"}
+"""
+    assert cloud.create("ending", HEAD + function) == "CREATE_COMPLETE"
+    answer = cloud.playground.client("lambda").invoke(FunctionName="ending")
+    process = Path(f"/proc/{json.load(answer['Payload'])}")
+    assert process.exists()
+    cloud.playground.client("cloudformation").delete_stack(StackName="ending")
+    wait_until(lambda: not process.exists(), "its process has ended")
+
+
 def test_two_functions_cannot_have_the_same_name(cloud: Cloud) -> None:
     assert cloud.create("first-etcd", HEAD + NAMED) == "CREATE_COMPLETE"
     snapshot = HEAD + NAMED.replace("}-etcd-resize", "}-etcd-etcd-resize")
