@@ -24,7 +24,7 @@ def test_a_pause_between_renewals_counts_for_the_change_in_which_it_ends() -> No
     assert phase("b", 37, 38, records) == Phase("b", 1, 0, 0, gap=0, late=0, regained=0, demotions=0)
 
 
-@pytest.mark.ci
+@pytest.mark.long
 @pytest.mark.stack
 @pytest.mark.timeout(600)
 def test_primaries_stay_during_a_resize_and_are_demoted_without_a_quorum(tmp_path: Path) -> None:

@@ -61,7 +61,7 @@ def vpc_policy(playground: Playground) -> str:
     return str(created["Policy"]["Arn"])
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_a_cluster_in_a_vpc_of_its_own_grows_by_the_number_outside(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:

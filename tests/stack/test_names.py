@@ -114,6 +114,7 @@ def expected(world: World) -> Mapping[str, list[str]]:
     }
 
 
+@pytest.mark.long
 def test_each_name_leads_to_a_member_while_all_are_replaced_and_only_members_have_names(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

@@ -336,7 +336,7 @@ def test_each_trouble_ends_with_the_commands_that_status_says(
     night.set_alarms(alarms, "OK")
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_advice_ends_if_the_service_role_lacks_a_permission(night: Night) -> None:
     """``status`` named ``repair`` again and again. After the rollback, it advised to replace a healthy member."""
     night.desk.type(["etcd-resize role", "etcd-resize deploy --role-arn etcd-resize HealAfterMinutes=30"])

@@ -177,7 +177,7 @@ def test_new_stack_begins_without_the_locks_of_its_snapshot(
     assert keys(other) == set()
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_refused_commands_change_nothing(playground: Playground, new_world: NewWorld, tmp_path: Path) -> None:
     world = new_world(playground, "refuses")
     world.resize(2)

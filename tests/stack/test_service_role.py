@@ -26,6 +26,7 @@ STACK = "roled"
 REVISION = re.compile(r"(?<='etcd-resize:revision', Value: ')\d+")
 
 
+@pytest.mark.long
 def test_stack_of_release_0_4_gets_the_role_and_keeps_its_names(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:

@@ -47,7 +47,7 @@ def use_v2(world: World, folder: Path) -> None:
             gateway.write(member, "key", str(number))
 
 
-@pytest.mark.ci
+@pytest.mark.long
 def test_an_upgrade_is_refused_while_v2_is_served_and_passes_old_keys_only_with_the_setting(
     playground_containers: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
