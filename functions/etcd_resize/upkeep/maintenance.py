@@ -127,30 +127,30 @@ class Defragmentation:
         return housekeeping.plan_defragmentation(view, progress, quotas=state.quotas, draining=draining)
 
     def _drain(self, step: Drain) -> None:
-        left = self._time_for(step.member)
+        seconds = self._time_for(step.member)
         if not self._restarts:
-            self._ending.enter_context(self.of.stack.restarting(left))
+            self._ending.enter_context(self.of.stack.restarting(seconds))
             self._restarts = True
         self.of.gateway.drain(step.member, (self._draining or {})[step.member.id])
 
     def _defragment(self, step: Defragment) -> None:
-        left = self._time_for(step.member)
+        seconds = self._time_for(step.member)
         self.of.gateway.defragment(step.member)
-        self._longest = max(self._longest, left - self._left)
+        self._longest = max(self._longest, seconds - self._seconds_left)
         self._sizes[step.member.name] = step.member.health.db_size
 
     @property
-    def _left(self) -> float:
+    def _seconds_left(self) -> float:
         return self.of.deadline - self.of.stack.services.clock.monotonic()
 
     def _time_for(self, member: Member) -> float:
         """The seconds that are left. Raises GaveUp if the slowest member needed more."""
-        if self._longest > self._left:
+        if self._longest > self._seconds_left:
             raise GaveUp(
                 f"no time was left for {member.label}",
                 f"use etcdctl defrag (done: {', '.join(self._sizes) or 'none'})",
             )
-        return self._left
+        return self._seconds_left
 
 
 LOGIN_SECONDS = 10.0
