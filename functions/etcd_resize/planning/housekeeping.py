@@ -72,9 +72,7 @@ def plan_authorities(
         steps.append(Hold(stabilization))
     remaining = [member for member in view.voters if not trusts[member.id].trusts]
     for member in sorted(remaining, key=lambda member: (member == view.leader, member.name)):
-        if member == view.leader and (candidates := [voter for voter in view.voters if voter != member]):
-            steps.append(MoveLeader(member, next_leader(candidates)))
-        steps.append(Restart(member))
+        steps += [*_handing_over(view, member), Restart(member)]
     return Plan(goal, tuple(steps))
 
 
@@ -119,8 +117,7 @@ def plan_defragmentation(
     )
     if obstacle:
         return Plan(goal, (obstacle,))
-    steps = _leader_last(view, remaining, progress, draining)
-    return Plan(goal, steps or disarming(view, quotas, disarmed=progress.disarmed))
+    return Plan(goal, _defragmenting(view, remaining, progress, quotas, draining))
 
 
 def plan_tidying(
@@ -148,8 +145,7 @@ def plan_tidying(
         for member in view.voters
         if member.id not in progress.defragmented and worth_it(member.health, quota)
     ]
-    steps = _leader_last(view, remaining, progress, draining)
-    return Plan(goal, steps or disarming(view, quotas, disarmed=progress.disarmed))
+    return Plan(goal, _defragmenting(view, remaining, progress, quotas, draining))
 
 
 def pauses_long(member: Member) -> bool:
@@ -225,10 +221,20 @@ def _restarting(view: ClusterView, progress: Progress) -> Wait | None:
     return waiting and replace(waiting, cause="restart", patience=RESTART_PATIENCE)
 
 
-def _leader_last(
-    view: ClusterView, members: Iterable[Member], progress: Progress, draining: Collection[int]
+def _handing_over(view: ClusterView, member: Member) -> list[Step]:
+    """What comes before the restart of a member, so that there is no election."""
+    successors = [voter for voter in view.voters if voter != member]
+    return [MoveLeader(member, next_leader(successors))] if member == view.leader and successors else []
+
+
+def _defragmenting(
+    view: ClusterView,
+    members: Iterable[Member],
+    progress: Progress,
+    quotas: Mapping[str, int],
+    draining: Collection[int],
 ) -> tuple[Step, ...]:
-    """The steps for these members. One that has sent its clients away is next, before new ones find it.
+    """The steps for these members, the leader last. One that has sent its clients away is next, before new ones come.
 
     A leader renews the leases of all clients, so one that would pause long hands the leadership over first. The member
     is defragmented after its restart, not while it is down: then it would often fall so far behind that it got the
@@ -236,14 +242,11 @@ def _leader_last(
     """
     steps: list[Step] = []
     for member in sorted(
-        members, key=lambda one: (one.id not in progress.drained, one == view.leader, one.name)
+        members, key=lambda voter: (voter.id not in progress.drained, voter == view.leader, voter.name)
     ):
         if pauses_long(member) and member.id in draining and may_restart(view):
-            if member == view.leader:
-                steps.append(
-                    MoveLeader(member, next_leader(voter for voter in view.voters if voter != member))
-                )
+            steps += _handing_over(view, member)
             if member.id not in progress.drained:
                 steps.append(Drain(member))
         steps.append(Defragment(member))
-    return tuple(steps)
+    return tuple(steps) or disarming(view, quotas, disarmed=progress.disarmed)
