@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from collections import defaultdict
 from collections.abc import Callable, Iterator
@@ -13,7 +14,7 @@ import pytest
 from etcd_resize.instance.cloud_init import UNIT, UNITS
 from etcd_resize.instance.instance_files import JOIN_FILE
 from playground.host.waiting import wait_until
-from playground.machines import containers, network
+from playground.machines import containers, machines, network
 from playground.machines.machines import Conditions, Launch
 from playground.machines.process_machine import ProcessMachine, State
 from playground.machines.systemd import Unit
@@ -122,3 +123,33 @@ def test_a_start_fails_while_an_order_replaces_the_settings_and_is_then_repeated
     machine._etcd, machine._trusted = tmp_path / "etcd", tmp_path / "ca.pem"
     machine._unit = Unit(None, (), defaultdict(list, EnvironmentFile=[str(tmp_path / "join")]))
     assert machine._start().wait() == 1
+
+
+def test_a_restart_of_an_ended_etcd_does_not_end_the_new_one(
+    etcd: Path, addresses: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On a busy machine, the supervisor starts etcd before `systemctl` goes on."""
+    launch = Launch("i-1", addresses[0], "ami-1", lonely(addresses[0]), "lonely")
+    machine, order = (
+        ProcessMachine(tmp_path / "i-1", launch, etcd=lambda _: etcd, trusted=tmp_path),
+        machines.order,
+    )
+
+    def wait_for(state: str) -> None:
+        wait_until(lambda: machine._state.active == state, f"etcd is {state}", PATIENCE)
+
+    def slow_order(folder: Path, *, running: bool) -> None:
+        order(folder, running=running)
+        wait_for("active")
+        monkeypatch.setattr(machines, "send", lambda _, number: signals.append(number))
+
+    signals: list[signal.Signals] = []
+    with ExitStack() as ending:
+        ending.callback(machine.terminate)
+        ending.callback(monkeypatch.undo)
+        assert machine.boot(Conditions())
+        wait_for("active")
+        os.kill(machine._state.pid, signal.SIGTERM)
+        wait_for("inactive")
+        monkeypatch.setattr(machines, "order", slow_order)
+        assert (machine.run("systemctl", "restart", "etcd")[0], signals) == (0, [])

@@ -7,7 +7,9 @@ import os
 import ssl
 import urllib.request
 from collections.abc import Iterator
+from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -21,8 +23,10 @@ from etcd_resize.model.records import KeptSettings, LockRecord, ManagedMember, M
 from etcd_resize.model.specs import Restoration
 from etcd_resize.network import pursue
 from etcd_resize.planning.vpc import plan_release, plan_use
+from etcd_resize.stack import Stack
 from playground.client.local import Playground
 from tests.support.fake_bucket import FakeBucket
+from tests.support.fake_clock import FakeClock
 
 pytestmark = pytest.mark.stack
 
@@ -89,6 +93,33 @@ def test_what_is_kept_is_replaced_only_as_it_was_read(bucket: Any) -> None:
     assert not bucket.replace("etcd", "pki/revoked", b"2")
     assert bucket.read("etcd", "pki/revoked") == b"3"
     assert bucket.replace("etcd", "pki/revoked", b"4")
+
+
+def test_the_time_of_restarts_comes_back(bucket: Any) -> None:
+    assert bucket.restarts(PREFIX) == 0
+    for until in (1.5, 0.0):
+        assert bucket.write_restarts(PREFIX, until)
+        assert bucket.restarts(PREFIX) == until
+
+
+def test_only_one_function_restarts_members_also_after_another_has_run_out_of_time(aws: Playground) -> None:
+    name, clock = f"restarts-{os.getpid()}", FakeClock()
+    aws.client("s3").create_bucket(Bucket=name)
+    first, second = Bucket(name), Bucket(name)
+
+    def restarting(bucket: Bucket) -> AbstractContextManager[None]:
+        return Stack(SimpleNamespace(state_store=bucket, clock=clock), PREFIX).restarting(60)
+
+    with ExitStack() as later:
+        with restarting(first):
+            with pytest.raises(Refused, match="another command"), restarting(second):
+                pass
+            clock.sleep(61)
+            later.enter_context(restarting(second))
+        with pytest.raises(Refused, match="another command"), restarting(first):
+            pass
+    assert first.restarts(PREFIX) == second.restarts(PREFIX) == 0
+    assert (first.write_restarts(PREFIX, 1.0), second.write_restarts(PREFIX, 2.0)) == (True, False)
 
 
 def test_a_snapshot_is_kept_byte_for_byte(aws: Playground) -> None:
