@@ -111,12 +111,12 @@ def note(account: Account, name: str, typed: Sequence[str], error: str) -> None:
 
 def _advise(account: Account, name: str, situation: Situation, arguments: Namespace) -> int:
     """Say what is wrong, and the next command, unless that has not helped. Return the exit status."""
-    known = findings.findings(situation)
-    for problem in known:
+    problems = findings.findings(situation)
+    for problem in problems:
         print(f"\n{problem}")
-    if in_vain := Attempts(connecting.folder_of(account, name)).in_vain(known):
+    if in_vain := Attempts(connecting.folder_of(account, name)).in_vain(problems):
         print(f"\n{in_vain}")
-    elif command := findings.next_command(known, own_options(arguments)):
+    elif command := findings.next_command(problems, own_options(arguments)):
         print(f"\nNext: {command}")
     return 0 if summary.is_fine(situation.report) else 1
 

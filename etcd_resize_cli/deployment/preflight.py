@@ -37,13 +37,13 @@ def check(account: Account, name: str, requested: Values, before: Values, say: C
     values = {**(before or defaults()), **requested}
     if not values.keys() >= NEEDED:  # a template of the user's own
         return
-    if obstacles := _found(account, name, values, before, _quota, _zones, _names):
+    if obstacles := _objections(account, name, values, before, _quota, _zones, _names):
         raise Failed("; ".join(obstacles))
-    for note in _found(account, name, values, before, _image):
+    for note in _objections(account, name, values, before, _image):
         say(note)
 
 
-def warnings(account: Account, name: str, known: Values) -> list[str]:
+def warnings(account: Account, name: str, values: Values) -> list[str]:
     """The same sentences for ``sam deploy``, if the stack is new.
 
     They stop nothing, because sam's line can have other parameters than the defaults, which are taken here.
@@ -51,17 +51,17 @@ def warnings(account: Account, name: str, known: Values) -> list[str]:
     with suppress(BotoCoreError, ClientError):
         if (stack := find(account, name)) and stack.was_created:
             return []
-    network = (_zones, _names) if "VpcId" in known else ()
-    found = _found(account, name, {**defaults(), **known}, {}, _quota, _image, *network)
-    return [f"Warning: {sentence}" for sentence in found]
+    network = (_zones, _names) if "VpcId" in values else ()
+    sentences = _objections(account, name, {**defaults(), **values}, {}, _quota, _image, *network)
+    return [f"Warning: {sentence}" for sentence in sentences]
 
 
-def _found(account: Account, name: str, values: Values, before: Values, *checks: Check) -> list[str]:
-    found: list[str] = []
+def _objections(account: Account, name: str, values: Values, before: Values, *checks: Check) -> list[str]:
+    sentences: list[str] = []
     for look in checks:
         with suppress(BotoCoreError, ClientError):
-            found += map(str, look(account, name, values, before))
-    return found
+            sentences += map(str, look(account, name, values, before))
+    return sentences
 
 
 def _changes(values: Values, before: Values, *names: str) -> bool:

@@ -15,8 +15,8 @@ from etcd_resize_cli.problem import Failed
 
 def newest_patch(current: str) -> str:
     """The newest patch release of the minor version that the cluster runs. Raises Refused if GitHub does not answer."""
-    known = {**releases.ARCHIVES, **published.newer(current)}
-    return releases.newest_patch(current, known) or current
+    archives = {**releases.ARCHIVES, **published.newer(current)}
+    return releases.newest_patch(current, archives) or current
 
 
 def check_source(stack: Stack) -> None:

@@ -34,10 +34,10 @@ class Attempts:
         command = _OPTIONS.sub("", " ".join(("etcd-resize", *typed)))
         self._write(self._advised, {**self._runs, command: (time.time(), error, self._advised)})
 
-    def in_vain(self, known: Sequence[Problem]) -> str:
+    def in_vain(self, problems: Sequence[Problem]) -> str:
         """What the next command for these problems ran into; empty if it was not run, or for other problems."""
-        command = next((problem.command for problem in known if problem.command), "")
-        advised = sorted(problem.kind for problem in known if problem.command == command)
+        command = next((problem.command for problem in problems if problem.command), "")
+        advised = sorted(problem.kind for problem in problems if problem.command == command)
         runs = self._runs if command else {}
         self._write(advised, runs)
         parts = command.split(" && ")

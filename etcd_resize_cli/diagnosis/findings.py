@@ -128,16 +128,18 @@ def findings(situation: Situation) -> list[Problem]:
     """All that is wrong, the most severe first."""
     severe = (_quorum, _deleted, _corrupt, _space, _functions, _foreign, _down, _stack)
     checks = (*severe, _outgrown, _absent, _slow, _others, _left_over)
-    known = [
+    problems = [
         finding
         for check in (checks if "state" in situation.report else (_deleted, _stack, _functions))
         for finding in check(situation)
     ]
-    known += filter(None, [situation.unreported])
-    known += _alarms(situation, known)
+    problems += filter(None, [situation.unreported])
+    problems += _alarms(situation, is_well=not problems)
     if situation.changes:  # every other command waits for the end of the change
-        return [problem if problem.kind == "unhealthy" else replace(problem, command="") for problem in known]
-    return [_after(situation.first, problem) if problem.kind == "stack" else problem for problem in known]
+        return [
+            problem if problem.kind == "unhealthy" else replace(problem, command="") for problem in problems
+        ]
+    return [_after(situation.first, problem) if problem.kind == "stack" else problem for problem in problems]
 
 
 def _after(first: str, problem: Problem) -> Problem:
@@ -145,9 +147,9 @@ def _after(first: str, problem: Problem) -> Problem:
     return replace(problem, command=" && ".join(commands)) if problem.command else problem
 
 
-def next_command(known: Iterable[Problem], options: str = "") -> str:
+def next_command(problems: Iterable[Problem], options: str = "") -> str:
     """The one command to run next; empty if all is well. ``options``: those that the user has typed."""
-    command = next((finding.command for finding in known if finding.command), "")
+    command = next((finding.command for finding in problems if finding.command), "")
     # etcdctl's arguments can have the user etcd-resize
     return re.sub(r"(?:^|(?<=&& ))etcd-resize ", f"etcd-resize {options} ", command) if options else command
 
@@ -242,15 +244,15 @@ def _larger(situation: Situation, quota: int) -> Iterator[str]:
 
     None if the stack has them already, and only its members are older.
     """
-    wanted = int(situation.parameters.get("QuotaBackendBytes", str(quota)))
-    if wanted <= quota:
-        wanted = min(2 * quota, LARGEST_QUOTA)
-        yield f"QuotaBackendBytes={wanted}"
-    if larger := with_memory(situation.parameters.get("InstanceType", ""), wanted):
+    new_quota = int(situation.parameters.get("QuotaBackendBytes", str(quota)))
+    if new_quota <= quota:
+        new_quota = min(2 * quota, LARGEST_QUOTA)
+        yield f"QuotaBackendBytes={new_quota}"
+    if larger := with_memory(situation.parameters.get("InstanceType", ""), new_quota):
         yield f"InstanceType={larger}"
     volume = int(situation.parameters.get("VolumeSize", "20"))
-    if volume_obstacle(volume, wanted):
-        fits = next(size for size in range(volume, 100) if not volume_obstacle(size, wanted))
+    if volume_obstacle(volume, new_quota):
+        fits = next(size for size in range(volume, 100) if not volume_obstacle(size, new_quota))
         yield f"VolumeSize={fits}"
 
 
@@ -378,13 +380,15 @@ def left_over(situation: Situation) -> list[Instance]:
     report = situation.report
     if report.get("state") != "healthy" or situation.changes:
         return []
-    known = {host(member) for member in situation.members} | {
+    addresses = {host(member) for member in situation.members} | {
         own["address"] for own in report.get("managed", ())
     }
     return [
         instance
         for instance in situation.instances
-        if instance.address not in known and OWN_NAME.search(instance.member) and instance.state not in GONE
+        if instance.address not in addresses
+        and OWN_NAME.search(instance.member)
+        and instance.state not in GONE
     ]
 
 
@@ -427,13 +431,13 @@ RECENT_SECONDS = 300.0
 """A snapshot that is not older shows that the function takes snapshots again."""
 
 
-def _alarms(situation: Situation, known: Sequence[Problem]) -> Iterator[Problem]:
+def _alarms(situation: Situation, *, is_well: bool) -> Iterator[Problem]:
     """Only an alarm that the report raises can be said to be over, and only if the report has nothing to say."""
     age = situation.report.get("snapshot_age")
     for alarm in situation.alarms:
         remedy, command = UNSEEN.get(alarm, ("", ""))
         if alarm == UPKEEP_ERRORS and age is not None and age < RECENT_SECONDS:
             command = ""
-        is_over = situation.report.get("state") == "healthy" and not (known or remedy)
+        is_over = situation.report.get("state") == "healthy" and is_well and not remedy
         over = ", but its cause is over. It ends within minutes" if is_over else ""
         yield Problem("alarm", f"{alarm} fires{over}", remedy, command)

@@ -15,4 +15,4 @@ def _without_a_service_role(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture(autouse=True)
 def _without_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """tests/stack/test_preflight.py has accounts with limits."""
-    monkeypatch.setattr(preflight, "_found", lambda *_: [])
+    monkeypatch.setattr(preflight, "_objections", lambda *_: [])

@@ -306,3 +306,9 @@ def test_an_unknown_cause_of_an_alarm_is_not_said_to_be_over(
     *_, fires = findings(Situation(health, alarms=[alarm]))
     assert fires.text.startswith(f"{alarm} fires")
     assert ("is over" in fires.text) == is_over
+
+
+def test_an_alarm_is_said_to_be_over_whatever_other_alarms_fire() -> None:
+    alarms = ["FailedResizeAlarm", "NoLeaderAlarm", "UnhealthyMembersAlarm"]
+    problems = findings(Situation(report(*HEALTHY, state="healthy"), alarms=alarms))
+    assert ["is over" in problem.text for problem in problems] == [False, True, True]

@@ -182,7 +182,7 @@ def _disconnect(stack: Stack, authority: CertificateAuthority, budget: float) ->
             change.restart(step)
         except Retryable as reason:
             # etcd can take longer to restart than the function waits for an answer
-            if any(seen.id == member.id and seen.health.reachable for seen in gateway.view().members):
+            if any(listed.id == member.id and listed.health.reachable for listed in gateway.view().members):
                 if attempts[member.id] < RESTART_ATTEMPTS:
                     raise
                 raise reason.within("open connections may remain") from reason

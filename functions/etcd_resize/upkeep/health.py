@@ -83,8 +83,8 @@ def examine(
     if (problem := observed.problem) and problem.kind in {"login", "password"}:
         observed = replace(observed, problem=replace(problem, command=_login(problem, stack)))
     if (view := observed.view) and stack.settings.version.name != releases.DISTRIBUTION:
-        known = {**releases.ARCHIVES, **services.published(view.version)}
-        observed = replace(observed, newer_etcd=releases.newest_patch(view.version, known))
+        archives = {**releases.ARCHIVES, **services.published(view.version)}
+        observed = replace(observed, newer_etcd=releases.newest_patch(view.version, archives))
     return judge(_with_images(stack, replace(observed, gone=_members_without_data(services, observed))))
 
 
