@@ -237,9 +237,8 @@ restore-demo: tools ## kill a cluster of 1,000,000 keys, have them all again fro
 	@$(PY) -m playground.demo.restore $(KEYS:%=--keys %) $(CHOSEN)
 
 .PHONY: picture
-picture: .venv/stamp ## put the last demo's timeline and its text into docs, for the README
+picture: .venv/stamp ## put the last demo's timeline into docs, for the README
 	@$(PY) -m playground.demo.page build/demo/result.json docs/demo.svg
-	@cp build/demo/summary.txt docs/demo.txt
 
 .PHONY: faults
 faults: tools ## cause every fault of the table during resizes, and see what holds
