@@ -7,7 +7,7 @@ import re
 import shlex
 import sys
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -89,12 +89,9 @@ def status(account: Account, name: str, arguments: Namespace) -> int:
         print(explaining.text(failed, files.error_messages()).removesuffix(f": {STATUS}"))
     if stack.has_cluster:
         print("", *summary.table(situation.report, situation.instances), sep="\n")
-        if copy := summary.newest_copy(situation.report):
-            print(f"\n{copy}")
-        if newer := summary.newer_etcd(situation.report):
-            print(f"\n{newer}")
-        if older := summary.outdated(stack.outputs):
-            print(f"\n{older}")
+        notes = summary.newest_copy(situation.report), summary.newer_etcd(situation.report)
+        for text in filter(None, (*notes, summary.outdated(stack.outputs))):
+            print(f"\n{text}")
     return _advise(account, name, situation, arguments)
 
 
@@ -316,15 +313,17 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     health, lost = health_report(account, stack), ""
     recovers = summary.needs_recovery(health)
     if recovers:
-        lost = Recovery(
-            account, stack, _console(), asks=not arguments.yes, leases=arguments.leases or AUTO
-        ).after_outage(health)
+        lost = _recovery(account, stack, arguments).after_outage(health)
     _restore_stack(account, stack, lost)
     situation = situations.of_cluster(account, existing(account, stack.id))
     if summary.is_fine(situation.report) and not (missing or repairs or recovers or stack.status == STUCK):
         print(f"{name}: there is nothing to repair.")
     print(summary.headline(name, situation.report))
     return _advise(account, name, situation, arguments)
+
+
+def _recovery(account: Account, stack: Stack, arguments: Namespace) -> Recovery:
+    return Recovery(account, stack, _console(), asks=not arguments.yes, leases=arguments.leases or AUTO)
 
 
 def _restore_functions(account: Account, stack: Stack, inventory: parts.Inventory, *, asks: bool) -> Stack:
@@ -378,16 +377,13 @@ def snapshot(account: Account, name: str, arguments: Namespace) -> int:
     """Take a snapshot, and print its URI."""
     stack = existing(account, name)
     if arguments.list:
-        for line in members.snapshots(account, stack):
-            print(line)
+        for uri, facts in members.snapshots(account, stack).items():
+            print(f"{facts}  {uri}")
         return 0
-    answer = invoke(account, f"{stack.name}-etcd-upkeep", {"action": "snapshot"})
+    answer = invoke(account, stack, "upkeep", {"action": "snapshot"})
     print(answer.get("Snapshot") or " ".join(answer.values()))
     if arguments.check:
-        print(
-            *(f"{key}: {value}" for key, value in invoke(account, f"{stack.name}-etcd-check", {}).items()),
-            sep="\n",
-        )
+        _print_answer(invoke(account, stack, "check", {}))
     return 0
 
 
@@ -412,13 +408,7 @@ def restore(account: Account, name: str, arguments: Namespace) -> int:
                 f"the stack {name} exists, and a restore keeps its parameters: leave out {' '.join(arguments.words)},"
                 f" or name a new stack, like --stack {name}-2"
             )
-        recovery = Recovery(
-            account,
-            at_rest(existing(account, name)),
-            _console(),
-            asks=not arguments.yes,
-            leases=arguments.leases or AUTO,
-        )
+        recovery = _recovery(account, at_rest(existing(account, name)), arguments)
         lost = recovery.to_snapshot(arguments.snapshot, dry_run=arguments.dry_run)
         if not arguments.dry_run:
             _restore_stack(account, stack, lost)
@@ -435,10 +425,12 @@ def restore(account: Account, name: str, arguments: Namespace) -> int:
 
 def defragment(account: Account, name: str, _: Namespace) -> int:
     """Defragment one member after the other, the leader last."""
-    stack = existing(account, name)
-    answer = invoke(account, f"{stack.name}-etcd-upkeep", {"action": "defragment"})
-    print(*(f"{key}: {value}" for key, value in answer.items()), sep="\n")
+    _print_answer(invoke(account, existing(account, name), "upkeep", {"action": "defragment"}))
     return 0
+
+
+def _print_answer(answer: Mapping[str, object]) -> None:
+    print(*(f"{key}: {value}" for key, value in answer.items()), sep="\n")
 
 
 def _check_deletion(stack: Stack, health: findings.Report, obstacle: str) -> None:
@@ -515,10 +507,8 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
 def _say_how_to_restore(account: Account, stack: Stack, options: str) -> None:
     """Name the newest snapshot of a deleted stack, which ``etcd-resize snapshot --list`` no longer finds."""
     with suppress(ClientError, Failed):  # the user may have no permission to list the bucket
-        if stored := members.snapshots(account, stack):
-            words = shlex.join(
-                [stored[-1].split()[-1], *documents.changed(stack.parameters, OF_DELETED_STACK)]
-            )
+        if uris := [*members.snapshots(account, stack)]:
+            words = shlex.join([uris[-1], *documents.changed(stack.parameters, OF_DELETED_STACK)])
             command = " ".join(filter(None, ("etcd-resize", options, "restore", words)))
             print(f"This creates the cluster again from its newest snapshot:\n{command}")
 

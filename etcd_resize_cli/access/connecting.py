@@ -72,7 +72,7 @@ def own_folder(account: Account, stack: Stack) -> Path:
 def _folder(account: Account, stack: Stack, is_of_stack: Callable[[bytes], bool]) -> Path:
     """Of the stacks with one name, the first account's has the folder of that name. The others have ``NAME@ACCOUNT``.
 
-    ``is_of_stack`` judges the ``ca.pem`` in a folder without an owner, as releases up to 0.6 wrote it.
+    ``is_of_stack`` judges the ``ca.pem`` in a folder without an owner, as releases up to 0.5 wrote it.
     """
     first, apart = folder_of(account, stack.name), folder_of(account, f"{stack.name}@{_owner(stack)}")
     owner, authorities = first / OWNER, first / FILES["ETCDCTL_CACERT"]

@@ -48,7 +48,7 @@ class Application:
         """The function's answer, see ``etcd_resize.upkeep.applications``. Raises Failed if it refuses."""
         stack = self.stack
         event = {"stack": stack.prefix, "action": action, "name": self.name, **more}
-        answer = invoke_new(self.account, f"{stack.name}-etcd-resize", {CLIENT: event})
+        answer = invoke_new(self.account, stack, "resize", {CLIENT: event})
         if "Refused" in answer:
             raise Failed(answer["Refused"])
         return answer

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from etcd_resize_cli import cells
 from etcd_resize_cli.access import bundles
 from etcd_resize_cli.access.issuing import Application
 from etcd_resize_cli.cloud.account import Account
@@ -37,7 +38,7 @@ def run(account: Account, stack: Stack, arguments: Namespace) -> None:
 
 
 def _ask(account: Account, stack: Stack, action: str, **event: str) -> dict[str, Any]:
-    return invoke_new(account, f"{stack.name}-etcd-upkeep", {"action": action, **event})
+    return invoke_new(account, stack, "upkeep", {"action": action, **event})
 
 
 def _add(account: Account, stack: Stack, arguments: Namespace) -> None:
@@ -103,8 +104,7 @@ def _add_user(account: Account, stack: Stack, arguments: Namespace, password: st
 
 def _list(account: Account, stack: Stack) -> None:
     answer = _ask(account, stack, "list-users")
-    width = max(map(len, answer["Users"]), default=0)
-    print(*(f"{name.ljust(width)}  {keys}" for name, keys in answer["Users"].items()), sep="\n")
+    print(*cells.aligned([*answer["Users"].items()]), sep="\n")
     notes = [_unowned(answer), LATER if answer["Authentication"] == "disabled" else ""]
     print(*filter(None, notes), sep="\n", file=sys.stderr)
 

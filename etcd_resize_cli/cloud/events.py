@@ -1,4 +1,4 @@
-"""What CloudFormation's events and the function's log say while a stack changes. PURE."""
+"""What CloudFormation's events say while a stack changes. PURE."""
 
 from __future__ import annotations
 
@@ -12,11 +12,6 @@ BEGINS = re.compile(r"(?:CREATE|UPDATE|DELETE|IMPORT)_IN_PROGRESS")
 FOLLOWS = re.compile(r"Resource .* cancelled|The following resource\(s\) failed to ")
 """The reason in events that only follow the failure of another resource."""
 RETURNED = re.compile(r"Message returned: (.*) \(RequestId: [^)]*\)$", re.DOTALL)
-PLAN = re.compile(r"plan: [^:]+: (?P<step>(?:wait: )?[^;]+)")
-"""The function logs its plan before each step. It does the first step of the plan next."""
-IDS = re.compile(r" \([0-9a-f]{12,16}\)")
-SAME_NAME = re.compile(r"(\S+) (\([0-9a-f]{12,16}\))(.* )\1 (?!\2)\([0-9a-f]{12,16}\)")
-"""While a member is replaced, the old and the new one have the same name."""
 MEMBER = re.compile(r"-Member(\d)-\w+$")
 """The end of the name that CloudFormation gives to the nested stack of a member."""
 
@@ -59,12 +54,3 @@ def describe(event: Event, cluster: str, *, rolls_back: bool = False) -> str:
         words = {"CREATE_IN_PROGRESS": "boots", "DELETE_COMPLETE": "is deleted"}
         return f"{member}: the instance {physical} {words[status]}" if status in words else ""
     return ""
-
-
-def step(line: str) -> tuple[str, bool]:
-    """The function's next step, from a line of its log, and whether it only waits; empty if the line has no plan."""
-    match = PLAN.search(line)
-    if not match or match["step"].strip() == "done":
-        return "", False
-    text = IDS.sub("", SAME_NAME.sub(r"the old \1\3the new one", match["step"].strip()))
-    return text.removeprefix("wait: "), text.startswith("wait: ")

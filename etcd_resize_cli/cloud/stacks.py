@@ -180,9 +180,9 @@ def check(account: Account, stack: Stack) -> None:
         raise Failed(f"the stack {stack.name} is not an etcd cluster of this project: choose another --stack")
 
 
-def invoke(account: Account, function: str, event: Mapping[str, Any]) -> dict[str, Any]:
-    """Call a function, and return its answer. Raises Failed if it fails or does not exist."""
-    client = account.client("lambda")
+def invoke(account: Account, stack: Stack, name: str, event: Mapping[str, Any]) -> dict[str, Any]:
+    """Call a function, named as in ``etcd-resize logs``; its answer. Raises Failed if it fails or does not exist."""
+    client, function = account.client("lambda"), f"{stack.name}-etcd-{name}"
     try:
         answer = client.invoke(FunctionName=function, Payload=json.dumps(event))
     except client.exceptions.ResourceNotFoundException as missing:
@@ -198,16 +198,14 @@ def invoke(account: Account, function: str, event: Mapping[str, Any]) -> dict[st
         error = getattr(errors, payload.get("errorType", ""), None)
         if isinstance(error, type) and issubclass(error, errors.EtcdResizeError):
             raise Failed(text, error.kind, error.command)
-        raise Failed(
-            f"{function} failed: {text}", command=f"etcd-resize logs {function.rsplit('-', maxsplit=1)[-1]}"
-        )
+        raise Failed(f"{function} failed: {text}", command=f"etcd-resize logs {name}")
     return dict(payload)
 
 
-def invoke_new(account: Account, function: str, event: Mapping[str, Any]) -> dict[str, Any]:
+def invoke_new(account: Account, stack: Stack, name: str, event: Mapping[str, Any]) -> dict[str, Any]:
     """The same for an event that the functions of earlier releases do not know."""
     try:
-        return invoke(account, function, event)
+        return invoke(account, stack, name, event)
     except Failed as problem:
         if problem.kind != "invalid":
             raise
@@ -219,4 +217,4 @@ def health_report(account: Account, stack: Stack, *, test_write: bool = False) -
 
     ``test_write``: it writes its own key through each member, for ``write_seconds``.
     """
-    return invoke(account, f"{stack.name}-etcd-health", {"action": "look", "test_write": test_write})
+    return invoke(account, stack, "health", {"action": "look", "test_write": test_write})

@@ -12,6 +12,7 @@ from typing import TypeVar
 from botocore.exceptions import ClientError
 from rich.console import Console
 
+from etcd_resize.model.plan import LOGGED, first_step
 from etcd_resize_cli.cloud import events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.lines import log_events
@@ -100,7 +101,9 @@ class Watcher:
     def _steps(self) -> list[tuple[datetime, str]]:
         """The new steps of the function, from its log. Empty if the user has no right to read the log."""
         try:
-            lines = [*log_events(self._account, self._stack, "resize", self._begin, filterPattern='"plan: "')]
+            lines = [
+                *log_events(self._account, self._stack, "resize", self._begin, filterPattern=f'"{LOGGED}"')
+            ]
         except ClientError:
             return []
         new_steps = []
@@ -109,7 +112,7 @@ class Watcher:
             if line_key in self._read:
                 continue
             self._read.add(line_key)
-            text, waits = events.step(line["message"])
+            text, waits = first_step(line["message"])
             self._waits_for = text if waits else ""
             if not waits:
                 new_steps.append((datetime.fromtimestamp(line["timestamp"] / 1000, UTC), text))

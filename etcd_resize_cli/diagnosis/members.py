@@ -259,12 +259,12 @@ def idle_schedules(account: Account, stack: Stack) -> list[str]:
     return []
 
 
-def snapshots(account: Account, stack: Stack) -> list[str]:
-    """The snapshots in the bucket, a line each, the newest last."""
+def snapshots(account: Account, stack: Stack) -> dict[str, str]:
+    """The time and the size of each snapshot in the bucket, by its URI. The newest comes last."""
     bucket, prefix = stack.output("SnapshotsBucket"), f"{stack.cluster}/snapshots/"
     listed = entries(account.client("s3"), "list_objects_v2", "Contents", Bucket=bucket, Prefix=prefix)
-    stored = sorted(listed, key=lambda entry: entry["LastModified"])
-    return [
-        f"{entry['LastModified'].astimezone():%Y-%m-%d %H:%M:%S}  {entry['Size'] / 1024**2:8.1f} MiB  s3://{bucket}/{entry['Key']}"
-        for entry in stored
-    ]
+    stored = sorted((entry["LastModified"], entry["Key"], entry["Size"]) for entry in listed)
+    return {
+        f"s3://{bucket}/{key}": f"{at.astimezone():%Y-%m-%d %H:%M:%S}  {size / 1024**2:8.1f} MiB"
+        for at, key, size in stored
+    }

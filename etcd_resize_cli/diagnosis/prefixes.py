@@ -18,7 +18,7 @@ def show(account: Account, stack: Stack, *, as_data: bool) -> None:
     """Print the largest prefixes, or all as data."""
     if "off" in (stack.parameters.get("SnapshotRate"), stack.parameters.get("SnapshotCheck")):
         raise Failed("this reads snapshots: set SnapshotRate and SnapshotCheck, one of which is off")
-    answer = invoke(account, f"{stack.name}-etcd-check", {"action": "prefixes"})
+    answer = invoke(account, stack, "check", {"action": "prefixes"})
     if "Prefixes" not in answer:
         raise Failed("an earlier release has made this stack: run etcd-resize deploy first")
     print(

@@ -11,6 +11,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import cause, entries
 from etcd_resize.aws.bucket import region_of
+from etcd_resize.model import snapshot_names
 from etcd_resize.model.records import AUTOMATIC, MEMBERS
 from etcd_resize.upkeep.copies import AUTHORITY, PARAMETERS, SNAPSHOTS
 from etcd_resize_cli.cloud import networks
@@ -19,8 +20,7 @@ from etcd_resize_cli.deployment import documents
 from etcd_resize_cli.deployment.hcl import MANAGED_BY
 from etcd_resize_cli.problem import Failed
 
-SNAPSHOT = re.compile(rf"(?P<folder>.*/|){SNAPSHOTS}(?:last-)?(?P<time>[0-9]{{8}}T[0-9]{{6}}Z)-[^/]*")
-"""The key of a snapshot that a stack has taken."""
+IN_FOLDER = re.compile(rf"(?:.*/)?{SNAPSHOTS}[^/]+")
 COPY = re.compile(rf"[0-9]{{12}}/[a-z0-9-]+/[^/]+/{SNAPSHOTS}[^/]+")
 """The key of a copy in ``SnapshotCopyBucket``."""
 MARKERS = {"Members", AUTOMATIC, *(f"Replace{number}" for number in MEMBERS)}
@@ -83,14 +83,14 @@ def refuse_folder(address: str, stack: str) -> None:
 
 def newest(bucket: str, prefix: str, keys: Iterable[str]) -> str:
     """The key of the newest snapshot. PURE. Raises Failed without one, or with several clusters."""
-    found = [match for key in keys if (match := SNAPSHOT.fullmatch(key))]
-    folders = sorted({match["folder"] for match in found})
+    names = {key: name for key in keys if IN_FOLDER.fullmatch(key) and (name := snapshot_names.parse(key))}
+    folders = sorted({key.rpartition(SNAPSHOTS)[0] for key in names})
     if not folders:
         raise Failed(f"{bucket}{prefix} has no snapshot of a cluster: name another bucket or folder")
     if len(folders) > 1:
         named = ", ".join(f"{bucket}{folder}" for folder in folders)
         raise Failed(f"{bucket}{prefix} has snapshots of several clusters, so name one of them: {named}")
-    return max(found, key=lambda match: match["time"])[0]
+    return max(names, key=lambda key: names[key].time)
 
 
 def kept(before: Mapping[str, Any], account: Account) -> dict[str, str]:

@@ -60,7 +60,7 @@ def _deleted(inventory: Inventory) -> str:
 def rehearse(account: Account, stack: Stack) -> str:
     """Take an ordinary snapshot, which goes the same way as the last one. Returns why that failed, or an empty text."""
     try:
-        invoke(account, f"{stack.name}-etcd-upkeep", {"action": "snapshot"})
+        invoke(account, stack, "upkeep", {"action": "snapshot"})
     except Failed as problem:
         return f"{problem}. Run etcd-resize status"
     return ""

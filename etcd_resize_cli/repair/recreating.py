@@ -14,6 +14,7 @@ from typing import Any
 
 from rich.console import Console
 
+from etcd_resize.aws import as_parameters
 from etcd_resize.model.records import stack_name
 from etcd_resize_cli.cloud import uploading
 from etcd_resize_cli.cloud.account import Account
@@ -142,11 +143,8 @@ class _Updater:
 
     def put_back(self, requested: Mapping[str, str]) -> None:
         """Return to the whole template, unless the update of the parent stack has done that."""
-        if (
-            note := parts.processed_template(self._account, self._stack.id)
-            .get("Metadata", {})
-            .get(UNFINISHED)
-        ):
+        template = parts.processed_template(self._account, self._stack.id)
+        if note := template.get("Metadata", {}).get(UNFINISHED):
             self._say("CloudFormation creates it again.")
             self._update(note["Template"], requested)
 
@@ -156,12 +154,7 @@ class _Updater:
             StackName=self._stack.id,
             TemplateURL=url,
             Capabilities=CAPABILITIES,
-            Parameters=[
-                {"ParameterKey": name, "ParameterValue": requested[name]}
-                if name in requested
-                else {"ParameterKey": name, "UsePreviousValue": True}
-                for name in self._stack.parameters
-            ],
+            Parameters=as_parameters(requested, self._stack.parameters),
             **self._options,
         )
         if watcher.until_rest() != "UPDATE_COMPLETE":

@@ -51,9 +51,7 @@ def repairs(account: Account, stack: Stack, situation: Situation) -> Iterator[Re
             partial(_delete_left_over, account, stack, ids),
         )
     if findings.concerned(situation.report, "revocation"):
-        yield Repair(
-            "send the revocation list again", lambda: invoke(account, f"{stack.name}-etcd-resize", RENEW)
-        )
+        yield Repair("send the revocation list again", lambda: invoke(account, stack, "resize", RENEW))
     if situation.report.get("has_quorum"):
         yield from _repairs_of_etcd(account, stack, situation)
 
@@ -73,10 +71,10 @@ def _repairs_of_etcd(account: Account, stack: Stack, situation: Situation) -> It
     if findings.concerned(situation.report, "no-space") and findings.has_free_space(situation.report):
         yield Repair(
             "defragment the databases one after the other, and turn off the alarm NOSPACE",
-            lambda: invoke(account, f"{stack.name}-etcd-upkeep", {"action": "defragment"}),
+            lambda: invoke(account, stack, "upkeep", {"action": "defragment"}),
         )
     if findings.concerned(situation.report, "certificate"):
-        yield Repair("renew the certificates", lambda: invoke(account, f"{stack.name}-etcd-resize", RENEW))
+        yield Repair("renew the certificates", lambda: invoke(account, stack, "resize", RENEW))
 
 
 def retries(account: Account, stack: Stack) -> Iterator[Repair]:
@@ -85,7 +83,7 @@ def retries(account: Account, stack: Stack) -> Iterator[Repair]:
         return
 
     def retry() -> None:
-        invoke(account, f"{stack.name}-etcd-resize", RENEW)
+        invoke(account, stack, "resize", RENEW)
         with suppress(ClientError):  # without the right to do that, it ends within minutes
             account.client("cloudwatch").set_alarm_state(AlarmName=alarm, StateValue="OK", StateReason=REPAIR)
 

@@ -11,7 +11,6 @@ import json
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass
-from datetime import UTC, datetime
 from functools import cached_property, partial
 from typing import Any
 
@@ -20,6 +19,7 @@ from etcd_resize.aws.apis import KEY_OF_SECRET, password_in, resources_of
 from etcd_resize.aws.bucket import record_key
 from etcd_resize.cloudformation.request import settings_of
 from etcd_resize.instance import user_document
+from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import Credentials, DesiredMember, User
 from etcd_resize.model.records import RENEW, KeptSettings, State, plain, restored
 from etcd_resize.model.specs import InstanceStatus
@@ -28,10 +28,10 @@ from etcd_resize.services import Gateway, Members
 from etcd_resize_cli.access import bundles, connecting
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK
-from etcd_resize_cli.cloud.stacks import STUCK, Stack, invoke
+from etcd_resize_cli.cloud.stacks import STUCK, Stack, invoke, named
 from etcd_resize_cli.problem import Failed
-from etcd_resize_cli.repair import rebuilding
-from etcd_resize_cli.repair.histories import History, histories, wrong_authorities
+from etcd_resize_cli.repair import parts, rebuilding
+from etcd_resize_cli.repair.histories import History, Version, histories, wrong_authorities
 from etcd_resize_cli.templates import Template
 
 AUTHORITY, FUNCTION = "pki/authority", "pki/function"
@@ -66,8 +66,7 @@ def examine(account: Account, stack: Stack) -> Findings:
 
 def members_of(account: Account, stack: Stack) -> Members:
     """The members of a stack, through its function inside the VPC."""
-    function = f"{stack.name}-etcd-inside"
-    return Members(lambda event, _: invoke(account, function, plain(event)), time)
+    return Members(lambda event, _: invoke(account, stack, "inside", plain(event)), time)
 
 
 class StoredState:
@@ -99,7 +98,8 @@ class StoredState:
         if not self.lost or self._restorable(self._key(FUNCTION)):
             yield from self._rebuilt()
         if self._is_tls and not self.lost and not self._is_accepted():
-            yield Repair("renew the certificates of the functions and of the clients", self._renew)
+            renew = partial(invoke, self._account, self._stack, "resize", RENEW)
+            yield Repair("renew the certificates of the functions and of the clients", renew)
 
     def _rebuilt(self) -> Iterator[Repair]:
         """The objects of which there is no right version."""
@@ -148,12 +148,18 @@ class StoredState:
         return self._histories[key].versions[0].id
 
     def _read(self, key: str, version: str = "") -> bytes:
-        version_argument = {"VersionId": version or self._newest(key)}
-        return bytes(self._s3.get_object(Bucket=self._bucket, Key=key, **version_argument)["Body"].read())
+        answer = self._s3.get_object(Bucket=self._bucket, Key=key, VersionId=version or self._newest(key))
+        return bytes(answer["Body"].read())
+
+    def _versions(self, key: str) -> Iterator[tuple[Version, Any]]:
+        """What a JSON object has had, the newest first."""
+        for version in self._histories.get(key, History(key)).versions:
+            yield version, json.loads(self._read(key, version.id))
 
     def _write(self, key: str, text: Mapping[str, Any]) -> None:
         body = json.dumps(text, indent=1, sort_keys=True).encode()
         self._s3.put_object(Bucket=self._bucket, Key=key, Body=body, ContentType="application/json")
+        self.__dict__.pop("_histories", None)  # they lack this version
 
     def _undelete(self, deleted: Iterable[History]) -> None:
         self._delete((version.key, marker) for version in deleted for marker in version.markers)
@@ -181,15 +187,13 @@ class StoredState:
         key = self._key(AUTHORITY)
         if not self._is_tls or not self._restorable(key) or len(self._histories[key].versions) == 1:
             return []
-        signed = [
-            (function_name.at, _certificates(settings_of_function["authority"]))
-            for function_name, settings_of_function in self._functions()
-        ]
+        functions = self._versions(self._key(FUNCTION))
+        signed = [(version.at, _certificates(stored["authority"])) for version, stored in functions]
         return [version.id for version in wrong_authorities(self._histories[key], signed, self._trusted)]
 
     def _is_accepted(self) -> bool:
         """Whether the members accept the certificate of the functions. If no member answers, that is not known."""
-        shown = next((environment["authority"] for _, environment in self._functions()), "")
+        shown = next((stored["authority"] for _, stored in self._versions(self._key(FUNCTION))), "")
         return bool(shown) and (not self._trusted or bool(_certificates(shown) & self._trusted))
 
     @cached_property
@@ -200,12 +204,6 @@ class StoredState:
             for status in self._statuses.values()
             for certificate in _certificates(status.authorities)
         }
-
-    def _functions(self) -> Iterator[tuple[Any, Mapping[str, str]]]:
-        """The certificates that the functions have had, the newest first."""
-        history = self._histories.get(self._key(FUNCTION))
-        for version in history.versions if history else ():
-            yield version, json.loads(self._read(history.key, version.id))  # type: ignore[union-attr]
 
     @property
     def lost(self) -> str:
@@ -221,9 +219,6 @@ class StoredState:
             " there"
         )
 
-    def _renew(self) -> None:
-        invoke(self._account, f"{self._stack.name}-etcd-resize", RENEW)
-
     # --- the cluster ---
 
     @cached_property
@@ -235,13 +230,10 @@ class StoredState:
             for resource in resources_of(client, self._stack.id)
             if resource["LogicalResourceId"].startswith("Member") and resource["ResourceType"] == STACK
         }
-        members = []
-        for name in sorted(nested):
-            outputs = client.describe_stacks(StackName=nested[name])["Stacks"][0].get("Outputs", [])
-            text = next((output["OutputValue"] for output in outputs if output["OutputKey"] == "Listed"), "")
-            if listed := DesiredMember.parse(text):
-                members.append(listed.of(self._stack.cluster, tls=self._stack.parameters.get("Tls") != "off"))
-        return tuple(members)
+        texts = (named(self._account, nested[name]).outputs.get("Listed", "") for name in sorted(nested))
+        members = filter(None, map(DesiredMember.parse, texts))
+        tls = self._stack.parameters.get("Tls") != "off"
+        return tuple(listed.of(self._stack.cluster, tls=tls) for listed in members)
 
     @cached_property
     def _members(self) -> Members:
@@ -264,7 +256,7 @@ class StoredState:
 
     def _credentials(self) -> Credentials:
         """A certificate that the members accept: that of the functions, or else that of the clients."""
-        for _, shown in self._functions():
+        for _, shown in self._versions(self._key(FUNCTION)):
             return Credentials(shown["authority"], shown["certificate"], shown["key"])
         files = [self._key(f"client/{name}") for name in bundles.FILES.values()]
         if all(map(self._restorable, files)):
@@ -278,7 +270,7 @@ class StoredState:
 
     def _take_snapshot(self) -> None:
         gateway = self.gateway()
-        begin = f"last-{datetime.now(UTC):%Y%m%dT%H%M%SZ}"
+        begin = snapshot_names.beginning(time.time(), last=True)
         print(gateway.copy(self._stack.cluster, begin, snapshot_source(gateway.view()), comparable=False))
 
     def _password(self, secret: str) -> str:
@@ -294,9 +286,8 @@ class StoredState:
 
         A release before 0.5 wrote an empty one when it deleted the stack of a cluster whose state was missing.
         """
-        history = self._histories.get(f"{self._prefix}/state.json")
-        for version in history.versions if history else ():
-            state = restored(State, json.loads(self._read(history.key, version.id)))  # type: ignore[union-attr]
+        for version, stored in self._versions(f"{self._prefix}/state.json"):
+            state = restored(State, stored)
             if state.members and state.stack_id == self._stack.id:
                 return version.id
         return ""
@@ -311,8 +302,7 @@ class StoredState:
     @cached_property
     def _properties(self) -> dict[str, Any]:
         """The properties of the settings, from the template and the parameters of the stack."""
-        client = self._account.client("cloudformation")
-        (stack,) = client.describe_stacks(StackName=self._stack.id)["Stacks"]
+        (stack,) = self._account.client("cloudformation").describe_stacks(StackName=self._stack.id)["Stacks"]
         _, partition, _, region, account, *_ = self._stack.id.split(":")
         values = {
             parameter["ParameterKey"]: parameter.get("ResolvedValue")
@@ -322,8 +312,7 @@ class StoredState:
         values |= {"AWS::StackName": self._stack.name, "AWS::StackId": self._stack.id, "AWS::Region": region}
         values |= {"AWS::Partition": partition, "AWS::AccountId": account}
         values["Provider.Arn"] = self._stack.output("Provider")
-        body = client.get_template(StackName=self._stack.id, TemplateStage="Processed")["TemplateBody"]
-        return Template(body, values).settings()
+        return Template(parts.processed_template(self._account, self._stack.id), values).settings()
 
     def _resolved(self, value: str) -> str:
         """The value of a parameter: what is in the SSM parameter that it names, or the value itself."""
@@ -343,7 +332,6 @@ class StoredState:
             documents=self._documents(properties["BaseUserData"]),
         )
         self._write(f"{self._prefix}/settings.json", asdict(stored))
-        self._look_again()
 
     def _documents(self, address: str) -> tuple[tuple[str, str], ...]:
         """The user's own UserData, if the stack reads it from a bucket."""
@@ -358,7 +346,6 @@ class StoredState:
         settings = settings_of(dict(stored.properties), stored.documents)
         record = rebuilding.record(listed.name, self._instance(listed.instance), settings, stored.version)
         self._write(record_key(listed.identity), {**asdict(record), "answer": dict(record.answer)})
-        self._look_again()
 
     def _instance(self, instance: str) -> rebuilding.Instance:
         ec2 = self._account.client("ec2")
@@ -404,15 +391,11 @@ class StoredState:
         state = rebuilding.state(self._stack.id, listed, made_with, protected, serials, view)
         self._write(f"{self._prefix}/state.json", asdict(state))
 
-    def _look_again(self) -> None:
-        """Forget the versions that were listed before something was written."""
-        self.__dict__.pop("_histories", None)
-
 
 def _certificates(text: str) -> set[str]:
     """The certificates in a text, each in one line."""
-    parts = text.split("-----BEGIN CERTIFICATE-----")[1:]
-    return {"".join(part.partition("-----END")[0].split()) for part in parts}
+    blocks = text.split("-----BEGIN CERTIFICATE-----")[1:]
+    return {"".join(block.partition("-----END")[0].split()) for block in blocks}
 
 
 def _counted(deleted: Iterable[History], cluster: str) -> str:

@@ -136,7 +136,7 @@ class Recovery:
         event = {RECOVER: {"stack": self._stack.prefix, "run": self._run, "leases": self._leases, **asked}}
         watcher = Watcher(self._account, self._stack, self._console)
         while True:
-            answer = watcher.during(lambda: invoke(self._account, f"{self._stack.name}-etcd-resize", event))
+            answer = watcher.during(lambda: invoke(self._account, self._stack, "resize", event))
             if "Refused" in answer:
                 raise Failed(answer["Refused"])
             if "Unfinished" not in answer:

@@ -23,6 +23,7 @@ from etcd_resize.errors import BUG, REPAIR, LockedOut, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance import agent
 from etcd_resize.instance.agent import Agent
+from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import (
     ClusterView,
     Credentials,
@@ -54,7 +55,7 @@ def copy(
     what is in it, for which the member reads its whole database.
     """
     revision = etcd.revision(source)
-    name = f"{begin}-r{revision}-{source.name}"
+    name = snapshot_names.complete(begin, revision, source.name)
     chunks, contents = etcd.snapshot(source), None
     if comparable:
         chunks = chain([next(chunks)], chunks)  # a later compaction does not change it
@@ -203,22 +204,20 @@ class Inside:
             view = self._view(etcd)
         self._looked = 0.0
         self._check_time(event)
-        restored_arguments: dict[str, Any] = {
+        parsed: dict[str, Any] = {
             name: restored(Member, argument) if name in _MEMBERS else argument
             for name, argument in arguments.items()
         }
         if action in {"promote", "remove"}:
-            _check_quorum(view, action, restored_arguments["member"])
-        if (drain := restored_arguments.pop("drain", None)) and may_drain(view, restored_arguments["member"]):
+            _check_quorum(view, action, parsed["member"])
+        if (drain := parsed.pop("drain", None)) and may_drain(view, parsed["member"]):
             change = self._drain if action == "drain" else self._drain_and_remove
-            return change(etcd, event, restored_arguments["member"], restored(Identity, drain))
+            return change(etcd, event, parsed["member"], restored(Identity, drain))
         if action == "drain":
-            raise Retryable(
-                f"{restored_arguments['member'].label} cannot restart now: it leads, or one is down"
-            )
+            raise Retryable(f"{parsed['member'].label} cannot restart now: it leads, or one is down")
         if action == "copy":
-            return copy(etcd, self.store, **restored_arguments)
-        return _CHANGES[action](etcd)(**restored_arguments)
+            return copy(etcd, self.store, **parsed)
+        return _CHANGES[action](etcd)(**parsed)
 
     def _drain(self, etcd: EtcdClient, event: Event, member: Member, identity: Identity) -> None:
         """Let the instance of a member shut its etcd down, and wait until that takes no new requests."""

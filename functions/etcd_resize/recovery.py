@@ -17,7 +17,6 @@ import logging
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
 from typing import Any
 
 from etcd_resize.cloudformation.request import CLUSTER, ClusterProperties, Request
@@ -25,6 +24,7 @@ from etcd_resize.cloudformation.response import attributes
 from etcd_resize.cluster import ClusterEvent
 from etcd_resize.errors import EtcdResizeError, GaveUp, LockedOut, Refused, Retryable, Unfinished
 from etcd_resize.instance.agent import BUMP
+from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import ClusterView, DesiredMember, client_url, host_of
 from etcd_resize.model.outlook import AUTO, KEEP, Outlook, Source, Survey
 from etcd_resize.model.plan import Rest
@@ -255,7 +255,7 @@ class _Recovery:
         if self._asked.lossless:
             raise Refused("the cluster has just lost its quorum", "run etcd-resize repair again")
         if view and works and remains.older:
-            take(self._stack, self._gateway(), snapshot_source(view), "last-")
+            take(self._stack, self._gateway(), snapshot_source(view), last=True)
         elif works:
             running = (managed for managed in remains.answering if not remains.status(managed).resting)
             last = replace(last, paused=tuple({*last.paused, *(managed.instance for managed in running)}))
@@ -293,8 +293,8 @@ class _Recovery:
         newest = max(statuses, key=lambda name: (statuses[name].revision, name == leader), default="")
         if not newest or newest in remains.older:
             raise Refused("no instance can upload the newest data", "see docs/lost-quorum.md")
-        moment = datetime.fromtimestamp(self._services.clock.time(), UTC)
-        name = f"last-{moment:%Y%m%dT%H%M%SZ}-r{statuses[newest].revision}-{newest}"
+        begin = snapshot_names.beginning(self._services.clock.time(), last=True)
+        name = snapshot_names.complete(begin, statuses[newest].revision, newest)
         chunks = self._services.restore_folder.joined(self._data.uploaded(members[newest]))
         uri = self._services.snapshots.store(self._stack.cluster, name, chunks, statuses[newest].version)
         logger.info("snapshot from %s: %s", newest, uri)

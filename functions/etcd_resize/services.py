@@ -203,7 +203,7 @@ class Gateway:
         """
         known = dict.fromkeys((*self._endpoints, *self._listed))
         self._endpoints = tuple(url for url in known if url not in member.client_urls) or self._endpoints
-        draining: dict[str, Any] = {"drain": drain} if drain else {}  # release 0.6 knows no such argument
+        draining: dict[str, Any] = {"drain": drain} if drain else {}  # release 0.5 knows no such argument
         self._change("remove", member=member, **draining)
 
     def drain(self, member: Member, identity: Identity) -> None:

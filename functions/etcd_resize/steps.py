@@ -10,15 +10,16 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
 from itertools import takewhile
 from typing import Any, TypeAlias, TypeVar
 
 from etcd_resize.cloudformation.request import Request
 from etcd_resize.errors import GaveUp, OutOfTime, Overtaken, Refused, Retryable, Unanswered, Unfinished
 from etcd_resize.instance.agent import OWN_DATA, to_join, to_rest, to_start
+from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import Identity, Member
 from etcd_resize.model.plan import (
+    LOGGED,
     STATUS,
     AddLearner,
     Clock,
@@ -161,7 +162,7 @@ class Loop:
     def _print(self, plan: Plan) -> None:
         if str(plan) != self._printed:
             self._printed = str(plan)
-            logger.info("plan: %s", plan)
+            logger.info("%s%s", LOGGED, plan)
 
 
 def _first(steps: tuple[Step, ...]) -> tuple[Step, ...]:
@@ -214,17 +215,16 @@ LOOK_SECONDS = 5.0
 """Between two looks whether a copy has arrived whose answer was lost."""
 
 
-def take(stack: Stack, gateway: Gateway, source: Member, mark: str = "", *, comparable: bool = False) -> str:
+def take(
+    stack: Stack, gateway: Gateway, source: Member, *, last: bool = False, comparable: bool = False
+) -> str:
     """Copy the data of ``source`` into the bucket; the URI of the snapshot.
 
-    Its name has the time, a revision that it contains, and the member. The bucket deletes old snapshots whose names
-    begin with the time, so a ``mark`` in front keeps one for ever. ``comparable``: also write down what is in it, for
-    which the member reads its whole database.
+    ``last``: keep it for ever. ``comparable``: see ``inside.copy``.
     """
     clock = stack.services.clock
     until = clock.monotonic() + COPY_SECONDS
-    moment = datetime.fromtimestamp(clock.time(), UTC)
-    begin = f"{mark}{moment:%Y%m%dT%H%M%SZ}"
+    begin = snapshot_names.beginning(clock.time(), last=last)
     try:
         where = gateway.copy(stack.cluster, begin, source, comparable=comparable)
     except Unanswered:
@@ -439,8 +439,7 @@ class Actions:
             logger.info("%s", reason)
 
     def _snapshot(self, gateway: Gateway, step: Snapshot) -> None:
-        mark = "last-" if step.last else ""
-        self.stored = take(self.stack, gateway, step.source, mark)
+        self.stored = take(self.stack, gateway, step.source, last=step.last)
 
     def _protect(self, instance: str, *, protected: bool) -> None:
         change = (

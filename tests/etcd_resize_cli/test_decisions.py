@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize_cli.access import connecting
-from etcd_resize_cli.cloud import events, stacks
+from etcd_resize_cli.cloud import stacks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.deployment import documents, parameters, versions
 from etcd_resize_cli.diagnosis import summary
@@ -241,20 +241,6 @@ def test_voters_that_are_not_healthy_are_named_before_others_join() -> None:
     learner = HEALTHY | {"name": "etcd-3", "healthy": False, "learner": True}
     assert summary.unhealthy_voters(report_of("degraded", HEALTHY, down, learner)) == ["etcd-2"]
     assert summary.unhealthy_voters({"text": ["no report"]}) == []
-
-
-def test_a_line_of_the_functions_log_says_what_it_does_next() -> None:
-    plan = "[INFO]\t2026-12-20T15:55:03Z\tid\tplan: 3 → 5 members (etcd-1, etcd-2): {}; done"
-    assert events.step(plan.format("promote etcd-4 (b6acac34ea9356d2)")) == ("promote etcd-4", False)
-    assert events.step(plan.format("wait: etcd-4 is still installing etcd")) == (
-        "etcd-4 is still installing etcd",
-        True,
-    )
-    same_name = "move the leadership from etcd-3 (b6acac34ea9356d2) to etcd-3 (8e4a9d1c2c6f1b7d)"
-    assert events.step(plan.format(same_name))[0].endswith("from the old etcd-3 to the new one")
-    twice = "wait: without etcd-3 (b6acac34ea9356d2), start etcd-3 (b6acac34ea9356d2)"
-    assert events.step(plan.format(twice))[0] == "without etcd-3, start etcd-3"
-    assert events.step("[INFO] CloudFormation was told: SUCCESS") == ("", False)
 
 
 @pytest.mark.parametrize(("after", "warned"), [(2, True), (3, False), (4, True), (5, False)])

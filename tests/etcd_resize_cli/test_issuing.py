@@ -21,7 +21,7 @@ def events(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
     """The changes that the functions are asked for, each with its serial."""
     asked: list[tuple[str, str]] = []
 
-    def invoke(_: object, __: str, event: dict[str, Any]) -> dict[str, Any]:
+    def invoke(_account: object, _stack: object, _name: str, event: dict[str, Any]) -> dict[str, Any]:
         event = event.get("client", event)
         if not event.get("check"):
             asked.append((event["action"], event.get("serial", "")))

@@ -173,10 +173,7 @@ def test_delete_names_the_newest_snapshot(
     options: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Without the stack, no command finds it."""
-    snapshots = [
-        "2026-12-21 10:00:00  1.0 MiB  s3://b/old.db",
-        "2026-12-22 10:00:00  1.0 MiB  s3://b/last.db",
-    ]
+    snapshots = dict.fromkeys(("s3://b/old.db", "s3://b/my last.db"), "2026-12-22 10:00:00  1.0 MiB")
     given = {"ClusterSize": "5", "VolumeSize": "20", "Members": "green", "SnapshotRate": "rate(2 hours)"}
     stack = Stack("orders", "arn", "CREATE_COMPLETE", given, {})
     monkeypatch.setattr(commands, "existing", lambda *_: stack)
@@ -189,7 +186,7 @@ def test_delete_names_the_newest_snapshot(
     arguments = parser().parse_args(["delete", "--yes", *options])
     assert commands.delete(cast("Account", account), "orders", arguments) == 0
     command = shlex.split(capsys.readouterr().out.splitlines()[-1])
-    assert command[:-2] == ["etcd-resize", *options, "restore", "s3://b/last.db"]
+    assert command[:-2] == ["etcd-resize", *options, "restore", "s3://b/my last.db"]
     assert {*command[-2:]} == {"ClusterSize=5", "SnapshotRate=rate(2 hours)"}
 
 

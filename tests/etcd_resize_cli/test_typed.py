@@ -63,7 +63,10 @@ def test_the_command_in_an_error_message_needs_the_same_stack(
 
 def test_a_refusal_of_a_function_reads_as_one_and_not_as_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
     account = Account("eu-west-1", "")
-    for kind, begin in (("Refused", "there is no user x"), ("KeyError", "etcd-upkeep failed: there is no")):
+    for kind, begin in (
+        ("Refused", "there is no user x"),
+        ("KeyError", "etcd-etcd-upkeep failed: there is no"),
+    ):
         payload = json.dumps({"errorType": kind, "errorMessage": "there is no user x"})
         answer = {"FunctionError": "Unhandled", "Payload": io.StringIO(payload)}
         function = SimpleNamespace(
@@ -72,7 +75,7 @@ def test_a_refusal_of_a_function_reads_as_one_and_not_as_a_crash(monkeypatch: py
         )
         monkeypatch.setattr(account, "client", lambda _, function=function: function)
         with pytest.raises(Failed, match=f"^{begin}"):
-            invoke(account, "etcd-upkeep", {})
+            invoke(account, Stack("etcd", "", "", {}, {}), "upkeep", {})
 
 
 def test_the_command_alone_lists_what_can_follow(capsys: pytest.CaptureFixture[str]) -> None:

@@ -49,7 +49,7 @@ def events(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
     """What the function is asked for."""
     asked: list[dict[str, str]] = []
 
-    def invoke(_: object, __: str, event: dict[str, str]) -> dict[str, str]:
+    def invoke(_account: object, _stack: object, _name: str, event: dict[str, str]) -> dict[str, str]:
         asked.append(event)
         if event.get("user") == "taken":
             raise Failed("the user taken exists")

@@ -109,7 +109,7 @@ def test_lower_revision_is_reported_before_last_good_snapshot_expires(
     world = FakeStack()
     world.grown(1)
     before, good, empty = (
-        f"etcd/snapshots/2026122{day}T0900Z-r{n}-etcd-1.db" for day, n in ((0, 7), (1, 900), (2, 4))
+        f"etcd/snapshots/2026122{day}T090000Z-r{n}-etcd-1.db" for day, n in ((0, 7), (1, 900), (2, 4))
     )
     world.bucket.snapshots += [before, good]
     world.bucket.stored["etcd"] = Stored(good, 1, "3.6.17", WRITTEN)
@@ -122,7 +122,8 @@ def test_lower_revision_is_reported_before_last_good_snapshot_expires(
 
 
 def test_a_snapshot_of_a_cluster_that_was_deleted_is_not_compared() -> None:
-    old, last, new = (f"etcd/snapshots/{name}-etcd-r5-1.db" for name in ("20Z-r90", "last-21Z-r91", "22Z-r3"))
+    names = ("20261220T000000Z-r90", "last-20261221T000000Z-r91", "20261222T000000Z-r3")
+    old, last, new = (f"etcd/snapshots/{name}-etcd-r5-1.db" for name in names)
     assert housekeeping.fuller([old, last, new]) == ""
     assert housekeeping.fuller([old, new]) == old
     assert housekeeping.fuller([old, last]) == housekeeping.fuller([]) == ""

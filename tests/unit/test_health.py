@@ -475,7 +475,7 @@ def test_status_command_changes_nothing(
     stack = Stack("etcd", "", "UPDATE_COMPLETE", {}, {"ClientEndpoints": ""})
     monkeypatch.setattr(stacks, "named", lambda *_: stack)
     monkeypatch.setattr(stacks, "check", lambda *_: None)
-    monkeypatch.setattr(stacks, "invoke", lambda _, __, event: health.handler(event, context))
+    monkeypatch.setattr(stacks, "invoke", lambda *call: health.handler(call[-1], context))
     monkeypatch.setattr(parts, "inventory", lambda *_: parts.Inventory())
     for name in ("instances", "alarms", "idle_schedules"):
         monkeypatch.setattr(members, name, lambda *_, **__: [])

@@ -59,6 +59,14 @@ def test_newer_snapshot_wins_over_a_stale_member() -> None:
     assert name(newer) in began(world)
 
 
+def test_a_file_whose_name_has_no_real_date_does_not_stop_a_repair() -> None:
+    world = stack_of(3, gone=(1, 2))
+    newer = taken(world, 105)
+    world.bucket.snapshots.append("s3://bucket/etcd/snapshots/20261345T000000Z-r999-mine.db")
+    recovered(world, least=105)
+    assert name(newer) in began(world)
+
+
 def test_member_wins_at_the_same_revision_and_its_health_report_says_until_when_it_has_all() -> None:
     world = stack_of(3, gone=(1, 2))
     assert "Writes of any age may be lost." in said(world)

@@ -57,7 +57,7 @@ def test_the_newest_snapshot_is_compared_with_one_that_is_a_day_older(
     names: list[str], compared: list[int]
 ) -> None:
     uris = [f"{FOLDER}/{name}" for name in names]
-    assert to_compare(uris) == [uris[place] for place in compared]
+    assert [uri for _, uri in to_compare(uris)] == [uris[place] for place in compared]
 
 
 def test_prefixes_that_are_not_utf_8_stay_apart() -> None:

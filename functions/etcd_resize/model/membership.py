@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
@@ -210,6 +211,15 @@ class Member:
     def label(self) -> str:
         """Its name in an error message: by peer URL as long as it has no name."""
         return f"{self.name or self.peer_urls[0]} ({hex_id(self.id)})"
+
+
+_IDS = re.compile(r" \([0-9a-f]{12,16}\)")
+_SAME_NAME = re.compile(r"(\S+) (\([0-9a-f]{12,16}\))(.* )\1 (?!\2)\([0-9a-f]{12,16}\)")
+
+
+def without_ids(text: str) -> str:
+    """The text with only the names of its ``Member.label``s. During a replacement, two members have the same name."""
+    return _IDS.sub("", _SAME_NAME.sub(r"the old \1\3the new one", text))
 
 
 @dataclass(frozen=True)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from typing import ClassVar, Protocol
 
-from etcd_resize.model.membership import DesiredMember, Identity, Member
+from etcd_resize.model.membership import DesiredMember, Identity, Member, without_ids
 
 
 class Clock(Protocol):
@@ -246,4 +247,16 @@ class Plan:
     steps: tuple[Step, ...] = ()
 
     def __str__(self) -> str:
-        return f"{self.goal}: " + ("; ".join(map(str, self.steps)) or "done")
+        return f"{self.goal}: " + ("; ".join(map(str, self.steps)) or _DONE)
+
+
+LOGGED, _DONE = "plan: ", "done"
+"""The function logs its plan before each step. The commands of earlier releases read these lines, too."""
+_FIRST_STEP = re.compile(rf"{LOGGED}[^:]+: ([^;]+)")
+
+
+def first_step(line: str) -> tuple[str, bool]:
+    """What the function does next, by a line of its log, and whether it only waits; empty if there is no step."""
+    match, waits = _FIRST_STEP.search(line), Wait.text.format(reason="")
+    text = match[1].strip() if match and match[1].strip() != _DONE else ""
+    return without_ids(text.removeprefix(waits)), text.startswith(waits)

@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from etcd_resize.errors import Refused
+from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, quorum
 from etcd_resize.model.outlook import Source
 from etcd_resize.model.plan import Plan, Refuse, Rest, Step, Wait
 from etcd_resize.model.records import ManagedMember, Recovery
 from etcd_resize.model.specs import READY, SILENT, InstanceStatus
 from etcd_resize.planning.rules import HEALTH_PATIENCE
-from etcd_resize.planning.users import taken
 
 OFF = frozenset({"stopped", "shutting-down", "terminated"})
 """EC2's states of an instance whose etcd does not run."""
@@ -117,8 +116,8 @@ def newest_first(remains: Remains) -> tuple[DesiredMember, ...]:
 
 def time_of(uri: str) -> float:
     """When a snapshot was taken, by its name, in seconds since the epoch; 0 if it has another name."""
-    moment = taken(uri)
-    return moment.timestamp() if moment else 0.0
+    name = snapshot_names.parse(uri)
+    return name.time.timestamp() if name else 0.0
 
 
 def dated(last: Recovery, uris: Iterable[str], now: float) -> Recovery:
@@ -128,11 +127,8 @@ def dated(last: Recovery, uris: Iterable[str], now: float) -> Recovery:
     """
     if last.since or not last.number:
         return last
-    later = [
-        time_of(uri) - 1
-        for uri in uris
-        if time_of(uri) and int(re.findall(r"Z-r([0-9]+)-", uri)[-1]) >= last.revision
-    ]
+    names = filter(None, map(snapshot_names.parse, uris))
+    later = [name.time.timestamp() - 1 for name in names if name.revision >= last.revision]
     origin = last.restoration.uri if last.restoration else ""
     return replace(last, since=min([last.seen or now, *later]), origin=origin)
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from etcd_resize.etcd import releases
+from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.model.plan import (
     Certify,
@@ -190,14 +190,13 @@ def difference(written: Contents, contents: Contents) -> str:
 def fuller(snapshots: Iterable[str]) -> str:
     """The one that ends at a higher revision than the last one; empty if there is none, as it should be.
 
-    ``snapshots``: where they are, the oldest first. Their names tell the revision. After one that begins with ``last-``
-    comes another cluster.
+    ``snapshots``: where they are, the oldest first. Their names tell the revision.
     """
     highest, fullest, latest = 0, "", 0
     for snapshot in snapshots:
-        if named := re.search(r"/(last-)?[0-9TZ]+-r([0-9]+)-[^/]*$", snapshot):
-            latest = int(named[2])
-            if named[1]:
+        if name := snapshot_names.parse(snapshot):
+            latest = name.revision
+            if name.is_last:
                 highest, fullest, latest = 0, "", 0
             elif latest >= highest:
                 highest, fullest = latest, snapshot

@@ -6,10 +6,11 @@ import re
 from base64 import b64decode, b64encode
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any, TypeAlias
 
 from etcd_resize.errors import Refused
+from etcd_resize.model import snapshot_names
 
 Call: TypeAlias = tuple[str, Mapping[str, Any]]
 
@@ -208,7 +209,6 @@ def to_admit(name: str, password: str, existing: Collection[Account]) -> list[Ca
 
 
 LEVELS = re.compile(rb"/?(?:[^/]*/){0,2}")
-SNAPSHOT = re.compile(r"/(last-)?([0-9]{8}T[0-9]{6}Z)-r[0-9]+-[^/]*$")
 PERIOD = timedelta(days=1)
 """The growth is that since a snapshot which is so much older, or since the oldest one."""
 
@@ -257,26 +257,18 @@ def rows(now: Mapping[str, Usage], earlier: Mapping[str, Usage]) -> list[tuple[s
     return sorted(table, key=lambda row: row[3], reverse=True)
 
 
-def taken(uri: str) -> datetime | None:
-    """When a snapshot was taken, by its name; None if it has another name."""
-    named = SNAPSHOT.search(uri)
-    return datetime.strptime(named[2], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC) if named else None
-
-
-def to_compare(uris: Iterable[str]) -> list[str]:
-    """The newest snapshot, and the one since which the growth is measured, if there is one.
+def to_compare(uris: Iterable[str]) -> list[tuple[datetime, str]]:
+    """The time and URI of the newest snapshot, and of the one since which the growth is measured, if there is one.
 
     ``uris``: the oldest first. After a cluster's last snapshot comes another cluster.
     """
-    snapshots: list[tuple[datetime, str]] = []
+    snapshots, has_ended = list[tuple[datetime, str]](), False
     for uri in uris:
-        if at := taken(uri):
-            snapshots = [*([] if snapshots and "/last-" in snapshots[-1][1] else snapshots), (at, uri)]
-    if not snapshots:
-        return []
-    newest, uri = snapshots[-1]
-    old = [earlier for at, earlier in snapshots[:-1] if newest - at >= PERIOD]
-    return [uri, *(old[-1:] or [earlier for _, earlier in snapshots[:-1]][:1])]
+        if name := snapshot_names.parse(uri):
+            snapshots, has_ended = [*([] if has_ended else snapshots), (name.time, uri)], name.is_last
+    earlier, newest = snapshots[:-1], snapshots[-1:]
+    old = [(time, uri) for time, uri in earlier if newest[0][0] - time >= PERIOD]
+    return [*newest, *(old[-1:] or earlier[:1])]
 
 
 BY_CERTIFICATE = "etcd-resize"

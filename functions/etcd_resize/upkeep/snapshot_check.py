@@ -32,7 +32,7 @@ from etcd_resize.instance import userdata
 from etcd_resize.instance.on_instance.install_etcd import unpack
 from etcd_resize.model.records import Checked, Contents, Stored
 from etcd_resize.planning.housekeeping import difference, fuller
-from etcd_resize.planning.users import Usage, by_prefix, rows, taken, to_compare
+from etcd_resize.planning.users import Usage, by_prefix, rows, to_compare
 from etcd_resize.services import Answer, Services, budget_of, real_services
 from etcd_resize.stack import Stack
 
@@ -246,9 +246,9 @@ def usage(stack: Stack) -> dict[str, Any]:
     snapshots = to_compare(stack.services.snapshots.all_uris(stack.cluster))
     if not snapshots:
         raise Refused("there is no snapshot yet", "run etcd-resize snapshot")
-    now, *earlier = (_usage(stack.services, uri) for uri in snapshots)
+    now, *earlier = (_usage(stack.services, uri) for _, uri in snapshots)
     return {
-        "Snapshots": [f"{taken(uri):%Y-%m-%d %H:%M} UTC" for uri in snapshots],
+        "Snapshots": [f"{time:%Y-%m-%d %H:%M} UTC" for time, _ in snapshots],
         "Prefixes": rows(now, *earlier or [now])[:MOST_PREFIXES],
     }
 
