@@ -62,7 +62,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named: Mapping[
     hooks.limit_zones(control / "zones")
     hooks.install_function_log(directory / "logs" / "function.log")
     hooks.place_functions(control / "cold")
-    hooks.end_deleted_functions()
+    hooks.retire_functions()
     hooks.accept_session_tokens()
     hooks.keep_log_groups_deleted()
     hooks.copy_between_accounts()

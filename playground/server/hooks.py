@@ -569,21 +569,36 @@ def install_function_log(file: Path) -> None:
     runtime.Worker._drain_stderr_bounded = collect
 
 
-def end_deleted_functions() -> None:
-    """End the idle processes of a function that a stack deletes. ministack would keep one of 90 MB for ever."""
-    runtime, handler = parts.lambda_runtime, parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
-    delete = handler["delete"]
+def retire_functions() -> None:
+    """End the processes of a function that is updated or deleted, each after its invocation, as AWS does.
 
-    def delete_and_end(name: str, properties: Record) -> None:
-        delete(name, properties)
-        idle: list[Any] = []
+    ministack would end a running invocation at an update, and keep the 90 MB of a stack's deleted function for ever.
+    """
+    runtime, handler = parts.lambda_runtime, parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
+    delete, release, running = handler["delete"], parts.lambda_svc.release_worker, set[Any]()
+
+    def retire(name: str, **_: object) -> None:
+        old: list[Any] = []
         with runtime._lock:
             for workers in runtime._workers.values():
-                idle += [worker for worker in workers if worker.func_name == name and not worker.in_use]
-                workers[:] = [worker for worker in workers if worker not in idle]
+                old += [worker for worker in workers if worker.func_name == name]
+                workers[:] = [worker for worker in workers if worker not in old]
+            running.update(worker for worker in old if worker.in_use)
+            idle = [worker for worker in old if not worker.in_use]
         runtime.kill_workers(idle)
 
-    handler["delete"] = delete_and_end
+    def release_or_end(worker: Any) -> None:
+        release(worker)
+        if worker in running:
+            running.remove(worker)
+            worker.kill()
+
+    def delete_and_retire(name: str, properties: Record) -> None:
+        delete(name, properties)
+        retire(name)
+
+    handler["delete"] = delete_and_retire
+    parts.lambda_svc.invalidate_worker, parts.lambda_svc.release_worker = retire, release_or_end
 
 
 def place_functions(cold: Path) -> None:

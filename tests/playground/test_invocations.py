@@ -118,6 +118,27 @@ def test_a_line_can_be_read_while_the_function_runs_and_is_there_once(
     assert any(line.startswith("REPORT ") for line in lines())
 
 
+def test_an_invocation_outlasts_an_update_of_its_function_and_then_its_process_ends(
+    api: Any, function: str, playground: Playground, tmp_path: Path
+) -> None:
+    logs, group = playground.client("logs"), {"logGroupName": f"/aws/lambda/{function}"}
+    logs.create_log_group(**group)
+    marker = tmp_path / "runs"
+    marker.touch()
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(api.invoke, FunctionName=function, Payload=json.dumps({"marker": str(marker)}))
+        try:
+            wait_until(lambda: bool(logs.filter_log_events(**group)["events"]), "it runs")
+            api.update_function_configuration(FunctionName=function, Environment={"Variables": {"NEW": "1"}})
+            assert invoke(api, function)["count"] == 1
+        finally:
+            marker.unlink()
+    answer = json.load(running.result()["Payload"])
+    assert answer.get("count") == 1, answer
+    assert not Path(f"/proc/{answer['process']}").exists()
+    assert invoke(api, function)["count"] == 2
+
+
 def test_a_throttled_invocation_does_not_run(api: Any, function: str, order: Callable[..., None]) -> None:
     order("throttle", f"{function}\nanother\n{function}\n")
     for _ in range(2):
