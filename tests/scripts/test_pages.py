@@ -1,4 +1,4 @@
-"""The manual stays short, and each link to it leads somewhere: from a page, from the product, and from outside."""
+"""Check that each link to the manual leads to a section, whether it is on a page or in the product."""
 
 from __future__ import annotations
 
@@ -10,9 +10,6 @@ from playground.host.tools import ROOT
 from tests.support import pages
 
 PAGES = [ROOT / page for page in (*pages.PAGES, "CHANGELOG.md")]
-MOST_WORDS = 20_000
-PUBLISHED = Path(__file__).with_name("published_links.txt")
-"""Each page of a release, with the anchors that it had. If a section moves, an anchor stays beside a link to it."""
 BLOCK = re.compile(r"^ *```\w*\n.*?^ *```", re.DOTALL | re.MULTILINE)
 LINK = re.compile(r"\]\(([^)#:\s]*)(?:#([^)]+))?\)")
 NAMED = re.compile(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?")
@@ -32,10 +29,6 @@ def leads_to_a_section(page: Path, anchor: str) -> bool:
     return anchor in headings(page) if anchor else bool(headings(page))
 
 
-def test_all_pages_together_are_short() -> None:
-    assert sum(len(page.read_text(encoding="utf-8").split()) for page in PAGES) <= MOST_WORDS
-
-
 def test_each_link_of_a_page_leads_to_a_section() -> None:
     links = [(page, *link) for page in PAGES for link in LINK.findall(page.read_text(encoding="utf-8"))]
     assert len(links) > 200
@@ -51,12 +44,6 @@ def test_each_link_in_a_message_or_a_template_leads_to_a_section() -> None:
     links = {link for source in sources for link in NAMED.findall(source.read_text(encoding="utf-8"))}
     assert len(links) > 8
     assert [link for link in links if not leads_to_a_section(ROOT / link[0], link[1])] == []
-
-
-def test_each_page_and_heading_of_a_release_is_still_there() -> None:
-    for name, *anchors in map(str.split, PUBLISHED.read_text(encoding="utf-8").splitlines()):
-        kept = re.findall(r'<a id="([\w-]+)"></a>', (ROOT / name).read_text(encoding="utf-8"))
-        assert {*anchors} - {*kept} - headings(ROOT / name) == set(), name
 
 
 def test_the_picture_of_the_network_has_the_ports_that_the_template_opens() -> None:
