@@ -82,15 +82,22 @@ def refuse_folder(address: str, stack: str) -> None:
 
 
 def newest(bucket: str, prefix: str, keys: Iterable[str]) -> str:
-    """The key of the newest snapshot. PURE. Raises Failed without one, or with several clusters."""
-    names = {key: name for key in keys if IN_FOLDER.fullmatch(key) and (name := snapshot_names.parse(key))}
-    folders = sorted({key.rpartition(SNAPSHOTS)[0] for key in names})
+    """Return the key of the snapshot with the latest timestamp in its name. The name needs no revision.
+
+    Raises Failed if there is no snapshot, or if there are snapshots of several clusters.
+    """
+    timestamps = {
+        key: timestamp
+        for key in keys
+        if IN_FOLDER.fullmatch(key) and (timestamp := snapshot_names.extract_timestamp(key))
+    }
+    folders = sorted({key.rpartition(SNAPSHOTS)[0] for key in timestamps})
     if not folders:
         raise Failed(f"{bucket}{prefix} has no snapshot of a cluster: name another bucket or folder")
     if len(folders) > 1:
         named = ", ".join(f"{bucket}{folder}" for folder in folders)
         raise Failed(f"{bucket}{prefix} has snapshots of several clusters, so name one of them: {named}")
-    return max(names, key=lambda key: names[key].time)
+    return max(timestamps, key=lambda key: timestamps[key])
 
 
 def kept(before: Mapping[str, Any], account: Account) -> dict[str, str]:

@@ -94,6 +94,18 @@ def test_snapshots_that_an_earlier_release_has_taken_need_no_parameters() -> Non
     assert restored(Cloud(by_hand), "s3://copies/etcd/") == [f"RestoreFrom=s3://copies/{last}"]
 
 
+@pytest.mark.parametrize("beside", [{}, {OLD: ""}])
+@pytest.mark.parametrize(
+    "name", ["20261224T090000Z-x.db", "last-20261224T090000Z-manual", "20261224T240000Z-r7-etcd-1.db"]
+)
+def test_the_newest_snapshot_can_have_any_name_that_release_0_5_accepted(
+    name: str, beside: dict[str, str]
+) -> None:
+    key = f"{FOLDER}snapshots/{name}"
+    cloud = Cloud({**beside, key: "", f"{FOLDER}snapshots/monday.db": ""})
+    assert restored(cloud, "s3://copies/") == [f"RestoreFrom=s3://copies/{key}"]
+
+
 def test_one_file_is_taken_as_it_is() -> None:
     assert restored(Cloud({}), "s3://b/monday", "Tls=off") == ["RestoreFrom=s3://b/monday", "Tls=off"]
 

@@ -11,6 +11,7 @@ import pytest
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.plan import MoveLeader, Plan, Promote, Wait, first_step
 from etcd_resize.model.snapshot_names import SnapshotName
+from etcd_resize.planning.anew import time_of
 from etcd_resize.steps import Loop
 from tests.support.fake_clock import FakeClock
 from tests.support.fake_etcd import FakeCluster, FakeGateway
@@ -33,6 +34,13 @@ def test_a_snapshot_has_the_name_that_all_releases_give_it(member: str, mark: st
 )
 def test_a_file_of_the_user_has_no_such_name(name: str) -> None:
     assert snapshot_names.parse(f"s3://bucket/etcd/snapshots/{name}") is None
+
+
+def test_a_repair_does_not_rely_on_a_name_without_a_revision() -> None:
+    uri = "s3://bucket/etcd/snapshots/20261220T120003Z-manual.db"
+    assert snapshot_names.extract_timestamp(uri) == "20261220T120003Z"
+    assert snapshot_names.parse(uri) is None
+    assert time_of(uri) == 0
 
 
 @pytest.mark.parametrize("wording", [Wait.text, "not yet, since {reason}"])

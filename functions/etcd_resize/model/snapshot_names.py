@@ -11,7 +11,8 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 _LAST, _TIME = "last-", "%Y%m%dT%H%M%SZ"
-_NAME = re.compile(rf"({_LAST})?([0-9]{{8}}T[0-9]{{6}}Z)-r([0-9]+)-")
+_TIMESTAMPED = re.compile(rf"({_LAST})?([0-9]{{8}}T[0-9]{{6}}Z)-")
+_NAME = re.compile(rf"{_TIMESTAMPED.pattern}r([0-9]+)-")
 
 
 class SnapshotName(NamedTuple):
@@ -41,3 +42,13 @@ def parse(uri: str) -> SnapshotName | None:
             time = datetime.strptime(match[2], _TIME).replace(tzinfo=UTC)
             return SnapshotName(bool(match[1]), time, int(match[3]))
     return None
+
+
+def extract_timestamp(uri: str) -> str | None:
+    """Return the timestamp with which a file's name begins, as text that sorts by time, or None if it has none.
+
+    Unlike ``parse``, this accepts a name without a revision, like ``20261220T155503Z-manual.db``. The stack has not
+    written such a file, so only a restore that the user asks for may choose it. A repair must use ``parse``.
+    """
+    match = _TIMESTAMPED.match(uri.rpartition("/")[2])
+    return match[2] if match else None
