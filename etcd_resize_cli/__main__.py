@@ -403,7 +403,8 @@ def _run(arguments: argparse.Namespace, typed: Sequence[str]) -> int:
     except (BotoCoreError, ClientError, EtcdResizeError, KeyboardInterrupt, OSError, Failed) as error:
         note(text := _message(error))
         print(text, file=sys.stderr)
-        if "etcd-resize " in text and "--stack" not in text and (options := own_options(arguments)):
+        options = own_options(arguments)
+        if "etcd-resize " in text and "--stack" not in text and options not in text:
             print(f"Add {options} to this command, too.", file=sys.stderr)
         return 1
     return status

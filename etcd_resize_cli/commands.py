@@ -129,10 +129,13 @@ def _deploy(changer: Changer, words: Sequence[str]) -> None:
     requested = parameters.read(words, declared)
     parameters.check(requested, documents.allowed())
     changer, requested = service_roles.equip(changer, requested)
-    then = "says what would change" if changer.dry_run else "creates or updates the stack"
-    changer.say(f"{changer.name}: the release is uploaded, then CloudFormation {then}.")
-    url = uploading.upload(changer.account, files.release(), changer.say)
-    if stack := changer.deploy(url, requested, declared):
+
+    def upload_release() -> str:
+        then = "says what would change" if changer.dry_run else "creates or updates the stack"
+        changer.say(f"{changer.name}: the release is uploaded, then CloudFormation {then}.")
+        return uploading.upload(changer.account, files.release(), changer.say)
+
+    if stack := changer.deploy(upload_release, requested, declared):
         changer.say(f"Clients find the cluster at {stack.output('ClientEndpoints')}")
         if older := summary.outdated(stack.outputs):
             changer.say(older)
@@ -148,6 +151,7 @@ def _changer(account: Account, name: str, arguments: Namespace) -> Changer:
         arguments.notification_arn,
         arguments.termination_protection,
         arguments.dry_run,
+        arguments,
     )
 
 
@@ -360,7 +364,7 @@ def _restore_stack(account: Account, stack: Stack, lost: str) -> None:
         replaced = members.replacement(account, stack, [] if lost == "all" else lost.split(", "))
     recreating.recreate(account, stack, inventory.missing, console, replaced)
     if replaced and all(part.stack != stack.id for part in inventory.missing):
-        Changer(account, stack.name, console).update(stack, replaced)
+        Changer(account, stack.name, console, enforce_quota=False).update(stack, replaced)
 
 
 def _continue_rollback(account: Account, stack: Stack, skipped: Sequence[str]) -> None:

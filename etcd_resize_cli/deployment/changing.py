@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Mapping, Sequence
+from argparse import Namespace
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -44,19 +45,30 @@ class Changer:
     """``on`` or ``off``; None for as it is."""
     dry_run: bool = False
     """Whether to say only what would change."""
+    arguments: Namespace | None = None
+    """The user's command line, from which a refusal derives one that works."""
+    enforce_quota: bool = True
+    """Whether a shortage of vCPUs refuses the change. A repair only warns of it."""
 
     def say(self, text: str) -> None:
         """Tell the user what happens."""
         self.console.print(text)
 
-    def deploy(self, url: str, requested: Mapping[str, str], declared: Collection[str]) -> Stack | None:
-        """Create the stack from a template, or update it to this template. Raises Failed if that fails.
+    def deploy(
+        self, upload: Callable[[], str], requested: Mapping[str, str], declared: Collection[str]
+    ) -> Stack | None:
+        """Create the stack from a template, or update it to this template. Return None after a dry run.
 
-        ``declared``: the parameters of this template. None after a dry run.
+        ``upload`` uploads the template and returns its URL. It is called only after all checks have passed, so a
+        refused deployment creates nothing. ``declared`` names the template's parameters. Raises Failed on failure.
         """
-        stack = self._ready()
+        stack = self._find_stack()
         if stack and stack.was_created:
-            return self._change(stack, requested, declared, {"TemplateURL": url})
+            self._run_preflight(requested, stack.parameters)
+            return self._change(stack, requested, declared, {"TemplateURL": upload()})
+        self.say(
+            f"{self.name} is a new stack, in the account {self.account.number} and the region {self.account.region}."
+        )
         if failed := stack or failed_creation(self.account, self.name):
             requested = self._continued(failed, requested, declared)
         elif "VpcId" not in requested:
@@ -72,6 +84,10 @@ class Changer:
                 "The members have no public address. If your BaseUserData needs the internet, use subnets with a NAT"
                 " gateway, or set PublicAddresses=on."
             )
+        self._run_preflight(requested, {})
+        url = upload()
+        if stack:
+            self._delete_failed_stack(stack)
         options = failed.options if failed else {}
         return self._change(None, requested, declared, {**options, "TemplateURL": url})
 
@@ -86,12 +102,23 @@ class Changer:
         declared = {
             parameter["ParameterKey"]: parameter["ParameterType"] for parameter in summary["Parameters"]
         }
-        requested_values = parameters.read(words, declared)
-        template = {"UsePreviousTemplate": True}
-        return self._change(stack, {**requested_values, **requested}, declared, template, plan)
+        requested = {**parameters.read(words, declared), **requested}
+        self._run_preflight(requested, stack.parameters)
+        return self._change(stack, requested, declared, {"UsePreviousTemplate": True}, plan)
 
-    def _ready(self) -> Stack | None:
-        """The stack to update, or one whose creation failed, which is deleted now; None if there is no stack."""
+    def _run_preflight(self, requested: Mapping[str, str], before: Mapping[str, str]) -> None:
+        preflight.check(
+            self.account,
+            self.name,
+            requested,
+            before,
+            self.say,
+            arguments=self.arguments,
+            enforce_quota=self.enforce_quota,
+        )
+
+    def _find_stack(self) -> Stack | None:
+        """Return the stack to update, or one whose creation failed, or None if there is no stack."""
         stack = find(self.account, self.name)
         if stack is None or stack.status == IN_REVIEW:
             return None
@@ -103,12 +130,15 @@ class Changer:
                 f"the first deploy of {self.name} failed, so there is nothing to compare: the next one deletes the"
                 " rest, and creates the stack again"
             )
+        return stack
+
+    def _delete_failed_stack(self, stack: Stack) -> None:
+        """Delete a stack whose creation failed, because CloudFormation cannot update it."""
         self.say(f"deleting what is left of {self.name}, whose first deploy failed")
         watcher = Watcher(self.account, stack, self.console)
         self.account.client("cloudformation").delete_stack(StackName=stack.id)
         if watcher.until_rest() != "DELETE_COMPLETE":
             raise Failed(explained(self.account, stack.id))
-        return stack
 
     def _continued(
         self, failed: Stack, requested: Mapping[str, str], declared: Collection[str]
@@ -138,7 +168,6 @@ class Changer:
         template: Mapping[str, Any],
         plan: str = "",
     ) -> Stack | None:
-        preflight.check(self.account, self.name, requested, stack.parameters if stack else {}, self.say)
         client = self.account.client("cloudformation")
         request = {**template, **self._options(stack.options if stack else template)}
         change_set = client.create_change_set(

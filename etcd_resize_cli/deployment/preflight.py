@@ -5,46 +5,63 @@ Each check that the user has no permission for is left out, and so is one that A
 
 from __future__ import annotations
 
-import re
-from collections import Counter
+from argparse import Namespace
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from itertools import takewhile
 from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws import instances_with
 from etcd_resize.aws.ec2 import image_of
 from etcd_resize.errors import Problem
 from etcd_resize.planning.rules import larger_volume
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import find
+from etcd_resize_cli.deployment import quota
 from etcd_resize_cli.deployment.documents import defaults
 from etcd_resize_cli.problem import Failed
 
-QUOTA = "L-1216C47A"
-"""Running On-Demand Standard instances, in vCPUs. A new account can have 5."""
-STANDARD = re.compile(r"([acdhimrtz]|im|is)\d")
-"""The instance types that count towards it."""
 NEEDED = {"ClusterSize", "ImageId", "InstanceType", "SubnetIds", "VolumeSize", "VpcId"}
 Values = Mapping[str, str]
 Check = Callable[[Account, str, Values, Values], Iterator[Problem]]
 
 
-def check(account: Account, name: str, requested: Values, before: Values, say: Callable[[str], None]) -> None:
-    """Raise Failed with all that would make a change fail, or do harm. ``before``: empty for a new stack."""
+def check(
+    account: Account,
+    name: str,
+    requested: Values,
+    before: Values,
+    say: Callable[[str], None],
+    *,
+    arguments: Namespace | None = None,
+    enforce_quota: bool = True,
+) -> None:
+    """Raise Failed with everything that would make a change fail or do harm, and warn of the rest.
+
+    ``before`` is empty for a new stack. ``arguments`` is the user's command line, from which a refusal derives one that
+    works. Without ``enforce_quota``, a shortage of vCPUs is only a warning.
+    """
     values = {**(before or defaults()), **requested}
     if not values.keys() >= NEEDED:  # a template of the user's own
         return
-    if obstacles := _objections(account, name, values, before, _quota, _zones, _names):
-        raise Failed("; ".join(obstacles))
+    if not values["ClusterSize"].isdecimal():  # CloudFormation refuses this, and names the allowed values
+        return
+    shortage = partial(_quota_shortage, arguments=arguments)
+    obstacles = _objections(account, name, values, before, _zones, _names)
+    shortages = _objections(account, name, values, before, shortage)
+    if obstacles := obstacles + (shortages if enforce_quota else []):
+        raise Failed("\n".join(obstacles))
+    headroom = partial(_quota_headroom, arguments=arguments)
+    for warning in shortages or _objections(account, name, values, before, headroom):
+        say(f"Warning: {warning}")
     for note in _objections(account, name, values, before, _image):
         say(note)
 
 
 def warnings(account: Account, name: str, values: Values) -> list[str]:
-    """The same sentences for ``sam deploy``, if the stack is new.
+    """Run the checks for ``sam deploy`` if the stack is new, and return their findings as warnings.
 
     They stop nothing, because sam's line can have other parameters than the defaults, which are taken here.
     """
@@ -52,7 +69,7 @@ def warnings(account: Account, name: str, values: Values) -> list[str]:
         if (stack := find(account, name)) and stack.was_created:
             return []
     network = (_zones, _names) if "VpcId" in values else ()
-    sentences = _objections(account, name, {**defaults(), **values}, {}, _quota, _image, *network)
+    sentences = _objections(account, name, {**defaults(), **values}, {}, _quota_shortage, _image, *network)
     return [f"Warning: {sentence}" for sentence in sentences]
 
 
@@ -68,48 +85,41 @@ def _changes(values: Values, before: Values, *names: str) -> bool:
     return any(values[name] != before.get(name) for name in names)
 
 
-def _quota(account: Account, _: str, values: Values, before: Values) -> Iterator[Problem]:
-    kind, size = values["InstanceType"].strip(), values["ClusterSize"]
-    new = int(size) - int(before.get("ClusterSize", 0)) if size.isdigit() else 0
-    if new <= 0 or not STANDARD.match(kind):
+def _quota_shortage(
+    account: Account, name: str, values: Values, before: Values, arguments: Namespace | None = None
+) -> Iterator[Problem]:
+    """Report a change whose new instances do not fit into the vCPU quota."""
+    try:
+        demand = quota.compute_demand(before, values)
+    except ValueError:  # CloudFormation refuses a malformed parameter, and says which one it is
         return
-    answer = account.client("service-quotas").get_service_quota(ServiceCode="ec2", QuotaCode=QUOTA)
-    quota, ec2 = int(answer["Quota"]["Value"]), account.client("ec2")
-    running = _running(ec2)
-    described = ec2.describe_instance_types(InstanceTypes=sorted({kind, *running}))["InstanceTypes"]
-    vcpus = {entry["InstanceType"]: entry["VCpuInfo"]["DefaultVCpus"] for entry in described}
-    used, needed = sum(vcpus[other] * count for other, count in running.items()), new * vcpus[kind]
-    if used + needed > quota:
-        spare = used + needed + vcpus[kind]
-        yield Problem(
-            "refused",
-            f"ClusterSize={size} needs {needed} {'more ' if before else ''}vCPUs, and this account's quota in"
-            f" {account.region} has {max(quota - used, 0)} of {quota} left",
-            "choose a smaller ClusterSize, or ask for enough to replace a member, too, with aws service-quotas"
-            f" request-service-quota-increase --region {account.region} --service-code ec2 --quota-code {QUOTA}"
-            f" --desired-value {spare}",
-        )
+    usage = quota.read_usage(account, name, demand) if demand.launched else None
+    if usage and not quota.fits(demand, usage):
+        # An existing cluster may need its memory and processors, so only a new one is offered a smaller type.
+        one_vcpu_type = None if before else quota.find_one_vcpu_type(account, values)
+        yield Problem("refused", quota.describe_shortage(demand, usage, one_vcpu_type, arguments))
 
 
-def _running(ec2: Any) -> Counter[str]:
-    """How many instances of each type count towards the quota. Spot instances and dedicated hosts have their own."""
-    return Counter(
-        instance["InstanceType"]
-        for instance in instances_with(ec2, {"instance-state-name": ["pending", "running"]})
-        if STANDARD.match(instance["InstanceType"])
-        and "InstanceLifecycle" not in instance
-        and instance["Placement"].get("Tenancy") != "host"
-    )
+def _quota_headroom(
+    account: Account, name: str, values: Values, before: Values, arguments: Namespace | None
+) -> Iterator[Problem]:
+    """Report a change after which the vCPU quota is too small for a replacement of all members."""
+    if all(values.get(key) == before.get(key) for key in ("ClusterSize", "InstanceType", "RefreshDays")):
+        return
+    size, previous_size = int(values["ClusterSize"]), int(before.get("ClusterSize", 0))
+    if size < previous_size:  # The members that leave still run, so the usage says little about later.
+        return
+    demand = quota.Demand(values["InstanceType"].strip(), size, previous_size, replaced=())
+    usage = quota.read_usage(account, name, demand)
+    if usage and (warning := quota.describe_low_headroom(demand, usage, arguments)):
+        yield Problem("refused", warning)
 
 
 def _zones(account: Account, _: str, values: Values, before: Values) -> Iterator[Problem]:
     if not values["SubnetIds"] or not _changes(values, before, "SubnetIds", "InstanceType", "ClusterSize"):
         return
     ec2, kind = account.client("ec2"), values["InstanceType"].strip()
-    offers = ec2.describe_instance_type_offerings(
-        LocationType="availability-zone", Filters=[{"Name": "instance-type", "Values": [kind]}]
-    )["InstanceTypeOfferings"]
-    zones = sorted(offer["Location"] for offer in offers)
+    zones = quota.list_zones(account, kind)
     size, had = int(values["ClusterSize"]), int(before.get("ClusterSize", 0))
     subnets = values["SubnetIds"].split(",")
     first = 0 if _changes(values, before, "SubnetIds", "InstanceType") else had

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
 from etcd_resize.model.records import AUTOMATIC, AutomaticReplacement
@@ -14,6 +14,7 @@ ResourceChange = Mapping[str, Any]
 """An entry ``ResourceChange`` of CloudFormation's ``DescribeChangeSet``."""
 MEMBER = re.compile(r"Member(\d)")
 """The nested stack of a member. Each change set lists all of them, also those in which nothing changes."""
+DEFAULT_MARKER = "blue"
 FOR_NEW_MEMBERS = {
     *("ImageId", "InstanceType", "VolumeSize", "Dialect", "BaseUserData", "PrometheusSecurityGroupId"),
     *("EtcdVersion", "EtcdRelease", "EtcdImage", *UNTUNED),
@@ -59,6 +60,15 @@ def cost(before: Mapping[str, str], after: Mapping[str, str], whole: Any, watch:
     return f"estimated price of a month, without traffic: {' → '.join(sums)}"
 
 
+def find_replaced(before: Mapping[str, str], after: Mapping[str, str], numbers: Collection[int]) -> list[int]:
+    """Return the numbers of those existing members that a change of parameters replaces."""
+    replaced = {number for number in numbers if _instance(before, number) != _instance(after, number)}
+    old, new = (AutomaticReplacement.parse(parameters.get(AUTOMATIC, "")) for parameters in (before, after))
+    if new.number > old.number:
+        replaced |= {*(new.members or numbers)}
+    return sorted(replaced.intersection(numbers))
+
+
 def _members(
     before: Mapping[str, str], after: Mapping[str, str], changes: Sequence[ResourceChange]
 ) -> list[str]:
@@ -67,10 +77,7 @@ def _members(
         for change in changes
         if (match := MEMBER.fullmatch(change["LogicalResourceId"]))
     }
-    moved = {number for number in actions if _instance(before, number) != _instance(after, number)}
-    old, new = (AutomaticReplacement.parse(parameters.get(AUTOMATIC, "")) for parameters in (before, after))
-    if new.number > old.number:
-        moved |= {*(new.members or actions)}
+    moved = find_replaced(before, after, actions)
     chosen = {
         "joining": [number for number, action in actions.items() if action == "Add"],
         "leaving": [number for number, action in actions.items() if action == "Remove"],
@@ -86,8 +93,9 @@ def _members(
 
 def _instance(parameters: Mapping[str, str], number: int) -> tuple[str, ...]:
     """What replaces a member if it changes: its parameters for that, and its subnet."""
-    markers, subnets = (parameters.get(name, "").split(",") for name in ("Members", "SubnetIds"))
-    requested = markers[(number - 1) % len(markers)], parameters.get(f"Replace{number}", "")
+    markers = parameters.get("Members", DEFAULT_MARKER).split(",")
+    subnets = parameters.get("SubnetIds", "").split(",")
+    requested = markers[(number - 1) % len(markers)], parameters.get(f"Replace{number}", DEFAULT_MARKER)
     return *requested, subnets[(number - 1) % len(subnets)].strip()
 
 

@@ -36,7 +36,8 @@ from etcd_resize_cli import files
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import existing
 from etcd_resize_cli.cloud.watching import patiently
-from etcd_resize_cli.deployment import preflight, service_roles
+from etcd_resize_cli.deployment import service_roles
+from etcd_resize_cli.deployment.quota import QUOTA_CODE
 from etcd_resize_cli.repair import parts
 from playground.client.account import FUNCTION_SECONDS, PlaygroundError, Stacks, as_parameters
 from playground.host import tools
@@ -402,9 +403,7 @@ class Trial(Stacks):
 
     def _look_at_limits(self) -> None:
         with suppress(ClientError):  # then the page says that this was not seen
-            quota = self.client("service-quotas").get_service_quota(
-                ServiceCode="ec2", QuotaCode=preflight.QUOTA
-            )
+            quota = self.client("service-quotas").get_service_quota(ServiceCode="ec2", QuotaCode=QUOTA_CODE)
             default = files.template()["Parameters"]["ImageId"]["Default"]
             image = self.client("ssm").get_parameter(Name=default)["Parameter"]["Value"]
             self.facts.limits = int(quota["Quota"]["Value"]), Instances().image(image).size

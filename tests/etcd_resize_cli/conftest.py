@@ -14,5 +14,5 @@ def _without_a_service_role(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(autouse=True)
 def _without_limits(monkeypatch: pytest.MonkeyPatch) -> None:
-    """tests/stack/test_preflight.py has accounts with limits."""
+    """Skip the preflight checks, which test_quota.py and tests/stack/test_preflight.py cover."""
     monkeypatch.setattr(preflight, "_objections", lambda *_: [])

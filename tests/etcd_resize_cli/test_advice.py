@@ -64,6 +64,7 @@ def test_the_row_that_has_most_of_the_message_wins_and_is_told_as_plain_text(
             "You have requested more vCPU capacity than your current vCPU limit of 1 allows (Service: Ec2)",
             "Service Quotas",
         ),
+        ("VcpuLimitExceeded", "etcd-resize deploy InstanceType=c6g.medium"),
         ("resource sg-1 has a dependent object (Service: Ec2, Status Code: 400)", "Wait half an hour"),
         (
             "We currently do not have sufficient t4g.small capacity in the Availability Zone you requested",

@@ -37,6 +37,7 @@ class Cloud:
     """A fake CloudFormation with such a stack. It deletes and creates stacks at once."""
 
     exceptions = None
+    number, region = "111111111111", "eu-west-1"
 
     def __init__(self, status: str = "ROLLBACK_COMPLETE") -> None:
         self.status, self.events = status, [self._event(status), self._event("CREATE_IN_PROGRESS")]
@@ -86,9 +87,13 @@ class Cloud:
         return SimpleNamespace(paginate=lambda **_: iter([pages[operation]]))
 
 
+def upload() -> str:
+    return "https://template"
+
+
 def deploy(cloud: Cloud, **wanted: str) -> dict[str, str]:
     """The parameters of the new stack."""
-    Changer(cast("Account", cloud), "etcd", Console(quiet=True)).deploy("https://template", wanted, KNOWN)
+    Changer(cast("Account", cloud), "etcd", Console(quiet=True)).deploy(upload, wanted, KNOWN)
     assert cloud.created["ChangeSetType"] == "CREATE"
     return {one["ParameterKey"]: one["ParameterValue"] for one in cloud.created["Parameters"]}
 
@@ -127,7 +132,7 @@ def test_whoever_brings_user_data_reads_that_members_have_no_public_address(publ
     console, cloud = Console(file=io.StringIO(), width=500), Cloud("DELETE_COMPLETE")
     cloud.events.insert(1, cloud._event("CREATE_COMPLETE"))
     wanted = {"VpcId": "vpc-1", "BaseUserData": "I2Nsb3VkLWNvbmZpZwo=", "PublicAddresses": public}
-    Changer(cast("Account", cloud), "etcd", console).deploy("https://template", wanted, KNOWN)
+    Changer(cast("Account", cloud), "etcd", console).deploy(upload, wanted, KNOWN)
     assert cast("io.StringIO", console.file).getvalue().count("set PublicAddresses=on") == notes
 
 
@@ -150,7 +155,7 @@ def test_termination_protection_is_set_also_if_nothing_else_changes(
     changer = Changer(
         cast("Account", cloud), "etcd", Console(quiet=True), termination_protection="on", dry_run=dry_run
     )
-    changer.deploy("https://template", {}, KNOWN)
+    changer.deploy(upload, {}, KNOWN)
     assert calls == protected
 
 
@@ -166,7 +171,22 @@ def test_a_dry_run_deletes_only_a_stack_without_other_change_sets(
     monkeypatch.setattr(cloud, "delete_change_set", lambda **_: None, raising=False)
     monkeypatch.setattr(cloud, "list_change_sets", lambda **_: {"Summaries": others}, raising=False)
     changer = Changer(cast("Account", cloud), "etcd", Console(quiet=True), dry_run=True)
-    assert changer.deploy("https://template", {"VpcId": "vpc-1"}, KNOWN) is None
+    assert changer.deploy(upload, {"VpcId": "vpc-1"}, KNOWN) is None
+    assert cloud.status == status
+
+
+@pytest.mark.parametrize(
+    ("status", "is_new"), [("DELETE_COMPLETE", True), ("ROLLBACK_COMPLETE", True), ("UPDATE_COMPLETE", False)]
+)
+def test_a_new_stack_is_announced_before_the_upload(status: str, *, is_new: bool) -> None:
+    def interrupt() -> str:
+        raise KeyboardInterrupt
+
+    printed, cloud = io.StringIO(), Cloud(status)
+    with pytest.raises(KeyboardInterrupt):
+        Changer(cast("Account", cloud), "etcd", Console(file=printed, width=500)).deploy(interrupt, {}, KNOWN)
+    announcement = "etcd is a new stack, in the account 111111111111 and the region eu-west-1."
+    assert (announcement in printed.getvalue()) == is_new
     assert cloud.status == status
 
 

@@ -34,7 +34,7 @@ def refusal(account: Account, playground: Playground, name: str, **requested: st
     """What ``etcd-resize deploy`` says before it has created anything."""
     with pytest.raises(Failed) as problem:
         Changer(account, name, Console(file=io.StringIO())).deploy(
-            "", playground.parameters() | requested, ()
+            lambda: pytest.fail("the release was uploaded"), playground.parameters() | requested, ()
         )
     assert not playground.status(name)
     return str(problem.value)
@@ -45,12 +45,16 @@ def test_quota_and_zones_are_refused_in_one_message_and_sam_s_line_warns(
 ) -> None:
     world, had_role = World(playground, "limited"), service_roles.look_up(account)
     with world.ordered("vcpus", "5"), world.ordered("not-offered", "t4g.small us-east-1b"):
-        quota, zone = refusal(account, playground, "limited").split("; ")
-        assert quota.startswith("ClusterSize=3 needs 6 vCPUs, and this account's quota in us-east-1 has ")
+        zone, quota, *_ = refusal(account, playground, "limited").splitlines()
+        assert quota.startswith(
+            "ClusterSize=3 with t4g.small needs 6 vCPUs, and this account's quota in us-east-1"
+        )
         assert zone.startswith(f"AWS has no t4g.small in us-east-1b ({playground.subnet_ids[1]})")
         for words in (["vpc"], ["role", "--tag", "team=data"]):
             assert command.main(["--stack", "limited", *words]) == 0
-            assert f"Warning: {quota}\n" in capsys.readouterr().err
+            printed = capsys.readouterr()
+            assert f"Warning: {quota}\n" in printed.err
+            assert "vCPU" not in printed.out
     (role,) = playground.client("cloudformation").describe_stacks(StackName="etcd-resize-role")["Stacks"]
     assert role["Tags"] == [{"Key": "team", "Value": "data"}]
     if not had_role:
@@ -104,6 +108,7 @@ def test_first_deploy_over_the_quota_says_why_and_the_next_one_fits_its_volume_a
     assert command.main(["--stack", "fresh", "why"]) == 0
     why = capsys.readouterr().out
     assert "Running On-Demand Standard instances" in why
+    assert "etcd-resize deploy InstanceType=c6g.medium" in why
     assert "is left. It has no snapshot" in why
     world.delete()
 

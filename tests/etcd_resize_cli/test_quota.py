@@ -1,0 +1,329 @@
+"""The commands refuse a change that exceeds the vCPU quota, and name a command that fits."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+from botocore.exceptions import ClientError
+
+from etcd_resize_cli import __main__ as command
+from etcd_resize_cli import command_line, commands
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment import changing, documents, preflight, service_roles
+from etcd_resize_cli.problem import Failed
+
+NETWORK = {"VpcId": "vpc-1", "SubnetIds": "subnet-a,subnet-b,subnet-c", "Domain": "off"}
+NETWORK_WORDS = " ".join(f"{name}={value}" for name, value in NETWORK.items())
+EXISTING = {**documents.defaults(), **NETWORK, "ClusterSize": "3"}
+AMD64 = "/aws/service/debian/release/13/latest/amd64"
+
+
+class ChangeSetRequested(Exception):
+    """Ends a command that has passed all checks."""
+
+
+class FakeAccount:
+    """An account that answers the preflight checks. Any call that would create something raises an error."""
+
+    number, region = "111111111111", "eu-west-1"
+
+    def __init__(self, quota: float | None = 5) -> None:
+        self.quota = quota
+        self.instances: list[dict[str, Any]] = []
+        self.not_offered: set[tuple[str, str]] = set()
+        self.denied: set[str] = set()
+
+    def launch(self, count: int, instance_type: str = "t4g.small", stack: str = "etcd", **more: str) -> None:
+        tags = [{"Key": "aws:cloudformation:stack-name", "Value": f"{stack}-Member1-ABC"}]
+        self.instances += [{"InstanceType": instance_type, "Tags": tags, "State": "running", **more}] * count
+
+    def client(self, service: str) -> Any:
+        def deny(**_: object) -> None:
+            raise ClientError({"Error": {"Code": "AccessDenied"}}, service)
+
+        return SimpleNamespace(get_service_quota=deny, get_parameter=deny) if service in self.denied else self
+
+    def get_service_quota(self, **_: str) -> dict[str, Any]:
+        return {"Quota": {} if self.quota is None else {"Value": float(self.quota)}}
+
+    def get_paginator(self, _: str) -> Any:
+        def paginate(**request: Any) -> list[dict[str, Any]]:
+            states = request["Filters"][0]["Values"]
+            return [
+                {"Reservations": [{"Instances": [one for one in self.instances if one["State"] in states]}]}
+            ]
+
+        return SimpleNamespace(paginate=paginate)
+
+    def describe_instance_types(self, **request: Any) -> dict[str, Any]:
+        return {
+            "InstanceTypes": [
+                {"InstanceType": name, "VCpuInfo": {"DefaultVCpus": 1 if name.endswith(".medium") else 2}}
+                for name in request["InstanceTypes"]
+            ]
+        }
+
+    def describe_instance_type_offerings(self, **request: Any) -> dict[str, Any]:
+        (name,) = request["Filters"][0]["Values"]
+        zones = [zone for zone in "abc" if (name, zone) not in self.not_offered]
+        return {"InstanceTypeOfferings": [{"Location": zone} for zone in zones]}
+
+    def describe_subnets(self, **request: Any) -> dict[str, Any]:
+        return {"Subnets": [{"SubnetId": one, "AvailabilityZone": one[-1]} for one in request["SubnetIds"]]}
+
+    def get_parameter(self, **_: str) -> dict[str, Any]:
+        return {"Parameter": {"Value": "ami-1"}}
+
+    def describe_images(self, **_: object) -> dict[str, Any]:
+        return {"Images": [{"ImageId": "ami-1", "Architecture": "x86_64"}]}
+
+    def get_template_summary(self, **_: str) -> dict[str, Any]:
+        declared = documents.declared().items()
+        return {"Parameters": [{"ParameterKey": name, "ParameterType": kind} for name, kind in declared]}
+
+    def create_change_set(self, **_: object) -> None:
+        raise ChangeSetRequested
+
+
+@pytest.fixture(autouse=True)
+def _without_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Override the fixture of conftest.py, so that the checks run. Only the image's size is not checked."""
+    monkeypatch.setattr(preflight, "_image", lambda *_: iter(()))
+
+
+@pytest.fixture
+def uploads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
+    """Let the commands find no stack, and record their uploads."""
+    recorded: list[object] = []
+    monkeypatch.setattr(service_roles, "equip", lambda changer, requested=None: (changer, requested))
+    for module, name in (
+        (changing, "find"),
+        (changing, "failed_creation"),
+        (commands, "find"),
+        (preflight, "find"),
+    ):
+        monkeypatch.setattr(module, name, lambda *_: None)
+    monkeypatch.setattr(commands.files, "release", lambda: None)
+    monkeypatch.setattr(commands.surveying, "show", lambda *_: None)
+    monkeypatch.setattr(commands.uploading, "upload", lambda *arguments: recorded.append(arguments))
+    return recorded
+
+
+@pytest.fixture
+def stack(monkeypatch: pytest.MonkeyPatch) -> Stack:
+    """Let the commands find a healthy stack with three members of the default type."""
+    replace_one = "Replace1=green Replace2=green Replace3=green"
+    outputs = {"ReplaceOne": replace_one, "ReplaceAll": "Members=green", "EtcdVersion": "3.6.1"}
+    found = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", EXISTING, outputs)
+    monkeypatch.setattr(service_roles, "equip", lambda changer, requested=None: (changer, requested))
+    monkeypatch.setattr(commands, "existing", lambda *_: found)
+    monkeypatch.setattr(commands, "_expect_healthy", lambda *_: None)
+    monkeypatch.setattr(commands.members, "_settings", lambda *_: None)
+    return found
+
+
+def run(account: FakeAccount, line: str) -> None:
+    arguments = command._read(shlex.split(line)[1:])
+    getattr(commands, arguments.command)(account, "etcd", arguments)
+
+
+def refusal(account: FakeAccount, line: str) -> str:
+    with pytest.raises(Failed) as error:
+        run(account, line)
+    return str(error.value)
+
+
+def suggested_commands(message: str) -> list[str]:
+    return [line.strip() for line in message.splitlines() if line.startswith("  ")]
+
+
+def check(account: FakeAccount, requested: Mapping[str, str], before: Mapping[str, str]) -> list[str]:
+    """Run the preflight checks, and return their warnings."""
+    warnings: list[str] = []
+    preflight.check(cast("Account", account), "etcd", requested, before, warnings.append)
+    return warnings
+
+
+@pytest.mark.parametrize("start", ["deploy", "restore s3://bucket/last.db"])
+def test_a_new_stack_is_refused_before_the_upload_and_the_suggested_command_passes(
+    start: str, uploads: list[object]
+) -> None:
+    account, options = FakeAccount(), "--tag 'team=a b' --region eu-west-1 --profile test"
+    message = refusal(account, f"etcd-resize {start} InstanceType=t4g.small {NETWORK_WORDS} {options}")
+    assert not uploads
+    assert "needs 6 vCPUs, and this account's quota in eu-west-1 has 5 of 5 left" in message
+    smaller, request = suggested_commands(message)
+    assert smaller == f"etcd-resize {start} {NETWORK_WORDS} InstanceType=c6g.medium {options}"
+    assert request.endswith("--quota-code L-1216C47A --desired-value 12 --profile test")
+    with pytest.raises(ChangeSetRequested):
+        run(account, smaller)
+
+
+@pytest.mark.usefixtures("uploads")
+@pytest.mark.parametrize(
+    ("words", "not_offered", "ending"),
+    [
+        (f"ImageId={AMD64} InstanceType=t3.small", (), "InstanceType=c7a.medium"),
+        ("ImageId=/my/image InstanceType=t3.small", (), "InstanceType=c7a.medium"),
+        ("", ("c6g.medium",), "InstanceType=c7g.medium"),
+        ("", ("c6g.medium", "c7g.medium"), "Domain=off ClusterSize=1"),
+        ("ClusterSize=7", (), "Domain=off InstanceType=c6g.medium ClusterSize=5"),
+    ],
+)
+def test_the_suggestion_fits_the_image_the_zones_and_the_quota(
+    words: str, not_offered: tuple[str, ...], ending: str
+) -> None:
+    account = FakeAccount()
+    account.not_offered = {(name, "b") for name in not_offered}
+    smaller, _ = suggested_commands(refusal(account, f"etcd-resize deploy {NETWORK_WORDS} {words}"))
+    assert smaller.endswith(ending)
+    with pytest.raises(ChangeSetRequested):
+        run(account, smaller)
+
+
+@pytest.mark.usefixtures("uploads")
+def test_no_type_is_suggested_for_an_image_that_cannot_be_read() -> None:
+    account = FakeAccount()
+    account.denied = {"ssm"}
+    assert "InstanceType" not in refusal(account, f"etcd-resize deploy {NETWORK_WORDS} ImageId=/my/image")
+
+
+@pytest.mark.usefixtures("uploads")
+def test_with_no_vcpu_left_only_the_request_is_suggested_and_it_counts_other_instances() -> None:
+    account = FakeAccount(4)
+    account.launch(2, stack="other")
+    (request,) = suggested_commands(refusal(account, f"etcd-resize deploy {NETWORK_WORDS}"))
+    assert request.endswith("--desired-value 16")
+
+
+@pytest.mark.usefixtures("stack")
+@pytest.mark.parametrize(
+    ("line", "needed", "recommended"),
+    [
+        ("replace etcd-2", 2, 12),
+        ("replace --all", 6, 12),
+        ("replace --all InstanceType=c6g.medium", 3, 9),
+        ("upgrade 3.6.17", 6, 12),
+        ("resize 5", 4, 20),
+    ],
+)
+def test_changes_of_a_cluster_need_room_for_their_new_instances(
+    line: str, needed: int, recommended: int
+) -> None:
+    account = FakeAccount(6 + needed - 1)
+    account.launch(3)
+    message = refusal(account, f"etcd-resize {line}")
+    assert f"needs {needed} more vCPUs" in message
+    assert message.endswith(f"--desired-value {recommended}")
+    account.quota = 6 + needed
+    with pytest.raises(ChangeSetRequested):
+        run(account, f"etcd-resize {line}")
+
+
+@pytest.mark.usefixtures("stack")
+def test_replacing_all_members_is_offered_in_batches_that_fit() -> None:
+    account = FakeAccount(10)
+    account.launch(3)
+    message = refusal(account, "etcd-resize --stack etcd-2 replace --all VolumeSize=40")
+    batch, _ = suggested_commands(message)
+    assert batch == "etcd-resize replace etcd-1 etcd-2 VolumeSize=40 --stack etcd-2"
+    assert "then replace etcd-3" in message
+    with pytest.raises(ChangeSetRequested):
+        run(account, batch)
+    assert len(suggested_commands(refusal(account, "etcd-resize replace --all Members=green"))) == 1
+
+
+@pytest.mark.parametrize(
+    ("requested", "needed"),
+    [
+        ({"Replace2": "green"}, 2),
+        ({"Members": "green"}, 6),
+        ({"Members": "green", "Replace2": "green", "ClusterSize": "5"}, 10),
+        ({"Members": "green", "ClusterSize": "1"}, 2),
+        ({"AutomaticReplacement": "1-1,3"}, 4),
+        ({"SubnetIds": "subnet-a,subnet-b,subnet-a"}, 2),
+    ],
+)
+def test_parameters_that_replace_members_are_counted(requested: dict[str, str], needed: int) -> None:
+    account = FakeAccount(6)
+    account.launch(3)
+    with pytest.raises(Failed, match=f"needs {needed} more vCPUs"):
+        check(account, requested, EXISTING)
+
+
+@pytest.mark.parametrize(
+    "requested",
+    [
+        {},
+        {"ClusterSize": "1"},
+        {"InstanceType": "m7g.large"},
+        {"Replace5": "green"},
+        {"Members": "green", "InstanceType": "g5g.xlarge"},
+        {"ClusterSize": "many"},
+        {"AutomaticReplacement": "now"},
+    ],
+)
+def test_a_change_that_launches_no_standard_instance_passes_even_over_the_quota(
+    requested: dict[str, str],
+) -> None:
+    account = FakeAccount(5)
+    account.launch(3)
+    assert not any("needs" in warning for warning in check(account, requested, EXISTING))
+
+
+@pytest.mark.parametrize("unused", [{"State": "stopped"}, {"InstanceLifecycle": "spot"}])
+def test_stopped_instances_and_spot_instances_use_no_quota(unused: dict[str, str]) -> None:
+    account = FakeAccount(6)
+    account.launch(2)
+    account.launch(1, **unused)
+    assert check(account, {"Replace3": "green"}, EXISTING) == []
+
+
+def test_the_instances_of_a_failed_creation_do_not_count_against_the_next_attempt() -> None:
+    account = FakeAccount(12)
+    account.launch(5)
+    assert check(account, NETWORK, {}) == []
+
+
+def test_an_unknown_quota_refuses_nothing() -> None:
+    denied = FakeAccount(0)
+    denied.denied = {"service-quotas"}
+    assert check(denied, NETWORK, {}) == check(FakeAccount(None), NETWORK, {}) == []
+
+
+def test_a_cluster_that_fits_but_cannot_be_upgraded_gets_a_warning() -> None:
+    requested = {**NETWORK, "InstanceType": "c6g.medium"}
+    (warning,) = check(FakeAccount(5), requested, {})
+    assert "no room to replace all members" in warning
+    assert warning.endswith("--desired-value 6")
+    assert check(FakeAccount(6), requested, {}) == []
+
+
+def test_a_repair_or_a_restore_replaces_lost_members_whatever_the_quota_says(
+    stack: Stack, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(commands.parts, "inventory", lambda *_: SimpleNamespace(missing=()))
+    with pytest.raises(ChangeSetRequested):
+        commands._restore_stack(cast("Account", FakeAccount(0)), stack, "etcd-2")
+    assert "Warning: replacing etcd-2 needs 2 more vCPUs" in capsys.readouterr().out
+
+
+@pytest.mark.usefixtures("uploads")
+def test_the_warning_for_sam_names_the_parameter_to_add() -> None:
+    (warning,) = preflight.warnings(cast("Account", FakeAccount()), "etcd", {})
+    assert "Add InstanceType=c6g.medium" in warning
+    assert warning.endswith("--desired-value 12")
+
+
+def test_a_rebuilt_command_line_keeps_every_option() -> None:
+    typed = shlex.split(
+        "--stack a --region b --profile c restore s3://b/ Tls=off --leases keep --yes --dry-run --role-arn r --tag"
+        " a=b=c --tag InstanceType=x --notification-arn n --termination-protection off"
+    )
+    rebuilt = command_line.with_parameters(command._read(typed), {"InstanceType": "c6g.medium"})
+    assert command._read(shlex.split(rebuilt)[1:]) == command._read([*typed, "InstanceType=c6g.medium"])
