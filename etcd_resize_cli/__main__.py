@@ -283,7 +283,9 @@ def _take_users(user: argparse.ArgumentParser, common: argparse.ArgumentParser) 
     add.add_argument(
         "--certificate", action="store_true", help="also issue a certificate, as client add does"
     )
-    _take_destination(add, "a new secret in Secrets Manager for the password, and the certificate's files")
+    _take_destination(
+        add, "a new or empty secret in Secrets Manager for the password, and the certificate's files"
+    )
     action("list", "list the users, and what each can read and write")
     action("remove", "remove a user; its keys stay").add_argument("user", metavar="NAME")
     for name, description in (

@@ -1,26 +1,26 @@
-"""Where the files of a client go, a folder or a secret, and the settings that name them."""
+"""Stores the files of a client in a folder, and renders the settings that name them."""
 
 from __future__ import annotations
 
 import fcntl
 import json
 import os
-import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
 from urllib.parse import urlsplit
 
+from etcd_resize_cli.access.keys import CA_FILE, CERTIFICATE_FILE, KEY_FILE
 from etcd_resize_cli.problem import Failed
 
-FILES = {"ETCDCTL_CACERT": "ca.pem", "ETCDCTL_CERT": "client.pem", "ETCDCTL_KEY": "client-key.pem"}
+FILES = {"ETCDCTL_CACERT": CA_FILE, "ETCDCTL_CERT": CERTIFICATE_FILE, "ETCDCTL_KEY": KEY_FILE}
 BUNDLE = Path("/etc/etcd-client")
 """Where docs/clients.md puts the certificates."""
-OWNER = "client"
-"""The key in a secret's JSON that says whose files it has."""
+
+KeyCheck = Callable[[Mapping[str, str]], str]
+"""Takes stored files that include a private key. Returns whose key it is, or an empty text if it may be replaced."""
 
 
 @dataclass(frozen=True)
@@ -30,21 +30,50 @@ class Folder:
     path: Path
     installed: Path = BUNDLE
     """Where the application reads the files."""
+    remedy: str = f"name another folder with --folder, or move {KEY_FILE} away"
+    """What the user can do if the folder has the key of another client."""
 
     @contextmanager
-    def reserved(self) -> Iterator[None]:
-        """Raises OSError if nothing can be stored. Another command for this folder waits until the end."""
+    def reserve(self, check_key: KeyCheck) -> Iterator[None]:
+        """Lock the folder, so that another command for it waits until the end.
+
+        Raise Failed if it has a key that must not be replaced, and OSError if nothing can be stored.
+        """
         is_new = not self.path.exists()
-        self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
-        TemporaryDirectory(dir=self.path).cleanup()
-        folder = os.open(self.path, os.O_RDONLY)
-        try:
-            fcntl.flock(folder, fcntl.LOCK_EX)
-            yield
-        finally:
-            if is_new and not any(self.path.iterdir()):
-                self.path.rmdir()
-            os.close(folder)
+        with self._lock():
+            try:
+                TemporaryDirectory(dir=self.path).cleanup()
+                if KEY_FILE in (files := self._read_files()) and (conflict := check_key(files)):
+                    raise Failed(f"{self.path} has {conflict}: {self.remedy}")
+                yield
+            finally:
+                if is_new and not any(self.path.iterdir()):
+                    self.path.rmdir()
+
+    @contextmanager
+    def _lock(self) -> Iterator[None]:
+        """Create and lock the folder. Start again if the previous holder of the lock has removed it."""
+        while True:
+            self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+            try:
+                descriptor = os.open(self.path, os.O_RDONLY)
+            except FileNotFoundError:
+                continue
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX)
+                if self.path.exists() and os.path.samestat(os.fstat(descriptor), self.path.stat()):
+                    yield
+                    return
+            finally:
+                os.close(descriptor)
+
+    def _read_files(self) -> dict[str, str]:
+        """Read those of a client's files that exist."""
+        files = {}
+        for name in FILES.values():
+            with suppress(FileNotFoundError):
+                files[name] = (self.path / name).read_text(encoding="utf-8", errors="replace")
+        return files
 
     def store(self, files: Mapping[str, str]) -> None:
         """Write all files before one is replaced, because a client may be reading them. Owner and mode stay."""
@@ -67,56 +96,8 @@ class Folder:
         return f"The files are in {self.path}{copy}."
 
 
-@dataclass(frozen=True)
-class Secret:
-    """A secret in Secrets Manager: JSON with a text for each file."""
-
-    manager: Any
-    name: str
-    owner: str
-    """The stack and the client."""
-    installed: Path = BUNDLE
-
-    @contextmanager
-    def reserved(self) -> Iterator[None]:
-        """Raises Failed if the secret has something else. One that is created here is deleted after an error."""
-        if self._content() is not None:
-            yield
-            return
-        self.manager.create_secret(Name=self.name, SecretString=json.dumps({OWNER: self.owner}))
-        try:
-            yield
-        except BaseException:
-            if self._content() == {OWNER: self.owner}:  # another command may have stored its files
-                self.manager.delete_secret(SecretId=self.name, ForceDeleteWithoutRecovery=True)
-            raise
-
-    def store(self, files: Mapping[str, str]) -> None:
-        """Its other keys stay, such as the password."""
-        content = {**(self._content() or {}), **files}
-        self.manager.put_secret_value(SecretId=self.name, SecretString=json.dumps(content))
-
-    def _content(self) -> dict[str, str] | None:
-        try:
-            text = self.manager.get_secret_value(SecretId=self.name).get("SecretString", "")
-        except self.manager.exceptions.ResourceNotFoundException:
-            return None
-        with suppress(ValueError):
-            if isinstance(content := json.loads(text), dict) and content.get(OWNER) == self.owner:
-                return content
-        raise Failed(f"the secret {self.name} exists, and is not that of this client: choose another name")
-
-    def __str__(self) -> str:
-        read = f"get-secret-value --secret-id {shlex.quote(self.name)} --query SecretString --output text"
-        write = f"""printf %s "$json" | jq -j --arg file $file '.[$file]' > {self.installed}/$file"""
-        return (
-            f"The files are in the secret {self.name}. This installs them on the client's machine:\n(umask 077;"
-            f" json=$(aws secretsmanager {read}) && for file in {' '.join(FILES.values())}; do {write}; done)"
-        )
-
-
 def patroni(endpoints: str, folder: Path = BUNDLE, user: str = "", password: str = "") -> Iterator[str]:
-    """The settings of Patroni, as in docs/clients.md. ``password``: empty if it is in a secret."""
+    """Render the settings of Patroni, as in docs/clients.md. ``password`` is empty if it is not to be shown."""
     urls = [urlsplit(url) for url in endpoints.split(",")]
     yield "etcd3:"
     yield f"  hosts: [{', '.join(url.netloc for url in urls)}]"
@@ -126,6 +107,8 @@ def patroni(endpoints: str, folder: Path = BUNDLE, user: str = "", password: str
         yield f"  username: {user}"
     if password:
         yield f"  password: {password}"
+    elif user:
+        yield f"  # password: add that of {user}"
     if urls[0].scheme == "https":
         yield from _paths("  ", ("cacert", "cert", "key"), folder)
 

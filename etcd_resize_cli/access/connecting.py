@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -12,6 +12,7 @@ from pathlib import Path
 from botocore.exceptions import ClientError
 
 from etcd_resize_cli.access.bundles import FILES, Folder
+from etcd_resize_cli.access.keys import KEY_FILE, identify_key
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.problem import Failed
@@ -25,10 +26,21 @@ def connect(account: Account, stack: Stack) -> list[str]:
     variables = {"ETCDCTL_ENDPOINTS": stack.output("ClientEndpoints")}
     if stack.parameters.get("Tls") != "off":
         folder = own_folder(account, stack)
-        Folder(folder).store({file: shared(account, stack, file).decode() for file in FILES.values()})
+        bundle = {file: shared(account, stack, file).decode() for file in FILES.values()}
+        destination = Folder(folder, remedy=f"move {', '.join(FILES.values())} to another folder")
+        with destination.reserve(partial(_check_downloaded_key, bundle)):
+            destination.store(bundle)
         variables |= {name: str(folder / file) for name, file in FILES.items()}
     exports = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
     return ["unset ETCDCTL_DISCOVERY_SRV", *exports]  # etcdctl prefers it to the endpoints
+
+
+def _check_downloaded_key(bundle: Mapping[str, str], stored: Mapping[str, str]) -> str:
+    """Allow ``connect`` to replace only a shared bundle. That may be from a deleted stack of the same name."""
+    certificate = identify_key(stored)
+    if stored[KEY_FILE] == bundle[KEY_FILE] or (certificate and certificate.is_shared):
+        return ""
+    return "a private key that is not known to be that of a shared bundle"
 
 
 def shared(account: Account, stack: Stack, file: str) -> bytes:
@@ -59,7 +71,7 @@ def own_folder(account: Account, stack: Stack) -> Path:
     """Create the folder for the certificates of a stack, which only the user can read."""
     folder = folder_of(account, stack.name)
     try:
-        folder = _folder(account, stack, partial(_has_had, account, stack))
+        folder = _folder(account, stack, partial(has_had_authorities, account, stack))
         folder.mkdir(parents=True, exist_ok=True)
         folder.chmod(0o700)
         if not (folder / OWNER).exists():
@@ -87,8 +99,8 @@ def _owner(stack: Stack) -> str:
     return stack.id.split(":")[4]
 
 
-def _has_had(account: Account, stack: Stack, authorities: bytes) -> bool:
-    """Whether the stack's ``ca.pem`` has this content, or had it before a change of the authority."""
+def has_had_authorities(account: Account, stack: Stack, authorities: bytes) -> bool:
+    """Check whether the stack's ``ca.pem`` has this content, or had it before a change of the authority."""
     s3, place = account.client("s3"), _in_bucket(stack, FILES["ETCDCTL_CACERT"])
     with suppress(ClientError):  # the user may be allowed to read only the current version
         if s3.get_object(**place)["Body"].read() == authorities:

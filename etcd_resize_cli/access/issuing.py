@@ -18,12 +18,12 @@ from etcd_resize.model.issued import CLIENT, SHARED
 from etcd_resize.planning.clients import day
 from etcd_resize_cli import cells
 from etcd_resize_cli.access import bundles, connecting
-from etcd_resize_cli.access.bundles import Folder, Secret
+from etcd_resize_cli.access.bundles import Folder
+from etcd_resize_cli.access.keys import CA_FILE, KEY_FILE, identify_key
+from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, invoke_new
 from etcd_resize_cli.problem import Failed
-
-KEY_FILE = bundles.FILES["ETCDCTL_KEY"]
 
 
 def run(account: Account, stack: Stack, arguments: Namespace) -> None:
@@ -57,19 +57,46 @@ class Application:
         """Raise Failed if ``issue`` would be refused. Nothing changes."""
         return self.ask(action, check=True, kubernetes=kubernetes, proof=self._proof)
 
-    def destination(self, arguments: Namespace, last_secret: str = "") -> Folder | Secret:
+    def destination(self, arguments: Namespace, last_secret: str = "") -> Folder | SecretBundle:
         """Where the options put the files. ``last_secret``: where they went the last time."""
         if arguments.folder:
             folder = arguments.folder.absolute()
-            if arguments.action == "add" and (folder / KEY_FILE).exists():
-                raise Failed(f"{folder} has the key of a client: name another folder, or remove {KEY_FILE}")
             return Folder(folder, installed=folder)
         if secret := arguments.secret or last_secret:
-            return Secret(self.account.client("secretsmanager"), secret, f"{self.stack.name}/{self.name}")
+            manager = self.account.client("secretsmanager")
+            return SecretBundle(Secret(manager, secret), f"{self.stack.name}/{self.name}")
         return Folder(connecting.own_folder(self.account, self.stack) / "clients" / self.name)
 
+    def check_key(self, stored: Mapping[str, str]) -> str:
+        """Describe the stored private key if it must not be replaced. Return an empty text if it is this client's.
+
+        A name proves nothing, because another stack can have a client of the same name. So the serial decides.
+        """
+        if self.name == SHARED and stored[KEY_FILE] == self._shared(KEY_FILE):
+            return ""
+        certificate = identify_key(stored)
+        if certificate is None:
+            return "a private key without a matching certificate, which may be that of another client"
+        owners = {issued["serial"]: issued["name"] for issued in self.ask("list")["Certificates"]}
+        if owner := owners.get(certificate.serial):
+            return "" if owner == self.name else f"the private key of the client {owner}"
+        if self.name == SHARED and certificate.is_shared:
+            # The stack forgets its earlier shared bundles as soon as one folder has the newest.
+            authorities = stored.get(CA_FILE, "").encode()
+            if connecting.has_had_authorities(self.account, self.stack, authorities):
+                return ""
+        return (
+            f"the private key of a certificate that the stack {self.stack.name} does not list, which may be that of"
+            " another stack's client"
+        )
+
     def issue(
-        self, action: str, where: Folder | Secret, *, kubernetes: bool = False, more: Mapping[str, str] = {}
+        self,
+        action: str,
+        where: Folder | SecretBundle,
+        *,
+        kubernetes: bool = False,
+        more: Mapping[str, str] = {},
     ) -> str:
         """Store a new certificate, and ``more``, in a place that is reserved; what to tell the user.
 
@@ -79,7 +106,7 @@ class Application:
             where.store({name: self._shared(name) for name in bundles.FILES.values()})
             self.ask(action, proof=self._proof)
             return f"Give the newest shared bundle to each client that has an earlier one. {where}"
-        secret = where.name if isinstance(where, Secret) else ""
+        secret = where.name if isinstance(where, SecretBundle) else ""
         try:
             answer = self.ask(action, kubernetes=kubernetes, secret=secret, proof=self._proof)
         except (BotoCoreError, KeyboardInterrupt) as problem:
@@ -110,14 +137,37 @@ def _issue(application: Application, arguments: Namespace) -> None:
     endpoints = application.stack.output("ClientEndpoints")
     checked = application.check(action, kubernetes=getattr(arguments, "kubernetes", False))
     where, kubernetes = application.destination(arguments, checked["Secret"]), checked["Kubernetes"]
-    with where.reserved():
+    with where.reserve(application.check_key):
         notes = [application.issue(action, where, kubernetes=kubernetes)]
     if action == "renew" and name != SHARED:
         notes.append(f"When {name} uses the new files, run etcd-resize client revoke {name} --old")
     elif kubernetes:
         notes.append(f"etcd has the user {name} with the role root, which Kubernetes needs to compact.")
+    if kubernetes:
+        settings = bundles.kubeadm(endpoints, where.installed)
+    else:
+        authentication = checked.get("Authentication", "unknown")  # Release 0.6 does not report it.
+        notes += _explain_login(name, authentication)
+        user = name if authentication == "enabled" and name != SHARED else ""
+        settings = bundles.patroni(endpoints, where.installed, user)
     print(*notes, sep="\n", file=sys.stderr)
-    print(*(bundles.kubeadm if kubernetes else bundles.patroni)(endpoints, where.installed), sep="\n")
+    print(*settings, sep="\n")
+
+
+def _explain_login(name: str, authentication: str) -> list[str]:
+    """Explain that a certificate alone gives no access, unless etcd is known to have authentication disabled."""
+    if authentication == "disabled":
+        return []
+    condition = (
+        "Authentication is enabled, so" if authentication == "enabled" else "If authentication is enabled,"
+    )
+    user = "NAME" if name == SHARED else name
+    return [
+        (
+            f"{condition} the settings also need a username and a password. For a new user, etcd-resize user add"
+            f" {user} --prefix /service/{user}/ prints both."
+        )
+    ]
 
 
 def _list(certificates: list[dict[str, Any]], *, as_data: bool) -> None:

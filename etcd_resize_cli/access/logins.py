@@ -12,6 +12,7 @@ from typing import Any
 from etcd_resize_cli import cells
 from etcd_resize_cli.access import bundles
 from etcd_resize_cli.access.issuing import Application
+from etcd_resize_cli.access.secrets_manager import Secret
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, invoke_new
 from etcd_resize_cli.problem import Failed
@@ -61,14 +62,14 @@ def _add(account: Account, stack: Stack, arguments: Namespace) -> None:
 
 
 def _add_alone(account: Account, stack: Stack, arguments: Namespace, password: str) -> list[str]:
-    manager = account.client("secretsmanager") if arguments.secret else None
-    if manager:  # first, so that no password is lost
-        manager.create_secret(Name=arguments.secret, SecretString=password)
+    secret = Secret(account.client("secretsmanager"), arguments.secret) if arguments.secret else None
+    if secret:  # first, so that no password is lost
+        secret.claim(password)
     try:
         return _add_user(account, stack, arguments, password)
     except Failed:
-        if manager:
-            manager.delete_secret(SecretId=arguments.secret, ForceDeleteWithoutRecovery=True)
+        if secret:
+            secret.release()
         raise
 
 
@@ -79,7 +80,7 @@ def _add_with_certificate(
     application = Application(account, stack, arguments.user)
     application.check("add")
     where = application.destination(arguments)
-    with where.reserved():
+    with where.reserve(application.check_key):
         notes = _add_user(account, stack, arguments, password)
         try:
             issued = application.issue("add", where, more={"password": password} if arguments.secret else {})

@@ -42,6 +42,9 @@ def headline(stack: str, report: Report) -> str:
     count = f"{sum(member['healthy'] for member in members)} of {total} members are healthy"
     if has_no_access(report):
         return f"{stack} works, but its functions have no access to etcd."
+    if report["state"] == "healthy" and (rejected := report.get("rejected_clients")):
+        clients = f"the client {rejected[0]}" if len(rejected) == 1 else f"{len(rejected)} clients"
+        return f"{stack} works, but {clients} cannot connect: {count}."
     if report["state"] == "healthy":
         return f"{stack} is fine: {count}."
     if report["state"] == "degraded" and not report.get("alarms"):

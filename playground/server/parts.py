@@ -20,6 +20,7 @@ from ministack.services import (
     lambda_svc,
     route53,
     s3,
+    secretsmanager,
     ssm,
 )
 from ministack.services.cloudformation import _exports as exports
@@ -118,6 +119,7 @@ __all__ = [
     "route53",
     "run_reentrant",
     "s3",
+    "secretsmanager",
     "snapshot_resource",
     "ssm",
     "stack_events",

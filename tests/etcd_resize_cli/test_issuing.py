@@ -39,7 +39,12 @@ def events(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
 
 
 @pytest.mark.usefixtures("events")
-def test_a_renewal_keeps_the_mode_by_which_the_client_reads_its_key(tmp_path: Path) -> None:
+def test_a_renewal_keeps_the_mode_by_which_the_client_reads_its_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        issuing.Application, "check_key", lambda *_: ""
+    )  # test_private_keys.py has real keys.
     key = tmp_path / "files/client-key.pem"
     key.parent.mkdir()
     key.touch()
@@ -50,7 +55,7 @@ def test_a_renewal_keeps_the_mode_by_which_the_client_reads_its_key(tmp_path: Pa
 
 
 @pytest.mark.parametrize(
-    ("folder", "reason"), [(".", "has the key of a client"), ("client-key.pem/a", "cannot use")]
+    ("folder", "reason"), [(".", "may be that of another client"), ("client-key.pem/a", "cannot use")]
 )
 def test_nothing_is_issued_for_a_folder_that_cannot_take_it(
     folder: str,

@@ -10,6 +10,7 @@ import yaml
 from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access import logins
+from etcd_resize_cli.access.secrets_manager import Version
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.problem import Failed
 
@@ -28,8 +29,11 @@ class Manager:
     def __init__(self) -> None:
         self.texts: dict[str, str] = {}
 
-    def create_secret(self, Name: str, SecretString: str) -> None:  # noqa: N803 - boto3's names
+    def create_secret(self, Name: str, SecretString: str, **_: str) -> None:  # noqa: N803 - boto3's names
         self.texts[Name] = SecretString
+
+    def get_secret_value(self, SecretId: str) -> dict[str, str]:  # noqa: N803
+        return {"VersionId": Version().successor, "SecretString": self.texts[SecretId]}
 
     def delete_secret(self, SecretId: str, **_: Any) -> None:  # noqa: N803
         del self.texts[SecretId]

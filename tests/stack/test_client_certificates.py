@@ -155,7 +155,13 @@ def assert_kubernetes_and_patroni_log_in(desk: Desk, with_password: Program) -> 
     desk.type([f"{ADD_KUBERNETES} --folder k8s", "etcd-resize client revoke billing"])
     asked = desk.type([ENABLE], answers="apps\n")
     assert ("locked out" in asked, "/registry/" in asked) == (False, False)
-    desk.type(["etcd-resize client add later --kubernetes --folder later"])
+    desk.type(["etcd-resize client add later --kubernetes --folder later", "etcd-resize client revoke later"])
+    (advised,) = re.findall(
+        "run (etcd-resize client add .*)", desk.type(["! etcd-resize client renew later"])
+    )
+    desk.type([f"{advised} --folder later"])
+    assert "client later" in desk.type(["! etcd-resize client renew k8s --folder later"])
+    assert "  username: payments\n" in desk.type(["etcd-resize client add payments"])
     for name in ("k8s", "later"):
         etcdctl = f"ETCDCTL_CERT={name}/client.pem ETCDCTL_KEY={name}/client-key.pem etcdctl"
         written = json.loads(desk.type([f"{etcdctl} put /registry/pods/one {name} -w json"]))

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from cryptography import x509
 
-from etcd_resize.errors import Missing, Retryable
+from etcd_resize.errors import Missing, Refused, Retryable
 from etcd_resize.model.issued import Clients, Issued
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import Restoration
@@ -20,7 +20,8 @@ from etcd_resize.planning.users import Account
 from etcd_resize.upkeep import applications
 from etcd_resize.upkeep.health import examine
 from etcd_resize.upkeep.renewal import renew
-from etcd_resize.upkeep.report import alarming, as_metrics
+from etcd_resize.upkeep.report import alarming, as_data, as_metrics
+from etcd_resize_cli.diagnosis.summary import headline
 from tests.support.events import PREFIX
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_stack import FakeStack
@@ -342,10 +343,71 @@ def test_status_names_applications_that_the_next_step_of_a_new_authority_would_l
     named = []
     for authorities in ("1,2", "2,1", "2"):
         world.set(TlsAuthorities=authorities)
-        named.append([text.split()[0] for text in warned(world)])
+        named.append([name for name in ("forgotten", "orders") if name in str([*warned(world)])])
         ask(world, "renew", "orders")
     assert named == [["forgotten", "orders"], ["forgotten", "orders"], ["forgotten"]]
     assert [*warned(world)] == ["forgotten cannot connect, because the certificate authority has changed"]
+
+
+def test_clients_with_the_same_problem_share_one_warning_and_the_headline_counts_them() -> None:
+    world = Cluster(1)
+    for name in ("a", "b", "c"):
+        ask(world, "add", name)
+    world.set(TlsAuthorities="1,2")
+    assert [*warned(world)] == [
+        "3 clients have files from before the last change of TlsAuthorities (a, b, c)"
+    ]
+    for authorities in ("2,1", "2"):
+        world.set(TlsAuthorities=authorities)
+    ask(world, "renew", "a")
+    text = "2 clients cannot connect, because the certificate authority has changed (b, c)"
+    assert warned(world) == {text: "etcd-resize client renew b"}
+    report = examine(world.stack())
+    assert report
+    assert (
+        headline("etcd", as_data(report))
+        == "etcd works, but 2 clients cannot connect: 1 of 1 members are healthy."
+    )
+
+
+def test_the_most_urgent_client_is_renewed_first() -> None:
+    ends = {"a": 20, "b": 10, "c": -1, "d": -2}
+    stored = Clients(tuple(Issued(name, name, (100 + days) * DAY, (1,)) for name, days in ends.items()))
+    assert [
+        (problem.text, problem.command[-1]) for problem in clients.warnings(stored, (1,), 100 * DAY, 30)
+    ] == [
+        (
+            "2 clients cannot connect, because their certificates have expired, the last on 1970-04-10 (c, d)",
+            "c",
+        ),
+        ("2 clients have certificates that expire soon, the first in 10 days (b, a)", "b"),
+    ]
+
+
+def test_only_a_member_without_a_recorded_release_is_said_to_need_a_replacement() -> None:
+    world = Cluster()
+    ask(world, "add", "orders")
+    with away(world, 2):
+        assert "replace" not in ask(world, "revoke", "orders")["Unfinished"][0]
+    old = [replace(member, settings=()) for member in world.stack().state.members]
+    names = {member.identity.address: member.name for member in old}
+    (problem,) = clients.unfinished(world.bucket.clients(PREFIX), names, "", old)
+    assert "and replace etcd-2, which" in problem.remedy
+
+
+def test_the_advice_after_a_revocation_keeps_the_kind_of_certificate_and_its_secret() -> None:
+    stored = Clients((Issued("k8s", "1", 1.0, (1,), kubernetes=True, secret="etcd/k8s", revoked=True),))
+    with pytest.raises(Refused, match=r"run etcd-resize client add k8s --kubernetes --secret etcd/k8s$"):
+        clients.current(stored, "k8s")
+
+
+def test_kubernetes_is_not_told_to_use_the_name_of_an_ordinary_client() -> None:
+    stored = Clients((Issued("k8s", "1", 1.0, (1,)),))
+    accounts = [Account(name, (name,)) for name in ("k8s", "k8s-2")]
+    (problem,) = clients.locked_out(stored, accounts, has_kubernetes=True)
+    assert problem.remedy.endswith("client add k8s-3 --kubernetes")
+    with pytest.raises(Refused, match="not for Kubernetes: choose another name"):
+        clients.check_new(stored, "k8s", (), kubernetes=True)
 
 
 def test_a_deleted_record_is_a_warning_and_no_empty_list(monkeypatch: pytest.MonkeyPatch) -> None:

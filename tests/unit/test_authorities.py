@@ -214,7 +214,9 @@ def test_member_without_authority_support_refuses_rotation() -> None:
         if machine.identity.name == "etcd-2":
             machine.certificate = ""  # an instance of release 0.2 does not send it
     world.set(TlsAuthorities="1,2")
-    with pytest.raises(Refused, match=r"^etcd-2 .* cannot take another certificate authority: replace"):
+    with pytest.raises(
+        Refused, match=r"^etcd-2 .* cannot take another certificate authority: replace each member that stays"
+    ):
         world.send(world.list, "event")
     assert world.restarted == []
 

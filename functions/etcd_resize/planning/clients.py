@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
+import shlex
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
+from itertools import chain, count
 
 from etcd_resize.errors import REPAIR, Problem, Refused
 from etcd_resize.model.issued import SHARED, Clients, Issued
+from etcd_resize.model.records import ManagedMember
 from etcd_resize.planning.users import ROOT, Account
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
@@ -20,7 +23,7 @@ KUBERNETES_KEYS = ((b"/registry/", b"/registry0"), (b"compact_rev_key", b"compac
 """The ranges of keys that kube-apiserver writes by default."""
 
 
-def check_new(clients: Clients, name: str, own: Collection[str]) -> None:
+def check_new(clients: Clients, name: str, own: Collection[str], *, kubernetes: bool = False) -> None:
     """Raise Refused if no new application can have this name. ``own``: see ``users.own_names``."""
     if not NAME.fullmatch(name):
         raise Refused(
@@ -29,7 +32,13 @@ def check_new(clients: Clients, name: str, own: Collection[str]) -> None:
         )
     if name in {*own, SHARED}:
         raise Refused(f"the cluster itself uses the name {name}", "choose another one")
-    if clients.of(name):
+    existing = clients.of(name)
+    if existing and kubernetes and not existing[-1].kubernetes:  # A renewal would keep the kind.
+        raise Refused(
+            f"the client {name} exists, and its certificate is not for Kubernetes",
+            f"choose another name, or run etcd-resize client revoke {name} first",
+        )
+    if existing:
         raise Refused(
             f"the client {name} exists", f"choose another name, or run etcd-resize client renew {name}"
         )
@@ -48,11 +57,21 @@ def current(clients: Clients, name: str) -> list[Issued]:
     """Like ``Clients.of``, but raises Refused if there are none."""
     if certificates := clients.of(name):
         return certificates
-    if any(issued.name == name for issued in clients.certificates):
+    if revoked := [issued for issued in clients.certificates if issued.name == name]:
         raise Refused(
-            f"the certificate of {name} is revoked", f"for a new one, run etcd-resize client add {name}"
+            f"the certificate of {name} is revoked", f"for a new one, run {_format_add_command(revoked[-1])}"
         )
     raise Refused(f"there is no client {name}", "run etcd-resize client list")
+
+
+def _format_add_command(previous: Issued) -> str:
+    """Build the command that issues a certificate of the same kind as ``previous``, into the same secret."""
+    words = ["etcd-resize", "client", "add", previous.name]
+    if previous.kubernetes:
+        words.append("--kubernetes")
+    if previous.secret:
+        words += ["--secret", previous.secret]
+    return shlex.join(words)
 
 
 def with_issued(clients: Clients, new: Issued, now: float) -> Clients:
@@ -121,33 +140,96 @@ def days_left(clients: Clients, authorities: Sequence[int], now: float) -> dict[
     return {issued: (issued.expires - now) / DAY_SECONDS for issued in (*clients.newest, *shared[:1])}
 
 
+def find_rejected(clients: Clients, authorities: Sequence[int], now: float) -> list[str]:
+    """Return the names of the applications that cannot connect, because their files have expired or are untrusted."""
+    return [issued.name for issued in clients.newest if state_of(issued, authorities, now) != "valid"]
+
+
 def warnings(clients: Clients, authorities: Sequence[int], now: float, limit: float) -> Iterator[Problem]:
-    """The clients that have fewer days left than ``limit``, or that a change of the authority locks out."""
-    for issued, days in days_left(clients, authorities, now).items():
-        name, renew = issued.name, f"etcd-resize client renew {issued.name}"
-        if days < limit:
-            whose = (
-                "a shared bundle that clients may have" if name == SHARED else f"the certificate of {name}"
-            )
-            when = f"expires in {days:.0f} days" if days > 0 else f"expired on {day(issued.expires)}"
-            yield Problem("client", f"{whose} {when}", "renew it, and install the new files", renew)
-        elif name == SHARED:
-            continue
-        elif state_of(issued, authorities, now) == "untrusted":
-            text = f"{name} cannot connect, because the certificate authority has changed"
-            yield Problem("client", text, "renew its certificate, and install the new files", renew)
-        elif issued.authorities[0] != authorities[0] or not {*authorities} <= {*issued.authorities}:
-            text = f"{name} has its files from before the last change of TlsAuthorities"
-            yield Problem("client", text, "renew its certificate before the next one", renew)
+    """Report the clients that cannot connect, or soon cannot. ``limit`` is the warning period in days.
+
+    There is one warning for each cause, the most urgent first, because a cause often affects all clients at once.
+    """
+    remaining = days_left(clients, authorities, now)
+    expired, untrusted, valid = (
+        [issued for issued in clients.newest if state_of(issued, authorities, now) == state]
+        for state in ("expired", "untrusted", "valid")
+    )
+    expiring = [issued for issued in valid if remaining[issued] < limit]
+    outdated = [issued for issued in valid if issued not in expiring and _is_outdated(issued, authorities)]
+
+    install = "and install the new files"
+    if expired:
+        date = day(max(issued.expires for issued in expired))
+        yield _warn_clients(
+            expired,
+            f"the certificate of {expired[0].name} expired on {date}",
+            f"cannot connect, because their certificates have expired, the last on {date}",
+            install,
+        )
+    if untrusted:
+        cause = "cannot connect, because the certificate authority has changed"
+        yield _warn_clients(untrusted, f"{untrusted[0].name} {cause}", cause, install)
+    if expiring:
+        expiring.sort(key=remaining.__getitem__)
+        when = f"in {remaining[expiring[0]]:.0f} days"
+        yield _warn_clients(
+            expiring,
+            f"the certificate of {expiring[0].name} expires {when}",
+            f"have certificates that expire soon, the first {when}",
+            install,
+        )
+    for issued, days in remaining.items():
+        if issued.name == SHARED and days < limit:
+            text = f"a shared bundle that clients may have expires in {days:.0f} days"
+            yield Problem("client", text, f"renew it, {install}", f"etcd-resize client renew {SHARED}")
+    if outdated:
+        files = "files from before the last change of TlsAuthorities"
+        yield _warn_clients(
+            outdated, f"{outdated[0].name} has its {files}", f"have {files}", "before the next change"
+        )
 
 
-def unfinished(clients: Clients, members: Mapping[str, str], copy_bucket: str) -> Iterator[Problem]:
-    """Where a revoked certificate may still work. ``members``: their names by address."""
+def _is_outdated(issued: Issued, authorities: Sequence[int]) -> bool:
+    """Check whether a client got its files before the last change of TlsAuthorities."""
+    return issued.authorities[0] != authorities[0] or not {*authorities} <= {*issued.authorities}
+
+
+def _warn_clients(affected: Sequence[Issued], singular: str, plural: str, advice: str) -> Problem:
+    """Build one warning for clients with the same problem. Its command renews the first of them.
+
+    ``singular`` is the whole text for one client, and ``plural`` follows the number of several. ``advice`` ends the
+    remedy.
+    """
+    command = f"etcd-resize client renew {affected[0].name}"
+    if len(affected) == 1:
+        return Problem("client", singular, f"renew its certificate, {advice}", command)
+    names = ", ".join(issued.name for issued in affected)
+    return Problem(
+        "client", f"{len(affected)} clients {plural} ({names})", f"renew each certificate, {advice}", command
+    )
+
+
+def unfinished(
+    clients: Clients, members: Mapping[str, str], copy_bucket: str, managed: Iterable[ManagedMember]
+) -> Iterator[Problem]:
+    """Report where a revoked certificate may still work.
+
+    ``members`` has the names of all members by address, and ``managed`` are the stack's own members.
+    """
     if names := sorted(members[address] for address in clients.uninformed if address in members):
         text = (
             f"the revocation list has not reached {', '.join(names)}, where revoked certificates still work"
         )
-        remedy = "bring back what is down, and replace members of release 0.2"
+        remedy = "bring back what is down"
+        # Members of release 0.2 cannot receive the list. They have no recorded release, which is also true
+        # of some later members.
+        if unversioned := [
+            member.name
+            for member in managed
+            if member.identity.address in clients.uninformed and not member.made_with["Release"]
+        ]:
+            remedy += f", and replace {', '.join(unversioned)}, which may be too old to receive the list"
         yield Problem(
             "revocation", text, f"{remedy}. The list is sent again each hour, and by {REPAIR}", REPAIR
         )
@@ -168,10 +250,15 @@ def locked_out(clients: Clients, accounts: Collection[Account], *, has_kubernete
             text = f"{name} would be locked out, unless it logs in as a user of another name"
             yield Problem("client", text, f"run etcd-resize user add {name} with its --prefix")
     if has_kubernetes and not any(issued.kubernetes for issued in clients.newest):
+        candidates = chain(["k8s"], (f"k8s-{number}" for number in count(2)))
+        # client add refuses the name of a client, and that of a user without the role root.
+        unused = next(
+            name for name in candidates if not clients.of(name) and ROOT in roles.get(name, (ROOT,))
+        )
         yield Problem(
             "client",
             "Kubernetes would be locked out, because it has no password, and no certificate names its user",
-            "give it the files of etcd-resize client add k8s --kubernetes",
+            f"give it the files of etcd-resize client add {unused} --kubernetes",
         )
 
 

@@ -64,7 +64,8 @@ def plan_authorities(
         return Plan(goal, (obstacle,))
     if silent := [member for member in view.voters if member.id not in trusts]:
         reason = (
-            f"{labels(silent)} cannot take another certificate authority: replace each member of release 0.2"
+            f"{labels(silent)} reports no certificate on port 2378, and so cannot take another certificate"
+            " authority: replace each member that stays silent"
         )
         return Plan(goal, (Wait("silent", reason, HEALTH_PATIENCE),))
     steps: list[Step] = [Certify(member) for member in view.voters if not trusts[member.id].certified]

@@ -98,14 +98,16 @@ def _issue(stack: Stack, authority: CertificateAuthority, asked: Asked) -> Reply
             "the request does not prove access to the shared bundle", "run etcd-resize client again"
         )
     if (asked.action, name) == ("renew", SHARED):
-        if not asked.check:
-            renewal.note_shared(stack, authority, everywhere=True)
+        if asked.check:
+            return {"Kubernetes": False, "Secret": "", "Authentication": _read_authentication(stack)}
+        renewal.note_shared(stack, authority, everywhere=True)
         return {"Kubernetes": False, "Secret": ""}
 
     def before(clients: Clients) -> Issued | None:
         if asked.action == "renew":
             return decisions.current(clients, name)[-1]
-        decisions.check_new(clients, name, users.own_names(stack.cluster, stack.settings.user))
+        reserved_names = users.own_names(stack.cluster, stack.settings.user)
+        decisions.check_new(clients, name, reserved_names, kubernetes=asked.kubernetes)
         return None
 
     last = before(stack.services.state_store.clients(stack.prefix))
@@ -114,7 +116,7 @@ def _issue(stack: Stack, authority: CertificateAuthority, asked: Asked) -> Reply
         _admit(stack, name, check=asked.check)
     reply = {"Kubernetes": kubernetes, "Secret": last.secret if last else ""}
     if asked.check:
-        return reply
+        return {**reply, "Authentication": _read_authentication(stack)}
     signed = authority.for_application(name, is_user=kubernetes)
     issued = Issued(name, signed.serial, signed.expires, authority.numbers, kubernetes, asked.secret)
 
@@ -126,6 +128,15 @@ def _issue(stack: Stack, authority: CertificateAuthority, asked: Asked) -> Reply
     renewal.try_copy(stack)
     files = dict(zip(CLIENT_FILES, (authority.certificate(), signed.certificate, signed.key), strict=True))
     return {**reply, "Files": files, "Serial": signed.serial, "Expires": signed.expires}
+
+
+def _read_authentication(stack: Stack) -> str:
+    """Return ``enabled``, ``disabled`` or ``unknown``. A certificate must also be issued while etcd is down."""
+    try:
+        return "enabled" if stack.gateway(stack.state).asks_for_users() else "disabled"
+    except EtcdResizeError as error:
+        logger.warning("cannot tell whether authentication is enabled: %s", error)
+        return "unknown"
 
 
 def _admit(stack: Stack, name: str, *, check: bool) -> None:

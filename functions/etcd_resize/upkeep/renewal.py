@@ -148,7 +148,7 @@ def spread(stack: Stack, authority: CertificateAuthority, *, is_new: bool = Fals
 
     change_clients(stack, noted)
     names = {address: identity.name or address for address, identity in members.items()}
-    return [*decisions.unfinished(noted(before), names, bucket)]
+    return [*decisions.unfinished(noted(before), names, bucket, state.members)]
 
 
 def revoke(stack: Stack, gateway: Gateway, view: ClusterView) -> None:

@@ -357,8 +357,16 @@ def _of_clients(members: Iterable[MemberReport], observed: Observations) -> Iter
         return
     names = {host: seen.member.name or host for seen in members for host in seen.member.hosts}
     names |= {managed.identity.address: managed.name for managed in observed.state.members}
-    yield from clients.unfinished(observed.clients, names, observed.copied.bucket if observed.copied else "")
+    copy_bucket = observed.copied.bucket if observed.copied else ""
+    yield from clients.unfinished(observed.clients, names, copy_bucket, observed.state.members)
     yield from clients.warnings(observed.clients, observed.authorities, observed.now, WARNING_DAYS)
+
+
+def _find_rejected_clients(observed: Observations) -> list[str] | None:
+    """Return the names of the applications that cannot connect, or None if the record of clients is unreadable."""
+    if isinstance(observed.clients, Problem):
+        return None
+    return clients.find_rejected(observed.clients, observed.authorities, observed.now)
 
 
 def _has_less(member: MemberReport, observed: Observations) -> bool:
@@ -458,6 +466,7 @@ def as_data(report: Report) -> dict[str, Any]:
         "copy_age": observed.copy_age,
         "snapshot_checked": asdict(observed.checked) if observed.checked else None,
         "certificate_days": _own_days(observed),
+        "rejected_clients": _find_rejected_clients(observed),
         "healing": report.healing.now if report.healing else "off",
         "refreshing": report.refreshing.now if report.refreshing else "off",
         "recovering": observed.state.recovery.unfinished,

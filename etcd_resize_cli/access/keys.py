@@ -1,0 +1,73 @@
+"""Identifies the certificate that a stored private key belongs to. PURE.
+
+The command does not depend on ``cryptography``, so this module reads the few DER fields that it needs itself (RFC 5280,
+section 4.1). It verifies no signature: the result guards against mistakes, and grants no access.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+CA_FILE, CERTIFICATE_FILE, KEY_FILE = "ca.pem", "client.pem", "client-key.pem"
+
+_PEM_BLOCK = re.compile(r"-----BEGIN ([A-Z ]+)-----([^-]+)-----END \1-----")
+_LONG_LENGTH = 0x80
+"""If this bit is set in the first length byte, the other bits count the length bytes that follow."""
+_ORGANIZATION, _COMMON_NAME = b"\x55\x04\x0a", b"\x55\x04\x03"
+_SHARED_SUBJECTS = ([(_ORGANIZATION, b"client")], [(_COMMON_NAME, b"client")])
+"""The subject of the shared bundle is ``O=client``. Up to release 0.4, it was ``CN=client``."""
+
+
+@dataclass(frozen=True)
+class Certificate:
+    """The fields of a certificate that tell which client it was issued to."""
+
+    serial: str
+    """In hexadecimal, as ``etcd-resize client list`` prints it."""
+    is_shared: bool
+    """Whether it is the certificate of a shared bundle, of any stack."""
+
+
+def identify_key(files: Mapping[str, str]) -> Certificate | None:
+    """Return the certificate of the private key among a client's files.
+
+    Return None if that is unknown, because a file is missing or malformed, or the certificate is for another key.
+    """
+    try:
+        (certificate, *_) = _decode_pem(files.get(CERTIFICATE_FILE, ""), "CERTIFICATE")
+        (private_key,) = _decode_pem(files.get(KEY_FILE, ""), "PRIVATE KEY")
+        (envelope,) = _split_der(certificate)
+        signed_part, _algorithm, _signature = _split_der(envelope)
+        _version, serial, _algorithm, _issuer, _validity, subject, key_info, *_ = _split_der(signed_part)
+        _algorithm, public_key = _split_der(key_info)
+        attributes = [tuple(_split_der(pair)) for part in _split_der(subject) for pair in _split_der(part)]
+    except ValueError:
+        return None
+    # The functions generate elliptic curve keys, whose encoding ends with the public key.
+    if not public_key or not private_key.endswith(public_key):
+        return None
+    return Certificate(f"{int.from_bytes(serial, 'big'):x}", attributes in _SHARED_SUBJECTS)
+
+
+def _decode_pem(text: str, label: str) -> list[bytes]:
+    """Decode the PEM blocks whose label ends with ``label``."""
+    return [base64.b64decode(body) for found, body in _PEM_BLOCK.findall(text) if found.endswith(label)]
+
+
+def _split_der(data: bytes) -> list[bytes]:
+    """Split consecutive DER elements, and return their contents. Raise ValueError if one is truncated."""
+    contents = []
+    while data:
+        _tag, length = data[:2]
+        start = 2
+        if length & _LONG_LENGTH:
+            start += length - _LONG_LENGTH
+            length = int.from_bytes(data[2:start], "big")
+        if start + length > len(data):
+            raise ValueError("a DER element is truncated")
+        contents.append(data[start : start + length])
+        data = data[start + length :]
+    return contents

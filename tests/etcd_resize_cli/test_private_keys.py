@@ -1,0 +1,181 @@
+"""No command overwrites the private key of another client. The real function signs, in a fake stack."""
+
+from __future__ import annotations
+
+import fcntl
+import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from etcd_resize.upkeep import applications
+from etcd_resize_cli import commands
+from etcd_resize_cli.__main__ import main
+from etcd_resize_cli.access import connecting, issuing, logins
+from etcd_resize_cli.access.bundles import Folder
+from etcd_resize_cli.access.keys import CERTIFICATE_FILE, KEY_FILE, identify_key
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.problem import Failed
+from tests.support.events import PREFIX
+from tests.unit.test_applications import ask
+from tests.unit.test_certificates import DAY, Cluster
+
+STACK = Stack(
+    "etcd",
+    "arn:aws:cloudformation:eu-west-1:123456789012:stack/etcd/1",
+    "CREATE_COMPLETE",
+    {},
+    {"ClientEndpoints": "https://a.internal:2379"},
+)
+
+
+@pytest.fixture
+def world(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Cluster:
+    """Connect the command to a cluster, and run it in an empty folder."""
+    cluster = Cluster(1)
+
+    def invoke(_account: object, _stack: object, _name: str, event: dict[str, Any]) -> dict[str, Any]:
+        return applications.handle(cluster.services(), {**event["client"], "stack": PREFIX}, 800.0)
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("AWS_REGION", "eu-west-1")
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr(commands, "existing", lambda *_: STACK)
+    monkeypatch.setattr(commands, "note", lambda *_: None)
+    monkeypatch.setattr(
+        connecting, "shared", lambda _, __, file: cluster.bucket.key_store[f"etcd/client/{file}"]
+    )
+    monkeypatch.setattr(
+        connecting,
+        "has_had_authorities",
+        lambda _, __, text: text == cluster.bucket.key_store["etcd/client/ca.pem"],
+    )
+    monkeypatch.setattr(issuing, "invoke_new", invoke)
+    monkeypatch.setattr(logins, "invoke_new", lambda *_: pytest.fail("a user was added"))
+    return cluster
+
+
+def run(line: str) -> int:
+    return main(line.split())
+
+
+def write_files(folder: str, files: dict[str, str]) -> None:
+    Path(folder).mkdir(parents=True)
+    Folder(Path(folder)).store(files)
+
+
+def read_files(folder: str) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in Path(folder).iterdir() if path.suffix == ".pem"}
+
+
+FOREIGN_FILES: dict[str, tuple[Callable[[Cluster, dict[str, str]], dict[str, str]], str]] = {
+    "another client": (lambda world, _: ask(world, "add", "b")["Files"], "the private key of the client b"),
+    "a namesake of another stack": (lambda *_: ask(Cluster(1), "add", "a")["Files"], "does not list"),
+    "no certificate": (lambda _, own: {KEY_FILE: own[KEY_FILE]}, "without a matching certificate"),
+    "another key beside the own certificate": (
+        lambda world, own: {**own, KEY_FILE: ask(world, "add", "b")["Files"][KEY_FILE]},
+        "without a matching certificate",
+    ),
+}
+
+
+@pytest.mark.parametrize("case", FOREIGN_FILES)
+def test_a_foreign_key_is_refused_before_a_certificate_is_issued(
+    world: Cluster, case: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    make_files, reason = FOREIGN_FILES[case]
+    files = make_files(world, ask(world, "add", "a")["Files"])
+    default = "etcd-resize/eu-west-1/etcd/clients/a"
+    for folder in ("files", default):
+        write_files(folder, files)
+    before = read_files("files"), read_files(default), ask(world, "list")
+    for line in (
+        "client renew a",
+        "client renew a --folder files",
+        "client renew shared --folder files",
+        "client add new --folder files",
+        "user add new --root --certificate --folder files",
+    ):
+        assert (run(line), reason in capsys.readouterr().err) == (1, True), line
+    assert (read_files("files"), read_files(default), ask(world, "list")) == before
+
+
+@pytest.mark.usefixtures("world")
+def test_a_client_replaces_its_own_key_also_after_a_revocation() -> None:
+    keys = set()
+    for line in ("add a --folder a", "renew a --folder a", "revoke a", "add a --folder a"):
+        assert run(f"client {line}") == 0
+        keys.add(read_files("a")[KEY_FILE])
+    assert len(keys) == 3
+
+
+def test_an_earlier_shared_bundle_is_replaced_in_each_folder(world: Cluster) -> None:
+    lines = ("client renew shared --folder first", "client renew shared --folder second", "connect")
+    assert [*map(run, lines)] == [0, 0, 0]
+    before = read_files("second")
+    world.later(400 * DAY)
+    assert [*map(run, lines)] == [0, 0, 0]
+    assert read_files("first") == read_files("second") == read_files("etcd-resize/eu-west-1/etcd") != before
+
+
+@pytest.mark.usefixtures("world")
+def test_connect_keeps_the_key_of_an_application(capsys: pytest.CaptureFixture[str]) -> None:
+    folder = "etcd-resize/eu-west-1/etcd"
+    assert run(f"client add a --folder {folder}") == 0
+    before = read_files(folder)
+    assert (run("connect"), read_files(folder)) == (1, before)
+    assert "not known to be that of a shared bundle" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("first_succeeds", [True, False])
+def test_a_command_that_waits_for_a_folder_sees_what_the_first_one_has_left(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, first_succeeds: bool
+) -> None:
+    folder, is_waiting, flock = Folder(tmp_path / "new"), threading.Event(), fcntl.flock
+
+    def announce_and_lock(descriptor: int, operation: int) -> None:
+        is_waiting.set()
+        flock(descriptor, operation)
+
+    def store_second() -> None:
+        with folder.reserve(lambda _: "the first key"):
+            folder.store({KEY_FILE: "second"})
+
+    with ThreadPoolExecutor() as pool, folder.reserve(lambda _: ""):
+        monkeypatch.setattr(fcntl, "flock", announce_and_lock)
+        second = pool.submit(store_second)
+        assert is_waiting.wait(30)
+        if first_succeeds:
+            folder.store({KEY_FILE: "first"})
+    assert isinstance(second.exception(), Failed) == first_succeeds
+    assert (folder.path / KEY_FILE).read_text() == ("first" if first_succeeds else "second")
+
+
+def test_a_damaged_certificate_identifies_no_key() -> None:
+    files = ask(Cluster(1), "add", "a")["Files"]
+    lines = files[CERTIFICATE_FILE].splitlines()
+    for kept in range(1, len(lines) - 1):
+        assert identify_key({**files, CERTIFICATE_FILE: "\n".join([*lines[:kept], lines[-1]])}) is None
+
+
+def test_the_settings_have_a_user_if_authentication_is_enabled(
+    world: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def add(name: str) -> tuple[str | None, str]:
+        assert run(f"client add {name}") == 0
+        printed = capsys.readouterr()
+        return yaml.safe_load(printed.out)["etcd3"].get("username"), printed.err
+
+    user, notes = add("open")
+    assert (user, "user add" in notes) == (None, False)
+    with monkeypatch.context() as patch:
+        patch.setattr("tests.support.fake_etcd.FakeGateway.asks_for_users", lambda _: True)
+        user, notes = add("orders")
+    assert (user, "etcd-resize user add orders --prefix /service/orders/" in notes) == ("orders", True)
+    world.kill(1)
+    user, notes = add("late")
+    assert (user, "If authentication is enabled" in notes) == (None, True)

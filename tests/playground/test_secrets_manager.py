@@ -1,0 +1,116 @@
+"""What Secrets Manager answers according to AWS's documentation, and how ``--secret`` relies on that."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+from uuid import uuid4
+
+import pytest
+from botocore.exceptions import ClientError
+
+from etcd_resize_cli.access.keys import KEY_FILE
+from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle, Version
+from etcd_resize_cli.problem import Failed
+from playground.client.local import Playground
+
+pytestmark = pytest.mark.stack
+
+
+@pytest.fixture
+def manager(playground: Playground) -> Any:
+    return playground.client("secretsmanager")
+
+
+@pytest.fixture
+def name() -> str:
+    return f"etcd/{uuid4()}"
+
+
+def store_key(secret: Secret, owner: str, conflict: str = "") -> None:
+    bundle = SecretBundle(secret, owner)
+    with bundle.reserve(lambda _: conflict):
+        bundle.store({KEY_FILE: f"key of {owner}"})
+
+
+def read_key(manager: Any, name: str) -> str:
+    return str(json.loads(manager.get_secret_value(SecretId=name)["SecretString"])[KEY_FILE])
+
+
+def fail_after_reserving(secret: Secret) -> None:
+    with pytest.raises(Failed, match="refused"), SecretBundle(secret, "typo").reserve(lambda _: ""):
+        raise Failed("refused")
+
+
+def test_a_secret_without_a_value_has_no_version(manager: Any, name: str) -> None:
+    assert "VersionId" not in manager.create_secret(Name=name)
+    with pytest.raises(ClientError, match=r"ResourceNotFoundException.*AWSCURRENT"):
+        manager.get_secret_value(SecretId=name)
+    with pytest.raises(ClientError, match="ResourceExistsException"):
+        manager.create_secret(Name=name, SecretString="value")
+
+
+def test_a_version_cannot_be_modified(manager: Any, name: str) -> None:
+    token = str(uuid4())
+    assert manager.create_secret(Name=name, SecretString="a", ClientRequestToken=token)["VersionId"] == token
+    manager.put_secret_value(SecretId=name, SecretString="a", ClientRequestToken=token)
+    with pytest.raises(ClientError, match="ResourceExistsException"):
+        manager.put_secret_value(SecretId=name, SecretString="b", ClientRequestToken=token)
+
+
+def test_a_secret_without_a_value_keeps_its_kms_key_also_after_a_failure(manager: Any, name: str) -> None:
+    manager.create_secret(Name=name, KmsKeyId="alias/mine")
+    fail_after_reserving(Secret(manager, name))
+    store_key(Secret(manager, name), "orders")
+    assert read_key(manager, name) == "key of orders"
+    assert manager.describe_secret(SecretId=name)["KmsKeyId"] == "alias/mine"
+
+
+def test_a_new_secret_is_deleted_after_a_failure(manager: Any, name: str) -> None:
+    fail_after_reserving(Secret(manager, name))
+    with pytest.raises(ClientError, match="ResourceNotFoundException"):
+        manager.describe_secret(SecretId=name)
+
+
+def test_a_password_goes_into_a_secret_without_a_value_and_into_no_other(manager: Any, name: str) -> None:
+    arn = manager.create_secret(Name=name)["ARN"]
+    Secret(manager, arn).claim("first")
+    with pytest.raises(Failed, match="has a value"):
+        Secret(manager, name).claim("second")
+    assert manager.get_secret_value(SecretId=name)["SecretString"] == "first"
+
+
+def test_a_secret_that_is_scheduled_for_deletion_gets_one_message(manager: Any, name: str) -> None:
+    manager.create_secret(Name=name)
+    manager.delete_secret(SecretId=name)
+    with pytest.raises(ClientError, match=r"InvalidRequestException.*scheduled for deletion"):
+        manager.create_secret(Name=name)
+    with pytest.raises(Failed, match=r"is scheduled for deletion: .* restore-secret"):
+        store_key(Secret(manager, name), "orders")
+    with pytest.raises(Failed, match=r"is scheduled for deletion: .* restore-secret"):
+        Secret(manager, name).claim("password")
+
+
+@pytest.mark.parametrize("exists", [False, True])
+@pytest.mark.parametrize("owner", ["orders", "billing"])
+def test_the_slower_of_two_commands_is_refused_before_it_gets_a_certificate(
+    manager: Any, name: str, owner: str, monkeypatch: pytest.MonkeyPatch, *, exists: bool
+) -> None:
+    if exists:
+        manager.create_secret(Name=name)
+    slower = Secret(manager, name)
+    monkeypatch.setattr(slower, "read", Version)  # It has read the secret before the other command wrote.
+    store_key(Secret(manager, name), "orders")
+    with pytest.raises(Failed, match="another command"), SecretBundle(slower, owner).reserve(lambda _: ""):
+        pytest.fail("the secret was reserved twice")
+    assert read_key(manager, name) == "key of orders"
+
+
+def test_the_name_of_the_owner_does_not_suffice_to_replace_a_key(manager: Any, name: str) -> None:
+    store_key(Secret(manager, name), "orders")
+    before = Secret(manager, name).read()
+    with pytest.raises(Failed, match="has the key of a namesake"):
+        store_key(Secret(manager, name), "orders", conflict="the key of a namesake")
+    assert Secret(manager, name).read() == before
+    store_key(Secret(manager, name), "orders")
+    assert Secret(manager, name).read().id != before.id
