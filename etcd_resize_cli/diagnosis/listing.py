@@ -25,6 +25,14 @@ SORTING_SECONDS = 3.0
 THREADS = 64
 RELEASE = re.compile(r"""SemanticVersion"?: ['"]?([\w.+-]+)""")
 HEAD = ("stack", "region", "size", "health", "etcd", "release", "snapshot", "next")
+WITHOUT_CLUSTER = {
+    **dict.fromkeys((*stacks.NEVER_CREATED, "ROLLBACK_IN_PROGRESS", "CREATE_FAILED"), "create-failed"),
+    stacks.IN_REVIEW: "not-created",
+    "CREATE_IN_PROGRESS": "creating",
+    "DELETE_IN_PROGRESS": "deleting",
+    "DELETE_FAILED": "delete-failed",
+}
+"""What the table shows as the health of a stack without a health report, by the stack's status."""
 
 
 @dataclass(frozen=True, order=True)
@@ -50,16 +58,37 @@ class Row:
         """One for each of ``HEAD``."""
         age = "-" if self.snapshot_age is None else cells.age(self.snapshot_age)
         versions = ",".join(self.etcd) or "?"
+        health = WITHOUT_CLUSTER.get(self.status, self.health) if self.health == "unknown" else self.health
         return (
             self.stack,
             self.region,
             str(self.size),
-            self.health,
+            health,
             versions,
             self.release or "?",
             age,
             self.next,
         )
+
+
+class Table:
+    """Renders rows in batches. Printed columns cannot grow, so they leave room for the rows that are still to come."""
+
+    def __init__(self, regions: Iterable[str]) -> None:
+        self._longest_region = max(regions, key=len)
+        self._widths: list[int] = []
+
+    def render(self, rows: Sequence[Row], pending: Iterable[str]) -> list[str]:
+        """Render a batch. ``pending`` names the stacks that may follow. A row that does not fit gets a new heading."""
+        lines = [row.texts for row in rows]
+        longest_name = max(pending, key=len, default="")
+        spare = (longest_name, self._longest_region, "", "create-failed", "3.6.99", "", "119 minutes", "")
+        widths = [max(map(len, column)) for column in zip(HEAD, spare, *lines, strict=True)][:-1]
+        if not self._widths:
+            self._widths, lines = widths, [HEAD, *lines]
+        elif (wider := [*map(max, self._widths, widths)]) != self._widths:
+            self._widths, lines = wider, [(), HEAD, *lines]
+        return ["  ".join(map(str.ljust, line, [*self._widths, 0])).rstrip() for line in lines]
 
 
 def show(account: Account, arguments: Namespace) -> bool:
@@ -69,11 +98,12 @@ def show(account: Account, arguments: Namespace) -> bool:
         regions = [region["RegionName"] for region in account.client("ec2").describe_regions()["Regions"]]
     rows: list[Row] = []
     unread: list[str] = []
-    for batch in _batches(account, regions, arguments, unread):
+    names: list[str] = []
+    table = Table(regions)
+    for batch in _batches(account, regions, arguments, unread, names):
         rows += batch
         if batch and not arguments.json:
-            lines = cells.aligned([HEAD, *(row.texts for row in rows)])
-            print(*(lines if rows == batch else lines[-len(batch) :]), sep="\n", flush=True)
+            print(*table.render(batch, names), sep="\n", flush=True)
     if arguments.json:
         print(json.dumps([*map(asdict, sorted(rows))], indent=2))
     elif not rows and not unread:
@@ -84,9 +114,13 @@ def show(account: Account, arguments: Namespace) -> bool:
 
 
 def _batches(
-    account: Account, regions: Sequence[str], arguments: Namespace, unread: list[str]
+    account: Account, regions: Sequence[str], arguments: Namespace, unread: list[str], names: list[str]
 ) -> Iterator[list[Row]]:
-    """The rows as they arrive. Adds a message to ``unread`` for each of several regions that does not answer."""
+    """Yield the rows as they arrive.
+
+    Add a message to ``unread`` for each of several regions that does not answer, and add each stack to ``names`` as
+    soon as it is found.
+    """
     deadline, ready = time.monotonic() + SORTING_SECONDS, list[Row]()
     with ThreadPoolExecutor(THREADS) as pool:
 
@@ -103,6 +137,7 @@ def _batches(
                     raise
                 unread.append(f"cannot list the stacks of {region}: {error}")
                 return ()
+            names.extend(stack.name for stack in candidates)
             return [pool.submit(_row, there, stack, arguments) for stack in candidates]
 
         asked = {pool.submit(ask, region) for region in regions}

@@ -147,6 +147,32 @@ def test_a_cluster_that_does_not_answer_delays_no_other(
     (line,) = capsys.readouterr().out.splitlines()
     assert line.split()[:4] == ["dead", "eu-west-1", "1", "unknown"]
     assert line.endswith("etcd-resize --stack dead --profile work status")
+    assert line.index("etcd-resize") == "".join(printed).index("next")
+
+
+def make_row(name: str, status: str = "CREATE_COMPLETE") -> listing.Row:
+    return listing.Row("eu-west-1", name, status, 3, "unknown", (), "", None, "command")
+
+
+def test_a_late_row_is_aligned_with_the_heading_above_it() -> None:
+    table = listing.Table(["eu-west-1"])
+    heading, _ = table.render([make_row("a")], ["a", "announced"])
+    (late,) = table.render([make_row("announced", "ROLLBACK_COMPLETE")], ["a", "announced"])
+    assert late.index("command") == heading.index("next")
+    blank, heading, late = table.render([make_row("from-a-slow-region")], [])
+    assert (blank, late.index("command")) == ("", heading.index("next"))
+
+
+@pytest.mark.parametrize(
+    ("status", "shown"),
+    [
+        ("ROLLBACK_COMPLETE", "create-failed"),
+        ("CREATE_IN_PROGRESS", "creating"),
+        ("UPDATE_COMPLETE", "unknown"),
+    ],
+)
+def test_a_stack_without_a_cluster_shows_its_state(status: str, shown: str) -> None:
+    assert make_row("etcd", status).texts[listing.HEAD.index("health")] == shown
 
 
 @pytest.mark.parametrize(("command", "clusters", "first"), [("list", 10, 11), ("status", 1, 1)])
