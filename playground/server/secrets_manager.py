@@ -5,12 +5,14 @@ The sources are the API reference of CreateSecret and PutSecretValue, and https:
 
 from __future__ import annotations
 
+import re
 from http import HTTPStatus
 from typing import Any
 
 from playground.server import parts
 from playground.server.stack import Record
 
+NAME = re.compile(r"[A-Za-z0-9/_+=.@-]{1,512}")
 VALUE_FIELDS = ("SecretString", "SecretBinary")
 
 
@@ -20,6 +22,10 @@ def install() -> None:
     create, put = service._create_secret, service._put_secret_value
 
     def create_secret(request: Record) -> Any:
+        if not NAME.fullmatch(request.get("Name", "")):
+            return _refuse(
+                "ValidationException", "Invalid name. It may have only letters, digits and /_+=.@-"
+            )
         _, existing = parts.find_secret(request.get("Name"))
         if existing and existing.get("DeletedDate"):
             return _refuse(
