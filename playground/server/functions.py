@@ -20,10 +20,20 @@ TOKEN = base64.b64encode(hashlib.shake_128(b"session").digest(3072)).decode()
 """A session token of 4,096 characters, which gzip cannot shorten more than a real one."""
 USUAL_TOKEN = 1200
 """Characters of the token that Lambda usually gives. Releases up to 0.5 cannot work with a much longer one."""
+ROLE_PREFIX = 16
+"""How many characters at the start of a token identify its role."""
+
+_roles: dict[str, str] = {}
+"""The ARN of the role of each token that was issued."""
 
 
-def session_token(code: bytes, event: object = None) -> str:
-    """The session token for an event. Functions and templates of earlier releases get one of the usual length.
+def find_role(token: str) -> str | None:
+    """Return the ARN of the role that a session token belongs to, or None if no function has received the token."""
+    return _roles.get(token)
+
+
+def issue_session_token(role: str, code: bytes, event: object = None) -> str:
+    """Return the role's session token for an event. Functions and templates of earlier releases get the usual length.
 
     ``code``: the function's zip file, which has the names of its modules as plain text.
     """
@@ -34,7 +44,10 @@ def session_token(code: bytes, event: object = None) -> str:
             and "UserData1" not in stack["_template"]["Resources"]
             for stack in list(parts.stacks._data.values())
         )
-    return TOKEN[:USUAL_TOKEN] if earlier else TOKEN
+    prefix = base64.b64encode(hashlib.sha256(role.encode()).digest()).decode()[:ROLE_PREFIX]
+    token = prefix + TOKEN[ROLE_PREFIX : USUAL_TOKEN if earlier else None]
+    _roles[token] = role
+    return token
 
 
 def variables(function: Record) -> dict[str, str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import html
 import json
 import queue
 import re
@@ -16,7 +17,7 @@ from typing import Any
 from urllib.parse import parse_qs
 
 from playground.machines import images
-from playground.server import alarms, functions, limits, nat, parts, service_roles, vpc, zones
+from playground.server import alarms, boundaries, functions, limits, nat, parts, service_roles, vpc, zones
 from playground.server.ec2 import REPLACING_PROPERTIES, Ec2, delete_group
 from playground.server.engine import Engine, with_revision
 from playground.server.stack import Record
@@ -92,6 +93,7 @@ def install_engine(engine: Engine) -> None:
     _show_addresses_of_s3()
     _shorten_names()
     service_roles.install()
+    boundaries.install()
     _hold_waiters()
 
 
@@ -502,7 +504,7 @@ def install_images(file: Path) -> None:
 
 
 def show_names_of_parameters() -> None:
-    """Make DescribeStacks show the name of an SSM parameter that a stack was given, not its value."""
+    """Make DescribeStacks show the name of an SSM parameter that a stack was given, and its value as ResolvedValue."""
     actions = parts.handlers._ACTION_HANDLERS
     describe = actions["DescribeStacks"]
 
@@ -513,9 +515,23 @@ def show_names_of_parameters() -> None:
                 parameter["ParameterValue"] = resolved.get(parameter["ParameterKey"], {}).get(
                     "SsmName", parameter["ParameterValue"]
                 )
-        return describe(query)
+        status, headers, body = describe(query)
+        for stack in parts.stacks.values():
+            body = _add_resolved_values(body, stack)
+        return status, headers, body
 
     actions["DescribeStacks"] = named
+
+
+def _add_resolved_values(body: bytes, stack: Record) -> bytes:
+    """Add the values that the stack's SSM parameters had at its last update to an answer of DescribeStacks."""
+    before, identity, rest = body.partition(f"<StackId>{stack['StackId']}</StackId>".encode())
+    for name, parameter in stack.get("_resolved_params", {}).items():
+        if "SsmName" in parameter:
+            key = f"<ParameterKey>{name}</ParameterKey>"
+            value = f"<ResolvedValue>{html.escape(str(parameter['Value']))}</ResolvedValue>"
+            rest = rest.replace(key.encode(), (key + value).encode(), 1)
+    return before + identity + rest
 
 
 def log_group(config: Record) -> str:
@@ -612,7 +628,9 @@ def place_functions(cold: Path) -> None:
     def spawn_placed(process: Any) -> None:
         config, process.environment = process.config, functions.variables(process.config)
         own = config.get("Environment", {}).get("Variables", {})
-        process.token = getattr(process, "token", None) or functions.session_token(process.code_zip)
+        process.token = getattr(process, "token", None) or functions.issue_session_token(
+            config["Role"], process.code_zip
+        )
         own = {**own, "SESSION_TOKEN": process.token}
         process.config = {**config, "Environment": {"Variables": {**own, **process.environment}}}
         try:
@@ -623,7 +641,7 @@ def place_functions(cold: Path) -> None:
     def invoke_placed(process: Any, *event: Any, **context: Any) -> Any:
         is_cold = cold.exists() and process.func_name in cold.read_text(encoding="utf-8").split()
         placed = (getattr(process, "environment", None), getattr(process, "token", None))
-        process.token = functions.session_token(process.code_zip, event[0])
+        process.token = functions.issue_session_token(process.config["Role"], process.code_zip, event[0])
         if is_cold or placed != (functions.variables(process.config), process.token):
             process.kill()
         return invoke(process, *event, **context)
@@ -650,10 +668,9 @@ def name_errors() -> None:
 def accept_session_tokens() -> None:
     """Let S3 accept a presigned URL with the session token of a function. ministack gives functions none."""
     validate = parts.iam_evaluator._validate_session_token
-    given = (functions.TOKEN, functions.TOKEN[: functions.USUAL_TOKEN])
 
     def validate_given(expected: str | None, supplied: object) -> Any:
-        return None if supplied in given else validate(expected, supplied)
+        return None if functions.find_role(str(supplied)) else validate(expected, supplied)
 
     parts.iam_evaluator._validate_session_token = validate_given
 
