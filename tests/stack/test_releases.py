@@ -165,12 +165,12 @@ def test_restore_works_with_older_instances_or_is_refused_without_a_trace(
         etcd.put("kept", "a")
     taken = playground.run("sh", "-c", playground.outputs(world.stack)["SnapshotCommand"], timeout=60).stdout
     restore, desk = f"etcd-resize restore {re.findall(r's3://[^ ]+db', taken)[0]}", Desk(world, tmp_path)
-    if release.number >= "0.5":
+    if release.number == "0.5.0":
         assert "Its functions cannot revoke leases" in desk.type([f"{restore} --dry-run"])
-    if release.number != FIRST:
+    if FIRST < release.number < "0.6":
         assert "an earlier release has made this stack" in desk.type(["! etcd-resize client add orders"])
     assert playground.deploy(world.stack, {"ClusterSize": "1"}).ok
-    if release.number != FIRST:  # its instance takes no revocation list from the function
+    if release.number != FIRST:  # before 0.6, its instance takes no revocation list from the function
         desk.type(["etcd-resize client add orders", "etcd-resize client revoke orders"])
         assert accepted(files_of(desk, "orders"), world) == [False]
     if release.number < "0.5":
