@@ -298,6 +298,7 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     if stack.status != STUCK:
         at_rest(stack)
     inventory = parts.inventory(account, stack)
+    recreated = remedies.recreate_image_parameter(account, stack, inventory, asks=not arguments.yes)
     if missing := inventory.missing or inventory.damages:
         stack = _restore_functions(account, stack, inventory, asks=not arguments.yes)
     stored = repairing.examine(account, stack)
@@ -319,8 +320,16 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     if recovers:
         lost = _recovery(account, stack, arguments).after_outage(health)
     _restore_stack(account, stack, lost)
-    situation = situations.of_cluster(account, existing(account, stack.id))
-    if summary.is_fine(situation.report) and not (missing or repairs or recovers or stack.status == STUCK):
+    if recreated:
+        remedies.resume_healing(account, stack, _console())
+    has_acted = bool(missing or recreated or repairs or recovers or stack.status == STUCK)
+    return _report_repair(account, stack, arguments, has_acted=has_acted)
+
+
+def _report_repair(account: Account, stack: Stack, arguments: Namespace, *, has_acted: bool) -> int:
+    """Print the state of the cluster after a repair, and what to do next. Return the exit status."""
+    name, situation = stack.name, situations.of_cluster(account, existing(account, stack.id))
+    if summary.is_fine(situation.report) and not has_acted:
         print(f"{name}: there is nothing to repair.")
     print(summary.headline(name, situation.report))
     return _advise(account, name, situation, arguments)

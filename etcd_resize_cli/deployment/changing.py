@@ -13,7 +13,7 @@ from rich.console import Console
 
 from etcd_resize.aws import as_parameters, as_tags, code, entries, tags_of
 from etcd_resize_cli import files
-from etcd_resize_cli.cloud import networks
+from etcd_resize_cli.cloud import image_parameter, networks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import IN_REVIEW, Stack, at_rest, check, existing, failed_creation, find
 from etcd_resize_cli.cloud.watching import Watcher
@@ -64,6 +64,7 @@ class Changer:
         """
         stack = self._find_stack()
         if stack and stack.was_created:
+            image_parameter.check_parameter(self.account, stack, requested)
             self._run_preflight(requested, stack.parameters)
             return self._change(stack, requested, declared, {"TemplateURL": upload()})
         self.say(
@@ -103,6 +104,7 @@ class Changer:
             parameter["ParameterKey"]: parameter["ParameterType"] for parameter in summary["Parameters"]
         }
         requested = {**parameters.read(words, declared), **requested}
+        image_parameter.check_parameter(self.account, stack, requested)
         self._run_preflight(requested, stack.parameters)
         return self._change(stack, requested, declared, {"UsePreviousTemplate": True}, plan)
 

@@ -23,6 +23,7 @@ from etcd_resize.aws.apis import resources_of
 from etcd_resize.errors import REPAIR, Problem
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.planning import vpc
+from etcd_resize_cli.cloud import image_parameter
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK
 from etcd_resize_cli.cloud.stacks import INCOMPLETE, STUCK, Stack, find
@@ -112,12 +113,16 @@ class Inventory:
     without_upload: tuple[Part, ...] = ()
     """Those whose code or template is no longer in S3. They work, but CloudFormation reads it for a change."""
     damages: tuple[Damage, ...] = ()
+    deleted_image_parameter: image_parameter.DeletedParameter | None = None
+    """It is no part of the stack, and neither a snapshot nor the recovery of a quorum needs it."""
 
     def problems(self, status: str) -> list[Problem]:
         """What is wrong with a stack in this status. Each problem comes before those whose remedy needs it solved."""
         if status in INCOMPLETE:  # it can only be deleted
             return []
         problems = [damage.problem for damage in self.damages]
+        if self.deleted_image_parameter:
+            problems.append(self.deleted_image_parameter.problem)
         if self.without_upload:
             text = (
                 "templates or code that were uploaded for this stack are no longer in S3, so a resize, the replacement"
@@ -139,9 +144,11 @@ def inventory(account: Account, stack: Stack) -> Inventory:
     """Look for each part. Nothing is known while CloudFormation creates and deletes them."""
     if stack.changes or not stack.was_created:
         return Inventory()
-    with suppress(BotoCoreError, ClientError):
-        return _inventory(account, stack)
-    return Inventory()
+    with ThreadPoolExecutor(1) as pool:
+        parameter, found = pool.submit(image_parameter.find_deleted_parameter, account, stack), Inventory()
+        with suppress(BotoCoreError, ClientError):
+            found = _inventory(account, stack)
+    return replace(found, deleted_image_parameter=parameter.result())
 
 
 def _inventory(account: Account, stack: Stack) -> Inventory:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 
 from botocore.exceptions import ClientError
+from rich.console import Console
 
 from etcd_resize.aws import PROVIDER, as_tags, instances_with
 from etcd_resize.errors import REPAIR, Retryable
@@ -14,13 +15,16 @@ from etcd_resize.model.membership import CORRUPT, hex_id
 from etcd_resize.model.records import RENEW
 from etcd_resize.model.specs import TERMINATED
 from etcd_resize.planning.rules import next_leader
+from etcd_resize_cli.cloud import image_parameter
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack, invoke
-from etcd_resize_cli.cloud.watching import patiently
+from etcd_resize_cli.cloud.stacks import Stack, invoke, named
+from etcd_resize_cli.cloud.watching import Watcher, patiently
 from etcd_resize_cli.diagnosis import findings, members
 from etcd_resize_cli.diagnosis.findings import Situation
 from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.repair.parts import Inventory
 from etcd_resize_cli.repair.repairing import Repair, StoredState
+from etcd_resize_cli.repair.restoring import confirm
 
 ELECTION_SECONDS = 30.0
 TERMINATION_SECONDS = 600.0
@@ -88,6 +92,36 @@ def retries(account: Account, stack: Stack) -> Iterator[Repair]:
             account.client("cloudwatch").set_alarm_state(AlarmName=alarm, StateValue="OK", StateReason=REPAIR)
 
     yield Repair("renew the certificates, which has failed", retry)
+
+
+def recreate_image_parameter(account: Account, stack: Stack, inventory: Inventory, *, asks: bool) -> bool:
+    """Create the deleted SSM parameter of the image again, if that is possible. Return whether it was created."""
+    parameter = inventory.deleted_image_parameter
+    if not (parameter and parameter.can_be_recreated):
+        return False
+    print(f"- {parameter.problem}")
+    if asks:
+        confirm(stack.name)
+    try:
+        image_parameter.recreate_parameter(account, parameter)
+    except ClientError as error:  # a lost quorum must not wait for this permission
+        print(error)
+        return False
+    return True
+
+
+def resume_healing(account: Account, stack: Stack, console: Console) -> None:
+    """Run the scheduled health check now, and wait for the replacement that it may start.
+
+    The stack would otherwise start it within a minute, and collide with the replacement that ``repair`` advises.
+    """
+    if stack.parameters.get("HealAfterMinutes", "0") == "0":
+        return
+    watcher = Watcher(account, stack, console)
+    invoke(account, stack, "health", {})
+    if named(account, stack.id).changes:
+        console.print(f"{stack.name}: the stack can replace members again, and has begun an update.")
+        watcher.until_rest()
 
 
 def _delete_left_over(account: Account, stack: Stack, instances: list[str]) -> None:

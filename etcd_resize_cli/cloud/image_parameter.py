@@ -1,0 +1,84 @@
+"""Detect and recreate the deleted SSM parameter that a stack has as ``ImageId``.
+
+CloudFormation reads the parameter for every update, also for one that keeps ``ImageId``. Without it, the members work,
+but nothing can resize the cluster or replace a member.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+
+from botocore.exceptions import BotoCoreError, ClientError
+
+from etcd_resize.aws import as_tags
+from etcd_resize.errors import REPAIR, REPLACE_ALL, Problem
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.problem import Failed
+
+IMAGE_ID = "ImageId"
+TAGS = {"etcd-resize": "image"}
+"""The service role and the health check can read a parameter of the account only with this tag."""
+CREATABLE_NAME = re.compile(r"(?!/?(aws|ssm))[\w./-]+", re.IGNORECASE)
+"""AWS reserves these prefixes. A name with a colon selects a version, or a parameter of another account."""
+
+
+@dataclass(frozen=True)
+class DeletedParameter:
+    """Describe a parameter that SSM reports as missing."""
+
+    name: str
+    image: str
+    """The image that the parameter named at the stack's last update; empty if CloudFormation does not show it."""
+
+    @property
+    def can_be_recreated(self) -> bool:
+        """Tell whether the value is known, and the account may create a parameter with this name."""
+        return bool(self.image and CREATABLE_NAME.fullmatch(self.name))
+
+    @property
+    def problem(self) -> Problem:
+        """Return the problem. It has a command only if nobody has to choose another image."""
+        text = (
+            f"the SSM parameter {self.name}, which is {IMAGE_ID}, does not exist, so CloudFormation can neither resize"
+            " the cluster nor replace a member"
+        )
+        if self.can_be_recreated:
+            return Problem("missing", text, f"create it again with its last value, {self.image}", REPAIR)
+        return Problem("missing", text, f"choose another parameter, and run {REPLACE_ALL} {IMAGE_ID}=NAME")
+
+
+def find_deleted_parameter(account: Account, stack: Stack) -> DeletedParameter | None:
+    """Return the stack's image parameter if SSM says that it is missing. One that cannot be read is not missing."""
+    name = stack.parameters.get(IMAGE_ID, "")
+    if not name or name.startswith("ami-"):  # a template of the user's own can take the image itself
+        return None
+    with suppress(BotoCoreError, ClientError):
+        if account.client("ssm").get_parameters(Names=[name]).get("InvalidParameters"):
+            return DeletedParameter(name, _read_last_value(account, stack))
+    return None
+
+
+def _read_last_value(account: Account, stack: Stack) -> str:
+    (described,) = account.client("cloudformation").describe_stacks(StackName=stack.id)["Stacks"]
+    values = {entry["ParameterKey"]: entry.get("ResolvedValue") for entry in described.get("Parameters", ())}
+    return str(values.get(IMAGE_ID) or "")
+
+
+def recreate_parameter(account: Account, parameter: DeletedParameter) -> None:
+    """Create the parameter with its last value. SSM refuses if somebody else has created it in the meantime."""
+    account.client("ssm").put_parameter(
+        Name=parameter.name, Type="String", Value=parameter.image, Tags=as_tags(TAGS)
+    )
+
+
+def check_parameter(account: Account, stack: Stack, requested: Mapping[str, str]) -> None:
+    """Raise Failed with the remedy if an update would keep a parameter that is deleted."""
+    current = stack.parameters.get(IMAGE_ID)
+    if requested.get(IMAGE_ID, current) == current and (deleted := find_deleted_parameter(account, stack)):
+        problem = deleted.problem
+        then = f". To do so, run {problem.command}" if problem.command else ""
+        raise Failed(f"{problem}{then}", problem.kind, problem.command)
