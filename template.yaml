@@ -16,6 +16,7 @@ Metadata:
     ReadmeUrl: README.md
     Labels: [etcd, cloudformation, custom-resource]
     SemanticVersion: 0.6.0
+  EtcdResize: {ServiceRoleRevision: 20} # the revision of role.yaml that this template needs; `make role` writes it
   cfn-lint: {config: {ignore_checks: [W2001]}} # unused parameters, TlsGeneration and ManagedBy; test_template.py looks at the others
   AWS::CloudFormation::Interface:
     ParameterGroups:

@@ -11,10 +11,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from botocore.exceptions import ClientError, WaiterError
+from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 from rich.console import Console
 
 from etcd_resize.aws import as_parameters, as_tags, code, entries, tags_of
+from etcd_resize.errors import Problem
 from etcd_resize_cli import files
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import NEVER_CREATED, Stack, failed_creation, find
@@ -22,6 +23,7 @@ from etcd_resize_cli.deployment import parameters
 from etcd_resize_cli.deployment.changing import Changer
 from etcd_resize_cli.deployment.explaining import explained
 from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.repair.parts import processed_template
 
 FILE = "role.yaml"
 NAME, STACK = "etcd-resize", "etcd-resize-role"
@@ -33,6 +35,17 @@ TAG = "etcd-resize:"
 """How the names of the role's tags begin."""
 NOTHING = "No updates are to be performed"
 MINUTE = 60
+OUTDATED = Problem(
+    "outdated",
+    f"the service role {NAME} and its permissions boundary are older than the stack's release, so a restore, a repair"
+    " or an update can fail for lack of permissions",
+    f"run {COMMAND}",
+    COMMAND,
+)
+OWN_BOUNDARY = ":policy/etcd-resize-functions"
+"""The end of the ARN of the boundary that role.yaml creates. An account can use another one instead."""
+REVISION_OF_RELEASE = {"0.6.0": 20}
+"""The revisions for templates that do not name one in their metadata. Earlier releases work with every revision."""
 
 
 @dataclass(frozen=True)
@@ -51,6 +64,10 @@ class ServiceRole:
     def region(self) -> str:
         """The region of that stack."""
         return self.stack.split(":")[3]
+
+    def limits_functions_of(self, stack: Stack) -> bool:
+        """Tell whether the stack's functions have the boundary that is updated together with this role."""
+        return self.boundary.endswith(OWN_BOUNDARY) and stack.parameters.get(BOUNDARY) == self.boundary
 
 
 @dataclass(frozen=True)
@@ -111,8 +128,8 @@ def _described(account: Account) -> Mapping[str, Any] | None:
 def equip(changer: Changer, requested: Mapping[str, str] | None = None) -> tuple[Changer, dict[str, str]]:
     """The changer with the service role of its stack, and the parameters, also those for the role.
 
-    ``requested``: the parameters of a deploy; None for another change. Raises Failed if the role is older than this
-    release, because it may lack permissions.
+    ``requested``: the parameters of a deploy; None for another change. Raises Failed if the role is older than the
+    release that the stack has after the change, because it may lack permissions.
     """
     account, requested_values = changer.account, dict(requested or {})
     stack = find(account, changer.name)
@@ -127,17 +144,66 @@ def equip(changer: Changer, requested: Mapping[str, str] | None = None) -> tuple
         chosen = choose(
             role, changer.role, created, {**(failed.parameters if failed else {}), **requested_values}
         )
-        if role and role.arn == (chosen.role or before) and role.revision < revision():
+        if role and created and requested is None:  # the stack keeps its release
+            if role.arn == (chosen.role or before) and _is_outdated(account, role, created):
+                raise _make_outdated_error()
+        elif (
+            role
+            and role.revision < revision()
+            and (role.arn == (chosen.role or before) or (created and role.limits_functions_of(created)))
+        ):
             raise Failed(
                 f"the role {NAME} is older than this release, and may lack permissions: run {COMMAND}"
             )
     if created and chosen.parameters and requested is not None and not changer.dry_run:
         changer.say(f"{changer.name}: first, its functions get the boundary that the role {NAME} demands.")
-        replace(changer, role="").update(created, chosen.parameters)
+        # CloudFormation refuses every update that keeps an ImageId whose SSM parameter is deleted.
+        image = {name: value for name, value in requested.items() if name == "ImageId"}
+        replace(changer, role="").update(created, {**chosen.parameters, **image})
         return equip(changer, requested)
     if chosen.remark:
         changer.say(without(account.seconds_left(), chosen.remark))
     return replace(changer, role=chosen.role), {**({} if created else chosen.parameters), **requested_values}
+
+
+def get_required_revision(template: Mapping[str, Any]) -> int:
+    """Return the revision of the service role that a stack with this template needs."""
+    if marker := template.get("Metadata", {}).get("EtcdResize", {}).get("ServiceRoleRevision"):
+        return int(marker)
+    release = template.get("Resources", {}).get("Settings", {}).get("Properties", {}).get("Release")
+    return REVISION_OF_RELEASE.get(str(release), 0)
+
+
+def _is_outdated(account: Account, role: ServiceRole, stack: Stack) -> bool:
+    """Tell whether the stack is known to need a newer role. That is unknown if its template cannot be read."""
+    with suppress(BotoCoreError, ClientError):
+        return role.revision < get_required_revision(processed_template(account, stack.id))
+    return False
+
+
+def find_outdated_role(account: Account, stack: Stack) -> Problem | None:
+    """Return a problem if the stack uses the service role or its boundary, and its release needs a newer one.
+
+    A role or a template that the user cannot read is unknown, and nothing is reported for it.
+    """
+    with suppress(BotoCoreError, ClientError):
+        role = look_up(account)
+        is_used = role and (stack.options.get("RoleARN") == role.arn or role.limits_functions_of(stack))
+        if role and is_used and _is_outdated(account, role, stack):
+            return OUTDATED
+    return None
+
+
+def check_boundary(account: Account, stack: Stack) -> None:
+    """Raise Failed if the boundary of the stack's functions is known to be older than their release."""
+    with suppress(BotoCoreError, ClientError):
+        role = look_up(account)
+        if role and role.limits_functions_of(stack) and _is_outdated(account, role, stack):
+            raise _make_outdated_error()
+
+
+def _make_outdated_error() -> Failed:
+    return Failed(f"{OUTDATED}, then run this command again", OUTDATED.kind, OUTDATED.command)
 
 
 def boundary(account: Account, name: str) -> dict[str, str]:

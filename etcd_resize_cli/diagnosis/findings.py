@@ -92,6 +92,8 @@ class Situation:
     """The command that mends the cause of the stack's last failure, without which another change fails, too."""
     deleted: Sequence[Problem] = ()
     """The parts of the stack that somebody has deleted."""
+    outdated_role: Problem | None = None
+    """Set if the service role is known to be older than the stack's release."""
 
     @property
     def changes(self) -> bool:
@@ -127,10 +129,10 @@ def label(member: Mapping[str, Any]) -> str:
 def findings(situation: Situation) -> list[Problem]:
     """All that is wrong, the most severe first."""
     severe = (_quorum, _deleted, _corrupt, _space, _functions, _foreign, _down, _stack)
-    checks = (*severe, _outgrown, _absent, _slow, _others, _left_over)
+    checks = (*severe, _check_role, _outgrown, _absent, _slow, _others, _left_over)
     problems = [
         finding
-        for check in (checks if "state" in situation.report else (_deleted, _stack, _functions))
+        for check in (checks if "state" in situation.report else (_deleted, _stack, _functions, _check_role))
         for finding in check(situation)
     ]
     problems += filter(None, [situation.unreported])
@@ -301,6 +303,12 @@ def _foreign(situation: Situation) -> Iterator[Problem]:
 def _stack(situation: Situation) -> Iterator[Problem]:
     if situation.status in STACK:
         yield STACK[situation.status]
+
+
+def _check_role(situation: Situation) -> Iterator[Problem]:
+    """Report an outdated service role. It precedes the replacements, which are refused until it is updated."""
+    if situation.outdated_role:
+        yield situation.outdated_role
 
 
 def _down(situation: Situation) -> Iterator[Problem]:

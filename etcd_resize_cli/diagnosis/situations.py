@@ -11,6 +11,7 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.reasons import Failure, last_failure
 from etcd_resize_cli.cloud.stacks import Stack, health_report
 from etcd_resize_cli.cloud.watching import patiently
+from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.diagnosis import findings, members, summary
 from etcd_resize_cli.diagnosis.advice import advice
 from etcd_resize_cli.diagnosis.findings import Situation
@@ -44,11 +45,14 @@ def as_data(account: Account, stack: Stack) -> findings.Report:
     """The health report for ``status --json``. The deleted parts are in ``missing``, and among its problems."""
     with ThreadPoolExecutor() as pool:
         report = pool.submit(health_report, account, stack, test_write=True)
+        role = pool.submit(service_roles.find_outdated_role, account, stack)
         deleted = parts.inventory(account, stack).problems(stack.status)
     health = {} if deleted and report.exception() else report.result()
     if texts := [*map(str, deleted)]:
         health |= {name: [*health.get(name, ()), *texts] for name in ("text", "problems")}
         health |= {"state": "degraded"} if summary.is_fine(health) else {}
+    if outdated := role.result():
+        health |= {name: [*health.get(name, ()), str(outdated)] for name in ("text", "warnings")}
     return {**health, "missing": [*map(asdict, deleted)]}
 
 
@@ -71,6 +75,7 @@ def of_cluster(account: Account, stack: Stack, *, brief: bool = False) -> Situat
         tagged = pool.submit(members.instances, account, stack)
         alarms = pool.submit(members.alarms, account, stack)
         idle = pool.submit(members.idle_schedules, account, stack)
+        role = pool.submit(service_roles.find_outdated_role, account, stack)
         early = None if brief else pool.submit(parts.inventory, account, stack)
         try:
             patiently(is_steady, STARTING_SECONDS)
@@ -94,4 +99,5 @@ def of_cluster(account: Account, stack: Stack, *, brief: bool = False) -> Situat
         idle.result(),
         errors.Problem("stack", health["text"][0]) if health and "state" not in health else unreported,
         deleted=deleted,
+        outdated_role=role.result(),
     )

@@ -23,6 +23,7 @@ from etcd_resize.model.specs import SILENT
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, health_report, invoke
 from etcd_resize_cli.cloud.watching import Watcher, patiently
+from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.findings import Instance
 from etcd_resize_cli.problem import Failed
@@ -68,6 +69,7 @@ class Recovery:
         """Bring back a cluster without a quorum; the names of the members to replace, or ``all``."""
         if not health.get("recovering") and self._comes_back(health):
             return ""
+        service_roles.check_boundary(self._account, self._stack)
         outlook = self._outlook(self._ask(check=True))
         if outlook and outlook.has_quorum:  # no data is lost
             self._stop_silent()
@@ -114,6 +116,7 @@ class Recovery:
 
     def to_snapshot(self, uri: str, *, dry_run: bool) -> str:
         """Let the cluster go back to a snapshot; the names of the members to replace, or ``all``."""
+        service_roles.check_boundary(self._account, self._stack)
         described, uri = self._described(uri), self._readable(uri)
         checked = self._ask(snapshot=uri, check=True)
         outlook = self._outlook(checked)

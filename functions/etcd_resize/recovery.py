@@ -165,6 +165,9 @@ class _Recovery:
             raise obstacle
         if self.restoration and works:
             self._stack.connected(state.endpoints).authorize()
+        needs_upload = self.restoration or not (works or self._asked.leases == KEEP)
+        if needs_upload and any(remains.status(managed).upload for managed in remains.answering):
+            self._services.restore_folder.check_writable(self._stack.cluster)
         return view, remains
 
     def _compared(self, remains: Remains) -> Outlook:

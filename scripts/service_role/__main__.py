@@ -35,6 +35,8 @@ REGION = "us-east-1"
 NESTED = ("Etcd", "Member", "Network")
 """What the examples call the stacks that they nest."""
 REVISION = re.compile(r"'etcd-resize:revision', Value: '(\d+)'")
+REQUIRED_REVISION = re.compile(r"(?<=ServiceRoleRevision: )\d+")
+"""The place in template.yaml from which ``etcd-resize status`` learns which revision a stack needs."""
 OF_CLUSTER = {"cloudwatch", "ec2", "kms", "route53", "s3", "ssm"}
 """The services whose permissions are in the policy ``Cluster``. A managed policy has 6,144 characters at most."""
 WITHOUT_RESOURCE = {"cloudwatch:DescribeAlarms"}
@@ -49,6 +51,12 @@ def text(templates: Mapping[str, Any], now: str) -> str:
     revision = int(match[1]) if (match := REVISION.search(now)) else 1
     unchanged = _filled(templates, revision)
     return unchanged if unchanged == now or not match else _filled(templates, revision + 1)
+
+
+def set_required_revision(template: str, role: str) -> str:
+    """Return the text of template.yaml, changed so that it requires the revision of this text of role.yaml."""
+    (revision,) = REVISION.findall(role)
+    return REQUIRED_REVISION.sub(revision, template)
 
 
 def read(folder: Path = ROOT) -> dict[str, Any]:
@@ -183,7 +191,9 @@ def _action(action: str) -> Mapping[str, Any] | None:
 def main() -> int:
     """Write the files. Returns the exit status."""
     now = FILE.read_text(encoding="utf-8") if FILE.exists() else ""
-    FILE.write_text(text(read(), now), encoding="utf-8")
+    role, template = text(read(), now), ROOT / MAIN
+    FILE.write_text(role, encoding="utf-8")
+    template.write_text(set_required_revision(template.read_text(encoding="utf-8"), role), encoding="utf-8")
     DATA.write_text(data(read()), encoding="utf-8")
     return 0
 

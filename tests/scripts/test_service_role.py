@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 import yaml
 
+from etcd_resize_cli.deployment.service_roles import get_required_revision, revision
 from etcd_resize_cli.templates import Loader
 from scripts.interface import files
 from scripts.service_role import __main__ as service_role
@@ -53,6 +54,26 @@ def _actions(*names: str) -> set[str]:
 
 def test_role_has_the_permissions_that_the_templates_need() -> None:
     assert service_role.text(TEMPLATES, TEXT) == TEXT, "run make role"
+
+
+def test_template_requires_the_revision_of_the_role() -> None:
+    assert get_required_revision(TEMPLATES[service_role.MAIN]) == revision(), "run make role"
+    newer = service_role.set_required_revision(
+        "ServiceRoleRevision: 1}", "{Key: 'etcd-resize:revision', Value: '99'}"
+    )
+    assert newer == "ServiceRoleRevision: 99}"
+
+
+@pytest.mark.parametrize("archive", files.releases(), ids=files.number)
+def test_each_release_accepts_its_own_role_and_no_role_of_an_earlier_release(archive: Path) -> None:
+    revisions = {
+        path: int(match[1])
+        for path in files.releases()
+        if (match := service_role.REVISION.search(files.unpacked(path).get("role.yaml", "")))
+    }
+    required = get_required_revision(files.template(files.unpacked(archive), "template.yaml"))
+    assert required <= revisions.get(archive, 0)
+    assert all(earlier < required for earlier in revisions.values() if earlier < revisions.get(archive, 0))
 
 
 @pytest.mark.parametrize(

@@ -54,6 +54,11 @@ def test_stack_of_release_0_4_gets_the_role_and_keeps_its_names(
     assert before.items() <= world.frozen().items()
     assert writers(playground) == {"1": {"Names"}, "2": {"Names"}, "3": {"PublishedNames"}}
 
+    create_old_role(playground)  # as after a sam deploy without etcd-resize role
+    assert "Next: etcd-resize role" in desk.type(["etcd-resize status"])
+    assert "run etcd-resize role" in desk.type(["! etcd-resize restore s3://bucket/snapshot.db --yes"])
+    assert "Next: etcd-resize role" not in desk.type(["etcd-resize role", "etcd-resize status"])
+
     all_members = f"{STACK}-1, {STACK}-2, {STACK}-3"
     assert_only_planned(desk, world, "etcd-resize replace --all", f"replaced: {all_members}")
     assert_only_planned(desk, world, "etcd-resize upgrade 3.7.4", f"replaced: {all_members}")

@@ -247,6 +247,9 @@ class FakeBucket:
     def uploads(self, cluster: str) -> str:
         return f"https://bucket/{cluster}/restore/"
 
+    def check_writable(self, cluster: str) -> None:
+        self._answer()
+
     def invite(self, cluster: str, name: str) -> list[tuple[str, str]]:
         return [(f"s3://bucket/{cluster}/restore/{name}.0", f"{self.uploads(cluster)}{name}.0")]
 

@@ -10,7 +10,7 @@ import bcrypt
 import pytest
 
 from etcd_resize import recovery
-from etcd_resize.errors import Retryable
+from etcd_resize.errors import Refused, Retryable
 from etcd_resize.model.membership import Identity, Member, User
 from etcd_resize.model.records import State
 from etcd_resize.model.specs import UNTUNED
@@ -49,6 +49,23 @@ def test_nothing_stops_while_an_instance_may_still_run_its_member() -> None:
     assert "etcd-1 may still run, and does not answer: stop the instance i-" in recovered(world)["Refused"]
     assert not world.etcd.history
     assert not world.bucket.states[events.PREFIX][0].recovery.unfinished
+
+
+@pytest.mark.parametrize("check", [True, False])
+@pytest.mark.parametrize(
+    ("gone", "asked"), [((), {"snapshot": SNAPSHOT}), ((1, 2), {})], ids=["restore", "repair"]
+)
+def test_nothing_stops_if_the_instances_may_not_upload_their_data(
+    monkeypatch: pytest.MonkeyPatch, gone: tuple[int, ...], asked: dict[str, str], *, check: bool
+) -> None:
+    def deny(cluster: str) -> None:
+        raise Refused(f"cannot write to {cluster}/restore/", "allow it")
+
+    world = stack_of(3, gone=gone)
+    with_snapshot(world)
+    monkeypatch.setattr(world.bucket, "check_writable", deny)
+    assert recovered(world, check=check, **asked) == {"Refused": "cannot write to etcd/restore/: allow it"}
+    assert not world.etcd.history
 
 
 def test_cluster_with_quorum_is_left_alone() -> None:

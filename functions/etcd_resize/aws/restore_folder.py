@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 
-from etcd_resize.aws import refusing
+from etcd_resize.aws import calling, refusing
 from etcd_resize.aws.bucket import SnapshotStore, region_of
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import bolt, snapshot_file
@@ -38,6 +38,17 @@ class RestoreFolder(SnapshotStore):
         """The URI of each part that an upload can have, and the URL at which an instance puts it."""
         keys = [f"{cluster}/restore/{name}.{part}" for part in range(PARTS)]
         return [(f"s3://{self._name}/{key}", self._presigned(self._name, key, "put_object")) for key in keys]
+
+    def check_writable(self, cluster: str) -> None:
+        """Write an empty object, to raise Refused now if S3 would refuse the uploads.
+
+        Presigning a URL checks no permission, so an instance would only find out after its member has stopped.
+        """
+        remedy = (
+            "run etcd-resize role, or allow s3:PutObject there in your own PermissionsBoundary and policies"
+        )
+        with calling(f"write to {cluster}/restore/ in the bucket {self._name}", remedy):
+            self._s3.put_object(Bucket=self._name, Key=f"{cluster}/restore/write-check", Body=b"")
 
     def joined(self, uris: Iterable[str]) -> Iterator[bytes]:
         """The snapshot that has these parts, in chunks. Raises Retryable after the last one if it is damaged."""

@@ -1,0 +1,107 @@
+"""Test that the commands notice a service role that is older than the release of the stack."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from botocore.exceptions import ClientError
+from rich.console import Console
+
+from etcd_resize.aws import as_tags
+from etcd_resize.model.records import AUTOMATIC
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment import service_roles
+from etcd_resize_cli.deployment.changing import Changer
+from etcd_resize_cli.deployment.service_roles import OUTDATED, find_outdated_role
+from etcd_resize_cli.diagnosis.findings import Situation, findings, next_command
+from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.repair.restoring import Recovery
+
+IAM = "arn:aws:iam::123456789012"
+ROLE, OWN_ROLE = f"{IAM}:role/etcd-resize", f"{IAM}:role/deployer"
+BOUNDARY, OWN_BOUNDARY = f"{IAM}:policy/etcd-resize-functions", f"{IAM}:policy/company"
+NEEDS_21 = {"Metadata": {"EtcdResize": {"ServiceRoleRevision": 21}}}
+RELEASE_0_6 = {"Resources": {"Settings": {"Properties": {"Release": "0.6.0"}}}}
+
+
+@pytest.fixture(autouse=True)
+def _without_a_service_role() -> None:
+    """Override the fixture of conftest.py, because these accounts have a role."""
+
+
+def make_stack(role: str = ROLE, boundary: str = BOUNDARY) -> Stack:
+    parameters = {"PermissionsBoundary": boundary, AUTOMATIC: ""}
+    return Stack("etcd", "arn", "UPDATE_COMPLETE", parameters, {}, {"RoleARN": role} if role else {})
+
+
+def make_account(revision: int, template: dict[str, Any], boundary: str = BOUNDARY) -> Mock:
+    account = Mock()
+    tags = {"revision": str(revision), "boundary": boundary, "stack": "arn"}
+    role = {"Arn": ROLE, "Tags": as_tags({f"etcd-resize:{key}": value for key, value in tags.items()})}
+    account.client().get_role.return_value = {"Role": role}
+    account.client().get_template.return_value = {"TemplateBody": template}
+    return account
+
+
+@pytest.mark.parametrize(
+    ("revision", "template", "is_outdated"),
+    [
+        (20, NEEDS_21, True),
+        (21, NEEDS_21, False),
+        (22, NEEDS_21, False),
+        (17, RELEASE_0_6, True),
+        (20, RELEASE_0_6, False),
+        (17, {}, False),
+    ],
+)
+def test_role_is_compared_with_the_release_of_the_stack(
+    revision: int, template: dict[str, Any], *, is_outdated: bool
+) -> None:
+    problem = find_outdated_role(make_account(revision, template), make_stack())
+    assert problem == (OUTDATED if is_outdated else None)
+
+
+def test_role_counts_only_if_the_stack_uses_it_or_its_boundary() -> None:
+    account = make_account(20, NEEDS_21)
+    assert find_outdated_role(account, make_stack(OWN_ROLE, "")) is None
+    assert find_outdated_role(account, make_stack("", BOUNDARY)) == OUTDATED
+    with_own_boundary = make_account(20, NEEDS_21, OWN_BOUNDARY)
+    assert find_outdated_role(with_own_boundary, make_stack(OWN_ROLE, OWN_BOUNDARY)) is None
+    assert find_outdated_role(with_own_boundary, make_stack(ROLE, OWN_BOUNDARY)) == OUTDATED
+
+
+@pytest.mark.parametrize("call", ["get_role", "get_template"])
+def test_what_cannot_be_read_is_neither_reported_nor_an_obstacle(call: str) -> None:
+    account = make_account(20, NEEDS_21)
+    getattr(account.client(), call).side_effect = ClientError({"Error": {"Code": "AccessDenied"}}, call)
+    assert find_outdated_role(account, make_stack()) is None
+    service_roles.check_boundary(account, make_stack())
+
+
+def test_status_names_the_command_that_updates_the_role() -> None:
+    situation = Situation({"state": "healthy", "members": []}, outdated_role=OUTDATED)
+    assert next_command(findings(situation)) == "etcd-resize role"
+    without_quorum = replace(situation, report={"state": "unavailable", "members": []})
+    assert next_command(findings(without_quorum)) == "etcd-resize repair", "a restart may be enough"
+
+
+def test_restore_and_repair_are_refused_before_anything_stops() -> None:
+    account = make_account(17, RELEASE_0_6)
+    recovery = Recovery(account, make_stack(), Console(), asks=False)
+    with pytest.raises(Failed, match="run etcd-resize role"):
+        recovery.to_snapshot("s3://bucket/snapshot.db", dry_run=False)
+    with pytest.raises(Failed, match="run etcd-resize role"):
+        recovery.after_outage({"recovering": True})
+    assert {name for name, *_ in account.client().method_calls} == {"get_role", "get_template"}
+
+
+def test_resize_needs_only_the_role_of_the_release_that_the_stack_keeps(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(service_roles, "find", lambda *_: make_stack())
+    assert service_roles.equip(Changer(make_account(17, {}), "etcd", Console()))[1] == {}
+    with pytest.raises(Failed, match="run etcd-resize role"):
+        service_roles.equip(Changer(make_account(17, RELEASE_0_6), "etcd", Console()))
