@@ -48,6 +48,9 @@ class FakeAccount:
 
         return SimpleNamespace(get_service_quota=deny, get_parameter=deny) if service in self.denied else self
 
+    def get_parameters(self, **_: object) -> dict[str, list[str]]:
+        return {"InvalidParameters": []}
+
     def get_service_quota(self, **_: str) -> dict[str, Any]:
         return {"Quota": {} if self.quota is None else {"Value": float(self.quota)}}
 
