@@ -144,17 +144,8 @@ def equip(changer: Changer, requested: Mapping[str, str] | None = None) -> tuple
         chosen = choose(
             role, changer.role, created, {**(failed.parameters if failed else {}), **requested_values}
         )
-        if role and created and requested is None:  # the stack keeps its release
-            if role.arn == (chosen.role or before) and _is_outdated(account, role, created):
-                raise _make_outdated_error()
-        elif (
-            role
-            and role.revision < revision()
-            and (role.arn == (chosen.role or before) or (created and role.limits_functions_of(created)))
-        ):
-            raise Failed(
-                f"the role {NAME} is older than this release, and may lack permissions: run {COMMAND}"
-            )
+        if role and (role.arn == (chosen.role or before) or (created and role.limits_functions_of(created))):
+            _check_revision(account, role, created if requested is None else None)
     if created and chosen.parameters and requested is not None and not changer.dry_run:
         changer.say(f"{changer.name}: first, its functions get the boundary that the role {NAME} demands.")
         # CloudFormation refuses every update that keeps an ImageId whose SSM parameter is deleted.
@@ -164,6 +155,14 @@ def equip(changer: Changer, requested: Mapping[str, str] | None = None) -> tuple
     if chosen.remark:
         changer.say(without(account.seconds_left(), chosen.remark))
     return replace(changer, role=chosen.role), {**({} if created else chosen.parameters), **requested_values}
+
+
+def _check_revision(account: Account, role: ServiceRole, kept: Stack | None) -> None:
+    """Raise Failed if the role is too old. ``kept`` is the stack if it keeps its release, and None for a deploy."""
+    if kept and _is_outdated(account, role, kept):
+        raise _make_outdated_error()
+    if not kept and role.revision < revision():
+        raise Failed(f"the role {NAME} is older than this release, and may lack permissions: run {COMMAND}")
 
 
 def get_required_revision(template: Mapping[str, Any]) -> int:
