@@ -27,3 +27,12 @@ def test_a_host_that_answers_is_reached(monkeypatch: pytest.MonkeyPatch) -> None
     with socket.create_server(("127.0.0.1", 0)) as server:
         monkeypatch.setenv(internet.LOCAL, f"127.0.0.1:{server.getsockname()[1]}")
         internet.reach([URL])
+
+
+def test_presigned_url_keeps_its_host_in_the_playground(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The signature covers the host, and S3 has another address if the machines are containers."""
+    monkeypatch.setenv(internet.LOCAL, "127.0.0.1:4566")
+    monkeypatch.setattr(internet, "fetch", lambda url, *_: url.encode())
+    presigned = "https://127.0.0.2:4566/bucket/etcd.tar.gz?X-Amz-Signature=0"
+    assert internet.download(presigned, ()) == presigned.encode()
+    assert internet.download(URL, ()).startswith(b"https://127.0.0.1:4566/etcd-io/")

@@ -31,7 +31,8 @@ _SIGNED = "X-Amz-Signature="
 
 def download(url: str, sums: Iterable[str]) -> bytes:
     """The content of a URL of the internet, if it has one of these sha256. Raises OSError or ValueError."""
-    if local := os.environ.get(LOCAL):
+    # A presigned URL already leads to the playground, and its signature covers the host.
+    if (local := os.environ.get(LOCAL)) and _SIGNED not in url:
         url = urlsplit(url)._replace(scheme="https", netloc=local).geturl()
     return fetch(url, *sums)
 
