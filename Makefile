@@ -19,6 +19,8 @@ OLDER_PATRONIS := patroni-3.0.2 patroni-4.0.6
 LOCKS := layers/requirements layers/certificates $(addprefix requirements/,bootstrap build wheel dev sam cloud aws checks proto runtime clients go $(OLDER_PATRONIS))
 MACHINES := process
 DEMO := resize
+# Empty here, so that a variable of this common name in the environment has no effect.
+ACCOUNT =
 CHOSEN = $(PORT:%=--port %) $(OPTIONS)
 ENVIRONMENTS := .venv/stamp .tools/sam/stamp .tools/cloud/stamp .tools/aws/stamp
 
@@ -261,14 +263,18 @@ bench-page: .venv/stamp ## write the figures of the last make bench into docs/be
 bench-list: tools ## measure etcd-resize list for one cluster and for ten, and count the calls of status; 2 minutes
 	@$(PY) -m bench.overview
 
+.PHONY: bench-snapshot-check
+bench-snapshot-check: tools ## measure which snapshots the daily check can verify with 512 MB; needs 25 GB of disk (root)
+	@$(PY) -m bench.snapshot_check $(OPTIONS)
+
 .PHONY: bench-patroni
 bench-patroni: tools .tools/clients/stamp ## count the primaries that 300 Patroni clusters demote while their etcd changes; 10 minutes, on a quiet machine (root)
 	@-$(MAKE) --keep-going etcd-versions
 	@$(PY) -m bench.patroni --users $(CLUSTERS:%=--clusters %)
 
 .PHONY: up
-up: tools ## start the playground: a local CloudFormation and machines that boot etcd; MACHINES=container
-	@$(PY) -m playground up --machines $(MACHINES) $(CHOSEN)
+up: tools ## start the playground: a local CloudFormation and machines that boot etcd; MACHINES=container, ACCOUNT=new
+	@$(PY) -m playground up --machines $(MACHINES) $(ACCOUNT:%=--account %) $(CHOSEN)
 
 .PHONY: trees
 trees: .venv/stamp ## build the Debian 12 and 13 that container machines boot, once for all checkouts (root)

@@ -17,6 +17,7 @@ from typing import TypeAlias
 
 from playground.client.account import KINDS, PORT, USERS_OWN, PlaygroundError
 from playground.client.local import Playground, end_cloud, end_machines, read_state
+from playground.client.profiles import PROFILES, apply_profile
 from playground.host import tools
 from playground.host.addresses import port
 from playground.host.processes import start_time
@@ -98,6 +99,13 @@ def _add_up(commands: Commands, directory: argparse.ArgumentParser) -> None:
         default="process",
         help="what a machine is: a process, or a container with its own systemd and cloud-init (default: %(default)s)",
     )
+    up.add_argument(
+        "--account",
+        choices=PROFILES,
+        default="established",
+        help="the quotas of the account: a new one has 5 vCPUs, and Lambda allows 512 MB and 10 concurrent executions"
+        " (default: %(default)s)",
+    )
     networks = ", or ".join(f"{network} for {kind}" for kind, network in KINDS.items())
     up.add_argument(
         "--network",
@@ -133,7 +141,7 @@ def _up(options: argparse.Namespace) -> int:
         release=options.release,
     )
     print(f"starting the local AWS in {playground.directory} ...", flush=True)
-    with playground:
+    with playground, apply_profile(playground.control, options.account):
         print("building the stack with sam ...", flush=True)
         playground.build()
         _write_environment(playground)

@@ -34,7 +34,7 @@ from playground.machines.booting import ContainerMachine
 from playground.machines.machines import Bootable, Launch, Machines
 from playground.machines.network import Network, NetworkError
 from playground.machines.process_machine import ProcessMachine
-from playground.server import alarms, ec2, hooks, parts, secrets_manager, vpc
+from playground.server import alarms, ec2, hooks, lambda_quotas, parts, secrets_manager, vpc
 from playground.server.calls import Recorded
 from playground.server.engine import Engine
 from playground.server.invocations import Invocations
@@ -57,6 +57,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named: Mapping[
     hooks.install_ec2(ec2.Ec2(machines, control), control)
     hooks.install_zones()
     hooks.limit_lambda(control)
+    lambda_quotas.install(control)
     hooks.install_images(control / "images.json")
     hooks.show_names_of_parameters()
     hooks.limit_zones(control / "zones")

@@ -291,17 +291,18 @@ class Ec2:
     def create_instance(self, _logical: str, properties: Record, stack: str) -> tuple[str, Record]:
         """Launch an instance, and boot its machine."""
         interface = self._interface_for(properties)
-        self._refuse_launch(properties, interface["AvailabilityZone"])
-        (instance,) = ec2._launch_instances_internal(
-            image_id=properties.get("ImageId", ""),
-            instance_type=properties.get("InstanceType", "m1.small"),
-            subnet_id=interface["SubnetId"],
-            count=1,
-            key_name=properties.get("KeyName", ""),
-            user_data=properties.get("UserData", ""),
-            sg_ids=[group["GroupId"] for group in interface["Groups"]],
-            requested_private_ip=interface["PrivateIpAddress"],
-        )
+        with limits.launch_lock:
+            self._refuse_launch(properties, interface["AvailabilityZone"])
+            (instance,) = ec2._launch_instances_internal(
+                image_id=properties.get("ImageId", ""),
+                instance_type=properties.get("InstanceType", "m1.small"),
+                subnet_id=interface["SubnetId"],
+                count=1,
+                key_name=properties.get("KeyName", ""),
+                user_data=properties.get("UserData", ""),
+                sg_ids=[group["GroupId"] for group in interface["Groups"]],
+                requested_private_ip=interface["PrivateIpAddress"],
+            )
         identity: str = instance["InstanceId"]
         if not interface["_public"]:
             instance["PublicIpAddress"] = instance["PublicDnsName"] = ""

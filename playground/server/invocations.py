@@ -14,6 +14,8 @@ from typing import Any
 
 from hypercorn.protocol.events import StreamClosed
 
+from playground.server.lambda_quotas import is_synchronous
+
 PATH = re.compile(r"/2015-03-31/functions/(?:[^/]+:)?(?P<function>[^/:]+)/invocations")
 TOO_MANY = {"Reason": "ConcurrentInvocationLimitExceeded", "Type": "User", "message": "Rate Exceeded."}
 
@@ -27,6 +29,8 @@ class Invocations:
     async def __call__(self, scope: dict[str, Any], receive: Any, send: Any) -> None:
         """Handle one request."""
         named = PATH.fullmatch(scope.get("path", ""))
+        is_event = (b"x-amz-invocation-type", b"Event") in scope.get("headers", ())
+        is_synchronous.set(bool(named) and not is_event)
         if named and self._take("throttle", named["function"]):
             kind = (b"x-amzn-errortype", b"TooManyRequestsException")
             status = HTTPStatus.TOO_MANY_REQUESTS

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 from pathlib import Path
 
 from playground.server import parts
@@ -12,7 +13,10 @@ USUAL_VCPUS = 1000
 IMAGE_GIB = 8
 QUOTAS = b"ServiceQuotasV20190624.GetServiceQuota"
 SIZES = {"xlarge": 4, "2xlarge": 8, "4xlarge": 16}
-"""The vCPUs by the size of an instance type. The smaller ones have two."""
+"""The vCPUs by the size of an instance type. The smaller ones have two, but a medium that is not burstable has one."""
+
+launch_lock = threading.Lock()
+"""Held from the check of the quota to the launch, so that parallel launches cannot exceed the quota together."""
 
 
 def lines(control: Path, order: str) -> list[str]:
@@ -25,12 +29,20 @@ def lines(control: Path, order: str) -> list[str]:
 
 def quota(control: Path) -> int:
     """How many vCPUs can run in a region."""
-    return int(next(iter(lines(control, "vcpus")), USUAL_VCPUS))
+    return read_number(control, "vcpus", USUAL_VCPUS)
+
+
+def read_number(control: Path, order: str, default: int) -> int:
+    """Return the number in an order for the whole account, or the default if there is no such order."""
+    return int("".join(lines(control, order)[:1]) or default)
 
 
 def vcpus(instance_type: str) -> int:
     """The vCPUs of an instance type."""
-    return SIZES.get(instance_type.partition(".")[2], 2)
+    family, _, size = instance_type.partition(".")
+    if size == "medium" and not family.startswith("t"):
+        return 1
+    return SIZES.get(size, 2)
 
 
 def used() -> int:

@@ -18,6 +18,8 @@ These are for the whole account:
     zones             the number of availability zones, instead of three
     not-offered       in each line an instance type or `lambda`, and the name of a zone that does not offer it
     vcpus             the quota of vCPUs in each region, instead of 1000
+    lambda-memory     the most memory that a function can have in MB, instead of 10240
+    lambda-concurrency  how many invocations can run at the same time, instead of 1000. Further ones are throttled
     launch-fails      in each line a nested stack, like `Member2`, whose new instance ends while it starts
     image-sizes       in each line an image, and the GiB that its volume needs, instead of 8
     company-dns       any line: the VPC's name servers are those of a company, which know no private zone

@@ -13,9 +13,10 @@ from typing import Any
 
 import pytest
 from botocore.config import Config
-from botocore.exceptions import ConnectionClosedError
+from botocore.exceptions import ClientError, ConnectionClosedError
 
 from playground.client.local import Playground
+from playground.client.profiles import apply_profile
 from playground.host.waiting import wait_until
 
 pytestmark = pytest.mark.stack
@@ -169,3 +170,47 @@ def test_an_error_has_the_class_of_its_exception(api: Any, function: str) -> Non
     """The command takes the kind of a problem from it."""
     answer = api.invoke(FunctionName=function, Payload=json.dumps({"fail": "no such: key"}))
     assert json.load(answer["Payload"]) == {"errorType": "LookupError", "errorMessage": "no such: key"}
+
+
+def test_new_account_refuses_more_memory_and_reserved_concurrency(
+    api: Any, function: str, playground: Playground
+) -> None:
+    with apply_profile(playground.control, "new"):
+        assert api.get_account_settings()["AccountLimit"]["ConcurrentExecutions"] == 10
+        api.update_function_configuration(FunctionName=function, MemorySize=512)
+        with pytest.raises(ClientError, match="Member must have value less than or equal to 512"):
+            api.update_function_configuration(FunctionName=function, MemorySize=513)
+        with pytest.raises(
+            ClientError, match=r"UnreservedConcurrentExecution below its minimum value of \[10\]"
+        ):
+            api.put_function_concurrency(FunctionName=function, ReservedConcurrentExecutions=1)
+    api.update_function_configuration(FunctionName=function, MemorySize=513)
+    api.put_function_concurrency(FunctionName=function, ReservedConcurrentExecutions=1)
+
+
+def test_concurrency_limit_refuses_a_synchronous_invocation_and_delays_an_event(
+    api: Any, function: str, playground: Playground, order: Callable[..., None], tmp_path: Path
+) -> None:
+    logs, group = playground.client("logs"), {"logGroupName": f"/aws/lambda/{function}"}
+    logs.create_log_group(**group)
+
+    def count_runs() -> int:
+        return [event["message"] for event in logs.filter_log_events(**group)["events"]].count("first")
+
+    order("lambda-concurrency", "1")
+    marker = tmp_path / "runs"
+    marker.touch()
+    try:
+        api.invoke(FunctionName=function, InvocationType="Event", Payload=json.dumps({"marker": str(marker)}))
+        wait_until(lambda: count_runs() == 1, "the first event runs")
+        api.put_function_event_invoke_config(FunctionName=function, MaximumRetryAttempts=0)
+        assert api.invoke(FunctionName=function, InvocationType="Event")["StatusCode"] == 202
+        with pytest.raises(api.exceptions.TooManyRequestsException, match=r"Rate Exceeded\.") as throttled:
+            invoke(api, function)
+        assert throttled.value.response["Reason"] == "ConcurrentInvocationLimitExceeded"
+        assert count_runs() == 1
+    finally:
+        marker.unlink()
+    wait_until(
+        lambda: count_runs() == 2, "the throttled event runs, although it may not be retried after an error"
+    )
