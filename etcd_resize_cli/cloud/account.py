@@ -11,7 +11,7 @@ from typing import Any
 import boto3
 from botocore.config import Config
 
-from etcd_resize.aws import kept_alive
+from etcd_resize.aws import kept_alive, retry_throttled
 from etcd_resize_cli.problem import Failed
 
 FUNCTION_SECONDS = 930.0
@@ -47,7 +47,9 @@ class Account:
     def _client(self, service: str, region: str) -> Any:
         where = region or self.region
         if service == "lambda":
-            return kept_alive(self._session.client(service, region_name=where, config=ONCE))
+            client = self._session.client(service, region_name=where, config=ONCE)
+            client.meta.events.register("needs-retry", retry_throttled)  # a throttled function has not run
+            return kept_alive(client)
         return self._session.client(service, region_name=where, config=PATIENTLY)
 
     def in_region(self, region: str) -> Account:

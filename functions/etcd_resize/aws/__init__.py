@@ -28,8 +28,8 @@ PROVIDER = "etcd-resize:provider"
 PRESENT = {"instance-state-name": ("pending", "running", "stopping", "stopped")}
 """The filter for instances that are not terminated."""
 
-_THROTTLED = {"RequestLimitExceeded", "Throttling", "ThrottlingException"}
-"""What EC2 and CloudFormation say if the account makes too many calls."""
+_THROTTLED = {"RequestLimitExceeded", "Throttling", "ThrottlingException", "TooManyRequestsException"}
+"""What EC2, CloudFormation and Lambda say if the account makes too many calls."""
 _THROTTLED_TRIES, _THROTTLED_PAUSE = 8, 2.0
 """The attempts of a call that is throttled, and the seconds between the later ones."""
 
@@ -60,13 +60,13 @@ def lazy(service: str, config: Config = CONFIG, *, patient: bool = False) -> Any
     def client(_: object) -> Any:
         new = boto3.client(service, config=config)
         if patient:
-            new.meta.events.register("needs-retry", _retry_throttled)
+            new.meta.events.register("needs-retry", retry_throttled)
         return new
 
     return cached_property(client)
 
 
-def _retry_throttled(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
+def retry_throttled(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
     """The pause before boto3 tries again; None for no retry. boto3 asks after its own retries."""
     throttled = response is not None and response[1].get("Error", {}).get("Code") in _THROTTLED
     return _THROTTLED_PAUSE if throttled and attempts < _THROTTLED_TRIES else None
