@@ -46,7 +46,7 @@ Metadata:
       - Label: {default: Safety}
         Parameters: [StabilizationSeconds, TimeoutSeconds, ProtectMachines, HealAfterMinutes, RefreshDays, RefreshHour]
       - Label: {default: Snapshots}
-        Parameters: [RestoreFrom, RestoreLeases, SnapshotRate, SnapshotRetentionDays, SnapshotCheck, SnapshotCopyBucket]
+        Parameters: [RestoreFrom, RestoreLeases, SnapshotRate, SnapshotRetentionDays, SnapshotCheck, SnapshotCheckMemory, SnapshotCopyBucket]
       - Label: {default: Alarms}
         Parameters: [AlarmTopicArn, SnapshotMaxAgeHours, CloudWatchMetrics]
       - Label: {default: Functions}
@@ -438,6 +438,15 @@ Parameters:
     Default: 'on'
     AllowedValues: ['on', 'off']
     Description: Whether a function restores the newest snapshot every day to check it.
+  SnapshotCheckMemory:
+    Type: String
+    Default: ''
+    AllowedPattern: (51[2-9]|5[2-9][0-9]|[6-9][0-9]{2}|[1-9][0-9]{3}|10[01][0-9]{2}|102[0-3][0-9]|10240)?
+    ConstraintDescription: must be a number of megabytes from 512 to 10240 without a unit, like 1024, or empty
+    Description: >-
+      The memory of that function in MB, from 512 to 10240. If a snapshot needs more, the check names a value. If this is
+      empty, a new stack gets 512, because many new AWS accounts allow no more. If release 0.6 or earlier created the stack,
+      it keeps 3008.
   SnapshotCopyBucket:
     Type: String
     Default: ''
@@ -531,6 +540,7 @@ Conditions:
   HasEtcdPassword: !Not [!Equals [!Ref EtcdPasswordSecret, '']]
   SecretIsArn: !Equals [arn, !Select [0, !Split [':', !Ref EtcdPasswordSecret]]]
   HasPermissionsBoundary: !Not [!Equals [!Ref PermissionsBoundary, '']]
+  HasSnapshotCheckMemory: !Not [!Equals [!Ref SnapshotCheckMemory, '']]
   CopiesSnapshots: !Not [!Equals [!Ref SnapshotCopyBucket, '']]
   Restores: !Equals [s3, !Select [0, !Split [':', !Ref RestoreFrom]]]
   UserDataIsInBucket: !Equals [s3, !Select [0, !Split [':', !Ref BaseUserData]]]
@@ -915,13 +925,14 @@ Resources:
       VpcId: !Ref VpcId
       RouteTableIds: !Ref RouteTableIds
 
-  NetworkDefaults: # remembers what members keep that an earlier release has created
+  NetworkDefaults: # remembers the defaults of the release that created the stack
     Type: Custom::EtcdNetworkDefaults
     Properties:
       ServiceToken: !GetAtt NetworkProvider.Arn
       ServiceTimeout: 180
       Provider: !GetAtt Provider.Arn
       PublicAddresses: !Ref PublicAddresses
+      NewSnapshotCheckMemory: 512 # for a new stack. An existing one keeps what it has
       SubnetIds: !Ref SubnetIds
       Internet: !GetAtt Settings.Internet # what in BaseUserData needs it
       Domain: !GetAtt Settings.Domain
@@ -1470,6 +1481,7 @@ Resources:
         SnapshotRate: !Ref SnapshotRate
         SnapshotMaxAgeHours: !Ref SnapshotMaxAgeHours
         CheckSnapshots: !Ref SnapshotCheck
+        CheckMemory: !If [HasSnapshotCheckMemory, !Ref SnapshotCheckMemory, !GetAtt NetworkDefaults.SnapshotCheckMemory]
         CopyBucket: !Ref SnapshotCopyBucket
         AlarmTopicArn: !Ref AlarmTopicArn
         CloudWatchMetrics: !Ref CloudWatchMetrics

@@ -57,6 +57,9 @@ Parameters:
   CheckSnapshots:
     Type: String
     Description: Whether the newest snapshot is restored every day, on or off.
+  CheckMemory:
+    Type: Number
+    Description: Memory of the function that restores it, in MB.
   CopyBucket:
     Type: String
     Description: Bucket in another region or account that gets a copy of each snapshot. Empty for none.
@@ -376,7 +379,7 @@ Resources:
       Handler: etcd_resize.entry.check
       CodeUri: functions/
       Layers: [!Ref Packages]
-      MemorySize: 3008 # etcd keeps all keys in it, without their values; a new account gets no more
+      MemorySize: !Ref CheckMemory # etcd keeps all keys in it, without their values
       EphemeralStorage: {Size: 10240} # for the snapshot, twice
       Timeout: 900
       Role: !GetAtt CheckRole.Arn

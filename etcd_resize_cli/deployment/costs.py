@@ -77,8 +77,8 @@ READS, LISTS, DECRYPTS = 5, 1, 2
 """How many of these requests one health report makes. A test counts them."""
 REPORT_SECONDS = 1.0
 """How many seconds Lambda charges at most for one report."""
-CHECK_SECONDS = 60.0
-"""How many seconds Lambda charges at most for the check of a snapshot of 1 GB."""
+CHECK_GIGABYTE_SECONDS = 180.0
+"""What Lambda charges at most for the check of a snapshot of 1 GB. With less memory, the check takes longer."""
 REPORT_BYTES, MEMBER_BYTES = 1700, 900
 """How many bytes one report logs at most, and how many each member adds to it. A test measures them."""
 
@@ -125,7 +125,8 @@ def monitoring(parameters: Mapping[str, str], whole: Template, watch: Template) 
         yield _counted("dashboard", DASHBOARD, kinds.count("AWS::CloudWatch::Dashboard"))
     yield _function("health report each minute", watch["ClusterHealth"], MINUTES, REPORT_SECONDS)
     yield _function("function in the VPC for this report", whole["Inside"], MINUTES, REPORT_SECONDS)
-    yield _function("daily check of a snapshot", watch["SnapshotCheck"], 30, CHECK_SECONDS)
+    check = CHECK_GIGABYTE_SECONDS
+    yield f"daily check of a snapshot: {check:g} GB-seconds", 30 * check * GIGABYTE_SECOND
     requests = READS * READ + LISTS * LIST + DECRYPTS * DECRYPT
     yield (
         "requests and logs of the report",

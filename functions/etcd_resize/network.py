@@ -3,7 +3,7 @@
     Custom::EtcdS3Endpoint         shares the gateway endpoint for S3 of the VPC with other stacks
     Custom::EtcdNames              writes the records of one member into the hosted zone
     Custom::EtcdZone               keeps CloudFormation from deleting a hosted zone before its records are gone
-    Custom::EtcdNetworkDefaults    remembers what the members of an earlier release keep
+    Custom::EtcdNetworkDefaults    remembers the defaults of the release that created the stack
     Custom::EtcdPublicAddress      gives the network interface of one member a public address, or none
 
 It needs only Python's own library and boto3, so it has no layer.
@@ -28,6 +28,7 @@ from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import answerable
 from etcd_resize.errors import BUG, EtcdResizeError, Refused
 from etcd_resize.planning import vpc
+from etcd_resize.planning.check_memory import EARLIER_STACK_MB
 from etcd_resize.planning.vpc import Step, plan_release, plan_use
 
 AWAKE = {"awake": True}
@@ -41,6 +42,8 @@ AS_SUBNET = "subnet"
 EARLIER, NEW = "network/earlier/", "network/new"
 """The ID of ``Custom::EtcdNetworkDefaults``. A stack is ``earlier`` if it had members before it had this resource. The
 replacement markers of these members follow."""
+CHECK_MEMORY = "/check-memory-"
+"""If a release after 0.6 created the stack, ``NEW`` is followed by this and the default of SnapshotCheckMemory."""
 NESTED = re.compile(r"Member([1-7])")
 """The nested stack of a member."""
 
@@ -105,7 +108,7 @@ def remember_defaults(request: Event) -> Answer:
     """``Custom::EtcdNetworkDefaults``. Its ID never changes, so the stack keeps what its first members have.
 
     Members that release 0.4 or earlier has created keep what their subnets give them, which may be their way to the
-    internet.
+    internet. A stack that release 0.6 or earlier has created keeps the memory of its snapshot check.
     """
     properties, previous = request["ResourceProperties"], request.get("PhysicalResourceId")
     if request["RequestType"] == "Delete":
@@ -118,12 +121,15 @@ def remember_defaults(request: Event) -> Answer:
         previous = EARLIER + ",".join(markers) if has_members else NEW
         if previous == NEW and not properties["PublicAddresses"]:
             _check_internet(properties["Internet"], properties["SubnetIds"])
+        if previous == NEW and "NewSnapshotCheckMemory" in properties:  # the template of 0.6 lacks it
+            previous += CHECK_MEMORY + properties["NewSnapshotCheckMemory"]
     earlier = previous.removeprefix(EARLIER).split(",") if previous.startswith(EARLIER) else []
     existing = _resources_of_members(request["StackId"], earlier) if earlier else {}
     return Answer(
         previous,
         {
             "PublicAddresses": properties["PublicAddresses"] or (AS_SUBNET if earlier else "off"),
+            "SnapshotCheckMemory": previous.partition(CHECK_MEMORY)[2] or str(EARLIER_STACK_MB),
             **vpc.writers(markers, existing),
         },
     )

@@ -76,6 +76,10 @@ def test_the_row_that_has_most_of_the_message_wins_and_is_told_as_plain_text(
             "'RouteTableIds=\"\"'",
         ),
         ("Rate exceeded (Service: Route53, Status Code: 400)", "Deploy again"),
+        (
+            "'MemorySize' value failed to satisfy constraint: Member must have value less than or equal to 512",
+            "Deploy again with SnapshotCheckMemory=512",
+        ),
         ("The request was rejected (PriorRequestNotComplete)", "Deploy again"),
     ],
 )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import subprocess
 import time
 from collections.abc import Iterator
@@ -11,11 +12,13 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.errors import Refused
+from etcd_resize.etcd import bolt
 from etcd_resize.etcd.client import EtcdClient, client
 from etcd_resize.etcd.snapshot_file import describe, revisions
 from etcd_resize.model.membership import User
 from etcd_resize.planning.users import by_prefix
 from etcd_resize.upkeep import snapshot_check
+from etcd_resize.upkeep.snapshot_check import Limits
 from playground.host import tools
 from tests.support.etcd import HandMade, program
 
@@ -36,9 +39,8 @@ def programs(each_etcd: Path, tmp_path: Path, addresses: list[str]) -> Iterator[
 
 
 def test_a_restored_snapshot_has_the_keys_of_its_member_and_is_read_without_a_user(
-    programs: Path, addresses: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    programs: Path, addresses: list[str], tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(snapshot_check, "PAGE_KEYS", 2)
     url = f"http://{addresses[0]}:2379"
     with client(url, None, timeout=5) as etcd:
         for key in KEYS * 3:
@@ -75,7 +77,7 @@ def test_a_restored_snapshot_has_the_keys_of_its_member_and_is_read_without_a_us
     described = describe(lambda offset, length: data[offset : offset + length], len(data))
     assert described.admins == ("etcd-resize", "root")
     begin = time.monotonic()
-    with snapshot_check.restored(snapshot, programs, begin + SECONDS) as copy:
+    with snapshot_check.restored(snapshot, programs, Limits(begin + SECONDS, 512)) as copy:
         assert copy.contents(revision) == written
         assert copy.contents(0).keys == len(KEYS)
         assert copy.contents(revision + 100).revision == revision + 1
@@ -98,8 +100,49 @@ def test_a_file_that_is_no_snapshot_is_refused_in_etcd_s_own_words(tmp_path: Pat
     programs = program(tools.SUPPORTED[-1]).parent
     with (
         pytest.raises(Refused, match=r"etcd's own tool does not restore it: \S+"),
-        snapshot_check.restored(tmp_path / "snapshot.db", programs, time.monotonic() + SECONDS),
+        snapshot_check.restored(tmp_path / "snapshot.db", programs, Limits(time.monotonic() + SECONDS, 512)),
     ):
         pass
     with pytest.raises(Refused, match=r"it has \d+ bytes, and only \d+ can be restored here"):
         snapshot_check.room(tmp_path, 10**18)
+
+
+def append_long_keys(snapshot: bytes, count: int) -> bytes:
+    """Return the snapshot with more keys of 16 KiB each. etcd keeps every key in memory."""
+    entries = []
+    for revision in range(100, 100 + count):
+        key = b"%016384d" % revision
+        # This is a KeyValue of etcd's kv.proto with only the key, whose length is a varint.
+        entries.append((revision.to_bytes(8, "big") + b"_" + bytes(8), b"\x0a\x80\x80\x01" + key))
+    database = bolt.Database(lambda offset, length: snapshot[offset : offset + length])
+    patch = bolt.patch(database, appended={b"key": entries}, replaced={})
+    data = patch.head + snapshot[len(patch.head) : patch.end] + patch.tail
+    return data + hashlib.sha256(data).digest()
+
+
+def test_snapshot_beyond_the_limits_names_the_parameter_and_is_not_called_bad(
+    addresses: list[str], tmp_path: Path
+) -> None:
+    programs, source = program().parent, HandMade(program(), tmp_path, {"m1": addresses[0]})
+    try:
+        source.wait_healthy()
+        with closing(EtcdClient([f"http://{addresses[0]}:2379"])) as gateway:
+            (member,) = gateway.view().members
+            data = append_long_keys(b"".join(gateway.snapshot(member)), 8192)
+    finally:
+        source.stop()
+
+    def count_keys(seconds: float, memory_mb: int) -> int:
+        snapshot = tmp_path / f"{seconds:.0f}-{memory_mb}.db"
+        snapshot.write_bytes(data)
+        with snapshot_check.restored(
+            snapshot, programs, Limits(time.monotonic() + seconds, memory_mb)
+        ) as etcd:
+            return etcd.contents(0).keys
+
+    advice = "run etcd-resize deploy SnapshotCheckMemory=1024"
+    with pytest.raises(Refused, match=f"may be intact, but .* ran out of memory with 270 MB: {advice}"):
+        count_keys(SECONDS, 270)
+    with pytest.raises(Refused, match=f"may be intact, but .* ran out of time with 512 MB: {advice}"):
+        count_keys(0, 512)
+    assert count_keys(SECONDS, 1024) == 8192

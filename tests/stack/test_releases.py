@@ -138,6 +138,8 @@ def test_a_cluster_its_settings_its_snapshots_and_another_stack_s_member_stay(
         updated = playground.deploy(older, {"ClusterSize": "2", **file})
         assert updated.ok, updated.reason
         assert ({**world.frozen(), **more.frozen()}, world.identities()) == (machines, members)
+        check = playground.client("lambda").get_function_configuration(FunctionName=f"{older}-etcd-check")
+        assert check["MemorySize"] == 3008, "an existing stack keeps the memory of its snapshot check"
         assert not [name for name in OTHERS if name in playground.outputs(older)["Outdated"]]
         assert playground.invoke(older, "ClusterHealth")["present"] == 2, "by its name in release 0.2"
         if release.number != FIRST:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 
 import pytest
@@ -10,7 +11,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
 from etcd_resize.model.records import Checked, Contents, Stored
 from etcd_resize.model.specs import EtcdVersion
-from etcd_resize.planning import housekeeping
+from etcd_resize.planning import check_memory, housekeeping
 from etcd_resize.upkeep import snapshot_check
 from etcd_resize.upkeep.health import examine
 from etcd_resize.upkeep.report import CHECK_HOURS, Report, alarming, as_metrics
@@ -89,7 +90,7 @@ def test_a_lonely_member_with_much_data_is_not_paused_to_compare_it() -> None:
 def test_a_cluster_without_a_snapshot_has_nothing_to_check() -> None:
     world = FakeStack()
     world.grown(1)
-    assert check(world.stack(), 60.0) == {"Nothing": "there is no snapshot yet"}
+    assert check(world.stack(), 60.0, 512) == {"Nothing": "there is no snapshot yet"}
     assert world.bucket.checks == {}
 
 
@@ -98,7 +99,7 @@ def test_snapshot_problem_is_stored_and_raised() -> None:
     world.grown(1)
     world.bucket.stored["etcd"] = Stored("s3://b/etcd/snapshots/1.db", 10**18, "3.6.17", WRITTEN)
     with pytest.raises(Refused, match=r"^s3://b/etcd/snapshots/1.db: it has 1000000000000000000 bytes, and"):
-        check(world.stack(), 60.0)
+        check(world.stack(), 60.0, 512)
     assert world.bucket.checks[PREFIX].problem.startswith("it has 1000000000000000000 bytes")
 
 
@@ -114,10 +115,10 @@ def test_lower_revision_is_reported_before_last_good_snapshot_expires(
     world.bucket.snapshots += [before, good]
     world.bucket.stored["etcd"] = Stored(good, 1, "3.6.17", WRITTEN)
     monkeypatch.setattr(snapshot_check, "_keys", lambda *_: 7)
-    assert check(world.stack(), 60.0)["Keys"] == "7"
+    assert check(world.stack(), 60.0, 512)["Keys"] == "7"
     world.bucket.snapshots.append(empty)
     with pytest.raises(Refused, match=rf"the cluster has lost data that {good} still has"):
-        check(world.stack(), 60.0)
+        check(world.stack(), 60.0, 512)
     assert "still has: move that snapshot" in world.bucket.checks[PREFIX].problem
 
 
@@ -152,3 +153,29 @@ def test_the_report_warns_of_a_check_that_failed_or_that_did_not_come() -> None:
     world.bucket.checks[PREFIX] = Checked(world.clock.now, "s3://b/k", problem="its keys differ")
     assert texts(report().warnings) == ("the check of s3://b/k failed: its keys differ",)
     assert "SnapshotUnchecked" in sent()
+
+
+@pytest.mark.parametrize(
+    ("memory_mb", "keys", "parameter"),
+    [
+        (512, 0, "SnapshotCheckMemory=1024"),
+        (512, 6_000_000, "SnapshotCheckMemory=3008"),
+        (3008, 10, "SnapshotCheckMemory=6144"),
+        (512, 10**9, "SnapshotCheckMemory=10240"),
+        (10240, 10**9, "SnapshotCheck=off"),
+    ],
+)
+def test_shortage_names_the_parameter_and_a_larger_value(memory_mb: int, keys: int, parameter: str) -> None:
+    problem = check_memory.describe_shortage("memory", memory_mb, keys)
+    assert problem.remedy == f"run etcd-resize deploy {parameter}"
+
+
+@pytest.mark.parametrize(("seconds", "memory_mb", "resource"), [(0, 10240, "time"), (60, 128, "memory")])
+def test_summing_up_prefixes_stops_before_lambda_kills_the_function(
+    seconds: int, memory_mb: int, resource: str
+) -> None:
+    ample = snapshot_check.Limits(time.monotonic() + 60, 10240)
+    assert list(snapshot_check.enforce_limits("abc", ample)) == ["a", "b", "c"]
+    limits = snapshot_check.Limits(time.monotonic() + seconds, memory_mb)
+    with pytest.raises(Refused, match=f"ran out of {resource} with {memory_mb} MB"):
+        list(snapshot_check.enforce_limits("abc", limits))

@@ -286,3 +286,24 @@ def test_stack_takes_no_domain_in_which_only_another_cluster_has_names(
     for harmless in ({"other", "arn"}, set[str]()):  # a rollback, and members that are terminated
         monkeypatch.setattr(Ec2, "providers", lambda *_, providers=harmless: providers)
         assert defaults(monkeypatch, Ec2(), HostedZoneId="Z1")
+
+
+@pytest.mark.parametrize(
+    ("created_with", "members", "memory"),
+    [
+        ({"NewSnapshotCheckMemory": "512"}, False, "512"),
+        ({"NewSnapshotCheckMemory": "512"}, True, "3008"),
+        ({}, False, "3008"),
+    ],
+    ids=["new stack", "stack of 0.4", "stack of 0.6"],
+)
+def test_only_a_new_stack_gets_less_memory_for_the_snapshot_check(
+    monkeypatch: pytest.MonkeyPatch, *, created_with: dict[str, Any], members: bool, memory: str
+) -> None:
+    created = defaults(monkeypatch, Ec2(members=members), **created_with)
+    ec2, physical = Ec2(members=True), created.physical_id
+    updated = defaults(monkeypatch, ec2, physical=physical, NewSnapshotCheckMemory="512")
+    rolled_back = defaults(monkeypatch, ec2, physical=physical)
+    for answer in (created, updated, rolled_back):
+        assert (answer.physical_id, answer.attributes["SnapshotCheckMemory"]) == (physical, memory)
+        assert answer.attributes["PublicAddresses"] == ("subnet" if members else "off")

@@ -18,6 +18,7 @@ from etcd_resize.instance.instance_files import PORT
 from etcd_resize.model.membership import METRICS_PORT, PEER_PORT, ClusterView, Health, Member, Tried
 from etcd_resize.model.records import State
 from etcd_resize.model.specs import TUNING
+from etcd_resize.planning.check_memory import NEW_STACK_MB
 from etcd_resize.steps import MAX_ATTEMPTS
 from etcd_resize.upkeep.report import ABOVE, ALWAYS, BELOW, Observations, as_metrics, judge
 from etcd_resize_cli.templates import Loader
@@ -614,3 +615,19 @@ def test_cloudformation_keeps_the_stack_whose_function_another_stack_needs() -> 
     example = load(ROOT / "examples/one-more-member.yaml")["Resources"]["Cluster"]["Properties"]
     name = {"Fn::Select": [6, {"Fn::Split": [":", {"Ref": "Provider"}]}]}
     assert example["ServiceToken"] == {"Fn::ImportValue": name}
+
+
+def test_every_function_of_a_new_stack_fits_the_memory_limit_of_a_new_account() -> None:
+    default = RESOURCES["NetworkDefaults"]["Properties"]["NewSnapshotCheckMemory"]
+    assert default == NEW_STACK_MB == 512
+    for path in (*ROOT.glob("*.yaml"), *ROOT.glob("examples/*.yaml")):
+        for name, resource in load(path)["Resources"].items():
+            if resource["Type"].endswith("::Function"):
+                memory = resource["Properties"]["MemorySize"]
+                assert memory == {"Ref": "CheckMemory"} or memory <= default, f"{name} in {path.name}"
+                assert "ReservedConcurrentExecutions" not in resource["Properties"]
+
+
+def test_snapshot_check_memory_accepts_exactly_the_sizes_from_512_to_lambda_s_limit() -> None:
+    pattern = re.compile(TEMPLATE["Parameters"]["SnapshotCheckMemory"]["AllowedPattern"])
+    assert [size for size in range(20000) if pattern.fullmatch(str(size))] == [*range(512, 10241)]

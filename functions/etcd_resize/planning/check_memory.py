@@ -1,0 +1,50 @@
+"""Divide the memory of the snapshot check, and recommend more if it does not suffice. PURE.
+
+All sizes are in Lambda's megabytes, which have 2**20 bytes. The figures come from ``make bench-snapshot-check``.
+"""
+
+from __future__ import annotations
+
+from etcd_resize.errors import Problem
+
+MEGABYTE = 2**20
+NEW_STACK_MB = 512
+"""The default for a new stack. Many new AWS accounts allow no more."""
+EARLIER_STACK_MB = 3008
+"""The default for a stack that release 0.6 or earlier created, which had this much."""
+STEPS_MB = (1024, 2048, 3008, 6144, 10240)
+"""The values that are recommended. Many accounts allow at most 3,008 MB, and Lambda allows at most 10,240 MB."""
+RESERVED_MB = 128
+"""The memory that is left for Python and for the page cache while etcd runs."""
+HEAP_SHARE = 0.7
+"""The share of etcd's memory above which Go collects garbage more often. The rest absorbs peaks."""
+BYTES_PER_KEY = 400
+"""The memory that etcd needs for each key, with a margin. The values stay on the disk."""
+
+
+def compute_etcd_limit(memory_mb: int) -> int:
+    """Return how many bytes etcd may allocate in a function with this much memory."""
+    return (memory_mb - RESERVED_MB) * MEGABYTE
+
+
+def recommend_memory(memory_mb: int, keys: int) -> int | None:
+    """Return the next larger memory size that should hold this many keys, or None if Lambda has no larger one.
+
+    Pass 0 for ``keys`` if their number is unknown.
+    """
+    larger = [step for step in STEPS_MB if step > memory_mb]
+    sufficient = (step for step in larger if compute_etcd_limit(step) >= keys * BYTES_PER_KEY)
+    return next(sufficient, max(larger, default=None))
+
+
+def describe_shortage(resource: str, memory_mb: int, keys: int) -> Problem:
+    """Describe that the function ran out of ``resource``, which is memory or time, and name the way out.
+
+    More memory also helps against a timeout, because Lambda allocates CPU time in proportion to memory.
+    """
+    text = f"the snapshot may be intact, but the function ran out of {resource} with {memory_mb} MB"
+    recommended = recommend_memory(memory_mb, keys)
+    command = "etcd-resize deploy " + (
+        f"SnapshotCheckMemory={recommended}" if recommended else "SnapshotCheck=off"
+    )
+    return Problem("snapshot", text, f"run {command}", command)
