@@ -56,7 +56,7 @@ def run_etcd(program: Path, folder: Path) -> Iterator[str]:
     with subprocess.Popen([program, *options]) as etcd:
         try:
             health = [
-                program.with_name("etcdctl"),
+                str(program.with_name("etcdctl")),
                 f"--endpoints={url}",
                 "--command-timeout=60s",
                 "get",
@@ -131,7 +131,13 @@ def measure_series(version: str, memory_mb: int, value_bytes: int, counts: Seque
         snapshot = Path(folder, "snapshot.db")
         for written, count in zip((0, *counts), counts, strict=False):
             write_keys(url, range(written, count), value_bytes)
-            save = [program.with_name("etcdctl"), f"--endpoints={url}", "snapshot", "save", str(snapshot)]
+            save = [
+                str(program.with_name("etcdctl")),
+                f"--endpoints={url}",
+                "snapshot",
+                "save",
+                str(snapshot),
+            ]
             subprocess.run(save, check=True, capture_output=True)
             peak, seconds, result = measure_check(snapshot, version, memory_mb)
             print(
