@@ -721,7 +721,8 @@ Resources:
     Type: AWS::Logs::MetricFilter
     Properties:
       LogGroupName: !Ref ProviderLog
-      FilterPattern: '?"refused:" ?"a defect of this function" ?"Task timed out"'
+      # Lambda reports a timeout, a lack of memory or a crash as "Status: ...". Its older platform wrote the last two texts
+      FilterPattern: '?"refused:" ?"a defect of this function" ?"Status: timeout" ?"Status: error" ?"Task timed out" ?"Runtime exited"'
       MetricTransformations:
         - MetricNamespace: EtcdResize
           MetricName: !Sub FailedSteps-${Stack} # by name: a filter on plain text has no dimensions

@@ -31,6 +31,7 @@ from etcd_resize_cli.templates import Loader
 
 FUNCTION, ALARM, KEY = "AWS::Lambda::Function", "AWS::CloudWatch::Alarm", "AWS::KMS::Key"
 BUCKET, ZONE, ENDPOINT = "AWS::S3::Bucket", "AWS::Route53::HostedZone", "Custom::EtcdS3Endpoint"
+METRIC_FILTER = "AWS::Logs::MetricFilter"
 
 
 class Kind(NamedTuple):
@@ -57,6 +58,7 @@ KINDS = {
     "AWS::CloudWatch::Dashboard": Kind("dashboard", "cloudwatch get_dashboard DashboardName"),
     BUCKET: Kind("bucket", "s3 head_bucket Bucket"),
     ALARM: Kind("alarm"),
+    METRIC_FILTER: Kind("metric filter"),
     KEY: Kind("KMS key"),
     ZONE: Kind("hosted zone"),
     ENDPOINT: Kind("S3 gateway endpoint"),
@@ -236,6 +238,8 @@ def _look(account: Account, stack: Stack, part: Part) -> Part | Damage | None:
             return _look_at_key(account.client("kms"), part)
         if part.type == ENDPOINT:
             return part if _lacks_endpoint(account, stack) else None
+        if part.type == METRIC_FILTER:
+            return part if _lacks_metric_filter(account, stack, part) else None
         if look := KINDS[part.type].look:
             service, call, argument = look.split()
             getattr(account.client(service), call)(**{argument: part.physical})
@@ -270,6 +274,17 @@ def _look_at_key(kms: Any, part: Part) -> Damage | None:
         return Damage(Problem("missing", text, "cancel that", REPAIR), mend)
     disabled = Problem("missing", f"{part} is disabled", "enable it", REPAIR)
     return Damage(disabled, mend) if key["KeyState"] == "Disabled" else None
+
+
+def _lacks_metric_filter(account: Account, stack: Stack, part: Part) -> bool:
+    """Return whether the filter that feeds ``FailedResizeAlarm`` is gone. Raises ClientError if its log group is gone.
+
+    AWS deletes a filter with its log group. The two are in different stacks, so a new log group does not bring it back.
+    """
+    name = part.physical.rpartition("|")[2]  # CloudFormation's full identifier is "log group|name"
+    query = {"logGroupName": f"/aws/lambda/{stack.name}-etcd-resize", "filterNamePrefix": name}
+    filters = entries(account.client("logs"), "describe_metric_filters", "metricFilters", **query)
+    return all(metric_filter.get("filterName") != name for metric_filter in filters)
 
 
 def _lacks_endpoint(account: Account, stack: Stack) -> bool:

@@ -141,3 +141,23 @@ def test_a_left_over_instance_ends_before_its_stack_deletes_its_network_interfac
     (repair,) = remedies.repairs(account, ROOT, Situation({"state": "healthy"}, [left]))
     repair.make()
     assert happened == ["release", "terminate", "shutting-down", "terminated", "delete the stack"]
+
+
+@pytest.mark.parametrize("physical", ["Steps", "/aws/lambda/etcd-etcd-resize|Steps"])
+@pytest.mark.parametrize(
+    ("answer", "is_missing"),
+    [
+        ([{"metricFilters": [{"filterName": "Steps"}]}], False),
+        ([{"metricFilters": [{"filterName": "StepsOfMyOwn"}]}], True),
+        (ClientError({"Error": {"Code": "ResourceNotFoundException"}}, "DescribeMetricFilters"), True),
+        (ClientError({"Error": {"Code": "AccessDeniedException"}}, "DescribeMetricFilters"), False),
+    ],
+)
+def test_a_deleted_metric_filter_is_noticed(physical: str, answer: object, *, is_missing: bool) -> None:
+    kind, account = "AWS::Logs::MetricFilter", Mock()
+    listed = {"LogicalResourceId": "FailedSteps", "ResourceType": kind, "ResourceStatus": "CREATE_COMPLETE"}
+    resources = [{"StackResourceSummaries": [{**listed, "PhysicalResourceId": physical}]}]
+    account.client().get_paginator().paginate.side_effect = [resources, answer]
+    account.client().get_template.return_value = {"TemplateBody": {"Resources": {}}}
+    missing = parts.inventory(account, ROOT).missing
+    assert [part.logical for part in missing] == (["FailedSteps"] if is_missing else [])

@@ -61,7 +61,9 @@ def test_deleted_parts_come_back_and_no_deletion_begins_without_them(
     names = [f"tidied-etcd-{name}" for name in ("resize", "inside", "net", "health", "upkeep", "check")]
     for name in names:
         functions.delete_function(FunctionName=name)
-    playground.client("logs").delete_log_group(logGroupName=own["NetworkLog"])
+    logs = playground.client("logs")
+    for group in ("NetworkLog", "ProviderLog"):
+        logs.delete_log_group(logGroupName=own[group])
     playground.client("cloudwatch").delete_alarms(AlarmNames=[watch["NoLeaderAlarm"]])
     events, iam = playground.client("events"), playground.client("iam")
     targets = events.list_targets_by_rule(Rule=watch["UpkeepSchedule"])["Targets"]
@@ -80,11 +82,13 @@ def test_deleted_parts_come_back_and_no_deletion_begins_without_them(
         own["NetworkLog"],
         own["NetworkRole"],
         watch["NoLeaderAlarm"],
+        watch["FailedSteps"],
         watch["UpkeepSchedule"],
     ):
         assert name in status
     assert resources(playground, "tidied").keys() == own.keys()
     assert resources(playground, own["Watch"]).keys() == watch.keys()
+    assert len(logs.describe_metric_filters(logGroupName=own["ProviderLog"])["metricFilters"]) == 1
     assert "events.amazonaws.com" in functions.get_policy(FunctionName=names[0])["Policy"]
     assert (world.identities(), "yes" in etcdctl(desk, "get kept")) == (before, True)
 
