@@ -909,16 +909,28 @@ Resources:
 
   ProviderSecurityGroup:
     Type: AWS::EC2::SecurityGroup
-    DependsOn: [InsideRole, ProviderRole] # with which Lambda deletes the functions' network interfaces, long after them
+    # Lambda needs the roles to delete the functions' network interfaces, long after the functions
+    DependsOn: [InsideRole, ProviderRole, VpcGuard]
     Properties:
       GroupDescription: The function that resizes the etcd cluster
       VpcId: !Ref VpcId
+
+  # Refuses another VpcId before the security groups are replaced, and before Inside moves. Settings comes too late for this.
+  # HostedZone cannot wait for it, because NetworkRole names the zone: the rollback associates the zone with its VPC again
+  VpcGuard:
+    Type: Custom::EtcdVpcGuard
+    Properties:
+      ServiceToken: !GetAtt NetworkProvider.Arn
+      ServiceTimeout: 180
+      VpcId: !Ref VpcId
+      Provider: !Sub arn:${AWS::Partition}:lambda:${AWS::Region}:${AWS::AccountId}:function:${AWS::StackName}-etcd-resize
 
   # --- the gateway endpoint for S3. A route table takes only one, so all stacks in a VPC share it ------------------------
 
   SharedEndpoint: # Inside refers to it, so it exists until the last snapshot is stored
     Type: Custom::EtcdS3Endpoint
     Condition: HasRouteTables
+    DependsOn: VpcGuard
     Properties:
       ServiceToken: !GetAtt NetworkProvider.Arn
       ServiceTimeout: 180

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from etcd_resize.planning.vpc import TABLES
+from etcd_resize.planning.vpc import TABLES, check_vpc_unchanged
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import find
 from etcd_resize_cli.problem import Failed
@@ -80,6 +80,13 @@ def for_stack(account: Account, name: str, vpc: str, instance_type: str) -> tupl
         )
     previous = {name: stack.parameters[name] for name in INHERITED if stack.parameters.get(name)}
     return previous | ({"InstanceType": instance_type} if instance_type else {}), []
+
+
+def refuse_vpc_change(current: Mapping[str, str], requested: Mapping[str, str]) -> None:
+    """Raise Failed if the requested parameters would move a stack with the ``current`` ones to another VPC."""
+    vpc = current.get("VpcId")
+    if vpc and (problem := check_vpc_unchanged(vpc, requested.get("VpcId", vpc))):
+        raise Failed(str(problem))
 
 
 def zones_of_new_vpc(account: Account, name: str, instance_type: str) -> str:

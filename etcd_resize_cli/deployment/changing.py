@@ -109,6 +109,7 @@ class Changer:
         return self._change(stack, requested, declared, {"UsePreviousTemplate": True}, plan)
 
     def _run_preflight(self, requested: Mapping[str, str], before: Mapping[str, str]) -> None:
+        networks.refuse_vpc_change(before, requested)
         preflight.check(
             self.account,
             self.name,

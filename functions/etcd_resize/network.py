@@ -1,5 +1,6 @@
 """The Lambda handler of ``NetworkProvider``: the custom resources for the network, which change no cluster.
 
+    Custom::EtcdVpcGuard           refuses to move the stack to another VPC
     Custom::EtcdS3Endpoint         shares the gateway endpoint for S3 of the VPC with other stacks
     Custom::EtcdNames              writes the records of one member into the hosted zone
     Custom::EtcdZone               keeps CloudFormation from deleting a hosted zone before its records are gone
@@ -79,6 +80,35 @@ def handler(event: object, context: Any) -> None:
     # The deletion of a stack must not fail because of something that costs nothing
     failed = bool(problem) and request["RequestType"] != "Delete"
     response.reply(request, context, answer.physical_id, problem, answer.attributes, failed=failed)
+
+
+def guard_vpc(request: Event) -> Answer:
+    """Handle ``Custom::EtcdVpcGuard``, which raises Refused if ``VpcId`` changes.
+
+    The physical ID remembers the VPC. A refused update keeps that ID, so its rollback is accepted.
+    """
+    properties, current = request["ResourceProperties"], request.get("PhysicalResourceId", "")
+    if request["RequestType"] == "Delete":
+        return Answer(current)
+    requested = properties["VpcId"]
+    if request["RequestType"] == "Create":
+        current = _find_previous_vpc(request["StackId"], properties["Provider"], requested) or requested
+    if problem := vpc.check_vpc_unchanged(current, requested):
+        raise Refused.of(problem)
+    return Answer(current)
+
+
+def _find_previous_vpc(stack: str, provider: str, requested: str) -> str | None:
+    """Return the VPC of the stack's members if it is not the requested one.
+
+    A stack of release 0.6 or earlier has no guard yet, and the update that adds it may also change ``VpcId``.
+    """
+    vpcs = patiently(lambda: Interfaces().find_member_vpcs(provider))
+    if not vpcs or requested in vpcs:
+        return None
+    # A new stack has no security group yet. Then these instances were left by a deleted stack of the same name.
+    resources = patiently(lambda: Stacks().resources(stack))
+    return min(vpcs) if "MemberSecurityGroup" in resources else None
 
 
 def share_endpoint(request: Event) -> Answer:
@@ -229,6 +259,7 @@ def apply_address(request: Event) -> Answer:
 
 
 HANDLERS: Mapping[str, Callable[[Event], Answer]] = {
+    "Custom::EtcdVpcGuard": guard_vpc,
     "Custom::EtcdNames": publish_names,
     "Custom::EtcdZone": hold_zone,
     "Custom::EtcdS3Endpoint": share_endpoint,

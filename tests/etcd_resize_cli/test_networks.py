@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.planning.vpc import TABLES
 from etcd_resize_cli import __main__ as command
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment.changing import Changer
+from etcd_resize_cli.problem import Failed
 
 ZONES = {
     "use1-az1": "us-east-1c",
@@ -262,3 +266,12 @@ def test_a_wrong_option_stops_sam_as_well(capsys: pytest.CaptureFixture[str]) ->
     with pytest.raises(SystemExit):
         command.main(["vpc", "--vpc"])
     assert capsys.readouterr().out == f"{command.STOPS_SAM}\n"
+
+
+def test_an_update_to_another_vpc_is_refused_before_aws_is_asked() -> None:
+    stack = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {"VpcId": "vpc-old"}, {})
+    account = Mock()
+    account.client().get_template_summary.return_value = {"Parameters": []}
+    with pytest.raises(Failed, match=r"^VpcId cannot be changed, .*: set VpcId=vpc-old "):
+        Changer(account, "etcd", Mock()).update(stack, {"VpcId": "vpc-new"})
+    account.client().create_change_set.assert_not_called()

@@ -631,3 +631,24 @@ def test_every_function_of_a_new_stack_fits_the_memory_limit_of_a_new_account() 
 def test_snapshot_check_memory_accepts_exactly_the_sizes_from_512_to_lambda_s_limit() -> None:
     pattern = re.compile(TEMPLATE["Parameters"]["SnapshotCheckMemory"]["AllowedPattern"])
     assert [size for size in range(20000) if pattern.fullmatch(str(size))] == [*range(512, 10241)]
+
+
+@pytest.mark.parametrize("name", ["ProviderSecurityGroup", "MemberSecurityGroup", "SharedEndpoint", "Inside"])
+def test_another_vpc_is_refused_before_anything_moves_there(name: str) -> None:
+    assert "VpcGuard" in depends_on(TEMPLATE, name)
+
+
+@pytest.mark.parametrize(
+    ("line", "matches"),
+    [
+        ("REPORT RequestId: 1\tDuration: 900000.00 ms\tStatus: timeout", True),
+        ("REPORT RequestId: 1\tDuration: 9.00 ms\tStatus: error\tError Type: Runtime.OutOfMemory", True),
+        ("2026-01-01T00:00:00.000Z 1 Task timed out after 900.10 seconds", True),
+        ("RequestId: 1 Error: Runtime exited with error: signal: killed", True),
+        ("REPORT RequestId: 1\tDuration: 9.00 ms\tMax Memory Used: 90 MB", False),
+    ],
+)
+def test_the_alarm_counts_invocations_that_lambda_has_ended(line: str, *, matches: bool) -> None:
+    pattern = load(ROOT / "watch.yaml")["Resources"]["FailedSteps"]["Properties"]["FilterPattern"]
+    terms = re.findall(r'\?"([^"]+)"', pattern)
+    assert any(term in line for term in terms) == matches

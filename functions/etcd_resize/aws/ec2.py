@@ -271,6 +271,11 @@ class Interfaces:
         """Whether the function with this ARN has members."""
         return bool(_members(self._ec2, {f"tag:{PROVIDER}": [provider]}))
 
+    def find_member_vpcs(self, provider: str) -> set[str]:
+        """Return the VPCs in which the function with this ARN has members."""
+        members = _members(self._ec2, {f"tag:{PROVIDER}": [provider]})
+        return {member["VpcId"] for member in members if member.get("VpcId")}
+
     def providers(self, members: Mapping[str, str]) -> set[str]:
         """The functions of these members: their names by address. Instances that are terminated do not count."""
         criteria = {"private-ip-address": [*members], "tag:Name": [*members.values()]}

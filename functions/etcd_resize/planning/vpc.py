@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
+from etcd_resize.errors import Problem
 from etcd_resize.model.records import stack_name
 
 CLOUDFORMATION, FUNCTION = "CloudFormation", "function"
@@ -14,6 +15,17 @@ GROUPS = {"blue": "Names", "green": "GreenNames"}
 """By marker: the resource with the records of a member that release 0.4 or earlier has created."""
 SECONDS = 10
 """The TTL of each record. A client knows a new address long before the old member leaves."""
+
+
+def check_vpc_unchanged(current: str, requested: str) -> Problem | None:
+    """Return the reason to refuse an update that moves the stack to another VPC, or None if the VPC stays."""
+    if requested == current:
+        return None
+    return Problem(
+        "refused",
+        f"VpcId cannot be changed, because members in {requested} could not reach those in {current}",
+        f"set VpcId={current} and its subnets again, or restore a snapshot into a new stack in the other VPC",
+    )
 
 
 def records(domain: str, name: str, address: str, marker: str, *, tls: bool) -> list[dict[str, Any]]:

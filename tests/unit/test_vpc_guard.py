@@ -1,0 +1,47 @@
+"""A stack refuses to move to another VPC, and never refuses the rollback of that attempt."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from etcd_resize import network
+from etcd_resize.errors import Refused
+
+REFUSAL = r"^VpcId cannot be changed, .*: set VpcId=vpc-old and its subnets again"
+
+
+def build_request(action: str, vpc: str) -> dict[str, Any]:
+    physical = {} if action == "Create" else {"PhysicalResourceId": "vpc-old"}
+    properties = {"VpcId": vpc, "Provider": "arn:provider"}
+    return {"RequestType": action, "StackId": "stack", "ResourceProperties": properties, **physical}
+
+
+def fake_account(monkeypatch: pytest.MonkeyPatch, vpcs: set[str], resources: Collection[str]) -> None:
+    monkeypatch.setattr(network, "Interfaces", lambda: Mock(find_member_vpcs=lambda _: vpcs))
+    monkeypatch.setattr(network, "Stacks", lambda: Mock(resources=lambda _: resources))
+
+
+def test_another_vpc_is_refused_and_the_rollback_is_accepted() -> None:
+    with pytest.raises(Refused, match=REFUSAL):
+        network.guard_vpc(build_request("Update", "vpc-new"))
+    assert network.guard_vpc(build_request("Update", "vpc-old")).physical_id == "vpc-old"
+    assert network.guard_vpc(build_request("Delete", "vpc-new")).physical_id == "vpc-old"
+
+
+def test_the_update_that_adds_the_guard_cannot_change_the_vpc(monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_account(monkeypatch, {"vpc-old"}, ["MemberSecurityGroup"])
+    with pytest.raises(Refused, match=REFUSAL):
+        network.guard_vpc(build_request("Create", "vpc-new"))
+    assert network.guard_vpc(build_request("Create", "vpc-old")).physical_id == "vpc-old"
+
+
+@pytest.mark.parametrize("vpcs", [set(), {"vpc-old"}])
+def test_a_new_stack_ignores_instances_of_a_deleted_namesake(
+    monkeypatch: pytest.MonkeyPatch, vpcs: set[str]
+) -> None:
+    fake_account(monkeypatch, vpcs, ["NetworkProvider"])
+    assert network.guard_vpc(build_request("Create", "vpc-new")).physical_id == "vpc-new"
