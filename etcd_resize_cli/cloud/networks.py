@@ -110,7 +110,7 @@ def choose(subnets: Iterable[Described], tables: Sequence[Described]) -> list[st
     ]
     best: dict[str, tuple[bool, str]] = {}
     for subnet in sorted(usable, key=lambda subnet: (subnet["AvailabilityZoneId"], subnet["SubnetId"])):
-        candidate = (_is_public(_table(subnet["SubnetId"], tables)), subnet["SubnetId"])
+        candidate = (_may_be_public(_table(subnet["SubnetId"], tables)), subnet["SubnetId"])
         zone = subnet["AvailabilityZoneId"]
         best[zone] = min(best.get(zone, candidate), candidate, key=lambda group: group[0])
     return [subnet for _, subnet in list(best.values())[:ZONES]]
@@ -129,20 +129,23 @@ def needing_endpoint(
         if endpoint["VpcEndpointType"] == "Gateway"
         and endpoint["ServiceName"].endswith(".s3")
         and not any(tag["Key"] == TABLES for tag in endpoint.get("Tags", []))
-        for table in endpoint["RouteTableIds"]
+        for table in endpoint.get("RouteTableIds", ())
     }
-    table_ids = [_table(subnet, tables)["RouteTableId"] for subnet in subnets]
+    table_ids = [table["RouteTableId"] for subnet in subnets if (table := _table(subnet, tables))]
     return list(dict.fromkeys(table for table in table_ids if table not in have))
 
 
-def _table(subnet: str, tables: Sequence[Described]) -> Described:
-    """The route table of a subnet: its own, or else the main one of the VPC."""
-    associated = [(association, table) for table in tables for association in table["Associations"]]
+def _table(subnet: str, tables: Sequence[Described]) -> Described | None:
+    """Return the subnet's own route table, or else the VPC's main one. Return None if EC2 shows neither."""
+    associated = [(association, table) for table in tables for association in table.get("Associations", ())]
     own = [table for candidate, table in associated if candidate.get("SubnetId") == subnet]
-    return (own or [table for candidate, table in associated if candidate.get("Main")])[0]
+    return next(iter(own or [table for candidate, table in associated if candidate.get("Main")]), None)
 
 
-def _is_public(table: Described) -> bool:
+def _may_be_public(table: Described | None) -> bool:
+    """Return whether the route table leads to an internet gateway, or is unknown."""
+    if table is None or "Routes" not in table:
+        return True
     return any(str(route.get("GatewayId", "")).startswith("igw-") for route in table["Routes"])
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import entries
+from etcd_resize.aws.apis import list_stack_events
 from etcd_resize_cli.cloud.events import STACK, Event, begins, failures, message
 
 CANCELLED = "the update was cancelled, and CloudFormation has restored the earlier settings"
@@ -47,7 +47,7 @@ def is_over(cloudformation: Any, stack: str, failed: list[Failure]) -> bool:
 def operations(cloudformation: Any, stack: str) -> Iterator[tuple[datetime, list[Failure]]]:
     """When each create, update or deletion began, and its error messages. The newest comes first."""
     events: list[Event] = []
-    for event in newest_first(cloudformation, stack):
+    for event in list_stack_events(cloudformation, stack):
         events.append(event)
         if begins(event):
             failed = _failures(cloudformation, events, event["Timestamp"])
@@ -70,7 +70,9 @@ def _failures(cloudformation: Any, operation: Iterable[Event], since: datetime) 
     for event in sorted(failures(operation), key=lambda failure: failure["Timestamp"]):
         child, inner = event["PhysicalResourceId"], list[Failure]()
         if event["ResourceType"] == STACK and child and child != event["StackId"]:
-            of_child = [event for event in newest_first(cloudformation, child) if event["Timestamp"] >= since]
+            of_child = [
+                event for event in list_stack_events(cloudformation, child) if event["Timestamp"] >= since
+            ]
             inner = _failures(cloudformation, of_child, since)
         own = Failure(event["Timestamp"], event["StackName"], event["LogicalResourceId"], message(event))
         for failure in inner or [own]:
@@ -78,16 +80,11 @@ def _failures(cloudformation: Any, operation: Iterable[Event], since: datetime) 
     return list(by_resource.values())
 
 
-def newest_first(cloudformation: Any, stack: str) -> Iterator[Event]:
-    """The events of a stack. The next page is only read when it is needed."""
-    return entries(cloudformation, "describe_stack_events", "StackEvents", StackName=stack)
-
-
 def _refusals(cloudformation: Any, stack: str) -> list[Failure]:
     """What CloudFormation refused before it changed anything. The events of the stack do not have this."""
     try:
         query = {"StackName": stack, "Filters": {"FailedEvents": True}}
-        operations = cloudformation.describe_events(**query)["OperationEvents"]
+        operations = cloudformation.describe_events(**query).get("OperationEvents", [])
     except ClientError:
         return []  # the user may have no right to this call, and some regions do not have it
     refused = [operation for operation in operations if operation.get("ValidationStatusReason")]

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+import yaml
 from botocore.exceptions import ClientError
 
 from etcd_resize import errors
@@ -14,6 +15,7 @@ from etcd_resize.aws import entries, parameters_of
 from etcd_resize.aws.apis import failed_creations
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.templates import Loader
 
 IN_REVIEW = "REVIEW_IN_PROGRESS"
 """The status of a stack that has only a change set."""
@@ -115,7 +117,7 @@ def _read(described: Mapping[str, Any]) -> Stack:
         described["StackId"],
         described["StackStatus"],
         parameters_of(described),
-        {output["OutputKey"]: output["OutputValue"] for output in described.get("Outputs", [])},
+        {output["OutputKey"]: output.get("OutputValue", "") for output in described.get("Outputs", [])},
         {name: described[name] for name in OPTIONS if described.get(name)},
         described.get("EnableTerminationProtection", False),
     )
@@ -175,9 +177,27 @@ def check(account: Account, stack: Stack) -> None:
 
     The template shows this, also while the stack is created, or after its creation has failed.
     """
-    summary = account.client("cloudformation").get_template_summary(StackName=stack.id)
-    if CLUSTER not in summary["ResourceTypes"]:
+    if CLUSTER not in _list_resource_types(account, stack):
         raise Failed(f"the stack {stack.name} is not an etcd cluster of this project: choose another --stack")
+
+
+def _list_resource_types(account: Account, stack: Stack) -> list[str]:
+    """Return the resource types in the stack's template.
+
+    The summary needs fewer permissions than the template, but AWS can omit its types if the template has a transform.
+    """
+    summary = account.client("cloudformation").get_template_summary(StackName=stack.id)
+    if types := summary.get("ResourceTypes"):
+        return list(types)
+    resources = processed_template(account, stack.id).get("Resources", {}).values()
+    return [resource.get("Type", "") for resource in resources if isinstance(resource, Mapping)]
+
+
+def processed_template(account: Account, stack: str) -> dict[str, Any]:
+    """Return the template after its transforms, which has each resource that CloudFormation lists."""
+    answer = account.client("cloudformation").get_template(StackName=stack, TemplateStage="Processed")
+    body = answer["TemplateBody"]  # boto3 has parsed it if it is JSON
+    return dict(yaml.load(body, Loader) if isinstance(body, str) else body)  # noqa: S506 - a SafeLoader
 
 
 def invoke(account: Account, stack: Stack, name: str, event: Mapping[str, Any]) -> dict[str, Any]:

@@ -12,11 +12,11 @@ from typing import TypeVar
 from botocore.exceptions import ClientError
 from rich.console import Console
 
+from etcd_resize.aws.apis import list_stack_events
 from etcd_resize.model.plan import LOGGED, first_step
 from etcd_resize_cli.cloud import events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.lines import log_events
-from etcd_resize_cli.cloud.reasons import newest_first
 from etcd_resize_cli.cloud.stacks import Stack, find
 
 LOOK_SECONDS = 2.0
@@ -32,7 +32,7 @@ class Watcher:
     def __init__(self, account: Account, stack: Stack, console: Console) -> None:
         self._account, self._stack, self._console = account, stack, console
         self._begin = time.time()
-        newest = next(newest_first(account.client("cloudformation"), stack.id), None)
+        newest = next(list_stack_events(account.client("cloudformation"), stack.id), None)
         since = newest["Timestamp"] if newest else datetime.fromtimestamp(0, UTC)
         self._followed = {stack.id: since}
         """The IDs of the stack and of its nested stacks that change, and the time from which their events count."""
@@ -88,7 +88,7 @@ class Watcher:
 
     def _new(self, stack: str) -> Iterator[events.Event]:
         """The new events of a stack, the newest first. The nested stacks that they name are followed, too."""
-        for event in newest_first(self._account.client("cloudformation"), stack):
+        for event in list_stack_events(self._account.client("cloudformation"), stack):
             if event["Timestamp"] < self._followed[stack] or event["EventId"] in self._read:
                 break
             self._read.add(event["EventId"])

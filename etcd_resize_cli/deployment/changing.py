@@ -101,7 +101,8 @@ class Changer:
         """
         summary = self.account.client("cloudformation").get_template_summary(StackName=stack.id)
         declared = {
-            parameter["ParameterKey"]: parameter["ParameterType"] for parameter in summary["Parameters"]
+            parameter["ParameterKey"]: parameter.get("ParameterType", "String")
+            for parameter in summary.get("Parameters", ())
         }
         requested = {**parameters.read(words, declared), **requested}
         image_parameter.check_parameter(self.account, stack, requested)

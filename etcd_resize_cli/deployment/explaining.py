@@ -8,10 +8,11 @@ from itertools import takewhile
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import entries
+from etcd_resize.aws.apis import list_stack_events
 from etcd_resize_cli import files
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import begins
-from etcd_resize_cli.cloud.reasons import Failure, last_failure, newest_first
+from etcd_resize_cli.cloud.reasons import Failure, last_failure
 from etcd_resize_cli.diagnosis.advice import advice
 
 
@@ -29,11 +30,14 @@ def left_bucket(account: Account, stack: str) -> str:
     """
     with suppress(ClientError):
         events = takewhile(
-            lambda event: not begins(event), newest_first(account.client("cloudformation"), stack)
+            lambda event: not begins(event), list_stack_events(account.client("cloudformation"), stack)
         )
         for event in events:
-            if (event["ResourceType"], event["ResourceStatus"]) == ("AWS::S3::Bucket", "DELETE_SKIPPED"):
-                bucket = event["PhysicalResourceId"]
+            is_kept = (event["ResourceType"], event["ResourceStatus"]) == (
+                "AWS::S3::Bucket",
+                "DELETE_SKIPPED",
+            )
+            if is_kept and (bucket := event["PhysicalResourceId"]):  # it has no ID if its creation has failed
                 stored = entries(account.client("s3"), "list_object_versions", "Versions", Bucket=bucket)
                 if not any("/snapshots/" in entry["Key"] for entry in stored):
                     return (

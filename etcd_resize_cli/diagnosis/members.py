@@ -151,7 +151,8 @@ def _instances(account: Account, criteria: Mapping[str, Sequence[str]]) -> Itera
 def _restarted(instance: Mapping[str, Any]) -> float:
     """Seconds since the instance was started again. A start changes its launch time, and not that of its volumes."""
     started = instance["LaunchTime"]
-    created = [device["Ebs"]["AttachTime"] for device in instance.get("BlockDeviceMappings", ())]
+    volumes = [device.get("Ebs", {}) for device in instance.get("BlockDeviceMappings", ())]
+    created = [volume["AttachTime"] for volume in volumes if "AttachTime" in volume]
     if started - min(created, default=started) < BOOT:
         return float("inf")
     return float((datetime.now(UTC) - started).total_seconds())

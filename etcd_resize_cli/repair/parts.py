@@ -15,7 +15,6 @@ from itertools import takewhile
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
-import yaml
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import code, entries
@@ -26,8 +25,7 @@ from etcd_resize.planning import vpc
 from etcd_resize_cli.cloud import image_parameter
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK
-from etcd_resize_cli.cloud.stacks import INCOMPLETE, STUCK, Stack, find
-from etcd_resize_cli.templates import Loader
+from etcd_resize_cli.cloud.stacks import INCOMPLETE, STUCK, Stack, find, processed_template
 
 FUNCTION, ALARM, KEY = "AWS::Lambda::Function", "AWS::CloudWatch::Alarm", "AWS::KMS::Key"
 BUCKET, ZONE, ENDPOINT = "AWS::S3::Bucket", "AWS::Route53::HostedZone", "Custom::EtcdS3Endpoint"
@@ -155,7 +153,10 @@ def inventory(account: Account, stack: Stack) -> Inventory:
 
 def _inventory(account: Account, stack: Stack) -> Inventory:
     with ThreadPoolExecutor(CALLS) as pool:
-        reading, zone = pool.submit(processed_template, account, stack.id), pool.submit(_zone, account, stack)
+        reading, zone = (
+            pool.submit(processed_template, account, stack.id),
+            pool.submit(_zone, account, stack),
+        )
         listed = _listed(account, stack.id)
         nested = {part: pool.submit(_nested, account, part) for part in listed if part.type == STACK}
         below = {  # before it is known whether that stack exists
@@ -198,13 +199,6 @@ def _listed(account: Account, stack: str) -> list[Part]:
         for entry in resources_of(account.client("cloudformation"), stack)
         if (physical := entry.get("PhysicalResourceId"))
     ]
-
-
-def processed_template(account: Account, stack: str) -> dict[str, Any]:
-    """The template after SAM's transform, which has each resource that CloudFormation lists."""
-    answer = account.client("cloudformation").get_template(StackName=stack, TemplateStage="Processed")
-    body = answer["TemplateBody"]  # boto3 has parsed it if it is JSON
-    return dict(yaml.load(body, Loader) if isinstance(body, str) else body)  # noqa: S506 - a SafeLoader
 
 
 def upload_of(definition: Mapping[str, Any]) -> tuple[str, str] | None:

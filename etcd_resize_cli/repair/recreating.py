@@ -15,12 +15,12 @@ from typing import Any
 from rich.console import Console
 
 from etcd_resize.aws import as_parameters
+from etcd_resize.aws.apis import list_stack_events
 from etcd_resize.model.records import stack_name
 from etcd_resize_cli.cloud import uploading
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK
-from etcd_resize_cli.cloud.reasons import newest_first
-from etcd_resize_cli.cloud.stacks import Stack, find, named
+from etcd_resize_cli.cloud.stacks import Stack, find, named, processed_template
 from etcd_resize_cli.cloud.watching import Watcher
 from etcd_resize_cli.deployment.changing import CAPABILITIES
 from etcd_resize_cli.deployment.explaining import explained
@@ -92,7 +92,7 @@ def skipped(account: Account, inventory: Inventory, stack: Stack) -> list[str]:
     """
 
     def lacks_code(part: Part) -> bool:
-        events = newest_first(account.client("cloudformation"), part.stack)
+        events = list_stack_events(account.client("cloudformation"), part.stack)
         last = next(event for event in events if event["LogicalResourceId"] == part.logical)
         return part.type == parts.FUNCTION and bool(NO_CODE.search(last.get("ResourceStatusReason", "")))
 
@@ -133,7 +133,7 @@ class _Updater:
     def take_out(self, missing: Collection[Part]) -> None:
         """Make CloudFormation forget these resources. The new template names the one that has them."""
         if listed := {part.logical: part.type for part in missing}:
-            template = parts.processed_template(self._account, self._stack.id)
+            template = processed_template(self._account, self._stack.id)
             metadata = template.get("Metadata", {})
             note = metadata.get(UNFINISHED) or {"Template": self._upload(self._original()), "Resources": {}}
             self._say("CloudFormation forgets what was deleted.")
@@ -143,7 +143,7 @@ class _Updater:
 
     def put_back(self, requested: Mapping[str, str]) -> None:
         """Return to the whole template, unless the update of the parent stack has done that."""
-        template = parts.processed_template(self._account, self._stack.id)
+        template = processed_template(self._account, self._stack.id)
         if note := template.get("Metadata", {}).get(UNFINISHED):
             self._say("CloudFormation creates it again.")
             self._update(note["Template"], requested)

@@ -17,6 +17,7 @@ from typing import Any
 from etcd_resize.aws import instances_with
 from etcd_resize.aws.apis import KEY_OF_SECRET, password_in, resources_of
 from etcd_resize.aws.bucket import record_key
+from etcd_resize.aws.ec2 import image_of
 from etcd_resize.cloudformation.request import settings_of
 from etcd_resize.instance import user_document
 from etcd_resize.model import snapshot_names
@@ -28,9 +29,9 @@ from etcd_resize.services import Gateway, Members
 from etcd_resize_cli.access import bundles, connecting
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK
-from etcd_resize_cli.cloud.stacks import STUCK, Stack, invoke, named
+from etcd_resize_cli.cloud.stacks import STUCK, Stack, invoke, named, processed_template
 from etcd_resize_cli.problem import Failed
-from etcd_resize_cli.repair import parts, rebuilding
+from etcd_resize_cli.repair import rebuilding
 from etcd_resize_cli.repair.histories import History, Version, histories, wrong_authorities
 from etcd_resize_cli.templates import Template
 
@@ -228,7 +229,9 @@ class StoredState:
         nested = {
             resource["LogicalResourceId"]: resource["PhysicalResourceId"]
             for resource in resources_of(client, self._stack.id)
-            if resource["LogicalResourceId"].startswith("Member") and resource["ResourceType"] == STACK
+            if resource["LogicalResourceId"].startswith("Member")
+            and resource["ResourceType"] == STACK
+            and resource.get("PhysicalResourceId")  # a nested stack that was never created has none
         }
         texts = (named(self._account, nested[name]).outputs.get("Listed", "") for name in sorted(nested))
         members = filter(None, map(DesiredMember.parse, texts))
@@ -312,7 +315,7 @@ class StoredState:
         values |= {"AWS::StackName": self._stack.name, "AWS::StackId": self._stack.id, "AWS::Region": region}
         values |= {"AWS::Partition": partition, "AWS::AccountId": account}
         values["Provider.Arn"] = self._stack.output("Provider")
-        return Template(parts.processed_template(self._account, self._stack.id), values).settings()
+        return Template(processed_template(self._account, self._stack.id), values).settings()
 
     def _resolved(self, value: str) -> str:
         """The value of a parameter: what is in the SSM parameter that it names, or the value itself."""
@@ -322,13 +325,19 @@ class StoredState:
 
     def _rebuild_settings(self) -> None:
         properties = self._properties
-        (image,) = self._account.client("ec2").describe_images(ImageIds=[properties["ImageId"]])["Images"]
+        described = self._account.client("ec2").describe_images(ImageIds=[properties["ImageId"]])["Images"]
+        if not described:
+            raise Failed(
+                f"the settings cannot be written again, because EC2 no longer shows the image"
+                f" {properties['ImageId']}: restore a snapshot into a new stack"
+            )
+        image = image_of(described[0])
         stored = KeptSettings(
             self._stack.id,
             tuple(sorted(properties.items())),
             version=self._stack.output("EtcdVersion"),
-            root_device=image["RootDeviceName"],
-            architecture=image["Architecture"],
+            root_device=image.root_device,
+            architecture=image.architecture,
             documents=self._documents(properties["BaseUserData"]),
         )
         self._write(f"{self._prefix}/settings.json", asdict(stored))
@@ -349,7 +358,12 @@ class StoredState:
 
     def _instance(self, instance: str) -> rebuilding.Instance:
         ec2 = self._account.client("ec2")
-        (described,) = instances_with(ec2, {"instance-id": [instance]})
+        described = next(iter(instances_with(ec2, {"instance-id": [instance]})), {})
+        if "RootDeviceName" not in described:  # EC2 forgets a terminated instance after about an hour
+            raise Failed(
+                f"the record of the instance {instance} cannot be written again, because EC2 no longer describes it:"
+                " restore a snapshot into a new stack"
+            )
 
         def attribute(name: str) -> Any:
             shown = ec2.describe_instance_attribute(InstanceId=instance, Attribute=name)
@@ -359,6 +373,7 @@ class StoredState:
         disks = {
             device["DeviceName"]: device["Ebs"]["VolumeId"]
             for device in described.get("BlockDeviceMappings", ())
+            if "VolumeId" in device.get("Ebs", {})
         }
         volume = {"Size": int(self._stack.parameters["VolumeSize"])}
         if root in disks:  # a terminated instance has none

@@ -34,7 +34,7 @@ from playground.machines.booting import ContainerMachine
 from playground.machines.machines import Bootable, Launch, Machines
 from playground.machines.network import Network, NetworkError
 from playground.machines.process_machine import ProcessMachine
-from playground.server import alarms, ec2, hooks, lambda_quotas, parts, secrets_manager, vpc
+from playground.server import alarms, ec2, hooks, lambda_quotas, omissions, parts, secrets_manager, vpc
 from playground.server.calls import Recorded
 from playground.server.engine import Engine
 from playground.server.invocations import Invocations
@@ -71,6 +71,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named: Mapping[
     hooks.need_keys()
     secrets_manager.install()
     alarms.install(control)
+    omissions.install(control)
     for region, first in REGIONS.items():
         with parts.request_scope(parts.get_account_id(), region):
             vpc.create(network, first, directory / "cloud" / f"network-{region}.json")

@@ -27,6 +27,7 @@ These are for the whole account:
     throttle          in each line a function: its next invocation is answered with 429, and does not run. Then the line
                       is deleted
     unanswered        the same, but the function runs, and the connection ends without an answer
+    omit-optional     CloudFormation also omits the fields that AWS only calls optional: see `omissions.py`
     cold              functions that get a new process for each event
     published         a version of etcd that GitHub also has, and the version whose programs are in its archive
 

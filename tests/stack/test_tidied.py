@@ -39,7 +39,7 @@ def etcdctl(desk: Desk, words: str) -> str:
 
 def resources(playground: Playground, stack: str) -> dict[str, str]:
     listed = playground.client("cloudformation").describe_stack_resources(StackName=stack)["StackResources"]
-    return {resource["LogicalResourceId"]: resource["PhysicalResourceId"] for resource in listed}
+    return {resource["LogicalResourceId"]: resource.get("PhysicalResourceId", "") for resource in listed}
 
 
 def delete_nested(playground: Playground, world: World, logical: str) -> str:

@@ -151,12 +151,12 @@ def instances_with(ec2: Any, criteria: Mapping[str, Iterable[str]]) -> list[dict
     """The instances that fit all of these filters of DescribeInstances."""
     filters = [{"Name": name, "Values": [*values]} for name, values in criteria.items()]
     reservations = entries(ec2, "describe_instances", "Reservations", Filters=filters)
-    return [instance for reservation in reservations for instance in reservation["Instances"]]
+    return [instance for reservation in reservations for instance in reservation.get("Instances", ())]
 
 
 def tags_of(described: Mapping[str, Any]) -> dict[str, str]:
     """The tags of anything that AWS has described."""
-    return {tag["Key"]: tag["Value"] for tag in described.get("Tags", ())}
+    return {tag["Key"]: tag.get("Value", "") for tag in described.get("Tags", ())}
 
 
 def as_tags(tags: Mapping[str, str]) -> list[dict[str, str]]:

@@ -89,6 +89,17 @@ _CAPABILITIES = ["CAPABILITY_IAM", "CAPABILITY_AUTO_EXPAND"]
 """What template.yaml needs: it has roles, and the form of SAM."""
 _DELETED = {"DELETE_COMPLETE", "DELETE_SKIPPED"}
 _COMPLETE = {"CREATE_COMPLETE", "UPDATE_COMPLETE", "IMPORT_COMPLETE"}
+_OPTIONAL_EVENT_FIELDS = ("LogicalResourceId", "PhysicalResourceId", "ResourceType", "ResourceStatus")
+
+
+def list_stack_events(cloudformation: Any, stack: str) -> Iterator[Mapping[str, Any]]:
+    """Yield the events of a stack, the newest first. The next page is read only when it is needed.
+
+    CloudFormation may omit an event's resource and status, like the ID of a resource that it could not create. These
+    fields are then empty strings, which equal no real ID, type or status.
+    """
+    for event in entries(cloudformation, "describe_stack_events", "StackEvents", StackName=stack):
+        yield {**dict.fromkeys(_OPTIONAL_EVENT_FIELDS, ""), **event}
 
 
 def failed_creations(cloudformation: Any, name: str) -> Iterator[Mapping[str, Any]]:
@@ -100,7 +111,7 @@ def failed_creations(cloudformation: Any, name: str) -> Iterator[Mapping[str, An
     named = [stack for stack in deleted if stack["StackName"] == name]
     for stack in sorted(named, key=lambda stack: stack["CreationTime"], reverse=True):
         own = stack["StackId"]
-        events = entries(cloudformation, "describe_stack_events", "StackEvents", StackName=own)
+        events = list_stack_events(cloudformation, own)
         statuses = {event["ResourceStatus"] for event in events if event["PhysicalResourceId"] == own}
         if "CREATE_IN_PROGRESS" in statuses and not statuses & _COMPLETE:
             yield cloudformation.describe_stacks(StackName=own)["Stacks"][0]

@@ -128,13 +128,12 @@ class Instances:
         events = [
             event
             for event in response[0].get("Events", [])
-            if event["Code"] in _ENDS and not event.get("Description", "").startswith("[")
+            if event.get("Code") in _ENDS and not event.get("Description", "").startswith("[")
         ]
         state = response[0]["InstanceState"]["Name"]
-        ends = min((event["NotBefore"] for event in events), default=None)
-        return Condition(
-            TERMINATED if state == "shutting-down" else state, f"{ends:%Y-%m-%d}" if ends else ""
-        )
+        dates = [f"{event['NotBefore']:%Y-%m-%d}" for event in events if "NotBefore" in event]
+        ends = min(dates, default="a day that it has not named" if events else "")
+        return Condition(TERMINATED if state == "shutting-down" else state, ends)
 
     def start(self, instance: str) -> None:
         """Start one that was stopped."""
@@ -175,8 +174,13 @@ class Instances:
 
 
 def image_of(described: Mapping[str, Any]) -> Image:
-    """The image in an answer to DescribeImages."""
-    root = described["RootDeviceName"]
+    """Parse an image of DescribeImages. Raises Refused if it has no root device, as in the instance store."""
+    root = described.get("RootDeviceName")
+    if not root:
+        raise Refused(
+            f"EC2 names no root device for the image {described.get('ImageId', 'of ImageId')}",
+            "set ImageId to an image whose root device is an EBS volume",
+        )
     devices = {
         device.get("DeviceName"): device.get("Ebs", {}) for device in described.get("BlockDeviceMappings", ())
     }
@@ -225,7 +229,10 @@ class Images:
         return image
 
     def created(self, image: str) -> float | None:
-        """When it was made, in seconds since the epoch; None if its owner has withdrawn it."""
+        """Return when the image was created, in seconds since the epoch, or None if its owner has withdrawn it.
+
+        Raises Refused if EC2 does not tell.
+        """
         if image not in _created:
             try:
                 with calling(f"look up the image {image}"):
@@ -236,6 +243,8 @@ class Images:
                 raise
             if not response:
                 return None
+            if not response[0].get("CreationDate"):
+                raise Refused(f"EC2 does not say when the image {image} was created", "set another ImageId")
             _created[image] = datetime.fromisoformat(response[0]["CreationDate"]).timestamp()
         return _created[image]
 
@@ -326,7 +335,8 @@ class Zone:
     def _are_replaced(self, records: Sequence[Record]) -> bool:
         """Whether a newer instance of the member has written its names over these. Not all of them have an address."""
         try:
-            values = {_key(record): record["ResourceRecords"] for record in self._records()}
+            # An alias record has no ResourceRecords, and a hosted zone of the user's own may contain some.
+            values = {_key(record): record.get("ResourceRecords") for record in self._records()}
         except Refused:
             return False
         return any(
@@ -339,7 +349,9 @@ class Zone:
         return {
             record["ResourceRecords"][0]["Value"]: record["SetIdentifier"].rpartition("-")[0]
             for record in self._records(StartRecordName=domain, StartRecordType="A")
-            if (record["Name"].rstrip("."), record["Type"]) == (domain, "A") and "SetIdentifier" in record
+            if (record["Name"].rstrip("."), record["Type"]) == (domain, "A")
+            and "SetIdentifier" in record
+            and record.get("ResourceRecords")  # an alias record has none
         }
 
     def check_empty(self) -> None:
@@ -386,7 +398,9 @@ class S3Endpoints:
         """All of them, the one with the lowest ID first."""
         described = self._described({"vpc-id": self._vpc, "service-name": self._service})
         endpoints = [
-            Endpoint(endpoint["VpcEndpointId"], frozenset(endpoint["RouteTableIds"]), tags_of(endpoint))
+            Endpoint(
+                endpoint["VpcEndpointId"], frozenset(endpoint.get("RouteTableIds", ())), tags_of(endpoint)
+            )
             for endpoint in described
             if endpoint["VpcEndpointType"] == "Gateway" and endpoint["State"].lower() not in _GOING
         ]

@@ -1,0 +1,48 @@
+"""The functions cope with the fields that EC2 and Route 53 may omit."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws.ec2 import Images, Instances, Zone, image_of
+from etcd_resize.errors import Refused
+from etcd_resize.planning import vpc
+
+ALIAS = {"Name": "etcd.test.", "Type": "A", "SetIdentifier": "own", "AliasTarget": {"DNSName": "lb.test."}}
+
+
+def test_alias_records_in_the_users_zone_are_ignored() -> None:
+    zone, route53 = Zone("Z1"), Mock()
+    zone._route53 = route53
+    route53.list_resource_record_sets.return_value = {"ResourceRecordSets": [ALIAS]}
+    assert zone.members("etcd.test") == {}
+
+    records = vpc.records("etcd.test", "etcd-1", "10.0.0.1", "blue", tls=True)
+    not_found = ClientError({"Error": {"Code": "InvalidChangeBatch"}}, "ChangeResourceRecordSets")
+    route53.change_resource_record_sets.side_effect = not_found
+    zone.remove(records)
+    assert route53.change_resource_record_sets.call_count == 1 + len(records)
+
+
+def test_a_retirement_without_a_date_is_still_announced() -> None:
+    instances = Instances()
+    instances._ec2 = Mock()
+    status = {"InstanceState": {"Name": "running"}, "Events": [{"Code": "instance-retirement"}]}
+    instances._ec2.describe_instance_status.return_value = {"InstanceStatuses": [status]}
+    assert instances.condition("i-1").ends == "a day that it has not named"
+
+
+def test_an_image_without_a_root_device_is_refused() -> None:
+    with pytest.raises(Refused, match="no root device for the image ami-1"):
+        image_of({"ImageId": "ami-1", "Architecture": "arm64"})
+
+
+def test_an_image_without_a_creation_date_does_not_count_as_withdrawn() -> None:
+    images = Images()
+    images._ec2 = Mock()
+    images._ec2.describe_images.return_value = {"Images": [{"ImageId": "ami-undated"}]}
+    with pytest.raises(Refused, match="does not say when the image ami-undated was created"):
+        images.created("ami-undated")
