@@ -22,7 +22,9 @@ Parameters:
   Zones:
     Type: String
     Default: ''
-    Description: Three availability zones, with commas between them. If this is empty, they are the first ones by name.
+    Description: >-
+      Three availability zones, with commas between them. If this is empty, they are the first ones by name, which may lack
+      the instance type: etcd-resize vpc --zones prints good ones. You cannot change this later.
   NatGateway:
     Type: String
     Default: 'on'
