@@ -18,12 +18,11 @@ from etcd_resize.aws import as_parameters, as_tags, code, entries, tags_of
 from etcd_resize.errors import Problem
 from etcd_resize_cli import files
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import NEVER_CREATED, Stack, failed_creation, find
+from etcd_resize_cli.cloud.stacks import NEVER_CREATED, Stack, failed_creation, find, processed_template
 from etcd_resize_cli.deployment import parameters
 from etcd_resize_cli.deployment.changing import Changer
 from etcd_resize_cli.deployment.explaining import explained
 from etcd_resize_cli.problem import Failed
-from etcd_resize_cli.repair.parts import processed_template
 
 FILE = "role.yaml"
 NAME, STACK = "etcd-resize", "etcd-resize-role"
