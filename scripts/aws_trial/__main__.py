@@ -18,12 +18,12 @@ from playground.client.account import USERS_OWN
 from playground.client.local import Playground
 from playground.host import tools
 from scripts.aws_trial.assumptions import ASSUMPTIONS, HERE, doubtful, page
-from scripts.aws_trial.trial import CLIENT, NAME, Trial
+from scripts.aws_trial.trial import CLIENT, NAME, PROBES, Trial
 
 ADDRESSES = "10.0.0.0/20"
 HOURS = 2.0
-DOLLARS = 0.08
-"""Price per hour in us-east-1 of up to four t4g.small with their volumes.
+DOLLARS = 0.12
+"""Price per hour in us-east-1 of three c6g.medium with their volumes. The default type costs less.
 
 See https://aws.amazon.com/ec2/pricing/on-demand/.
 """
@@ -34,12 +34,13 @@ This makes in the account {account}, in {region}:
 - the stack {name}: an etcd cluster of one, then three, then one member, in the default VPC if there is one
 - an endpoint for S3 in that VPC, if it has none: other programs there lose their open connections to S3 for a moment
 - the stack {client}: a function that writes to the cluster
+- the stack {probes}: a function with a role, and for a moment an SSM parameter and a secret
 - a bucket for what sam uploads, and for a minute one in another region
 
 It also deletes a few parts of its own stack, and lets etcd-resize repair bring them back.
 
 It takes up to {hours:.0f} hours, most of them at the end: AWS is slow to delete the network interfaces of functions.
-It costs about ${dollars:.2f}, for up to four t4g.small.
+It costs about ${dollars:.2f}, for up to three {instance_type}.
 At the end, or after Ctrl-C, all of it is deleted, except a KMS key, which AWS deletes after seven days.
 """
 
@@ -72,9 +73,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _tried(console: Console, folder: Path, addresses: str, *, ask: bool) -> int:
-    trial = Trial(folder, addresses, lambda line: console.print(line, markup=False, highlight=False))
+    trial = Trial(
+        folder, addresses, lambda line: console.print(line, markup=False, highlight=False), is_aws=ask
+    )
     assumed = ASSUMPTIONS if ask else HERE
     will = {"name": NAME, "client": CLIENT, "account": trial.account, "region": trial.region, "hours": HOURS}
+    will |= {"probes": PROBES, "instance_type": trial.instance_type}
     console.print(WILL.format(**will, dollars=HOURS * DOLLARS), soft_wrap=True)
     if ask and input("Type yes to go on: ") != "yes":
         return 1

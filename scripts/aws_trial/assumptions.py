@@ -9,7 +9,11 @@ from itertools import combinations
 from typing import TypeAlias
 
 from etcd_resize.services import CHANGE_SECONDS
+from etcd_resize_cli.cloud.stacks import CLUSTER
+from etcd_resize_cli.deployment.quota import Usage
+from scripts.aws_trial.capacity import LEAST_CONCURRENCY, MOST_MEMBERS
 from scripts.aws_trial.client import SECRET
+from scripts.aws_trial.probes import ACCEPTED
 
 INSTANCE, STACK = "AWS::EC2::Instance", "AWS::CloudFormation::Stack"
 INTERFACE = "AWS::EC2::NetworkInterface"
@@ -64,6 +68,26 @@ class Facts:
     """For each instance that has left, its state, and EC2's answer to a change of its protection."""
     limits: tuple[int, int] | None = None
     """The account's quota of vCPUs, and the GiB that the default image needs."""
+    usage: Usage | None = None
+    """The quota of vCPUs and its use, as the command saw them while three members ran."""
+    concurrency: int | None = None
+    """The concurrent executions that Lambda allows the account."""
+    memory_refusal: str | None = None
+    """Lambda's answer to a request for too much memory."""
+    empty_secret: tuple[str, str] | None = None
+    """The answers to reading and to writing a secret without a value."""
+    presigned: tuple[str, str] | None = None
+    """S3's status for a presigned upload inside the signer's permissions boundary, and for one outside it."""
+    timeout_log: tuple[int, str] | None = None
+    """How many log lines of a function that timed out the metric filter matched, and the last line."""
+    parameter_refusal: str | None = None
+    """CloudFormation's answer to an update after the stack's SSM parameter was deleted."""
+    resource_types: list[str] = field(default_factory=list)
+    """The resource types in the summary of the cluster's template, which AWS may omit."""
+    template_types: list[str] | None = None
+    """The resource types in the processed template."""
+    kept_fields: list[str] | None = None
+    """The fields about the network that EC2 still showed for terminated instances."""
     clock: float | None = None
     """How many seconds the clock of a member was wrong at most."""
     snapshot: str | None = None
@@ -240,6 +264,52 @@ def _limits(facts: Facts) -> Seen | None:
     return (vcpus > 0 and 0 < gib <= VOLUME_GIB, f"{vcpus} vCPUs; the image needs {gib} GiB")
 
 
+def _check_usage(facts: Facts) -> Seen | None:
+    if (usage := facts.usage) is None:
+        return None
+    is_counted = usage.by_cluster == MOST_MEMBERS * usage.per_instance
+    shown = f"the quota is {usage.quota}; the members use {usage.by_cluster}, and others {usage.by_others}"
+    return (is_counted and usage.by_cluster + usage.by_others <= usage.quota, shown)
+
+
+def _check_concurrency(facts: Facts) -> Seen | None:
+    limit = facts.concurrency
+    return None if limit is None else (limit >= LEAST_CONCURRENCY, f"it allows {limit}")
+
+
+def _check_message(answer: str | None, expected: str) -> Seen | None:
+    return None if answer is None else (expected in answer, answer)
+
+
+def _check_empty_secret(facts: Facts) -> Seen | None:
+    if facts.empty_secret is None:
+        return None
+    read, written = facts.empty_secret
+    held = read.startswith("ResourceNotFoundException") and written == ACCEPTED
+    return (held, f"reading: {read}; writing: {written}")
+
+
+def _check_presigned(facts: Facts) -> Seen | None:
+    if facts.presigned is None:
+        return None
+    inside, outside = facts.presigned
+    return ((inside, outside) == ("200", "403"), f"{inside} inside the boundary, {outside} outside it")
+
+
+def _check_timeout_log(facts: Facts) -> Seen | None:
+    if facts.timeout_log is None:
+        return None
+    matches, last_line = facts.timeout_log
+    return (matches > 0, f"{matches} lines match; the last line is: {last_line}")
+
+
+def _check_resource_types(facts: Facts) -> Seen | None:
+    if facts.template_types is None:
+        return None
+    held = CLUSTER in facts.template_types and CLUSTER in (facts.resource_types or facts.template_types)
+    return (held, f"the summary {'has' if facts.resource_types else 'omits'} `ResourceTypes`")
+
+
 def _answers_fit(facts: Facts) -> Seen | None:
     answers = [event for event in facts.events if event.kind.startswith("Custom::Etcd")]
     long = {event.logical for event in answers if "too long" in event.reason}
@@ -311,6 +381,21 @@ ASSUMPTIONS: Assumptions = {
     "EC2 still shows a terminated instance, and refuses to change its protection": _terminated,
     "Each answer of a function fits, with this account's session tokens": _answers_fit,
     "AWS tells the quota of vCPUs, and the default image fits the default volume": _limits,
+    "The members count towards the quota of vCPUs that Service Quotas reports": _check_usage,
+    f"Lambda reports the account's concurrent executions, and allows at least {LEAST_CONCURRENCY}": _check_concurrency,
+    "Lambda refuses too much memory with the message that `etcd-resize why` knows": lambda facts: (
+        _check_message(facts.memory_refusal, "'MemorySize' value failed to satisfy constraint")
+    ),
+    "CloudFormation refuses an update at once if its SSM parameter is deleted": lambda facts: _check_message(
+        facts.parameter_refusal, "Unable to fetch parameters"
+    ),
+    "A secret without a value is not found when it is read, and takes a first value": _check_empty_secret,
+    "A permissions boundary also limits presigned requests": _check_presigned,
+    "The metric filter of `FailedResizeAlarm` matches Lambda's report of a timeout": _check_timeout_log,
+    "The template's summary, or else the processed template, shows that a stack is a cluster": _check_resource_types,
+    "EC2 omits the address, the subnet and the VPC of a terminated instance": lambda facts: _none(
+        facts.kept_fields, "it omits all three"
+    ),
     "`HealthSilentAlarm` does not ring while the stack is created": _silent,
     "CloudFormation refuses another type for a resource before it changes anything": _types,
     "Each service says that a deleted part does not exist": lambda facts: _none(facts.unnoticed),
@@ -338,12 +423,18 @@ ASSUMPTIONS: Assumptions = {
 }
 """The open questions come first."""
 HERE: Assumptions = {
-    sentence: look for sentence, look in ASSUMPTIONS.items() if look not in {_invocations, _expires}
+    sentence: look
+    for sentence, look in ASSUMPTIONS.items()
+    if look not in {_invocations, _expires, _check_timeout_log}
 }
-"""Those that the playground can check. Its functions start at another speed, and its credentials do not end."""
+"""Those that the playground can check.
+
+Its functions start at another speed, its credentials do not end, and it applies no metric filters.
+"""
 NOT_SEEN = (
     "What a function does first that was idle for two weeks: deploy another size after that time.",
     "Whether repair brings back a managed policy, or the function that resizes. The trial needs both to clean up.",
+    "Whether the DNS names work again after a refused change of VpcId: deploy another VPC with sam, and resolve one.",
     "The bill: look at it after a day.",
     "Whether the stack replaces a dead member: set HealAfterMinutes (docs/production.md), and terminate an instance.",
 )

@@ -24,6 +24,7 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
+from etcd_resize.aws import instances_with
 from etcd_resize.aws.apis import Function
 from etcd_resize.aws.bucket import region_of
 from etcd_resize.aws.copy_bucket import CopyBucket
@@ -33,18 +34,22 @@ from etcd_resize.model.membership import host_of
 from etcd_resize.services import Members
 from etcd_resize_cli import __main__ as command
 from etcd_resize_cli import files
+from etcd_resize_cli.cloud import networks
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import existing
+from etcd_resize_cli.cloud.stacks import existing, processed_template
 from etcd_resize_cli.cloud.watching import patiently
 from etcd_resize_cli.deployment import service_roles
-from etcd_resize_cli.deployment.quota import QUOTA_CODE
+from etcd_resize_cli.deployment.quota import QUOTA_CODE, read_usage
 from etcd_resize_cli.repair import parts
 from playground.client.account import FUNCTION_SECONDS, PlaygroundError, Stacks, as_parameters
 from playground.host import tools
 from playground.host.threads import StoppableThread
+from scripts.aws_trial import capacity, probes
 from scripts.aws_trial.assumptions import INSTANCE, STACK, Event, Facts
 
 NAME, CLIENT, NETWORK = "etcd-trial", "etcd-trial-client", "etcd-trial-network"
+PROBES = "etcd-trial-probes"
+"""The name of the stack of ``probes.yaml`` and of its SSM parameter, and the start of a secret's name."""
 HERE = Path(__file__).parent
 CLIENT_TEMPLATE = HERE / "client.yaml"
 WRITING_SECONDS = 10
@@ -75,11 +80,11 @@ class Trial(Stacks):
     """A trial in one account. The names of all its stacks and of its bucket begin with ``NAME``.
 
     ``tell`` gets a line for each part. ``addresses``: the range of the VPC that the trial creates if the account has no
-    default VPC.
+    default VPC. Raises PlaygroundError if the account's quotas are too low for the trial.
     """
 
-    def __init__(self, folder: Path, addresses: str, tell: Callable[[str], None]) -> None:
-        self.facts = Facts()
+    def __init__(self, folder: Path, addresses: str, tell: Callable[[str], None], *, is_aws: bool) -> None:
+        self.facts, self._is_aws = Facts(), is_aws
         self._folder, self._addresses, self._tell = folder, addresses, tell
         self._session = boto3.session.Session()
         self._clients: dict[str, Any] = {}
@@ -87,7 +92,9 @@ class Trial(Stacks):
         self.region = str(self._session.region_name)
         self._bucket = f"etcd-resize-{self.account}-{self.region}-trial"  # which the service role may read
         self._own = Account(self.region)
-        self._made_role = False
+        self.facts.concurrency = capacity.check_concurrency(self._own)
+        self.instance_type = capacity.choose_instance_type(self._own, NAME)
+        self._made_role = self._made_parameter = False
         self._uploads = ""
         """The bucket into which the repair uploads templates, if the account did not have it."""
         self._late: float | None = None
@@ -104,7 +111,7 @@ class Trial(Stacks):
 
     def run(self) -> None:
         """Run all parts, then delete everything, also after an error. ``facts`` has what the trial saw until then."""
-        for stack in (NAME, CLIENT, NETWORK):
+        for stack in (NAME, CLIENT, PROBES, NETWORK):
             if there := self.status(stack):
                 raise PlaygroundError(f"There is a stack {stack} already, in {there}. Delete it first.")
         remaining = self._own.seconds_left()
@@ -128,9 +135,15 @@ class Trial(Stacks):
             role = service_roles.create(self._own, [], self._tell)
         self._look_at_limits()
         self._begin_late()
+        with self._part("single behaviours of AWS"):
+            self.run_probes(self._bucket)
         with self._part("a cluster of one"):
             network = self._found_network()
             self._deploy("--role-arn", role.arn, ClusterSize="1", **network)
+            summary = self.client("cloudformation").get_template_summary(StackName=NAME)
+            self.facts.resource_types = summary.get("ResourceTypes", [])
+            template = processed_template(self._own, NAME)
+            self.facts.template_types = [resource["Type"] for resource in template["Resources"].values()]
         with self._part("a client in the VPC"):
             program = (HERE / "client.py").read_text(encoding="utf-8")
             self._create(
@@ -143,6 +156,7 @@ class Trial(Stacks):
             with self._part("1 to 3 members"):
                 self._deploy(ClusterSize="3")
             self._look_at_instances()
+            self._count_vcpus()
             with self._part("3 members to 1"):
                 self._deploy(ClusterSize="1")
             self._look_at_terminated()
@@ -161,6 +175,28 @@ class Trial(Stacks):
         with self._part("delete parts, and repair"):
             self._repair(self._tidy())
         self._end_late()
+
+    def run_probes(self, bucket: str) -> None:
+        """Create the stack ``PROBES``, and record AWS's answers to each probe. The probes write into this bucket."""
+        lambda_, ssm, facts = self.client("lambda"), self.client("ssm"), self.facts
+        ssm.put_parameter(Name=PROBES, Value="a probe of the trial", Type="String")
+        self._made_parameter = True
+        self._create(PROBES, HERE / "probes.yaml", {"Bucket": bucket, "Doomed": PROBES})
+        function = self.outputs(PROBES)["Probe"]
+        # If AWS refuses a probe itself, the page says that its assumption was not seen.
+        with suppress(ClientError):
+            facts.presigned = probes.upload_presigned(lambda_, function, bucket)
+        with suppress(ClientError):
+            secret = f"{PROBES}-{time.time_ns()}"  # the name of a deleted secret stays taken for a while
+            facts.empty_secret = probes.fill_empty_secret(self.client("secretsmanager"), secret)
+        if self._is_aws:
+            with suppress(ClientError):
+                facts.timeout_log = probes.match_timeout(lambda_, self.client("logs"), function)
+        with suppress(ClientError):
+            facts.memory_refusal = probes.request_too_much_memory(lambda_, function)
+        with suppress(ClientError):
+            cloudformation = self.client("cloudformation")
+            facts.parameter_refusal = probes.update_without_parameter(cloudformation, ssm, PROBES, PROBES)
 
     def _copied(self, snapshot: str) -> str:
         """Copy the snapshot to another region as the function does; the region, or why that failed."""
@@ -205,11 +241,12 @@ class Trial(Stacks):
         default = {"Name": "is-default", "Values": ["true"]}
         words = []
         if not self.client("ec2").describe_vpcs(Filters=[default])["Vpcs"]:
-            parameters = {"Range": self._addresses, "NatGateway": "off"}
+            zones = networks.zones_of_new_vpc(self._own, NETWORK, self.instance_type).removeprefix("Zones=")
+            parameters = {"Range": self._addresses, "NatGateway": "off", "Zones": zones}
             self._create(NETWORK, tools.ROOT / "network.yaml", parameters)
             words = [self.outputs(NETWORK)["VpcId"]]
         process = subprocess.run(
-            ["sh", "scripts/vpc.sh", "--stack-name", NAME, *words],
+            ["sh", "scripts/vpc.sh", "--stack-name", NAME, "--instance-type", self.instance_type, *words],
             cwd=tools.ROOT,
             env=os.environ | {"PATH": f"{tools.aws().parent}:{os.environ['PATH']}"},
             stdout=subprocess.PIPE,
@@ -252,7 +289,7 @@ class Trial(Stacks):
         own, functions, route53 = self.resources(NAME), self.client("lambda"), self.client("route53")
         layer = next(physical for physical in own.values() if ":layer:" in physical)
         function, alarm = own["Watch/SnapshotCheck"], own["Watch/QuotaAlarm"]
-        zone, log, key = own["HostedZone"], own["HealthLog"], own["CertificatesKey"]
+        zone, log, key = own["HostedZone"], own["ProviderLog"], own["CertificatesKey"]
         functions.delete_layer_version(
             LayerName=layer.split(":")[-2], VersionNumber=int(layer.split(":")[-1])
         )
@@ -265,7 +302,8 @@ class Trial(Stacks):
         route53.get_waiter("resource_record_sets_changed").wait(Id=changed["ChangeInfo"]["Id"])
         route53.delete_hosted_zone(Id=zone)
         self.client("kms").schedule_key_deletion(KeyId=key, PendingWindowInDays=7)
-        return [layer, function, alarm, zone, log, key]
+        # AWS deletes the metric filter with its log group
+        return [layer, function, alarm, zone, log, own["Watch/FailedSteps"], key]
 
     def _repair(self, deleted: Sequence[str]) -> None:
         def problems() -> list[str]:
@@ -392,10 +430,10 @@ class Trial(Stacks):
             if (event.kind, event.status) == (INSTANCE, "DELETE_COMPLETE"):
                 seen = []
                 try:
-                    (shown,) = ec2.describe_instances(InstanceIds=[event.physical])["Reservations"][0][
-                        "Instances"
-                    ]
-                    seen.append(shown["State"]["Name"])
+                    for shown in instances_with(ec2, {"instance-id": [event.physical]}):
+                        seen.append(shown["State"]["Name"])
+                        kept = {"PrivateIpAddress", "SubnetId", "VpcId"} & shown.keys()
+                        self.facts.kept_fields = sorted({*kept, *(self.facts.kept_fields or ())})
                     ec2.modify_instance_attribute(InstanceId=event.physical, DisableApiStop={"Value": False})
                 except ClientError as error:
                     seen.append(error.response["Error"]["Code"])
@@ -407,6 +445,12 @@ class Trial(Stacks):
             default = files.template()["Parameters"]["ImageId"]["Default"]
             image = self.client("ssm").get_parameter(Name=default)["Parameter"]["Value"]
             self.facts.limits = int(quota["Quota"]["Value"]), Instances().image(image).size
+
+    def _count_vcpus(self) -> None:
+        """Record what the quota check makes of the three running members."""
+        demand = capacity.build_demand(self.instance_type, previous_size=capacity.MOST_MEMBERS)
+        with suppress(ClientError):
+            self.facts.usage = read_usage(self._own, NAME, demand)
 
     def _look_at_alarm(self, name: str) -> None:
         history = self.client("cloudwatch").describe_alarm_history(
@@ -459,7 +503,7 @@ class Trial(Stacks):
 
     def _delete_all(self) -> None:
         with self._part("delete everything"):
-            actual = map(self.describe, (LATE, CLIENT, NAME, NETWORK))
+            actual = map(self.describe, (LATE, PROBES, CLIENT, NAME, NETWORK))
             created = [str(stack["StackId"]) for stack in actual if stack]
             for stack in created:
                 self._rest(stack)  # an interrupted operation may still run
@@ -473,6 +517,9 @@ class Trial(Stacks):
                 with suppress(ClientError):
                     self._session.resource("s3").Bucket(bucket).object_versions.delete()
                     self.client("s3").delete_bucket(Bucket=bucket)
+            if self._made_parameter:
+                with suppress(ClientError):  # the last probe has deleted it, if the trial got that far
+                    self.client("ssm").delete_parameter(Name=PROBES)
             if self._made_role:
                 service_roles.delete(self._own)
         resources = {(event.kind, event.physical) for event in self.facts.events if event.physical}

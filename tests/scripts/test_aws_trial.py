@@ -12,7 +12,10 @@ from unittest import mock
 import pytest
 from botocore import credentials
 
+from etcd_resize_cli.deployment import quota
+from playground.client.account import PlaygroundError
 from playground.client.local import Playground
+from scripts.aws_trial import capacity
 from scripts.aws_trial.__main__ import main
 from scripts.aws_trial.assumptions import ASSUMPTIONS, Event, Facts, page
 from tests.support.addresses import COMMAND, free_port
@@ -92,3 +95,46 @@ def test_the_report_says_how_long_route_53_took_for_the_names_of_a_member() -> N
     ]
     rows = page(Facts(events=events), "AWS", ASSUMPTIONS)
     assert "names of several members within a minute | yes | 2 changes, the longest took 7 s |" in rows
+
+
+def plan_with_quota(monkeypatch: pytest.MonkeyPatch, vcpus: int, smaller: str | None = "c6g.medium") -> str:
+    monkeypatch.setattr(quota, "read_usage", lambda *_: quota.Usage("eu-west-1", vcpus, 0, 0, 2))
+    monkeypatch.setattr(quota, "find_one_vcpu_type", lambda *_: smaller)
+    return capacity.choose_instance_type(mock.Mock(), "etcd-trial")
+
+
+@pytest.mark.parametrize(("vcpus", "expected"), [(6, "t4g.small"), (5, "c6g.medium"), (3, "c6g.medium")])
+def test_the_trial_chooses_an_instance_type_that_fits_the_quota(
+    monkeypatch: pytest.MonkeyPatch, vcpus: int, expected: str
+) -> None:
+    assert plan_with_quota(monkeypatch, vcpus) == expected
+
+
+def test_the_trial_refuses_an_account_whose_quotas_are_too_low(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(PlaygroundError, match=r"needs 3 vCPUs, .* has 2 of 2 left"):
+        plan_with_quota(monkeypatch, 2)
+    with pytest.raises(PlaygroundError, match=r"needs 6 vCPUs, .* has 5 of 5 left"):
+        plan_with_quota(monkeypatch, 5, smaller=None)
+    account = mock.Mock()
+    account.client().get_account_settings.return_value = {"AccountLimit": {"ConcurrentExecutions": 5}}
+    with pytest.raises(PlaygroundError, match="this account allows 5"):
+        capacity.check_concurrency(account)
+
+
+@pytest.mark.parametrize(
+    ("expected", "otherwise"),
+    [
+        (Facts(presigned=("200", "403")), Facts(presigned=("200", "200"))),
+        (Facts(presigned=("200", "403")), Facts(presigned=("403", "403"))),
+        (
+            Facts(empty_secret=("ResourceNotFoundException: ", "accepted")),
+            Facts(empty_secret=("accepted",) * 2),
+        ),
+        (Facts(timeout_log=(1, "Status: timeout")), Facts(timeout_log=(0, "Status: too late"))),
+        (Facts(parameter_refusal="Unable to fetch parameters [a]"), Facts(parameter_refusal="accepted")),
+        (Facts(kept_fields=[]), Facts(kept_fields=["VpcId"])),
+    ],
+)
+def test_the_report_judges_the_answers_to_the_probes(expected: Facts, otherwise: Facts) -> None:
+    assert page(expected, "AWS", ASSUMPTIONS).count("| yes |") == 1
+    assert page(otherwise, "AWS", ASSUMPTIONS).count("| **no** |") == 1
