@@ -218,9 +218,19 @@ async def _send_denial(request: Request, message: str, receive: Receive, send: S
         message=message,
         headers=request.headers,
     )
+    if request.service == "s3":
+        headers = {**headers, **_find_region_header(request.path.strip("/"))}
     encoded = [(name.lower().encode(), value.encode()) for name, value in headers.items()]
     await send({"type": "http.response.start", "status": status, "headers": encoded})
     await send({"type": "http.response.body", "body": b"" if request.method == "HEAD" else body})
+
+
+def _find_region_header(bucket: str) -> dict[str, str]:
+    """Return the header with which S3 names the region of a bucket, even in a denial."""
+    for (_, name), record in list(parts.s3._buckets._data.items()):
+        if name == bucket:
+            return {"x-amz-bucket-region": record.get("region") or parts.get_region()}
+    return {}
 
 
 async def _read_body(receive: Receive) -> tuple[Receive, bytes]:

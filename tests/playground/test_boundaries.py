@@ -24,11 +24,19 @@ def attempt(call, **arguments):
         return error.response["Error"]["Code"]
     return "allowed"
 
+def find_region(s3):
+    try:
+        answer = s3.head_bucket(Bucket="bounded")
+    except ClientError as error:
+        answer = error.response
+    return answer["ResponseMetadata"]["HTTPHeaders"].get("x-amz-bucket-region")
+
 def handler(event, context):
     s3 = boto3.client("s3", config=Config(signature_version="s3v4"))
     target = {"Bucket": "bounded", "Key": event["key"]}
     http = urllib3.PoolManager(ca_certs=os.environ.get("AWS_CA_BUNDLE"))
     post = s3.generate_presigned_post(**target)
+    assert find_region(s3) == "us-east-1", "S3 names the region in a denial, too"
     return {
         "put": attempt(s3.put_object, Body=b"data", **target),
         "presigned put": http.request("PUT", s3.generate_presigned_url("put_object", target), body=b"data").status,
