@@ -2,7 +2,8 @@
 
 A real etcd is filled step by step, and each snapshot is checked by the function's own code. The check runs in a control
 group with the function's memory, which also bounds the page cache. The time on Lambda is derived from the CPU time, so
-the machine need not be quiet. The download from S3 is replaced by a copy of the file. This needs root.
+it does not depend on the machine's load, but it leaves out waiting for the disk. On a busy machine, a check can reach
+the timeout although it would not on Lambda. The download from S3 is replaced by a copy of the file. This needs root.
 """
 
 from __future__ import annotations
@@ -35,8 +36,8 @@ SAMPLE_SECONDS = 0.05
 TRANSACTION_KEYS, TRANSACTION_BYTES = 1000, 1_000_000
 SERIES = {
     100: (500_000, 1_000_000, 1_250_000),
-    3_000: (500_000,),
-    1_000_000: (2_000, 4_800),
+    3_000: (60_000, 125_000, 250_000, 500_000),
+    1_000_000: (2_000, 4_400),
 }
 """The numbers of keys at which a snapshot is checked, by the size of each value in bytes. A key has 40 bytes."""
 
