@@ -14,11 +14,12 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from etcd_resize.aws.apis import resources_of
 from etcd_resize.aws.ec2 import image_of
 from etcd_resize.errors import Problem
 from etcd_resize.planning.rules import larger_volume
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import find
+from etcd_resize_cli.cloud.stacks import NEVER_CREATED, find
 from etcd_resize_cli.deployment import quota
 from etcd_resize_cli.deployment.documents import defaults
 from etcd_resize_cli.problem import Failed
@@ -151,7 +152,20 @@ def _names(account: Account, name: str, values: Values, before: Values) -> Itera
             text = f"the stack's zone {domain[:-1]} would hide {hidden[0][:-1]} of the zone {apex[:-1]} from the VPC"
         else:
             continue
-        yield Problem("refused", text, f"set another Domain, like Domain=etcd.{domain[:-1]}")
+        if not _belongs_to_failed_stack(account, name, zone["HostedZoneId"]):
+            yield Problem("refused", text, f"set another Domain, like Domain=etcd.{domain[:-1]}")
+
+
+def _belongs_to_failed_stack(account: Account, name: str, zone_id: str) -> bool:
+    """Tell whether a failed creation of the stack left this zone behind. It is deleted before the next attempt."""
+    stack = find(account, name)
+    if stack is None or stack.status not in NEVER_CREATED:
+        return False
+    return any(
+        resource["ResourceType"] == "AWS::Route53::HostedZone"
+        and resource.get("PhysicalResourceId") == zone_id
+        for resource in resources_of(account.client("cloudformation"), stack.id)
+    )
 
 
 def _domain(name: str, values: Values) -> str:
