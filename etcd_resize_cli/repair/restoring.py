@@ -69,7 +69,7 @@ class Recovery:
         """Bring back a cluster without a quorum; the names of the members to replace, or ``all``."""
         if not health.get("recovering") and self._comes_back(health):
             return ""
-        service_roles.check_boundary(self._account, self._stack)
+        self._warn_of_outdated_role()
         outlook = self._outlook(self._ask(check=True))
         if outlook and outlook.has_quorum:  # no data is lost
             self._stop_silent()
@@ -116,10 +116,12 @@ class Recovery:
 
     def to_snapshot(self, uri: str, *, dry_run: bool) -> str:
         """Let the cluster go back to a snapshot; the names of the members to replace, or ``all``."""
-        service_roles.check_boundary(self._account, self._stack)
+        self._warn_of_outdated_role()
         described, uri = self._described(uri), self._readable(uri)
         checked = self._ask(snapshot=uri, check=True)
         outlook = self._outlook(checked)
+        if outlook and outlook.has_quorum and not outlook.older:  # A member must upload the last snapshot.
+            service_roles.check_upload_allowed(self._account, self._stack)
         lines = [
             f"{self._stack.name} goes back to this snapshot, and does not answer for about a minute:",
             described,
@@ -208,6 +210,11 @@ class Recovery:
         return f"s3://{bucket}/{copy}"
 
     # --- the user ---
+
+    def _warn_of_outdated_role(self) -> None:
+        """Warn, but do not refuse, because an older revision does not prove that a needed permission is missing."""
+        if problem := service_roles.find_outdated_role(self._account, self._stack):
+            self._console.print(f"Warning: {problem}")
 
     def _confirm(self, lines: Iterable[str]) -> None:
         self._console.print("\n".join(lines))

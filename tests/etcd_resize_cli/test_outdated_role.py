@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from dataclasses import replace
 from typing import Any
 from unittest.mock import Mock
@@ -11,7 +12,8 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.aws import as_tags
-from etcd_resize.model.records import AUTOMATIC
+from etcd_resize.model.outlook import Outlook
+from etcd_resize.model.records import AUTOMATIC, plain
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.deployment.changing import Changer
@@ -75,10 +77,10 @@ def test_role_counts_only_if_the_stack_uses_it_or_its_boundary() -> None:
 
 @pytest.mark.parametrize("call", ["get_role", "get_template"])
 def test_what_cannot_be_read_is_neither_reported_nor_an_obstacle(call: str) -> None:
-    account = make_account(20, NEEDS_21)
+    account = make_account(17, RELEASE_0_6)
     getattr(account.client(), call).side_effect = ClientError({"Error": {"Code": "AccessDenied"}}, call)
     assert find_outdated_role(account, make_stack()) is None
-    service_roles.check_boundary(account, make_stack())
+    service_roles.check_upload_allowed(account, make_stack())
 
 
 def test_status_names_the_command_that_updates_the_role() -> None:
@@ -88,14 +90,50 @@ def test_status_names_the_command_that_updates_the_role() -> None:
     assert next_command(findings(without_quorum)) == "etcd-resize repair", "a restart may be enough"
 
 
-def test_restore_and_repair_are_refused_before_anything_stops() -> None:
-    account = make_account(17, RELEASE_0_6)
-    recovery = Recovery(account, make_stack(), Console(), asks=False)
+def make_recovery(
+    monkeypatch: pytest.MonkeyPatch, account: Mock, outlook: Outlook
+) -> tuple[Recovery, io.StringIO, Mock]:
+    """Return a recovery whose function reports this outlook, its output, and the step that stops instances."""
+    output, stop = io.StringIO(), Mock()
+    monkeypatch.setattr(Recovery, "_ask", lambda *_, **__: plain({"Outlook": outlook, "Replace": "etcd-3"}))
+    monkeypatch.setattr(Recovery, "_described", lambda _, uri: uri)
+    monkeypatch.setattr(Recovery, "_readable", lambda _, uri: uri)
+    monkeypatch.setattr(Recovery, "_stop_silent", stop)
+    return Recovery(account, make_stack(), Console(file=output, width=500), asks=False), output, stop
+
+
+def test_repair_only_warns_of_an_outdated_role(monkeypatch: pytest.MonkeyPatch) -> None:
+    recovery, output, _ = make_recovery(monkeypatch, make_account(17, RELEASE_0_6), Outlook(has_quorum=True))
+    assert recovery.after_outage({"recovering": True}) == "etcd-3"
+    assert f"Warning: {OUTDATED}" in output.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("revision", "template", "outlook"),
+    [
+        pytest.param(17, NEEDS_21 | RELEASE_0_6, Outlook(has_quorum=True), id="the function decides"),
+        pytest.param(18, RELEASE_0_6, Outlook(has_quorum=True), id="the boundary allows uploads"),
+        pytest.param(17, RELEASE_0_6, Outlook(), id="the last snapshot is optional"),
+        pytest.param(
+            17, RELEASE_0_6, Outlook(has_quorum=True, older=("etcd-1",)), id="etcd takes the snapshot"
+        ),
+    ],
+)
+def test_restore_only_warns_if_it_can_succeed(
+    monkeypatch: pytest.MonkeyPatch, revision: int, template: dict[str, Any], outlook: Outlook
+) -> None:
+    recovery, output, _ = make_recovery(monkeypatch, make_account(revision, template), outlook)
+    assert recovery.to_snapshot("s3://bucket/snapshot.db", dry_run=False) == "etcd-3"
+    assert f"Warning: {OUTDATED}" in output.getvalue()
+
+
+def test_restore_on_release_0_6_is_refused_before_anything_stops_if_its_upload_would_be_denied(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    recovery, _, stop = make_recovery(monkeypatch, make_account(17, RELEASE_0_6), Outlook(has_quorum=True))
     with pytest.raises(Failed, match="run etcd-resize role"):
         recovery.to_snapshot("s3://bucket/snapshot.db", dry_run=False)
-    with pytest.raises(Failed, match="run etcd-resize role"):
-        recovery.after_outage({"recovering": True})
-    assert {name for name, *_ in account.client().method_calls} == {"get_role", "get_template"}
+    stop.assert_not_called()
 
 
 def test_resize_needs_only_the_role_of_the_release_that_the_stack_keeps(

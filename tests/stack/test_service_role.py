@@ -56,7 +56,9 @@ def test_stack_of_release_0_4_gets_the_role_and_keeps_its_names(
 
     create_old_role(playground)  # as after a sam deploy without etcd-resize role
     assert "Next: etcd-resize role" in desk.type(["etcd-resize status"])
-    assert "run etcd-resize role" in desk.type(["! etcd-resize restore s3://bucket/snapshot.db --yes"])
+    printed = desk.type(["! etcd-resize restore s3://bucket/missing.db --yes"])
+    assert "Warning: the service role" in printed
+    assert "cannot read the snapshot" in printed, "the revision alone does not stop a restore"
     assert "Next: etcd-resize role" not in desk.type(["etcd-resize role", "etcd-resize status"])
 
     all_members = f"{STACK}-1, {STACK}-2, {STACK}-3"
