@@ -128,7 +128,13 @@ class StoredState:
         return histories(pages.paginate(Bucket=self._bucket, Prefix=f"{self._stack.cluster}/"))
 
     def _counts(self, history: History) -> bool:
-        """Whether the object is undeleted. Snapshots expire, so only if somebody has deleted all of them."""
+        """Tell whether a deleted object should be undeleted.
+
+        The objects in ``restore/`` are temporary, so they never are. Snapshots expire, too, so they are undeleted only
+        if somebody has deleted all of them.
+        """
+        if history.key.startswith(self._key("restore/")):
+            return False
         snapshots = self._key("snapshots/")
         if not history.key.startswith(snapshots):
             return True

@@ -150,6 +150,7 @@ class _Recovery:
             return plain(
                 {"Outlook": replace(outlook, has_quorum=True) if resumes else self._compared(remains)}
             )
+        self._check_upload_for_restore(state.recovery, remains, has_quorum=works)
         asks = self._stack.connected(state.endpoints).asks_for_users() if works else self._stack.settings.user
         users = "replaced" if self.restoration.admins else "disabled" if asks else ""
         outlook = replace(outlook, has_quorum=bool(view and keeps_quorum(view, remains)))
@@ -165,13 +166,42 @@ class _Recovery:
             raise obstacle
         if self.restoration and works:
             self._stack.connected(state.endpoints).authorize()
-        needs_upload = self.restoration or not (works or self._asked.leases == KEEP)
-        if needs_upload and any(remains.status(managed).upload for managed in remains.answering):
-            self._services.restore_folder.check_writable(self._stack.cluster)
         return view, remains
 
-    def _compared(self, remains: Remains) -> Outlook:
-        """The data with which a repair would begin. No member stops for this."""
+    def _check_upload(self, last: Recovery, remains: Remains, *, has_quorum: bool) -> None:
+        """Raise Refused if S3 would deny an upload without which this request cannot succeed."""
+        if self.restoration:
+            self._check_upload_for_restore(last, remains, has_quorum=has_quorum)
+        else:
+            self._check_upload_for_repair(remains)
+
+    def _check_upload_for_restore(self, last: Recovery, remains: Remains, *, has_quorum: bool) -> None:
+        """Raise Refused if the restore requires a last snapshot, and S3 would deny its upload.
+
+        That snapshot is optional if the cluster had already lost its quorum when the restore began. If a working
+        cluster has members that cannot upload, the snapshot comes from etcd instead.
+        """
+        is_resumed = last.unfinished and last.restoration == self.restoration
+        is_required = not remains.older if has_quorum else bool(last.paused)
+        can_upload = any(remains.status(managed).upload for managed in remains.answering)
+        if is_required and can_upload and not is_resumed:
+            self._services.restore_folder.check_writable(self._stack.cluster)
+
+    def _check_upload_for_repair(self, remains: Remains) -> None:
+        """Raise Refused if the repair must upload a member's data to revoke its leases, and S3 would deny that."""
+        if self._asked.leases == KEEP:
+            return
+        try:
+            self._services.restore_folder.check_writable(self._stack.cluster)
+        except Refused as denial:
+            sources, _ = self._rank_sources(remains)  # This can be slow, so it is done only after a denial.
+            newest = sources[0].member if sources else ""
+            if newest and newest not in {self._asked.own_data, *remains.older}:
+                remedy = f"{denial.problem.remedy}. With --leases keep, a repair needs no upload"
+                raise Refused.of(replace(denial.problem, remedy=remedy)) from denial
+
+    def _rank_sources(self, remains: Remains) -> tuple[list[Source], Survey | None]:
+        """Return the data that a repair can use, newest first, and the survey of the newest if that is a snapshot."""
         members, sources = self._with_data(remains), list[Source]()
         for name, member in members.items():
             status = remains.statuses[member.identity]
@@ -182,6 +212,12 @@ class _Recovery:
             except Refused as reason:
                 sources.append(Source(name, problem=reason.whole))
         sources, _, survey = self._restorations.newest(sources, self._last(self._before))
+        return sources, survey
+
+    def _compared(self, remains: Remains) -> Outlook:
+        """The data with which a repair would begin. No member stops for this."""
+        members = self._with_data(remains)
+        sources, survey = self._rank_sources(remains)
         first = sources[0] if sources else Source()
         if (
             first.member
@@ -257,6 +293,7 @@ class _Recovery:
             return self._join(self._resting())
         if self._asked.lossless:
             raise Refused("the cluster has just lost its quorum", "run etcd-resize repair again")
+        self._check_upload(last, remains, has_quorum=works)
         if view and works and remains.older:
             take(self._stack, self._gateway(), snapshot_source(view), last=True)
         elif works:

@@ -10,10 +10,11 @@ import bcrypt
 import pytest
 
 from etcd_resize import recovery
-from etcd_resize.errors import Refused, Retryable
+from etcd_resize.errors import Refused, Retryable, Unfinished
 from etcd_resize.model.membership import Identity, Member, User
 from etcd_resize.model.records import State
 from etcd_resize.model.specs import UNTUNED
+from etcd_resize.restore.member_data import MemberData
 from etcd_resize.upkeep import healing, health
 from tests.support import events
 from tests.support.fake_stack import FakeStack
@@ -51,21 +52,63 @@ def test_nothing_stops_while_an_instance_may_still_run_its_member() -> None:
     assert not world.bucket.states[events.PREFIX][0].recovery.unfinished
 
 
-@pytest.mark.parametrize("check", [True, False])
-@pytest.mark.parametrize(
-    ("gone", "asked"), [((), {"snapshot": SNAPSHOT}), ((1, 2), {})], ids=["restore", "repair"]
-)
-def test_nothing_stops_if_the_instances_may_not_upload_their_data(
-    monkeypatch: pytest.MonkeyPatch, gone: tuple[int, ...], asked: dict[str, str], *, check: bool
-) -> None:
-    def deny(cluster: str) -> None:
-        raise Refused(f"cannot write to {cluster}/restore/", "allow it")
+def deny_uploads(monkeypatch: pytest.MonkeyPatch, world: FakeStack) -> None:
+    """Let both the test of the permission and the uploads themselves fail."""
 
-    world = stack_of(3, gone=gone)
-    with_snapshot(world)
+    def deny(*_: object) -> None:
+        raise Refused("cannot write to etcd/restore/", "allow it")
+
     monkeypatch.setattr(world.bucket, "check_writable", deny)
-    assert recovered(world, check=check, **asked) == {"Refused": "cannot write to etcd/restore/: allow it"}
+    monkeypatch.setattr(MemberData, "uploaded", deny)
+
+
+@pytest.mark.parametrize("check", [True, False])
+def test_working_cluster_is_not_stopped_if_its_last_snapshot_cannot_be_uploaded(
+    monkeypatch: pytest.MonkeyPatch, *, check: bool
+) -> None:
+    world = stack_of(3)
+    with_snapshot(world)
+    deny_uploads(monkeypatch, world)
+    refusal = recovered(world, check=check, snapshot=SNAPSHOT)["Refused"]
+    assert refusal.endswith("cannot write to etcd/restore/: allow it")
     assert not world.etcd.history
+
+
+def test_repair_that_needs_a_denied_upload_stops_nothing_and_names_the_way_out(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = stack_of(3, gone=(1, 2))
+    deny_uploads(monkeypatch, world)
+    assert "allow it. With --leases keep" in recovered(world)["Refused"]
+    assert not world.etcd.history
+    assert recovered(world, "run-2", leases="keep") == {"Replace": "etcd-1, etcd-2"}
+
+
+@pytest.mark.parametrize("asked", [{"snapshot": SNAPSHOT, "leases": "keep"}, {"own_data": "etcd-3"}])
+def test_cluster_without_a_quorum_comes_back_if_the_denied_upload_is_optional(
+    monkeypatch: pytest.MonkeyPatch, asked: dict[str, Any]
+) -> None:
+    world = stack_of(3, gone=(1, 2))
+    with_snapshot(world)
+    deny_uploads(monkeypatch, world)
+    assert "Outlook" in recovered(world, check=True, **asked)
+    assert recovered(world, **asked) == {"Replace": "etcd-1, etcd-2"}
+
+
+def test_repair_wakes_the_members_of_an_interrupted_restore_although_uploads_are_denied(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def interrupt(*_: object) -> None:
+        raise Unfinished("Lambda's time is over")
+
+    world = stack_of(3)
+    with_snapshot(world)
+    monkeypatch.setattr(MemberData, "uploaded", interrupt)
+    assert "Unfinished" in recovered(world, snapshot=SNAPSHOT)
+    assert world.bucket.states[events.PREFIX][0].recovery.paused
+    deny_uploads(monkeypatch, world)
+    assert recovered(world, check=True)["Outlook"]["has_quorum"]
+    assert recovered(world, lossless=True) == {"Replace": ""}
 
 
 def test_cluster_with_quorum_is_left_alone() -> None:
