@@ -123,6 +123,7 @@ Resources:
           SNAPSHOT_RATE: !Ref SnapshotRate
           SNAPSHOT_MAX_AGE_HOURS: !Ref SnapshotMaxAgeHours
           SNAPSHOT_CHECK: !If [ChecksSnapshots, 'on', 'off']
+          SNAPSHOT_CHECK_MEMORY: !Ref CheckMemory
           METRICS: !Ref CloudWatchMetrics
           HEAL_AFTER_MINUTES: !Ref HealAfterMinutes
           REFRESH_DAYS: !Ref RefreshDays

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import time
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize.errors import Refused
+from etcd_resize.errors import Missing, Refused
 from etcd_resize.etcd import releases
 from etcd_resize.model.records import Checked, Contents, Stored
 from etcd_resize.model.specs import EtcdVersion
@@ -179,3 +180,26 @@ def test_summing_up_prefixes_stops_before_lambda_kills_the_function(
     limits = snapshot_check.Limits(time.monotonic() + seconds, memory_mb)
     with pytest.raises(Refused, match=f"ran out of {resource} with {memory_mb} MB"):
         list(snapshot_check.enforce_limits("abc", limits))
+
+
+@pytest.mark.parametrize(
+    ("error", "memory_mb", "command"),
+    [
+        (snapshot_check.Limits(0, 512).build_error("memory"), 512, "deploy SnapshotCheckMemory=1024"),
+        (snapshot_check.Limits(0, 512).build_error("time"), 512, "deploy SnapshotCheckMemory=1024"),
+        (snapshot_check.Limits(0, 512).build_error("memory"), 1024, "snapshot --check"),
+        (Missing("etcd/settings.json"), 512, "snapshot --check"),
+    ],
+)
+def test_report_advises_more_memory_until_it_has_been_raised(
+    monkeypatch: pytest.MonkeyPatch, error: Refused, memory_mb: int, command: str
+) -> None:
+    world = FakeStack()
+    world.grown(1)
+    world.bucket.stored["etcd"] = Stored("s3://b/etcd/snapshots/1.db", 1, "3.6.17", WRITTEN)
+    monkeypatch.setattr(snapshot_check, "_keys", Mock(side_effect=error))
+    with pytest.raises(Refused):
+        check(world.stack(), 60.0, 512)
+    report = examine(world.stack(), check_limit=LIMIT, check_memory_mb=memory_mb)
+    assert report
+    assert [warning.command for warning in report.warnings] == [f"etcd-resize {command}"]

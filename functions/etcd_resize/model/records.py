@@ -369,6 +369,10 @@ class Checked:
     """Number of keys that were read."""
     seconds: float = 0.0
     """Duration of the check."""
+    command: str = ""
+    """The command that lifts the limit which the check has hit; empty if it has hit none."""
+    memory_mb: int = 0
+    """The memory size of the function during the check; 0 if it is unknown."""
 
 
 @dataclass(frozen=True)

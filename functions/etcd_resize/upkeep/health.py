@@ -49,11 +49,13 @@ def examine(
     check_limit: float | None = None,
     *,
     read_only: bool = False,
+    check_memory_mb: int = 0,
 ) -> Report | None:
     """The report of a stack's cluster; None before the stack is complete.
 
     ``snapshot_limit``: seconds that the newest snapshot may be old, None for any; ``check_limit``: the same of the last
     check of a snapshot. ``read_only``: members are only read, and no write shows whether they accept one.
+    ``check_memory_mb`` is the current memory size of the function that checks snapshots.
 
     Raises Refused when the bucket cannot be read, and Unreached if the function inside the VPC does not answer. A
     cluster that does not answer is a report.
@@ -72,6 +74,7 @@ def examine(
         snapshot_limit=snapshot_limit,
         checked=None if check_limit is None else _checked(stack),
         check_limit=check_limit,
+        check_memory_mb=check_memory_mb,
         shown_until=kept_until(services.key_store, cluster),
         quota=stack.settings.quota,
     )
@@ -188,7 +191,10 @@ def handler(event: object, context: Any) -> dict[str, Any]:
     limit = snapshot_limit(os.environ["SNAPSHOT_RATE"], int(os.environ["SNAPSHOT_MAX_AGE_HOURS"]))
     check_limit = CHECK_HOURS * 3600.0 if os.environ["SNAPSHOT_CHECK"] == "on" else None
     writes = isinstance(event, Mapping) and bool(event.get("test_write"))
-    report = examine(stack, limit, check_limit, read_only=read_only and not writes)
+    check_memory_mb = int(os.environ.get("SNAPSHOT_CHECK_MEMORY", "0"))
+    report = examine(
+        stack, limit, check_limit, read_only=read_only and not writes, check_memory_mb=check_memory_mb
+    )
     if report is None:
         if not read_only and _is_being_created(stack):
             heartbeat.send(stack.name, stack.services.clock.time())

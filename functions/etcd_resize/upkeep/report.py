@@ -67,6 +67,8 @@ class Observations:
     """The last snapshot check; None without one."""
     check_limit: float | None = None
     """Maximum age of the last snapshot check; None for any age."""
+    check_memory_mb: int = 0
+    """The current memory size of the function that checks snapshots; 0 if it is unknown."""
     shown_until: float = 0.0
     """Expiry of the certificate that this function presents to the members; 0 without one."""
     clients: Clients | Problem = field(default_factory=Clients)
@@ -242,6 +244,14 @@ def _unchecked(observed: Observations) -> str:
     return ""
 
 
+def _choose_check_command(observed: Observations) -> str:
+    """Return the command that lifts the limit of the last check, or that repeats the check once it has more memory."""
+    last = observed.checked
+    if last and last.command and observed.check_memory_mb <= last.memory_mb:
+        return last.command
+    return f"{SNAPSHOT} --check"
+
+
 def _lost(observed: Observations) -> Iterable[Problem]:
     """So many members have lost their data that the others cannot have a quorum."""
     size = len(observed.state.members)
@@ -319,7 +329,7 @@ def _place(missing: DesiredMember) -> str:
 def _warnings(members: Sequence[MemberReport], observed: Observations) -> Iterable[Problem]:
     yield from _of_snapshots(observed)
     if unchecked := _unchecked(observed):
-        yield Problem("snapshot", unchecked, command=f"{SNAPSHOT} --check")
+        yield Problem("snapshot", unchecked, command=_choose_check_command(observed))
     lifetimes = {f"the certificate of {seen.member.label}": seen.certificate_days for seen in members}
     for name, days in {"the function's certificate": _own_days(observed), **lifetimes}.items():
         if days is not None and days < WARNING_DAYS:  # Provider renews them two years before

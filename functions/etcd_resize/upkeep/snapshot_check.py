@@ -26,7 +26,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, TypeVar
 
 from etcd_resize import member
-from etcd_resize.errors import EtcdResizeError, Refused
+from etcd_resize.errors import EtcdResizeError, Problem, Refused
 from etcd_resize.etcd import bolt, releases
 from etcd_resize.etcd.snapshot_file import disable_users, revisions
 from etcd_resize.instance import userdata
@@ -87,7 +87,10 @@ def room(folder: Path, size: int) -> None:
     """Raise Refused if there is no room in ``folder`` to restore a snapshot of ``size`` bytes."""
     most = (shutil.disk_usage(folder).free - RESERVE_BYTES) // COPIES
     if size > most:
-        raise Refused(f"it has {size} bytes, and only {most} can be restored here", _TURN_OFF)
+        text = f"it has {size} bytes, and only {most} can be restored here"
+        raise Refused.of(
+            Problem("snapshot", text, f"Lambda has no larger disk, so run {_TURN_OFF}", _TURN_OFF)
+        )
 
 
 def install(archive: bytes, folder: Path) -> None:
@@ -244,7 +247,7 @@ def _free_ports() -> list[int]:
 
 
 _SEE = "see docs/operations.md#snapshot-check-fails"
-_TURN_OFF = "Lambda has no larger disk, so run etcd-resize deploy SnapshotCheck=off"
+_TURN_OFF = "etcd-resize deploy SnapshotCheck=off"
 
 logger = logging.getLogger(__name__)
 
@@ -259,7 +262,7 @@ def check(stack: Stack, budget: float, memory_mb: int) -> Answer:
     if stored is None:
         return {"Nothing": "there is no snapshot yet"}
     begin, failure = services.clock.monotonic(), None
-    checked = Checked(0.0, stored.uri)
+    checked = Checked(0.0, stored.uri, memory_mb=memory_mb)
     limits = Limits(begin + budget, memory_mb, stored.contents.keys if stored.contents else 0)
     try:
         checked = replace(checked, keys=_keys(stack, stored, limits))
@@ -270,6 +273,10 @@ def check(stack: Stack, budget: float, memory_mb: int) -> Answer:
             )
     except EtcdResizeError as error:
         failure = error
+        if (
+            error.problem.kind == "snapshot"
+        ):  # The function has hit a limit, so it would fail in the same way again.
+            checked = replace(checked, command=error.problem.command)
     seconds = round(services.clock.monotonic() - begin, 1)
     checked = replace(checked, at=services.clock.time(), problem=str(failure or ""), seconds=seconds)
     services.state_store.write_checked(stack.prefix, checked)
