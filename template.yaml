@@ -160,7 +160,10 @@ Parameters:
       keys, and none is called password, append :SecretString: and the name of the key.
   VpcId:
     Type: AWS::EC2::VPC::Id
-    Description: The VPC of the members and of the function that connects to them. You cannot change this later.
+    Description: >-
+      The VPC of the members and of the function that connects to them. You cannot change this later. If you try it
+      without etcd-resize, the update fails, and clients may be unable to resolve the cluster's names until it has
+      rolled back.
   SubnetIds:
     Type: List<AWS::EC2::Subnet::Id>
     Description: >-
