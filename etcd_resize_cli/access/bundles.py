@@ -5,11 +5,12 @@ from __future__ import annotations
 import fcntl
 import json
 import os
-from collections.abc import Callable, Iterator, Mapping
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, mkdtemp
 from urllib.parse import urlsplit
 
 from etcd_resize_cli.access.keys import CA_FILE, CERTIFICATE_FILE, KEY_FILE
@@ -32,19 +33,24 @@ class Folder:
     """Where the application reads the files."""
     remedy: str = f"name another folder with --folder, or move {KEY_FILE} away"
     """What the user can do if the folder has the key of another client."""
+    moves_conflicts_aside: bool = False
+    """Whether such a key is moved aside instead of refused. This suits only a folder that the command has chosen."""
 
     @contextmanager
     def reserve(self, check_key: KeyCheck) -> Iterator[None]:
         """Lock the folder, so that another command for it waits until the end.
 
-        Raise Failed if it has a key that must not be replaced, and OSError if nothing can be stored.
+        Raise Failed if it has a key that may be neither replaced nor moved, and OSError if nothing can be stored.
         """
         is_new = not self.path.exists()
         with self._lock():
             try:
                 TemporaryDirectory(dir=self.path).cleanup()
                 if KEY_FILE in (files := self._read_files()) and (conflict := check_key(files)):
-                    raise Failed(f"{self.path} has {conflict}: {self.remedy}")
+                    if not self.moves_conflicts_aside:
+                        raise Failed(f"{self.path} has {conflict}: {self.remedy}")
+                    backup = self._move_aside(files)
+                    print(f"{self.path} had {conflict}. The old files are now in {backup}.", file=sys.stderr)
                 yield
             finally:
                 if is_new and not any(self.path.iterdir()):
@@ -66,6 +72,13 @@ class Folder:
                     return
             finally:
                 os.close(descriptor)
+
+    def _move_aside(self, names: Iterable[str]) -> Path:
+        """Move these files into a new private folder next to this one, and return its path."""
+        backup = Path(mkdtemp(prefix=f"{self.path.name}.old-", dir=self.path.parent))
+        for name in names:
+            (self.path / name).rename(backup / name)
+        return backup
 
     def _read_files(self) -> dict[str, str]:
         """Read those of a client's files that exist."""

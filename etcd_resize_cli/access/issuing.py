@@ -65,7 +65,9 @@ class Application:
         if secret := arguments.secret or last_secret:
             manager = self.account.client("secretsmanager")
             return SecretBundle(Secret(manager, secret), f"{self.stack.name}/{self.name}")
-        return Folder(connecting.own_folder(self.account, self.stack) / "clients" / self.name)
+        # The default folder outlives its stack, so it may still have the key of an earlier stack of the same name.
+        default = connecting.own_folder(self.account, self.stack) / "clients" / self.name
+        return Folder(default, moves_conflicts_aside=True)
 
     def check_key(self, stored: Mapping[str, str]) -> str:
         """Describe the stored private key if it must not be replaced. Return an empty text if it is this client's.

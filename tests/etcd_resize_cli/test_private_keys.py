@@ -89,19 +89,34 @@ def test_a_foreign_key_is_refused_before_a_certificate_is_issued(
 ) -> None:
     make_files, reason = FOREIGN_FILES[case]
     files = make_files(world, ask(world, "add", "a")["Files"])
-    default = "etcd-resize/eu-west-1/etcd/clients/a"
-    for folder in ("files", default):
-        write_files(folder, files)
-    before = read_files("files"), read_files(default), ask(world, "list")
+    write_files("files", files)
+    before = read_files("files"), ask(world, "list")
     for line in (
-        "client renew a",
         "client renew a --folder files",
         "client renew shared --folder files",
         "client add new --folder files",
         "user add new --root --certificate --folder files",
     ):
         assert (run(line), reason in capsys.readouterr().err) == (1, True), line
-    assert (read_files("files"), read_files(default), ask(world, "list")) == before
+    assert (read_files("files"), ask(world, "list")) == before
+
+
+def test_keys_of_deleted_stacks_are_moved_out_of_the_default_folder(
+    world: Cluster, capsys: pytest.CaptureFixture[str]
+) -> None:
+    default = Path("etcd-resize/eu-west-1/etcd/clients/orders")
+    default.mkdir(parents=True)
+    backups: dict[Path, dict[str, bytes]] = {}
+    for action in ("add", "renew"):
+        Folder(default).store(ask(Cluster(1), "add", "orders")["Files"])
+        old_files = read_files(str(default))
+        assert run(f"client {action} orders") == 0
+        (backup,) = set(default.parent.glob("orders.old-*")) - backups.keys()
+        backups[backup] = old_files
+        assert str(backup) in capsys.readouterr().err
+        assert read_files(str(default))[KEY_FILE] != old_files[KEY_FILE]
+    assert {backup: read_files(str(backup)) for backup in backups} == backups
+    assert {issued["name"] for issued in ask(world, "list")["Certificates"]} >= {"orders"}
 
 
 @pytest.mark.usefixtures("world")
