@@ -1,0 +1,185 @@
+"""Convert dataclasses to and from JSON, for the stack's bucket and for calls between the functions and the command.
+
+An earlier or a later release may have written the JSON. Therefore, a missing key gets the default of its field, and an
+unknown key is ignored. A value of the wrong type is an error, because the code would otherwise act on a wrong value.
+
+This module uses only the standard library, because ``NetworkProvider`` imports it and has no layer.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping
+from dataclasses import MISSING, fields, is_dataclass
+from functools import cache, partial
+from types import NoneType, UnionType
+from typing import Any, Literal, TypeAlias, TypeVar, Union, get_args, get_origin, get_type_hints
+
+from etcd_resize.errors import BUG, MalformedRecord
+
+_T = TypeVar("_T")
+_Decoder: TypeAlias = Callable[[Any], Any]
+
+_JSON_TYPE_NAMES: Mapping[type, str] = {
+    NoneType: "null",
+    bool: "a boolean",
+    int: "an integer",
+    float: "a number",
+    str: "a string",
+    list: "a list",
+    dict: "an object",
+}
+_RESTORE_VERSION = "copy an earlier version of this object over it in S3"
+
+
+def json_keys(**keys: str) -> Callable[[type[_T]], type[_T]]:
+    """Declare the JSON keys of those fields of a dataclass whose key differs from their name.
+
+    Other releases read the same JSON, so a key must stay when its field is renamed.
+    """
+
+    def declare(record_type: type[_T]) -> type[_T]:
+        record_type.__json_keys__ = keys  # type: ignore[attr-defined]
+        return record_type
+
+    return declare
+
+
+def to_json(value: Any) -> str:
+    """Serialize a value, including all dataclasses in it."""
+    return json.dumps(value, default=_encode_dataclass)
+
+
+def to_dict(value: Any) -> dict[str, Any]:
+    """Convert a dataclass or a mapping to a JSON object that contains only JSON's own types."""
+    document: dict[str, Any] = json.loads(to_json(value))
+    return document
+
+
+def from_dict(record_type: type[_T], data: Any, object_key: str = "") -> _T:
+    """Deserialize a dataclass from a JSON object, and check the type of every value.
+
+    ``object_key`` names the S3 object that held the data; it is empty for an event or a response. Raise MalformedRecord
+    if a value has the wrong type or a required key is missing. The error never quotes a value, which may be a secret.
+    """
+    try:
+        record: _T = _decode_dataclass(record_type, data)
+    except _MismatchError as mismatch:
+        problem = f"{mismatch.path.lstrip('.') or 'the document'} {mismatch}"
+        if object_key:
+            raise MalformedRecord(f"{object_key} is damaged: {problem}", _RESTORE_VERSION) from None
+        raise MalformedRecord(f"cannot read a {record_type.__name__}: {problem}", BUG) from None
+    return record
+
+
+def parse_json_object(body: bytes, object_key: str) -> dict[str, Any]:
+    """Parse the content of an S3 object. Raise MalformedRecord unless the content is a JSON object."""
+    try:
+        document = json.loads(body)
+    except ValueError:
+        document = None
+    if not isinstance(document, dict):
+        raise MalformedRecord(f"{object_key} is damaged: it is not a JSON object", _RESTORE_VERSION)
+    return document
+
+
+class _MismatchError(Exception):
+    """A value does not fit its annotation. Each enclosing decoder prepends its key or index to ``path``."""
+
+    path = ""
+
+
+@cache
+def _map_fields_to_keys(record_type: type[Any]) -> dict[str, str]:
+    """Return the JSON key of each field of a dataclass."""
+    declared = getattr(record_type, "__json_keys__", {})
+    return {field.name: declared.get(field.name, field.name) for field in fields(record_type)}
+
+
+def _encode_dataclass(record: Any) -> dict[str, Any]:
+    """Return the values of a dataclass by their JSON keys. ``json`` calls this again for nested dataclasses."""
+    record_type: Any = type(record)
+    return {key: getattr(record, name) for name, key in _map_fields_to_keys(record_type).items()}
+
+
+def _decode_dataclass(record_type: Any, data: Any) -> Any:
+    """Build a dataclass from the keys of a JSON object that the dataclass knows."""
+    _check_type((dict,), data)
+    values = {}
+    for name, key, decode, is_required in _build_field_decoders(record_type):
+        if key in data:
+            values[name] = _decode_at(f".{key}", decode, data[key])
+        elif is_required:
+            raise _MismatchError(f"lacks the key {key}")
+    return record_type(**values)
+
+
+@cache
+def _build_field_decoders(record_type: type[Any]) -> list[tuple[str, str, _Decoder, bool]]:
+    """Return each field's name, JSON key and decoder, and whether the field is required.
+
+    The result is cached, because evaluating the annotations takes longer than reading the JSON.
+    """
+    annotations, keys = get_type_hints(record_type), _map_fields_to_keys(record_type)
+    return [
+        (
+            field.name,
+            keys[field.name],
+            _build_decoder(annotations[field.name]),
+            field.default is MISSING and field.default_factory is MISSING,
+        )
+        for field in fields(record_type)
+    ]
+
+
+def _build_decoder(annotation: Any) -> _Decoder:
+    """Build the function that checks and converts a JSON value for an annotation."""
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    if is_dataclass(annotation):
+        return partial(_decode_dataclass, annotation)
+    if origin in {Union, UnionType} and arguments[1:] == (NoneType,):
+        decode = _build_decoder(arguments[0])
+        return lambda value: None if value is None else decode(value)
+    if origin is tuple:
+        decoders = [_build_decoder(argument) for argument in arguments if argument is not Ellipsis]
+        return partial(_decode_tuple, decoders, is_variable=Ellipsis in arguments)
+    if origin in {Mapping, dict} and arguments[0] is str:
+        return partial(_decode_mapping, _build_decoder(arguments[1]))
+    if origin is Literal:  # A later release may know more values, so only the type is checked.
+        return _build_decoder(type(arguments[0]))
+    if annotation in {bool, int, float, str}:
+        return partial(_check_type, (float, int) if annotation is float else (annotation,))
+    raise NotImplementedError(f"a field of the type {annotation} cannot be read from JSON")
+
+
+def _decode_tuple(decoders: list[_Decoder], value: Any, *, is_variable: bool) -> tuple[Any, ...]:
+    """Convert a JSON list to a tuple. A tuple of variable length has one decoder for all its items."""
+    _check_type((list, tuple), value)
+    if is_variable:
+        decoders = decoders * len(value)
+    if len(value) != len(decoders):
+        raise _MismatchError(f"must have {len(decoders)} items, but has {len(value)}")
+    return tuple(_decode_at(f"[{index}]", decoders[index], item) for index, item in enumerate(value))
+
+
+def _decode_mapping(decode: _Decoder, value: Any) -> dict[str, Any]:
+    """Check and convert each value of a JSON object whose keys are data."""
+    _check_type((dict,), value)
+    return {key: _decode_at(f".{key}", decode, item) for key, item in value.items()}
+
+
+def _decode_at(location: str, decode: _Decoder, value: Any) -> Any:
+    """Decode a nested value, and add its location to the path of a mismatch."""
+    try:
+        return decode(value)
+    except _MismatchError as mismatch:
+        mismatch.path = location + mismatch.path
+        raise
+
+
+def _check_type(allowed: tuple[type, ...], value: Any) -> Any:
+    """Return the value if it has exactly one of the allowed types, so that a boolean does not pass as a number."""
+    if type(value) not in allowed:
+        actual = _JSON_TYPE_NAMES.get(type(value), type(value).__name__)
+        raise _MismatchError(f"must be {_JSON_TYPE_NAMES[allowed[0]]}, but is {actual}")
+    return value
