@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from etcd_resize.errors import REPAIR, Kind, Problem
-from etcd_resize.model.records import restored
+from etcd_resize.model.serialization import from_dict
 
 _LABEL = r"\S+ \((\w+)\)"
 _SENTENCES: tuple[tuple[str, Kind, str], ...] = (
@@ -37,7 +37,7 @@ _SENTENCES: tuple[tuple[str, Kind, str], ...] = (
 def problems(report: Mapping[str, Any], *parts: str) -> list[Problem]:
     """The values of these parts of a report: ``problems``, ``warnings``, or both."""
     if "findings" in report:
-        return [restored(Problem, value) for part in parts for value in report["findings"][part]]
+        return [from_dict(Problem, value) for part in parts for value in report["findings"][part]]
     steps = [
         f"{name}: {now}"
         for name in ("healing", "refreshing")

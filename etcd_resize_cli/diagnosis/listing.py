@@ -9,11 +9,12 @@ import time
 from argparse import Namespace
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
+from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli import cells
 from etcd_resize_cli.cloud import stacks
 from etcd_resize_cli.cloud.account import Account
@@ -105,7 +106,7 @@ def show(account: Account, arguments: Namespace) -> bool:
         if batch and not arguments.json:
             print(*table.render(batch, names), sep="\n", flush=True)
     if arguments.json:
-        print(json.dumps([*map(asdict, sorted(rows))], indent=2))
+        print(json.dumps([*map(to_dict, sorted(rows))], indent=2))
     elif not rows and not unread:
         print(f"There is no cluster in {'any region' if arguments.all_regions else account.region}.")
     for message in unread:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -17,7 +16,8 @@ from etcd_resize.aws import PRESENT, PROVIDER, code, entries, instances_with, ta
 from etcd_resize.aws.apis import resources_of
 from etcd_resize.errors import Missing
 from etcd_resize.etcd.releases import of_machine
-from etcd_resize.model.records import AUTOMATIC, KeptSettings, child_of, restored, stack_name
+from etcd_resize.model.records import AUTOMATIC, KeptSettings, child_of, stack_name
+from etcd_resize.model.serialization import from_dict, parse_json_object
 from etcd_resize.model.specs import TERMINATED
 from etcd_resize.planning.replacing import next_replacement
 from etcd_resize_cli.cloud.account import Account
@@ -67,7 +67,7 @@ def _settings(account: Account, stack: Stack) -> KeptSettings | None:
         if code(refused) != "AccessDenied":
             raise
         return None
-    return restored(KeptSettings, json.loads(stored))
+    return from_dict(KeptSettings, parse_json_object(stored, key), key)
 
 
 def _pairs(output: str) -> dict[str, str]:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import asdict, replace
+from dataclasses import replace
 
 from etcd_resize import errors
+from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli import files
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.reasons import Failure, last_failure
@@ -53,7 +54,7 @@ def as_data(account: Account, stack: Stack) -> findings.Report:
         health |= {"state": "degraded"} if summary.is_fine(health) else {}
     if outdated := role.result():
         health |= {name: [*health.get(name, ()), str(outdated)] for name in ("text", "warnings")}
-    return {**health, "missing": [*map(asdict, deleted)]}
+    return {**health, "missing": [*map(to_dict, deleted)]}
 
 
 def of_cluster(account: Account, stack: Stack, *, brief: bool = False) -> Situation:

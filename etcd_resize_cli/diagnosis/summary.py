@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import asdict
 from typing import Any
 
+from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli import cells
 from etcd_resize_cli.diagnosis.earlier import problems
 from etcd_resize_cli.diagnosis.findings import Instance, Report, host
@@ -24,7 +24,7 @@ def while_changing(report: Report) -> Report:
         it for it in problems(report, "problems") if it.kind not in PASSING and it.member not in joining
     ]
     state = "healthy" if report["state"] == "degraded" and not lasting else report["state"]
-    values = {"problems": [*map(asdict, lasting)], "warnings": [*map(asdict, problems(report, "warnings"))]}
+    values = {"problems": [*map(to_dict, lasting)], "warnings": [*map(to_dict, problems(report, "warnings"))]}
     return {**report, "state": state, "wanted": len(report["members"]), "findings": values}
 
 

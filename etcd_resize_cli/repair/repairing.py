@@ -10,7 +10,7 @@ import base64
 import json
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any
 
@@ -22,7 +22,8 @@ from etcd_resize.cloudformation.request import settings_of
 from etcd_resize.instance import user_document
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import Credentials, DesiredMember, User
-from etcd_resize.model.records import RENEW, KeptSettings, State, plain, restored
+from etcd_resize.model.records import RENEW, KeptSettings, State
+from etcd_resize.model.serialization import from_dict, parse_json_object, to_dict
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning.rules import snapshot_source
 from etcd_resize.services import Gateway, Members
@@ -67,7 +68,7 @@ def examine(account: Account, stack: Stack) -> Findings:
 
 def members_of(account: Account, stack: Stack) -> Members:
     """The members of a stack, through its function inside the VPC."""
-    return Members(lambda event, _: invoke(account, stack, "inside", plain(event)), time)
+    return Members(lambda event, _: invoke(account, stack, "inside", to_dict(event)), time)
 
 
 class StoredState:
@@ -296,7 +297,7 @@ class StoredState:
         A release before 0.5 wrote an empty one when it deleted the stack of a cluster whose state was missing.
         """
         for version, stored in self._versions(f"{self._prefix}/state.json"):
-            state = restored(State, stored)
+            state = from_dict(State, stored, f"{self._prefix}/state.json")
             if state.members and state.stack_id == self._stack.id:
                 return version.id
         return ""
@@ -306,7 +307,8 @@ class StoredState:
         self._write(key, json.loads(self._read(key, self._right_state)))
 
     def _settings(self) -> KeptSettings:
-        return restored(KeptSettings, json.loads(self._read(f"{self._prefix}/settings.json")))
+        key = f"{self._prefix}/settings.json"
+        return from_dict(KeptSettings, parse_json_object(self._read(key), key), key)
 
     @cached_property
     def _properties(self) -> dict[str, Any]:
@@ -346,7 +348,7 @@ class StoredState:
             architecture=image.architecture,
             documents=self._documents(properties["BaseUserData"]),
         )
-        self._write(f"{self._prefix}/settings.json", asdict(stored))
+        self._write(f"{self._prefix}/settings.json", to_dict(stored))
 
     def _documents(self, address: str) -> tuple[tuple[str, str], ...]:
         """The user's own UserData, if the stack reads it from a bucket."""
@@ -360,7 +362,7 @@ class StoredState:
         stored = self._settings()
         settings = settings_of(dict(stored.properties), stored.documents)
         record = rebuilding.record(listed.name, self._instance(listed.instance), settings, stored.version)
-        self._write(record_key(listed.identity), {**asdict(record), "answer": dict(record.answer)})
+        self._write(record_key(listed.identity), {**to_dict(record), "answer": dict(record.answer)})
 
     def _instance(self, instance: str) -> rebuilding.Instance:
         ec2 = self._account.client("ec2")
@@ -410,7 +412,7 @@ class StoredState:
             if (serial := rebuilding.serial(self._statuses[desired.identity].certificate))
         }
         state = rebuilding.state(self._stack.id, listed, made_with, protected, serials, view)
-        self._write(f"{self._prefix}/state.json", asdict(state))
+        self._write(f"{self._prefix}/state.json", to_dict(state))
 
 
 def _certificates(text: str) -> set[str]:

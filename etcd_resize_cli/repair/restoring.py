@@ -18,7 +18,8 @@ from rich.console import Console
 
 from etcd_resize.model.membership import Identity, quorum
 from etcd_resize.model.outlook import AUTO, REVOKE, Outlook
-from etcd_resize.model.records import AUTOMATIC, RECOVER, restored
+from etcd_resize.model.records import AUTOMATIC, RECOVER
+from etcd_resize.model.serialization import from_dict
 from etcd_resize.model.specs import SILENT
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, health_report, invoke
@@ -99,7 +100,7 @@ class Recovery:
     def _outlook(self, checked: Mapping[str, Any]) -> Outlook | None:
         """None from the functions of release 0.5, which keep all leases."""
         if "Outlook" in checked:
-            return restored(Outlook, checked["Outlook"])
+            return from_dict(Outlook, checked["Outlook"])
         if self._leases == REVOKE:
             raise Failed("the stack's functions cannot revoke leases: run etcd-resize deploy first")
         return None

@@ -128,6 +128,10 @@ class Missing(Refused):
         super().__init__(f"the bucket has no {', '.join(self.keys)}", f"run {REPAIR}, then try again")
 
 
+class MalformedRecord(Refused):
+    """A stored object, an event or a response does not have the form that any release writes."""
+
+
 class LockedOut(Refused):
     """etcd does not accept the functions' user, and has a quorum. So the cluster works."""
 

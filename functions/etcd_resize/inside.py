@@ -35,7 +35,7 @@ from etcd_resize.model.membership import (
     quorum,
 )
 from etcd_resize.model.plan import Clock
-from etcd_resize.model.records import plain, restored
+from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.rules import may_drain
@@ -160,7 +160,7 @@ class Inside:
             answered = _failure(Refused(text, f"{BUG} inside"))
         if self._etcd:
             answered["left"] = self._etcd.leave_out({})
-        return plain({**answered, "now": self.clock.time()})
+        return to_dict({**answered, "now": self.clock.time()})
 
     def _do(self, event: Event) -> Any:
         action, arguments = event["do"], event["told"]
@@ -170,11 +170,11 @@ class Inside:
         if action == "ask":
             return self._ask(arguments["identities"])
         if action == "order":
-            return self.talk.order(restored(Identity, arguments["identity"]), arguments["text"])
+            return self.talk.order(from_dict(Identity, arguments["identity"]), arguments["text"])
         return self.reach(arguments["urls"]) if action == "reach" else self.resolves(arguments["name"])
 
     def _ask(self, identities: Iterable[Event]) -> list[InstanceStatus]:
-        parsed = [restored(Identity, identity) for identity in identities]
+        parsed = [from_dict(Identity, identity) for identity in identities]
         statuses = self.talk.ask(parsed)
         return [statuses[identity] for identity in parsed]
 
@@ -205,14 +205,14 @@ class Inside:
         self._looked = 0.0
         self._check_time(event)
         parsed: dict[str, Any] = {
-            name: restored(Member, argument) if name in _MEMBERS else argument
+            name: from_dict(Member, argument) if name in _MEMBERS else argument
             for name, argument in arguments.items()
         }
         if action in {"promote", "remove"}:
             _check_quorum(view, action, parsed["member"])
         if (drain := parsed.pop("drain", None)) and may_drain(view, parsed["member"]):
             change = self._drain if action == "drain" else self._drain_and_remove
-            return change(etcd, event, parsed["member"], restored(Identity, drain))
+            return change(etcd, event, parsed["member"], from_dict(Identity, drain))
         if action == "drain":
             raise Retryable(f"{parsed['member'].label} cannot restart now: it leads, or one is down")
         if action == "copy":
@@ -261,8 +261,8 @@ class Inside:
             credentials, user = access["credentials"], access["user"]
             self._etcd = self.connect(
                 access["endpoints"],
-                restored(Credentials, credentials) if credentials else None,
-                restored(User, user) if user else None,
+                from_dict(Credentials, credentials) if credentials else None,
+                from_dict(User, user) if user else None,
             )
             self._access = access
         self._used = now

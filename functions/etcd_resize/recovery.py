@@ -28,7 +28,8 @@ from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import ClusterView, DesiredMember, client_url, host_of
 from etcd_resize.model.outlook import AUTO, KEEP, Outlook, Source, Survey
 from etcd_resize.model.plan import Rest
-from etcd_resize.model.records import Recovery, State, plain, restored
+from etcd_resize.model.records import Recovery, State
+from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import SILENT, Restoration
 from etcd_resize.planning.anew import Remains, dated, keeps_quorum, newest_first, plan_rest, release_obstacle
 from etcd_resize.planning.rules import HEALTH_PATIENCE, snapshot_source
@@ -84,7 +85,7 @@ def handle(services: Services, event: Mapping[str, Any], budget: float) -> Reply
     - after a check ``Outlook``, and for a snapshot its ``Revision`` and what happens to etcd's ``Users``
     """
     try:
-        asked = restored(Asked, event)
+        asked = from_dict(Asked, event)
         recovery = _Recovery(services, asked, services.clock.monotonic() + budget)
         return recovery.checked() if asked.check else recovery.run()
     except (GaveUp, Unfinished) as reason:
@@ -142,19 +143,19 @@ class _Recovery:
         except _WorksElsewhere:
             if self.restoration:
                 raise
-            return plain({"Outlook": Outlook(has_quorum=True)})
+            return to_dict({"Outlook": Outlook(has_quorum=True)})
         works = bool(view and view.has_quorum)
         outlook = Outlook(self._survey, works, remains.older)
         if not self.restoration:
             resumes = works or state.recovery.paused
-            return plain(
+            return to_dict(
                 {"Outlook": replace(outlook, has_quorum=True) if resumes else self._compared(remains)}
             )
         self._check_upload_for_restore(state.recovery, remains, has_quorum=works)
         asks = self._stack.connected(state.endpoints).asks_for_users() if works else self._stack.settings.user
         users = "replaced" if self.restoration.admins else "disabled" if asks else ""
         outlook = replace(outlook, has_quorum=bool(view and keeps_quorum(view, remains)))
-        return plain({"Revision": str(self.restoration.revision), "Users": users, "Outlook": outlook})
+        return to_dict({"Revision": str(self.restoration.revision), "Users": users, "Outlook": outlook})
 
     def _ready(self, state: State) -> tuple[ClusterView | None, Remains]:
         """The cluster and its instances. Raises Refused if they would have to stop, and cannot."""

@@ -22,7 +22,7 @@ from etcd_resize.etcd import published
 from etcd_resize.instance.agent import download
 from etcd_resize.model.membership import NO_SPACE, ClusterView, Credentials, Examined, Identity, Member, User
 from etcd_resize.model.plan import Clock
-from etcd_resize.model.records import restored
+from etcd_resize.model.serialization import from_dict
 from etcd_resize.model.specs import Archives, InstanceStatus
 
 LOOK_SECONDS = 40.0
@@ -120,12 +120,12 @@ def result(answer: Mapping[str, Any]) -> Any:
     if (text := answer.get("refused", answer.get("retry"))) is None:
         return answer["answer"]
     error = Retryable if "retry" in answer else LockedOut if answer.get("locked_out") else Refused
-    raise error.of(restored(Problem, answer.get("problem", {"kind": error.kind, "text": text})))
+    raise error.of(from_dict(Problem, answer.get("problem", {"kind": error.kind, "text": text})))
 
 
 def _statuses(identities: Sequence[Identity], answers: Iterable[Any]) -> dict[Identity, InstanceStatus]:
     return {
-        identity: restored(InstanceStatus, status)
+        identity: from_dict(InstanceStatus, status)
         for identity, status in zip(identities, answers, strict=True)
     }
 
@@ -151,7 +151,7 @@ class Gateway:
         return self._seen(self._do("view"))
 
     def _seen(self, answer: Any) -> ClusterView:
-        view: ClusterView = restored(ClusterView, answer)
+        view: ClusterView = from_dict(ClusterView, answer)
         self._listed = tuple(url for member in view.members for url in member.client_urls)
         return view
 
@@ -168,7 +168,7 @@ class Gateway:
 
         An empty ``key`` writes nothing.
         """
-        return restored(Examined, self._do("examine", cluster_id=cluster_id, key=key, value=value))
+        return from_dict(Examined, self._do("examine", cluster_id=cluster_id, key=key, value=value))
 
     def authorize(self) -> None:
         """Raise Refused if etcd's users are enabled, and the functions have no user with the role root."""

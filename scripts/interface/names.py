@@ -117,7 +117,7 @@ def _functions(files: Files) -> Names:
         if "\ndef as_data(" in text:
             lines += [f"health functions {key}" for key in re.findall(r'(?m)^ {8}"(\w+)": ', text)]
         if "/aws/" in path:
-            for record in re.findall(r"\b(?:restored|_record)\(([A-Z]\w+),", text):
+            for record in re.findall(r"\b(?:restored|from_dict|_record)\(([A-Z]\w+),", text):
                 lines += _fields(f"{record} ", record, records)
     return ((line, ALWAYS) for line in lines)
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from dataclasses import asdict
 from typing import Any
 
 import pytest
 
 from etcd_resize.errors import Kind, Missing, Problem
 from etcd_resize.model.records import Deployed
+from etcd_resize.model.serialization import to_dict
 from etcd_resize.planning.replacing import incapable
 from etcd_resize_cli.deployment import documents, parameters
 from etcd_resize_cli.diagnosis.findings import (
@@ -53,7 +53,7 @@ def report(*members: dict[str, Any], wrong: Iterable[Problem] = (), **changes: A
         for number in (1, 2, 3)
     ]
     base = {"state": "degraded", "has_quorum": True, "wanted": 3, "members": members, "managed": managed}
-    return base | {"findings": {"problems": [*map(asdict, wrong)], "warnings": []}} | changes
+    return base | {"findings": {"problems": [*map(to_dict, wrong)], "warnings": []}} | changes
 
 
 def about(kind: Kind, *members: str) -> list[Problem]:

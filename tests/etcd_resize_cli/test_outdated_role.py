@@ -95,7 +95,7 @@ def make_recovery(
 ) -> tuple[Recovery, io.StringIO, Mock]:
     """Return a recovery whose function reports this outlook, its output, and the step that stops instances."""
     output, stop = io.StringIO(), Mock()
-    monkeypatch.setattr(Recovery, "_ask", lambda *_, **__: plain({"Outlook": outlook, "Replace": "etcd-3"}))
+    monkeypatch.setattr(Recovery, "_ask", lambda *_, **__: to_dict({"Outlook": outlook, "Replace": "etcd-3"}))
     monkeypatch.setattr(Recovery, "_described", lambda _, uri: uri)
     monkeypatch.setattr(Recovery, "_readable", lambda _, uri: uri)
     monkeypatch.setattr(Recovery, "_stop_silent", stop)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import io
 import json
-from dataclasses import asdict
 from typing import Any, cast
 
 import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize.model.records import KeptSettings, Markers
+from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.diagnosis import members
@@ -40,7 +40,7 @@ class Bucket:
         if self._error:
             raise self._error
         settings = KeptSettings("arn", (), markers=Markers(automatic=7))
-        return {"Body": io.BytesIO(json.dumps(asdict(settings)).encode())}
+        return {"Body": io.BytesIO(json.dumps(to_dict(settings)).encode())}
 
 
 def replaced(*names: str, parameters: dict[str, str], bucket: Bucket | None = None) -> dict[str, str]:

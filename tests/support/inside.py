@@ -10,7 +10,7 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.inside import Inside
 from etcd_resize.instance.agent import Agent
 from etcd_resize.model.plan import Clock
-from etcd_resize.model.records import plain
+from etcd_resize.model.serialization import to_dict
 from etcd_resize.services import Invoke, Members
 
 
@@ -18,7 +18,7 @@ def invoked(inside: Callable[[], Inside]) -> Invoke:
     """Sends events to the function. ``inside`` gives its execution environment: always the same, or a new one."""
 
     def invoke(event: Mapping[str, Any], _: float) -> Mapping[str, Any]:
-        return inside().answer(plain(event))
+        return inside().answer(to_dict(event))
 
     return invoke
 

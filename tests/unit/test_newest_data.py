@@ -11,7 +11,8 @@ import pytest
 from etcd_resize import recovery
 from etcd_resize.model.membership import Identity, Member, User
 from etcd_resize.model.outlook import Leased, Outlook, Survey
-from etcd_resize.model.records import State, restored
+from etcd_resize.model.records import State
+from etcd_resize.model.serialization import from_dict
 from etcd_resize.planning.anew import time_of
 from etcd_resize.planning.leases import plan_revocation
 from etcd_resize_cli.repair import confirmation
@@ -27,7 +28,7 @@ def outlook(world: FakeStack, **asked: Any) -> Outlook:
     before, history = world.bucket.states[events.PREFIX], [*world.etcd.history]
     answer = recovered(world, "check", check=True, **asked)
     assert (world.bucket.states[events.PREFIX], world.etcd.history) == (before, history)
-    return restored(Outlook, answer["Outlook"])
+    return from_dict(Outlook, answer["Outlook"])
 
 
 def said(world: FakeStack) -> str:

@@ -25,7 +25,8 @@ from etcd_resize.aws import (
 )
 from etcd_resize.errors import LATER, Refused, Unanswered, Unreached
 from etcd_resize.model.plan import STATUS
-from etcd_resize.model.records import Deployed, as_json
+from etcd_resize.model.records import Deployed
+from etcd_resize.model.serialization import to_json
 
 _BUSY = (
     *("TooManyRequestsException", "ResourceConflictException", "ResourceNotReadyException"),
@@ -51,7 +52,7 @@ class Function:
         The event is in no error and no log: it may have a key in it.
         """
         try:
-            answer = _client(seconds).invoke(FunctionName=self._name, Payload=as_json(event))
+            answer = _client(seconds).invoke(FunctionName=self._name, Payload=to_json(event))
             payload: dict[str, Any] = json.loads(answer["Payload"].read())
         except ClientError as problem:
             raise self._refusal(problem) from problem

@@ -11,7 +11,6 @@ import io
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
-from dataclasses import asdict
 from functools import cached_property
 from http import HTTPStatus
 from operator import itemgetter
@@ -36,8 +35,8 @@ from etcd_resize.model.records import (
     Refresh,
     State,
     Stored,
-    restored,
 )
+from etcd_resize.model.serialization import from_dict, parse_json_object, to_dict
 
 _REGIONAL = Config(
     signature_version="s3v4", s3={"addressing_style": "virtual", "us_east_1_regional_endpoint": "regional"}
@@ -159,7 +158,7 @@ class StateStore(Objects):
         """
         key = f"{prefix}/state.json"
         stored = self._read(key)
-        return (restored(State, stored) if stored else State()), self._etags[key]
+        return (from_dict(State, stored, key) if stored else State()), self._etags[key]
 
     def write_state(self, prefix: str, state: State, version: str) -> str:
         """Replace that version; the new version. Raises Overtaken, and writes nothing, if there is a later one.
@@ -169,7 +168,7 @@ class StateStore(Objects):
         If an answer of S3 is lost, boto3 writes again, and S3 refuses that, because the first write has changed the
         object. So after a refusal, the object is read. If it is what was to be written, all is well.
         """
-        key, body = f"{prefix}/state.json", _json(asdict(state))
+        key, body = f"{prefix}/state.json", _json(to_dict(state))
         condition = {"IfMatch": version} if version else {"IfNoneMatch": "*"}
         try:
             return str(self._put(key, body, **condition)["ETag"])
@@ -186,7 +185,7 @@ class StateStore(Objects):
 
     def write_settings(self, prefix: str, stored: KeptSettings) -> bool:
         """Replace them; False if somebody else has changed them since ``settings`` read them."""
-        return self._replace(f"{prefix}/settings.json", _json(asdict(stored)))
+        return self._replace(f"{prefix}/settings.json", _json(to_dict(stored)))
 
     def checked(self, prefix: str) -> Checked | None:
         """The result of the last check of a snapshot, or None."""
@@ -194,16 +193,16 @@ class StateStore(Objects):
 
     def write_checked(self, prefix: str, checked: Checked) -> None:
         """Replace it."""
-        self._put(f"{prefix}/checked.json", _json(asdict(checked)))
+        self._put(f"{prefix}/checked.json", _json(to_dict(checked)))
 
     def copied(self, prefix: str, bucket: str) -> Copied:
         """The newest copy in this other bucket. It says nothing if the last one is in a bucket of before."""
-        stored = self._read(f"{prefix}/copied.json")
-        return restored(Copied, stored) if stored and stored["bucket"] == bucket else Copied(bucket)
+        copied = self._record(Copied, f"{prefix}/copied.json")
+        return copied if copied and copied.bucket == bucket else Copied(bucket)
 
     def write_copied(self, prefix: str, copied: Copied) -> None:
         """Replace it."""
-        self._put(f"{prefix}/copied.json", _json(asdict(copied)))
+        self._put(f"{prefix}/copied.json", _json(to_dict(copied)))
 
     def outages(self, prefix: str) -> Outages:
         """The members that were not healthy at the last look.
@@ -214,7 +213,7 @@ class StateStore(Objects):
 
     def write_outages(self, prefix: str, outages: Outages) -> bool:
         """Replace them; False if somebody else has changed them since ``outages`` read them."""
-        return self._replace(f"{prefix}/outages.json", _json(asdict(outages)))
+        return self._replace(f"{prefix}/outages.json", _json(to_dict(outages)))
 
     def refresh(self, prefix: str) -> Refresh:
         """The last time that the stack replaced all its members by itself. Raises Missing if that was deleted."""
@@ -222,7 +221,7 @@ class StateStore(Objects):
 
     def write_refresh(self, prefix: str, refresh: Refresh) -> bool:
         """Replace it; False if somebody else has changed it since ``refresh`` read it."""
-        return self._replace(f"{prefix}/refresh.json", _json(asdict(refresh)))
+        return self._replace(f"{prefix}/refresh.json", _json(to_dict(refresh)))
 
     def clients(self, prefix: str) -> Clients:
         """The client certificates that the stack has issued. Raises Missing if the record was deleted."""
@@ -230,7 +229,7 @@ class StateStore(Objects):
 
     def write_clients(self, prefix: str, clients: Clients) -> bool:
         """Replace them; False if somebody else has changed them since ``clients`` read them."""
-        return self._replace(f"{prefix}/clients.json", _json(asdict(clients)))
+        return self._replace(f"{prefix}/clients.json", _json(to_dict(clients)))
 
     def restarts(self, prefix: str) -> float:
         """Until when a function may be restarting members, in seconds since the epoch."""
@@ -245,7 +244,9 @@ class StateStore(Objects):
         stored = self._read(record_key(identity))
         if not stored:
             return None
-        return restored(MemberRecord, {**stored, "answer": list(dict(stored["answer"]).items())})
+        if isinstance(stored.get("answer"), dict):  # The response is stored as an object, not as pairs.
+            stored["answer"] = [*stored["answer"].items()]
+        return from_dict(MemberRecord, stored, record_key(identity))
 
     def record_member(self, identity: Identity, record: MemberRecord) -> None:
         """Replace the member's record."""
@@ -266,11 +267,11 @@ class StateStore(Objects):
 
     def _record(self, kind: type[_T], key: str, *, stays: bool = False) -> _T | None:
         stored = self._read(key, stays=stays)
-        return restored(kind, stored) if stored else None
+        return from_dict(kind, stored, key) if stored else None
 
     def _read(self, key: str, *, stays: bool = False) -> dict[str, Any] | None:
         body = self._get(key, stays=stays)
-        return json.loads(body) if body is not None else None
+        return parse_json_object(body, key) if body is not None else None
 
 
 def record_key(identity: Identity) -> str:
@@ -280,7 +281,7 @@ def record_key(identity: Identity) -> str:
 
 def record_json(record: MemberRecord) -> bytes:
     """The answer is an object, as release 0.2 has it."""
-    return _json({**asdict(record), "answer": dict(record.answer)})
+    return _json({**to_dict(record), "answer": dict(record.answer)})
 
 
 def _json(record: Mapping[str, object]) -> bytes:
@@ -309,7 +310,7 @@ class SnapshotStore(Objects):
 
         Nothing is kept if ``chunks`` raises.
         """
-        metadata = {_VERSION: version, **({_CONTENTS: json.dumps(asdict(contents))} if contents else {})}
+        metadata = {_VERSION: version, **({_CONTENTS: json.dumps(to_dict(contents))} if contents else {})}
         return self._upload(f"{cluster}/snapshots/{name}.db", chunks, metadata)
 
     def _upload(self, key: str, chunks: Iterable[bytes], metadata: dict[str, str]) -> str:
@@ -349,7 +350,7 @@ class SnapshotStore(Objects):
         with self._calling(f"look at {key}"):
             head = self._s3.head_object(Bucket=self._name, Key=key)
         metadata = head["Metadata"]
-        contents = restored(Contents, json.loads(metadata[_CONTENTS])) if _CONTENTS in metadata else None
+        contents = from_dict(Contents, json.loads(metadata[_CONTENTS])) if _CONTENTS in metadata else None
         return Stored(f"s3://{self._name}/{key}", head["ContentLength"], metadata.get(_VERSION, ""), contents)
 
     def fetch(self, stored: Stored, path: str) -> None:

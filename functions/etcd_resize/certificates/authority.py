@@ -12,7 +12,6 @@ import hashlib
 import hmac
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import asdict
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
@@ -22,7 +21,8 @@ from etcd_resize.errors import InvalidRequest, Missing, Refused
 from etcd_resize.model.issued import SHARED, Clients, Issued
 from etcd_resize.model.membership import Credentials, Identity
 from etcd_resize.model.plan import Clock
-from etcd_resize.model.records import ManagedMember, restored
+from etcd_resize.model.records import ManagedMember
+from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import AUTHORITY_FILE
 
 if TYPE_CHECKING:
@@ -80,14 +80,14 @@ class CertificateAuthority:
         serials = dict(certificate for member in managed for certificate in member.certificates)
         serials |= self.renewals(member.identity for member in managed) | clients.revoked
         revoked = _extended(self._revoked(), serials, self._clock.time())
-        return _json({**self._stored, "revoked": revoked, "clients": asdict(Clients(clients.certificates))})
+        return _json({**self._stored, "revoked": revoked, "clients": to_dict(Clients(clients.certificates))})
 
     def inherited_clients(self) -> Clients | None:
         """The clients of the other cluster, until ``establish`` has taken over its authorities."""
         where = self._trust.inherited
         if not where or self._key_store.read(self._cluster, AUTHORITY):
             return None
-        return restored(Clients, _parsed(where, self._key_store.adopted(where)).get("clients", {}))
+        return from_dict(Clients, _parsed(where, self._key_store.adopted(where)).get("clients", {}))
 
     def _inherit(self) -> dict[str, Any]:
         """What ``exported`` has made of the authorities of another cluster; empty if this one gets new ones."""

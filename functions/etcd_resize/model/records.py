@@ -6,76 +6,12 @@ left out.
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, fields, is_dataclass, replace
-from functools import cache
-from types import UnionType
-from typing import Any, TypeVar, get_args, get_origin, get_type_hints
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.specs import OPTIONAL, ROOT_DEVICE, UNTUNED, Archives, Restoration
-
-_T = TypeVar("_T")
-
-
-def as_json(value: Any) -> str:
-    """The JSON of a value, with all dataclasses in it."""
-    return json.dumps(value, default=_fields)
-
-
-def _fields(value: Any) -> dict[str, Any]:
-    """The fields of a dataclass. Unlike ``asdict``, this copies nothing: ``json`` asks again for what is inside."""
-    return {name: getattr(value, name) for name in _names(type(value))}  # type: ignore[arg-type]
-
-
-@cache
-def _names(kind: type[Any]) -> tuple[str, ...]:
-    return tuple(field.name for field in fields(kind))
-
-
-def plain(value: Mapping[str, Any]) -> dict[str, Any]:
-    """The same value, made only of dictionaries, lists, texts and numbers."""
-    document: dict[str, Any] = json.loads(as_json(value))
-    return document
-
-
-def restored(kind: type[_T], stored: Mapping[str, Any]) -> _T:
-    """A dataclass, from what ``dataclasses.asdict`` has made of it."""
-    readers = _readers(kind)  # type: ignore[arg-type]
-    return kind(**{name: readers[name](value) for name, value in stored.items() if name in readers})
-
-
-@cache
-def _readers(kind: type[Any]) -> dict[str, Callable[[Any], Any]]:
-    """What restores each field of a dataclass. Evaluating the annotations takes longer than reading the JSON."""
-    hints = get_type_hints(kind)
-    return {field.name: _reader(hints[field.name]) for field in fields(kind)}
-
-
-def _reader(kind: Any) -> Callable[[Any], Any]:
-    """What restores a value of this type. It leaves a value of another form as it is."""
-    if get_origin(kind) is UnionType:
-        kind = get_args(kind)[0]
-    if is_dataclass(kind):
-        return lambda stored: restored(kind, stored) if isinstance(stored, dict) else stored  # type: ignore[arg-type]
-    if get_origin(kind) is not tuple:
-        return _unchanged
-    first, *others = map(_reader, (item for item in get_args(kind) if item is not Ellipsis))
-    if others:
-        pair = first, *others
-        return lambda stored: (
-            tuple(read(element) for read, element in zip(pair, stored, strict=True))
-            if isinstance(stored, list)
-            else stored
-        )
-    return lambda stored: tuple(map(first, stored)) if isinstance(stored, list) else stored
-
-
-def _unchanged(stored: Any) -> Any:
-    return stored
-
 
 MEMBERS = range(1, 8)
 """The numbers of the members that a stack can have."""

@@ -9,7 +9,7 @@ import logging
 import secrets
 from collections import Counter
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from etcd_resize.certificates.authority import CLIENT_FILES, CertificateAuthority
@@ -17,7 +17,7 @@ from etcd_resize.errors import EtcdResizeError, Refused, Retryable
 from etcd_resize.model.issued import SHARED, Clients, Issued
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.model.plan import Certify, MoveLeader, Plan, Restart
-from etcd_resize.model.records import restored
+from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning import clients as decisions
 from etcd_resize.planning import users
 from etcd_resize.planning.housekeeping import MemberTrust, plan_authorities
@@ -57,7 +57,7 @@ class Asked:
 
 def handle(services: Services, event: Mapping[str, Any], budget: float) -> Reply:
     """``event``: see ``Asked``. A refusal is the answer ``Refused``, because an error would fire an alarm."""
-    asked = restored(Asked, event)
+    asked = from_dict(Asked, event)
     stack = Stack(services, asked.stack)
     try:
         stack.read()
@@ -84,7 +84,7 @@ def _list(stack: Stack, authority: CertificateAuthority) -> Reply:
     now, clients = stack.services.clock.time(), renewal.note_shared(stack, authority)
     return {
         "Certificates": [
-            {**asdict(issued), "state": decisions.state_of(issued, authority.numbers, now)}
+            {**to_dict(issued), "state": decisions.state_of(issued, authority.numbers, now)}
             for issued in clients.certificates
         ]
     }

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_resize.cloudformation import response
@@ -26,6 +26,7 @@ from etcd_resize.model.membership import (
 )
 from etcd_resize.model.plan import Step, Wait
 from etcd_resize.model.records import Checked, Copied, ManagedMember, State
+from etcd_resize.model.serialization import to_dict
 from etcd_resize.model.specs import PROGRAMS, UNTUNED
 from etcd_resize.planning import clients
 from etcd_resize.planning.housekeeping import NEARLY_FULL
@@ -474,7 +475,7 @@ def as_data(report: Report) -> dict[str, Any]:
         "snapshot_age": observed.age(observed.snapshot_at),
         "snapshot_used": report.snapshot_used,
         "copy_age": observed.copy_age,
-        "snapshot_checked": asdict(observed.checked) if observed.checked else None,
+        "snapshot_checked": to_dict(observed.checked) if observed.checked else None,
         "certificate_days": _own_days(observed),
         "rejected_clients": _find_rejected_clients(observed),
         "healing": report.healing.now if report.healing else "off",
@@ -483,8 +484,8 @@ def as_data(report: Report) -> dict[str, Any]:
         "problems": [*map(str, report.problems)],
         "warnings": [*map(str, warnings)],
         "findings": {
-            "problems": [*map(asdict, report.problems)],
-            "warnings": [*map(asdict, (*warnings, *_doing(report)))],
+            "problems": [*map(to_dict, report.problems)],
+            "warnings": [*map(to_dict, (*warnings, *_doing(report)))],
         },
     }
 
