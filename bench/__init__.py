@@ -1,1 +1,4 @@
-"""Measures how long the stack takes to add members, beside a bare script: ``make bench``. It never ships."""
+"""Measure how long the stack takes to add members, compared with a bare script: ``make bench``.
+
+This package is not part of a release.
+"""

@@ -1,4 +1,4 @@
-"""The data of a cluster, and the clients that write to it while it grows."""
+"""Fill a cluster with data, and write to it while it grows."""
 
 from __future__ import annotations
 
@@ -8,62 +8,65 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 
-from bench.ways import PATIENCE, Growth
-from playground.load.client_bundle import ClientBundle
+from bench.growth_methods import STEP_TIMEOUT_SECONDS, GrowthMeasurement
+from playground.load.client_bundle import ClientBundleLoader
 from playground.load.connections import Connections
-from playground.load.writer import Keys, Timing, Writer
+from playground.load.writer import KeySequence, Writer, WriterTiming
 
-WRITERS = 4
-TIMING = Timing(pause=0.01, attempt=PATIENCE, patience=PATIENCE)
-"""A client never gives up, so a write counts with all of its time."""
+WRITER_COUNT = 4
+WRITER_TIMING = WriterTiming(
+    pause=0.01, attempt_timeout=STEP_TIMEOUT_SECONDS, total_timeout=STEP_TIMEOUT_SECONDS
+)
+"""The writers effectively never time out, so the full duration of every write is measured."""
 VALUE_BYTES = 64 * 1024
-"""etcd keeps thousands of entries in memory, so they must not be larger."""
+"""The size of each value. etcd keeps thousands of log entries in memory, so the values must not be larger."""
 
 
-def load(urls: Sequence[str], client_bundle: ClientBundle, megabytes: int) -> None:
-    """Write so much data into a cluster."""
+def fill_cluster(urls: Sequence[str], client_bundle: ClientBundleLoader, megabytes: int) -> None:
+    """Write ``megabytes`` of random data into a cluster."""
     value = os.urandom(VALUE_BYTES)
-    with closing(Connections(client_bundle)) as connections, ThreadPoolExecutor(2 * WRITERS) as pool:
+    with closing(Connections(client_bundle)) as connections, ThreadPoolExecutor(2 * WRITER_COUNT) as pool:
         keys = [b"/data/%d" % number for number in range(megabytes * 10**6 // VALUE_BYTES)]
-        list(pool.map(lambda key: connections.put(urls[0], key, value, PATIENCE), keys))
+        list(pool.map(lambda key: connections.put(urls[0], key, value, STEP_TIMEOUT_SECONDS), keys))
 
 
 class Writers:
-    """Clients that write through all ``urls`` in turn, each in a thread of its own."""
+    """A group of clients, each in its own thread, that write through all ``urls`` in turn."""
 
     def __init__(self, urls: Sequence[str], connections: Connections) -> None:
         self._writers = [
-            Writer(connections, lambda: urls, Keys(f"bench-{number}"), timing=TIMING)
-            for number in range(WRITERS)
+            Writer(connections, lambda: urls, KeySequence(f"bench-{number}"), timing=WRITER_TIMING)
+            for number in range(WRITER_COUNT)
         ]
         for writer in self._writers:
             writer.start()
-        self.measure()
+        self.start_measurement()
 
-    def measure(self) -> None:
-        """The growth begins now."""
-        self._begun = time.monotonic()
-        self._marks = [writer.ledger.mark() for writer in self._writers]
+    def start_measurement(self) -> None:
+        """Start measuring from now on, and disregard all earlier writes."""
+        self._started_at = time.monotonic()
+        self._marks = [writer.ledger.get_position() for writer in self._writers]
 
-    def growth(self) -> Growth:
-        """The growth has ended."""
-        seconds = time.monotonic() - self._begun
+    def finish_measurement(self) -> GrowthMeasurement:
+        """Stop the writers, and return the elapsed time, the longest write and the number of writes."""
+        seconds = time.monotonic() - self._started_at
         self.stop()
         figures = [
-            writer.ledger.figures(mark) for writer, mark in zip(self._writers, self._marks, strict=True)
+            writer.ledger.compute_statistics(mark)
+            for writer, mark in zip(self._writers, self._marks, strict=True)
         ]
         longest = max(figure.max_ms for figure in figures) / 1000
-        return Growth(seconds, longest, sum(figure.acked for figure in figures))
+        return GrowthMeasurement(seconds, longest, sum(figure.acked for figure in figures))
 
     def stop(self) -> None:
-        """Stop writing after the current writes."""
+        """Stop the writers after their current writes."""
         for writer in self._writers:
             writer.stop()
 
 
 @contextmanager
-def writing(urls: Sequence[str], client_bundle: ClientBundle) -> Iterator[Writers]:
-    """Let clients write to a cluster during the block."""
+def run_writers(urls: Sequence[str], client_bundle: ClientBundleLoader) -> Iterator[Writers]:
+    """Let clients write to a cluster during the ``with`` block."""
     with closing(Connections(client_bundle)) as connections:
         writers = Writers(urls, connections)
         try:

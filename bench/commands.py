@@ -1,4 +1,4 @@
-"""Measures a resize from the command to its end, by `sam deploy` and by `etcd-resize resize` in turns."""
+"""Measure the end-to-end time of a resize, alternating between `sam deploy` and `etcd-resize resize`."""
 
 from __future__ import annotations
 
@@ -7,39 +7,42 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from bench.figures import OWN, SAM
-from playground.client.account import COMMAND_SECONDS, PlaygroundError
+from bench.results import ETCD_RESIZE_COMMAND, SAM_COMMAND
+from playground.client.account import SAM_TIMEOUT_SECONDS, PlaygroundError
 from playground.client.local import Playground
 from playground.load.world import World
 
-STACK = "etcd"
-SIZES = ("2", "1")
-"""The smallest resizes, in which a command's own time counts most."""
+STACK_NAME = "etcd"
+TARGET_SIZES = ("2", "1")
+"""The smallest possible resizes, in which the command's own overhead matters most."""
 
 
-def measured(playground: Playground, rounds: int) -> Iterator[dict[str, Any]]:
-    """Yield the time of each way for all ``SIZES``. The playground must have a build that is not packaged yet."""
-    created = playground.deploy(STACK, {"ClusterSize": SIZES[-1]})
+def measure_resize_commands(playground: Playground, rounds: int) -> Iterator[dict[str, Any]]:
+    """Yield the time that each command takes to resize to all ``TARGET_SIZES``, once per round.
+
+    The playground must have a build that has not been packaged yet.
+    """
+    created = playground.deploy(STACK_NAME, {"ClusterSize": TARGET_SIZES[-1]})
     if not created.ok:
-        raise PlaygroundError(f"{STACK} is in {created.status}: {created.reason}")
-    ways = {
-        SAM: [
-            playground.deploy_command(STACK, {"ClusterSize": size}, playground.built_template)
-            for size in SIZES
+        raise PlaygroundError(f"{STACK_NAME} is in {created.status}: {created.reason}")
+    commands_by_tool = {
+        SAM_COMMAND: [
+            playground.build_deploy_command(STACK_NAME, {"ClusterSize": size}, playground.built_template)
+            for size in TARGET_SIZES
         ],
-        OWN: [["etcd-resize", "resize", size] for size in SIZES],
+        ETCD_RESIZE_COMMAND: [["etcd-resize", "resize", size] for size in TARGET_SIZES],
     }
-    for turn in range(1, rounds + 1):
-        for way, commands in ways.items():
-            begun, used = time.monotonic(), _processor_seconds()
+    for round_number in range(1, rounds + 1):
+        for tool, commands in commands_by_tool.items():
+            started_at, cpu_before = time.monotonic(), _get_child_cpu_seconds()
             for command in commands:
-                playground.run(*command, timeout=COMMAND_SECONDS)
-            seconds, processor = time.monotonic() - begun, _processor_seconds() - used
-            yield {"round": turn, "way": way, "seconds": seconds, "processor_seconds": processor}
-    World(playground, STACK).delete()
+                playground.run_command(*command, timeout=SAM_TIMEOUT_SECONDS)
+            seconds, cpu_seconds = time.monotonic() - started_at, _get_child_cpu_seconds() - cpu_before
+            yield {"round": round_number, "way": tool, "seconds": seconds, "processor_seconds": cpu_seconds}
+    World(playground, STACK_NAME).delete()
 
 
-def _processor_seconds() -> float:
-    """Of the commands that have ended. The local AWS still runs, so it does not count."""
+def _get_child_cpu_seconds() -> float:
+    """Return the CPU time of the child processes that have exited. This excludes the playground, which still runs."""
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime

@@ -1,7 +1,8 @@
-"""Measures ``etcd-resize list`` and ``status`` with AWS at a distance: ``python -m bench.overview``.
+"""Measure ``etcd-resize list`` and ``status`` with simulated network latency: ``python -m bench.overview``.
 
-The answers are those of the playground for a cluster of three. They are recorded once, and boto3 then gets each after a
-delay, so the playground's own work does not count. For ten clusters, CloudFormation lists that stack ten times.
+The playground's responses for a cluster of three members are recorded once. They are then replayed to boto3 with a
+delay, so that the playground's own work is not measured. To simulate ten clusters, the same stack is listed ten
+times.
 """
 
 from __future__ import annotations
@@ -26,69 +27,72 @@ from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
 
-DELAY, CLUSTERS, ROUNDS = 0.05, 10, 7
-LONG_DELAY = 1.0
-"""So long that a call which begins after another one has ended has waited for it."""
+LATENCY_SECONDS, CLUSTER_COUNT, ROUNDS = 0.05, 10, 7
+LONG_LATENCY_SECONDS = 1.0
+"""A latency so high that a call which starts after another one has finished must have been waiting for it."""
 
 
-class Recording:
-    """Stands for boto3's connections. A request that is new goes to the playground."""
+class ResponseReplayer:
+    """A replacement for boto3's HTTP transport that replays responses. Only new requests reach the playground."""
 
     def __init__(self) -> None:
         self._send = URLLib3Session.send
-        self._answers: dict[object, tuple[int, dict[str, str], bytes]] = {}
+        self._responses: dict[object, tuple[int, dict[str, str], bytes]] = {}
         self._delay = 0.0
         self._calls: list[tuple[float, float]] = []
 
-    def answer(self, session: URLLib3Session, request: Any) -> AWSResponse:
-        """The recorded answer, after the delay."""
+    def replay_response(self, session: URLLib3Session, request: Any) -> AWSResponse:
+        """Return the recorded response to a request after the delay, and record it first if the request is new."""
         begin, key = time.monotonic(), (request.method, request.url, request.body)
-        if key not in self._answers:
-            real = self._send(session, request)
-            self._answers[key] = real.status_code, dict(real.headers), real.content
-        status, headers, body = self._answers[key]
+        if key not in self._responses:
+            response = self._send(session, request)
+            self._responses[key] = response.status_code, dict(response.headers), response.content
+        status, headers, body = self._responses[key]
         time.sleep(self._delay)
         self._calls.append((begin, time.monotonic()))
         return AWSResponse(
             request.url, status, headers, HTTPResponse(io.BytesIO(body), preload_content=False)
         )
 
-    def run(self, word: str, delay: float, clusters: int = 1) -> SimpleNamespace:
-        """Run the command: its seconds, its calls, and how many of them make the longest chain."""
-        self._delay, self._calls, every = delay, [], stacks.every
+    def measure_command(self, subcommand: str, delay: float, clusters: int = 1) -> SimpleNamespace:
+        """Run a subcommand, and return its duration, its number of API calls, and the longest sequential chain."""
+        self._delay, self._calls, every = delay, [], stacks.list_stacks
         with (
-            patch.object(URLLib3Session, "send", autospec=True, side_effect=self.answer),
-            patch.object(stacks, "every", lambda account: [*every(account)] * clusters),
+            patch.object(URLLib3Session, "send", autospec=True, side_effect=self.replay_response),
+            patch.object(stacks, "list_stacks", lambda account: [*every(account)] * clusters),
             redirect_stdout(io.StringIO()) as printed,
         ):
             begin = time.monotonic()
-            if command([word]):
+            if command([subcommand]):
                 raise RuntimeError(printed.getvalue())
             seconds = time.monotonic() - begin
-        chain, free = 0, 0.0
-        for begun, ended in sorted(self._calls, key=lambda call: call[1]):
-            chain, free = (chain + 1, ended) if begun >= free else (chain, free)
+        chain, chain_end = 0, 0.0
+        for started, ended in sorted(self._calls, key=lambda call: call[1]):
+            chain, chain_end = (chain + 1, ended) if started >= chain_end else (chain, chain_end)
         return SimpleNamespace(seconds=seconds, calls=len(self._calls), chain=chain)
 
 
 def main() -> int:
-    """Print the figures. The exit status is 1 if ten clusters take more than twice as long as one."""
+    """Print the measurements. Return 1 if listing ten clusters takes more than twice as long as listing one."""
     with Playground(tools.ROOT / ".playground/overview", network="127.94", port=0) as playground:
         playground.build()
         playground.package()
         World(playground, "etcd").resize(3)
-        os.environ |= playground.settings
-        recording = Recording()
-        for word in ("list", "status"):
-            recording.run(word, 0.0)
-    rounds = [[recording.run("list", DELAY, count).seconds for count in (1, CLUSTERS)] for _ in range(ROUNDS)]
-    one, many = map(statistics.median, zip(*rounds, strict=True))
-    status = recording.run("status", LONG_DELAY)
+        os.environ |= playground.aws_variables
+        recording = ResponseReplayer()
+        for subcommand in ("list", "status"):
+            recording.measure_command(subcommand, 0.0)
+    rounds = [
+        [recording.measure_command("list", LATENCY_SECONDS, count).seconds for count in (1, CLUSTER_COUNT)]
+        for _ in range(ROUNDS)
+    ]
+    one_cluster_seconds, many_clusters_seconds = map(statistics.median, zip(*rounds, strict=True))
+    status = recording.measure_command("status", LONG_LATENCY_SECONDS)
     sys.stdout.write(
-        f"list: {one:.2f} s for one cluster, {many:.2f} s for {CLUSTERS}: {many / one:.2f} times as long\n"
+        f"list: {one_cluster_seconds:.2f} s for one cluster, {many_clusters_seconds:.2f} s for {CLUSTER_COUNT}: {many_clusters_seconds / one_cluster_seconds:.2f} times as long\n"
         f"status: {status.calls} calls, of which {status.chain} wait for each other\n"
     )
-    return int(many > 2 * one)
+    return int(many_clusters_seconds > 2 * one_cluster_seconds)
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Writes the figures of the last ``make bench`` into ``docs/bench.md``: ``python -m bench.page``."""
+"""Write the results of the last ``make bench`` into ``docs/bench.md``: ``python -m bench.page``."""
 
 from __future__ import annotations
 
@@ -7,18 +7,21 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from bench.figures import FACTOR, SAM_FACTOR
+from bench.results import MAX_SAM_TO_COMMAND_RATIO, MAX_STACK_TO_SCRIPT_RATIO
 from playground.host import tools
 
-PAGE = tools.ROOT / "docs/bench.md"
-RESULT = tools.ROOT / "build/bench/result.json"
-BEGIN, END = "<!-- figures: written by make bench-page -->", "<!-- end of the figures -->"
-COMMANDS = "<!-- figures of the commands: written by make bench-page -->"
-GOALS = (
-    f"The goals: the stack takes at most {FACTOR:g} times as long as the script, and the median of its longest writes"
+PAGE_FILE = tools.ROOT / "docs/bench.md"
+RESULT_FILE = tools.ROOT / "build/bench/result.json"
+GROWTH_TABLE_MARKER, END_MARKER = (
+    "<!-- figures: written by make bench-page -->",
+    "<!-- end of the figures -->",
+)
+COMMAND_TABLE_MARKER = "<!-- figures of the commands: written by make bench-page -->"
+GOALS_TEXT = (
+    f"The goals: the stack takes at most {MAX_STACK_TO_SCRIPT_RATIO:g} times as long as the script, and the median of its longest writes"
     " is not above the script's."
 )
-HEAD = (
+GROWTH_TABLE_HEADER = (
     "data",
     "growths",
     "script, s",
@@ -29,8 +32,8 @@ HEAD = (
 )
 
 
-def lines(result: Mapping[str, Any]) -> list[str]:
-    """The table, in Markdown."""
+def render_growth_table(result: Mapping[str, Any]) -> list[str]:
+    """Return the Markdown lines of the table that compares the stack with the script."""
     rows = [
         (
             f"{row['megabytes']} MB",
@@ -43,51 +46,56 @@ def lines(result: Mapping[str, Any]) -> list[str]:
         )
         for row in result["growths"]
     ]
-    return _table(result, HEAD, rows, GOALS)
+    return _render_table(result, GROWTH_TABLE_HEADER, rows, GOALS_TEXT)
 
 
-def command_lines(result: Mapping[str, Any]) -> list[str]:
-    """The table of the commands, in Markdown."""
+def render_command_table(result: Mapping[str, Any]) -> list[str]:
+    """Return the Markdown lines of the table that compares the two resize commands."""
     commands = result["commands"]
     rows = [
-        (f"`{way}`", str(commands["rounds"]), f"{row['seconds']:.1f}", f"{row['processor_seconds']:.1f}")
-        for way, row in commands["ways"].items()
+        (f"`{tool}`", str(commands["rounds"]), f"{row['seconds']:.1f}", f"{row['processor_seconds']:.1f}")
+        for tool, row in commands["ways"].items()
     ]
-    goal = f"sam takes **{commands['ratio']:.2f}** times as long. The goal is at most {SAM_FACTOR:g}."
-    return _table(result, ("command", "rounds", "1 → 2 → 1, s", "its processor time, s"), rows, goal)
+    goal = f"sam takes **{commands['ratio']:.2f}** times as long. The goal is at most {MAX_SAM_TO_COMMAND_RATIO:g}."
+    return _render_table(result, ("command", "rounds", "1 → 2 → 1, s", "its processor time, s"), rows, goal)
 
 
-def _table(
-    result: Mapping[str, Any], head: Sequence[str], rows: Sequence[Sequence[str]], goal: str
+def _render_table(
+    result: Mapping[str, Any], header: Sequence[str], rows: Sequence[Sequence[str]], goal: str
 ) -> list[str]:
     return [
         f"Measured on {result['day']} with etcd {result['etcd']}, on {result['machine']}. Figures are medians.",
         "",
-        *(f"| {' | '.join(row)} |" for row in (head, ["---"] * len(head), *rows)),
+        *(f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *rows)),
         "",
         goal,
     ]
 
 
-def tables(result: Mapping[str, Any]) -> dict[str, list[str]]:
-    """The tables of what was measured, by the mark after which each stands on the page."""
-    parts = ((BEGIN, "growths", lines), (COMMANDS, "commands", command_lines))
-    return {mark: table(result) for mark, part, table in parts if result.get(part)}
+def render_tables(result: Mapping[str, Any]) -> dict[str, list[str]]:
+    """Return the lines of each table that has measurements, by the marker that precedes the table on the page."""
+    sections = (
+        (GROWTH_TABLE_MARKER, "growths", render_growth_table),
+        (COMMAND_TABLE_MARKER, "commands", render_command_table),
+    )
+    return {marker: render(result) for marker, key, render in sections if result.get(key)}
 
 
-def put(text: str, made: Sequence[str], begin: str = BEGIN) -> str:
-    """The page's text, with these lines between two of its marks."""
-    before, _, rest = text.partition(begin)
-    _, _, after = rest.partition(END)
-    return "\n".join([before + begin, "", *made, "", END + after])
+def replace_between_markers(
+    text: str, new_lines: Sequence[str], start_marker: str = GROWTH_TABLE_MARKER
+) -> str:
+    """Return the page's text with ``new_lines`` between ``start_marker`` and the next end marker."""
+    before, _, rest = text.partition(start_marker)
+    _, _, after = rest.partition(END_MARKER)
+    return "\n".join([before + start_marker, "", *new_lines, "", END_MARKER + after])
 
 
 def main() -> int:
-    """Replace the figures on the page, and leave its other text as it is."""
-    text = PAGE.read_text(encoding="utf-8")
-    for mark, table in tables(json.loads(RESULT.read_text(encoding="utf-8"))).items():
-        text = put(text, table, mark)
-    PAGE.write_text(text, encoding="utf-8")
+    """Replace the tables in docs/bench.md, and leave the rest of the page unchanged."""
+    text = PAGE_FILE.read_text(encoding="utf-8")
+    for marker, table in render_tables(json.loads(RESULT_FILE.read_text(encoding="utf-8"))).items():
+        text = replace_between_markers(text, table, marker)
+    PAGE_FILE.write_text(text, encoding="utf-8")
     return 0
 
 

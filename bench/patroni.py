@@ -1,7 +1,8 @@
-"""Counts the PostgreSQL primaries that Patroni demotes while the stack changes its etcd: ``make bench-patroni``.
+"""Count the PostgreSQL primaries that Patroni demotes while the stack changes its etcd: ``make bench-patroni``.
 
-Some of its clusters have Patroni's own code, ``tests/support/patroni_nodes.py``. The others have a program that sends
-the same requests, ``patroni_nodes.go``. Both have a stand-in for PostgreSQL. A few nodes with a real one run, too.
+Some Patroni clusters run Patroni's own code, through ``tests/support/patroni_nodes.py``. The others run
+``patroni_nodes.go``, which sends the same requests. Both use a fake PostgreSQL. A few nodes with a real PostgreSQL
+run as well.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from typing import IO, Any, TypeAlias
 import yaml
 from rich.console import Console
 
-from bench.__main__ import machine, with_seconds
+from bench.__main__ import describe_machine, make_progress_printer
 from playground.client import commands
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
@@ -34,51 +35,54 @@ from playground.host import tools
 from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.world import World
-from scripts.tools.etcd import go_build
-from tests.support.clients import BUNDLE, BY_NAME
+from scripts.tools.etcd import run_go_build
+from tests.support.clients import BY_NAME, DOCUMENTED_BUNDLE_FOLDER
 from tests.support.patroni import Primary, Settings
 
 Record: TypeAlias = Mapping[str, Any]
 """A line that ``tests/support/patroni_nodes.py`` prints."""
 
-INTERVALS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
+PATRONI_INTERVALS = {"ttl": 30, "loop_wait": 10, "retry_timeout": 10}
 """Patroni's defaults, in seconds."""
-OWN_CODE = 10
-"""Each tenth cluster has Patroni's own code. The others have a program that does the same towards etcd."""
-START_SECONDS = 300.0
-"""How long the clusters may take until each has renewed its lock."""
-SETTLE_SECONDS = 60.0
-"""How long they may take for that after a change."""
-DEFAULTS = {"StabilizationSeconds": "5", "TimeoutSeconds": "600"}
-"""Parameters of the stack that have other values in tests."""
-WITH_ONE_MEMBER = ("nothing", "1 → 3 members")
-"""The changes that begin with one member. Before the others, Patroni restarts, and a third of the clusters begin with
-each member."""
-NO_QUORUM = "no quorum"
-"""The change that demotes primaries, and shows that they are counted."""
-OPENSSL_DEFAULTS = {**os.environ, "OPENSSL_CONF": os.devnull}
-"""A machine's configuration may choose a curve with which each connection takes three times as long."""
-NODES = tools.ROOT / "tests/support/patroni_nodes"
+REAL_PATRONI_STRIDE = 10
+"""Every tenth cluster runs Patroni's own code. The others run a program that sends the same requests to etcd."""
+START_TIMEOUT_SECONDS = 300.0
+"""How long the clusters may take after their start until each has renewed its lock."""
+SETTLE_TIMEOUT_SECONDS = 60.0
+"""How long the clusters may take after a change of etcd until each has renewed its lock."""
+PRODUCTION_PARAMETERS = {"StabilizationSeconds": "5", "TimeoutSeconds": "600"}
+"""The default values of the stack parameters that tests normally override."""
+SINGLE_MEMBER_CHANGES = ("nothing", "1 → 3 members")
+"""The changes that start with one etcd member.
+
+Before the other changes, Patroni is restarted, so that a third of its clusters connect to each member first.
+"""
+NO_QUORUM_CHANGE = "no quorum"
+"""The change that is expected to demote primaries, which proves that demotions are counted."""
+DEFAULT_OPENSSL_ENVIRONMENT = {**os.environ, "OPENSSL_CONF": os.devnull}
+"""An environment without the machine's OpenSSL configuration, whose curve may make each connection three times
+slower."""
+NODES_PROGRAM_STEM = tools.ROOT / "tests/support/patroni_nodes"
 OUTAGE_SECONDS = 60
-"""How long etcd is without a quorum. Primaries are demoted after 20 to 30 seconds."""
+"""How long etcd stays without a quorum. Primaries are demoted after 20 to 30 seconds."""
 
 
 @dataclass(frozen=True)
-class Phase:
-    """What happened to the clusters during a change of etcd, and until each of them had renewed its lock again."""
+class PhaseResult:
+    """The measurements from the start of a change of etcd until every Patroni cluster has renewed its lock again."""
 
     name: str
     seconds: float
-    """How long the change itself took."""
+    """The duration of the change itself."""
     renewals: int
     longest: float
     """The longest time that Patroni needed to renew a lock, in seconds."""
     gap: float
     """The longest time between two renewals of a lock, in seconds. The lock is lost after Patroni's ``ttl``."""
     late: float
-    """How late Patroni's loop began at most, in seconds: this machine was busy."""
+    """The longest delay of Patroni's loop in seconds, which shows how busy this machine was."""
     regained: int
-    """Locks that were lost, and that the running primary got back before another node did."""
+    """The number of lost locks that the running primary acquired again before another node did."""
     demotions: int
 
     def __str__(self) -> str:
@@ -88,33 +92,38 @@ class Phase:
         )
 
 
-def phase(name: str, begin: float, changed: float, records: Sequence[Record]) -> Phase:
-    """The figures of the time since ``begin``. The change ended at ``changed``. PURE."""
-    recent = [record for record in records if record["at"] >= begin]
+def summarize_phase(
+    name: str, started_at: float, finished_at: float, records: Sequence[Record]
+) -> PhaseResult:
+    """Compute the measurements of one change from the Patroni records since ``started_at``."""
+    recent = [record for record in records if record["at"] >= started_at]
     attempts = [record for record in recent if "seconds" in record]
-    what = Counter(record["what"] for record in recent)
-    renewed: dict[str, list[float]] = {}
+    event_counts = Counter(record["what"] for record in recent)
+    renewal_times: dict[str, list[float]] = {}
     for record in records:
         if record["what"] == "renewed":
-            renewed.setdefault(record["node"], []).append(record["at"])
+            renewal_times.setdefault(record["node"], []).append(record["at"])
     gaps = [
-        after - before for times in renewed.values() for before, after in pairwise(times) if after >= begin
+        after - before
+        for times in renewal_times.values()
+        for before, after in pairwise(times)
+        if after >= started_at
     ]
-    return Phase(
+    return PhaseResult(
         name,
-        seconds=round(changed - begin, 1),
-        renewals=what["renewed"],
+        seconds=round(finished_at - started_at, 1),
+        renewals=event_counts["renewed"],
         longest=round(max((record["seconds"] for record in attempts), default=0.0), 1),
         gap=round(max(gaps, default=0.0), 1),
         late=round(max((record["late"] for record in attempts), default=0.0), 1),
-        regained=what["regained"],
-        demotions=what["demoted"],
+        regained=event_counts["regained"],
+        demotions=event_counts["demoted"],
     )
 
 
-def table(phases: Iterable[Phase]) -> list[str]:
-    """The figures in Markdown."""
-    head = (
+def render_table(phases: Iterable[PhaseResult]) -> list[str]:
+    """Return the measurements as the lines of a Markdown table."""
+    header = (
         *(
             "change",
             "seconds",
@@ -126,25 +135,39 @@ def table(phases: Iterable[Phase]) -> list[str]:
         *("locks regained", "demotions"),
     )
     rows = [[str(value) for value in asdict(row).values()] for row in phases]
-    return [f"| {' | '.join(row)} |" for row in (head, ["---"] * len(head), *rows)]
+    return [f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *rows)]
 
 
-class Load:
-    """The clusters without PostgreSQL."""
+class PatroniLoad:
+    """The processes that simulate the Patroni clusters without a real PostgreSQL."""
 
     def __init__(
-        self, before: Sequence[str], folder: Path, settings: Mapping[str, Any], clusters: Sequence[str]
+        self,
+        command_prefix: Sequence[str],
+        folder: Path,
+        settings: Mapping[str, Any],
+        clusters: Sequence[str],
     ) -> None:
-        """``before`` is the beginning of each command. ``settings`` is for ``tests/support/patroni_nodes.py``."""
-        self._clusters = len(clusters)
-        pause = INTERVALS["loop_wait"] / len(clusters)
+        """Start the processes.
+
+        ``command_prefix`` is prepended to each command. ``settings`` is passed to
+        ``tests/support/patroni_nodes.py``.
+        """
+        self._cluster_count = len(clusters)
+        pause = PATRONI_INTERVALS["loop_wait"] / len(clusters)
         offsets = {cluster: number * pause for number, cluster in enumerate(clusters)}
-        with_patroni = set(clusters[::OWN_CODE])
-        go_build(NODES.parent, "-o", str(folder / "patroni-nodes"), f"{NODES.name}.go")
+        with_patroni = set(clusters[::REAL_PATRONI_STRIDE])
+        run_go_build(
+            NODES_PROGRAM_STEM.parent, "-o", str(folder / "patroni-nodes"), f"{NODES_PROGRAM_STEM.name}.go"
+        )
         self._processes = list[subprocess.Popen[bytes]]()
         self._logs, self._records = list[IO[bytes]](), list[Record]()
         for program, command, names in (
-            ("patroni", [tools.client("python"), "-P", f"{NODES}.py"], with_patroni),
+            (
+                "patroni",
+                [tools.find_client_program("python"), "-P", f"{NODES_PROGRAM_STEM}.py"],
+                with_patroni,
+            ),
             ("requests", [folder / "patroni-nodes"], offsets.keys() - with_patroni),
         ):
             file, log = folder / f"{program}.json", folder / f"{program}.jsonl"
@@ -157,8 +180,8 @@ class Load:
             with log.open("wb") as records, file.with_suffix(".log").open("wb") as messages:
                 self._processes.append(
                     subprocess.Popen(
-                        [*before, *command, file],
-                        env=OPENSSL_DEFAULTS,
+                        [*command_prefix, *command, file],
+                        env=DEFAULT_OPENSSL_ENVIRONMENT,
                         stdin=subprocess.DEVNULL,
                         stdout=records,
                         stderr=messages,
@@ -166,35 +189,36 @@ class Load:
                 )
             self._logs.append(log.open("rb"))
 
-    def records(self) -> list[Record]:
-        """Everything that the clusters have reported so far."""
+    def read_records(self) -> list[Record]:
+        """Return all records that the clusters have logged so far. Raise PlaygroundError if a process has exited."""
         if any(process.poll() is not None for process in self._processes):
             raise PlaygroundError("a process with Patroni clusters has ended: see its log")
         for log in self._logs:
-            begin = log.tell()
+            position = log.tell()
             while (line := log.readline()).endswith(b"\n"):
                 self._records.append(json.loads(line))
-                begin = log.tell()
-            log.seek(begin)  # the rest of a line may still be written
+                position = log.tell()
+            log.seek(position)  # The last line may still be incomplete.
         return self._records
 
-    def settle(self, seconds: float = SETTLE_SECONDS) -> bool:
-        """Wait until each cluster has renewed its lock from now on. Returns whether that happened in time."""
-        before = len(self.records())
+    def wait_for_lock_renewals(self, seconds: float = SETTLE_TIMEOUT_SECONDS) -> bool:
+        """Wait until every cluster has renewed its lock once more. Return False after the timeout."""
+        record_count = len(self.read_records())
 
-        def renewed() -> bool:
-            recent = self.records()[before:]
+        def have_all_renewed() -> bool:
+            recent = self.read_records()[record_count:]
             return (
-                len({record["cluster"] for record in recent if record["what"] == "renewed"}) == self._clusters
+                len({record["cluster"] for record in recent if record["what"] == "renewed"})
+                == self._cluster_count
             )
 
-        with suppress(TimeoutError):  # a cluster has no leader any more: its primary was demoted
-            wait_until(renewed, "each cluster has renewed its lock", seconds)
+        with suppress(TimeoutError):  # A cluster whose primary was demoted has no lock to renew.
+            wait_until(have_all_renewed, "each cluster has renewed its lock", seconds)
             return True
         return False
 
-    def end(self) -> None:
-        """End all processes."""
+    def stop(self) -> None:
+        """Kill all processes, and close their logs."""
         for process in self._processes:
             process.kill()
             process.wait()
@@ -203,63 +227,71 @@ class Load:
 
 
 class Scenario:
-    """The changes of etcd, each of which begins and ends with a healthy cluster of three members."""
+    """An etcd stack, and the changes that the benchmark applies to it. Each change starts and ends healthy."""
 
     def __init__(self, playground: Playground, folder: Path) -> None:
         self.playground, self._bundle = playground, folder / "etcd-client"
-        self._world = World(playground, "etcd")  # as on the page
-        self._version = playground.etcd_version(tools.SUPPORTED[0])
-        self._world.resize(1, EtcdVersion=self._version, **DEFAULTS)
-        self.download()
+        self._world = World(playground, "etcd")  # Use the stack name from docs/clients.md.
+        self._version = playground.format_etcd_version(tools.SUPPORTED_ETCD_VERSIONS[0])
+        self._world.resize(1, EtcdVersion=self._version, **PRODUCTION_PARAMETERS)
+        self.download_client_bundle()
 
-    def download(self) -> None:
+    def download_client_bundle(self) -> None:
         """Download the client bundle into the files that Patroni reads for each new connection."""
-        self._world.client_bundle = client_bundle.of_stack(self.playground, self._world.stack)
+        self._world.client_bundle = client_bundle.create_bundle_loader(self.playground, self._world.stack)
         if bundle := self._world.client_bundle():
-            client_bundle.as_files(bundle, self._bundle)
+            client_bundle.write_bundle_files(bundle, self._bundle)
 
     @property
-    def etcd3(self) -> str:
-        """The part of Patroni's configuration on docs/clients.md."""
-        return BY_NAME.replace(BUNDLE, str(self._bundle))
+    def etcd3_yaml(self) -> str:
+        """Return the ``etcd3`` section of Patroni's configuration from docs/clients.md, with the local bundle path."""
+        return BY_NAME.replace(DOCUMENTED_BUNDLE_FOLDER, str(self._bundle))
 
-    def maintain(self, action: str, **event: str) -> None:
-        """Call the function that the command ``etcd-resize user`` calls, and the schedule."""
-        self.playground.invoke(self._world.stack, "Watch/ClusterMaintenance", {"action": action, **event})
+    def invoke_maintenance(self, action: str, **event: str) -> None:
+        """Invoke the maintenance function with an action, as ``etcd-resize user`` and the schedule do."""
+        self.playground.invoke_function(
+            self._world.stack, "Watch/ClusterMaintenance", {"action": action, **event}
+        )
 
-    def log_in(self, clusters: Sequence[str]) -> dict[str, dict[str, str]]:
-        """Turn on etcd's authentication. Returns the login of each cluster: a third have a user of their own."""
+    def enable_authentication(self, clusters: Sequence[str]) -> dict[str, dict[str, str]]:
+        """Add etcd users, enable authentication, and return the login of each cluster.
+
+        A third of the clusters get their own user, and the others share one.
+        """
         users = ("shared", *clusters[::3])
         logins = {user: {"username": user, "password": secrets.token_hex(24)} for user in users}
         for user, login in logins.items():
             prefix = "/service/" if user == "shared" else f"/service/{user}/"
-            self.maintain("add-user", user=user, prefix=prefix, password=login["password"])
-        self.maintain("enable-auth")
+            self.invoke_maintenance("add-user", user=user, prefix=prefix, password=login["password"])
+        self.invoke_maintenance("enable-auth")
         return {cluster: logins.get(cluster, logins["shared"]) for cluster in clusters}
 
-    def etcd3_of(self, cluster: int, members: int) -> dict[str, Any]:
-        """The page's configuration. If there are ``members``, as many clusters begin with each."""
-        configuration: dict[str, Any] = yaml.safe_load(self.etcd3)["etcd3"]
+    def build_etcd3_settings(self, cluster: int, members: int) -> dict[str, Any]:
+        """Return one cluster's ``etcd3`` settings, with the hosts rotated to spread clusters over the members."""
+        configuration: dict[str, Any] = yaml.safe_load(self.etcd3_yaml)["etcd3"]
         hosts, first = configuration["hosts"], cluster % members
         return {**configuration, "hosts": [*hosts[first:], *hosts[:first]]}
 
-    def grow(self, members: int) -> None:
-        """Have at least so many members."""
-        if len(self._health()["members"]) < members:
+    def ensure_minimum_size(self, members: int) -> None:
+        """Resize the etcd cluster if it has fewer than ``members`` members."""
+        if len(self._fetch_health_report()["members"]) < members:
             self._world.resize(members)
 
-    def changes(self, settle: Callable[[], object]) -> dict[str, Callable[[], object]]:
-        """By name. ``settle`` waits until all clusters have renewed their locks."""
-        resize, (_, second, third) = self._world.resize, map(self.playground.etcd_version, tools.SUPPORTED)
+    def build_changes(self, settle: Callable[[], object]) -> dict[str, Callable[[], object]]:
+        """Return the functions that change etcd, by name. ``settle`` waits until all locks have been renewed."""
+        resize, (_, second, third) = (
+            self._world.resize,
+            map(self.playground.format_etcd_version, tools.SUPPORTED_ETCD_VERSIONS),
+        )
 
-        def change_authority() -> None:
+        def rotate_ca() -> None:
             for authorities in ("1,2", "2,1", "2"):
                 resize(3, TlsAuthorities=authorities)
-                self.download()
+                self.download_client_bundle()
 
-        def lose(*numbers: int, seconds: int = 0) -> None:
-            """These members fall silent, and come back when all clusters have noticed."""
-            lost = [self._world.machine(number) for number in numbers]
+        def freeze_and_restart_members(*numbers: int, seconds: int = 0) -> None:
+            """Freeze these members for ``seconds``, or else until all clusters have noticed, and restart them."""
+            lost = [self._world.get_machine(number) for number in numbers]
             for instance in lost:
                 self.playground.pause(instance)
             time.sleep(seconds)
@@ -268,11 +300,11 @@ class Scenario:
             for instance in lost:
                 self.playground.kill(instance)
                 self.playground.restart(instance)
-            wait_until(lambda: self._health()["state"] == "healthy", "etcd is healthy")
+            wait_until(lambda: self._fetch_health_report()["state"] == "healthy", "etcd is healthy")
 
         def lose_zone() -> None:
-            leader = self._leader()
-            lose(*((2, 5) if leader in {2, 5} else (1, 4)))
+            leader = self._find_leader_number()
+            freeze_and_restart_members(*((2, 5) if leader in {2, 5} else (1, 4)))
 
         return {
             "nothing": settle,
@@ -283,83 +315,95 @@ class Scenario:
             "all members are replaced": partial(resize, 3, Members="green"),
             "etcd 3.5 → 3.6": partial(resize, 3, Members="blue", EtcdVersion=second),
             "etcd 3.6 → 3.7": partial(resize, 3, Members="green", EtcdVersion=third),
-            "all members are defragmented": partial(self.maintain, "defragment"),
-            "the leader loses power": lambda: lose(self._leader()),
-            "another certificate authority": change_authority,
-            NO_QUORUM: lambda: lose(1, 2, seconds=OUTAGE_SECONDS),
+            "all members are defragmented": partial(self.invoke_maintenance, "defragment"),
+            "the leader loses power": lambda: freeze_and_restart_members(self._find_leader_number()),
+            "another certificate authority": rotate_ca,
+            NO_QUORUM_CHANGE: lambda: freeze_and_restart_members(1, 2, seconds=OUTAGE_SECONDS),
         }
 
-    def _leader(self) -> int:
-        """The number of the member that leads."""
-        (name,) = (member["name"] for member in self._health()["members"] if member["leader"])
+    def _find_leader_number(self) -> int:
+        """Return the member number of the current leader."""
+        (name,) = (member["name"] for member in self._fetch_health_report()["members"] if member["leader"])
         return int(name.rpartition("-")[2])
 
-    def _health(self) -> dict[str, Any]:
-        return self.playground.invoke(self._world.stack, "Watch/ClusterHealth")
+    def _fetch_health_report(self) -> dict[str, Any]:
+        return self.playground.invoke_function(self._world.stack, "Watch/ClusterHealth")
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command. Ctrl-C and SIGTERM end everything that it started."""
-    return commands.conducted(partial(conduct, _options(arguments)))
+    """Run the benchmark. Ctrl-C and SIGTERM stop all processes that it has started."""
+    return commands.run_with_error_handling(partial(run_benchmark, _parse_options(arguments)))
 
 
-def conduct(chosen: argparse.Namespace, console: Console) -> int:
-    """Make all changes, and print the figures of each. Returns the exit status."""
-    tell = with_seconds(console)
-    shutil.rmtree(chosen.directory, ignore_errors=True)
-    phases = list[Phase]()
-    with ExitStack() as ending:
-        playground = ending.enter_context(Playground(chosen.directory / "aws", port=chosen.port))
-        if not playground.in_vpc:
+def run_benchmark(options: argparse.Namespace, console: Console) -> int:
+    """Apply the selected changes to etcd, print the measurements of each, and return the exit status."""
+    echo = make_progress_printer(console)
+    shutil.rmtree(options.directory, ignore_errors=True)
+    phases = list[PhaseResult]()
+    with ExitStack() as cleanup:
+        playground = cleanup.enter_context(Playground(options.directory / "aws", port=options.port))
+        if not playground.in_vpc_prefix:
             raise PlaygroundError("Patroni needs the names of the VPC, and so root.")
         playground.build()
         playground.package()
-        scenario = Scenario(playground, chosen.directory)
-        tell("etcd runs")
-        clusters = [f"db-{number}" for number in range(chosen.clusters)]
-        databases = [f"real-{number}" for number in range(chosen.databases)]
-        logins = scenario.log_in([*clusters, *databases]) if chosen.users else {}
+        scenario = Scenario(playground, options.directory)
+        echo("etcd runs")
+        clusters = [f"db-{number}" for number in range(options.clusters)]
+        databases = [f"real-{number}" for number in range(options.databases)]
+        logins = scenario.enable_authentication([*clusters, *databases]) if options.users else {}
         nodes = list[Primary]()
         for number, name in enumerate(databases, 1):
             login = "".join(f"  {key}: {value}\n" for key, value in logins.get(name, {}).items())
             address = f"{playground.network}.249.{number}"
-            settings = Settings(name, scenario.etcd3 + login, in_vpc=playground.in_vpc)
-            nodes.append(Primary(settings, chosen.directory / name, address))
-            ending.callback(nodes[-1].end)
+            settings = Settings(name, scenario.etcd3_yaml + login, in_vpc=playground.in_vpc_prefix)
+            nodes.append(Primary(settings, options.directory / name, address))
+            cleanup.callback(nodes[-1].tear_down)
             nodes[-1].start()
-        dynamic = {**INTERVALS, "failsafe_mode": chosen.failsafe}
-        names = chosen.changes or [name for name in scenario.changes(print) if name != NO_QUORUM]
+        dynamic = {**PATRONI_INTERVALS, "failsafe_mode": options.failsafe}
+        names = options.changes or [
+            name for name in scenario.build_changes(print) if name != NO_QUORUM_CHANGE
+        ]
         for members in (1, 3):
-            changes = [name for name in names if (name in WITH_ONE_MEMBER) == (members == 1)]
+            changes = [name for name in names if (name in SINGLE_MEMBER_CHANGES) == (members == 1)]
             if not changes:
                 continue
-            scenario.grow(members)
+            scenario.ensure_minimum_size(members)
             etcd3 = {
-                name: {**scenario.etcd3_of(number, members), **logins.get(name, {})}
+                name: {**scenario.build_etcd3_settings(number, members), **logins.get(name, {})}
                 for number, name in enumerate(clusters)
             }
-            load = Load(playground.in_vpc, chosen.directory, {"dynamic": dynamic, "etcd3": etcd3}, clusters)
-            ending.callback(load.end)
-            if not load.settle(START_SECONDS):
+            load = PatroniLoad(
+                playground.in_vpc_prefix, options.directory, {"dynamic": dynamic, "etcd3": etcd3}, clusters
+            )
+            cleanup.callback(load.stop)
+            if not load.wait_for_lock_renewals(START_TIMEOUT_SECONDS):
                 raise PlaygroundError("some clusters have not begun: see their logs")
-            tell(f"{chosen.clusters} clusters run")
+            echo(f"{options.clusters} clusters run")
             for name in changes:
-                begin = time.time()
-                scenario.changes(load.settle)[name]()
-                changed = time.time()
-                load.settle()
-                phases.append(phase(name, begin, changed, load.records()))
-                tell(str(phases[-1]))
-            load.end()
+                started_at = time.time()
+                scenario.build_changes(load.wait_for_lock_renewals)[name]()
+                finished_at = time.time()
+                load.wait_for_lock_renewals()
+                phases.append(summarize_phase(name, started_at, finished_at, load.read_records()))
+                echo(str(phases[-1]))
+            load.stop()
         demoted = sum(node.was_demoted() for node in nodes)
     console.print(
-        "", machine(), "", *table(phases), "", sep="\n", highlight=False, markup=False, soft_wrap=True
+        "",
+        describe_machine(),
+        "",
+        *render_table(phases),
+        "",
+        sep="\n",
+        highlight=False,
+        markup=False,
+        soft_wrap=True,
     )
-    tell(f"{demoted} of {len(nodes)} primaries with PostgreSQL were demoted")
+    echo(f"{demoted} of {len(nodes)} primaries with PostgreSQL were demoted")
     return 1 if demoted or any(row.demotions for row in phases) else 0
 
 
-def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
+def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m bench.patroni",
         description="Count the primaries that Patroni demotes while the stack changes its etcd.",
@@ -372,12 +416,14 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--databases", type=int, default=2, help="how many nodes with PostgreSQL run beside them"
     )
-    parser.add_argument("--changes", nargs="+", help=f"only these changes, by name, or also {NO_QUORUM!r}")
+    parser.add_argument(
+        "--changes", nargs="+", help=f"only these changes, by name, or also {NO_QUORUM_CHANGE!r}"
+    )
     parser.add_argument("--users", action="store_true", help="turn on etcd's authentication")
     parser.add_argument("--failsafe", action="store_true", help="turn on Patroni's failsafe_mode")
     parser.add_argument("--port", type=int, default=0, help="port of the local AWS; 0: a free one")
-    built = tools.ROOT / "build/bench"
-    parser.add_argument("--directory", type=Path, default=built / "patroni", help="where everything runs")
+    build_dir = tools.ROOT / "build/bench"
+    parser.add_argument("--directory", type=Path, default=build_dir / "patroni", help="where everything runs")
     return parser.parse_args(arguments)
 
 

@@ -1,4 +1,4 @@
-"""Measures the growths of both ways in turns, so that other load on the machine slows down both ways alike."""
+"""Measure both methods of adding members alternately, so that other load on the machine affects both equally."""
 
 from __future__ import annotations
 
@@ -9,28 +9,33 @@ from pathlib import Path
 from typing import Any
 
 from bench import clients
-from bench.figures import SCRIPT, STACK
-from bench.script import Script
-from bench.stack import Stack
-from bench.ways import SMALL, Way
+from bench.growth_methods import INITIAL_SIZE, GrowthMethod
+from bench.results import SCRIPT_METHOD, STACK_METHOD
+from bench.script import ScriptMethod
+from bench.stack import StackMethod
 from playground.client.local import Playground
 from playground.load.world import World
 
-SETTINGS = {"TimeoutSeconds": "600", "QuotaBackendBytes": str(4 * 1024**3)}
+STACK_PARAMETERS = {"TimeoutSeconds": "600", "QuotaBackendBytes": str(4 * 1024**3)}
 
 
-def measured(
-    playground: Playground, folder: Path, rounds: Mapping[int, int], tell: Callable[[str], None]
+def measure_growths(
+    playground: Playground, folder: Path, rounds: Mapping[int, int], echo: Callable[[str], None]
 ) -> Iterator[dict[str, Any]]:
-    """Yield each growth as soon as it ends. ``rounds``: how many, by the megabytes of data in the cluster."""
-    for megabytes, number in rounds.items():
-        tell(f"a cluster with {megabytes} MB is created")
+    """Yield each measurement as soon as it finishes. ``rounds`` maps megabytes of data to the number of rounds."""
+    for megabytes, round_count in rounds.items():
+        echo(f"a cluster with {megabytes} MB is created")
         world = World(playground, f"etcd-{megabytes}")
-        world.resize(SMALL, **SETTINGS)
-        clients.load(world.endpoints, world.client_bundle, megabytes)
-        with closing(Script(world, folder / "script")) as script:
-            ways: Mapping[str, Way] = {STACK: Stack(world), SCRIPT: script}
-            for turn in range(1, number + 1):
-                for name, way in ways.items():
-                    yield {"megabytes": megabytes, "round": turn, "way": name, **asdict(way.grow())}
-                    way.shrink()
+        world.resize(INITIAL_SIZE, **STACK_PARAMETERS)
+        clients.fill_cluster(world.endpoints, world.client_bundle, megabytes)
+        with closing(ScriptMethod(world, folder / "script")) as script:
+            methods: Mapping[str, GrowthMethod] = {STACK_METHOD: StackMethod(world), SCRIPT_METHOD: script}
+            for round_number in range(1, round_count + 1):
+                for name, method in methods.items():
+                    yield {
+                        "megabytes": megabytes,
+                        "round": round_number,
+                        "way": name,
+                        **asdict(method.grow()),
+                    }
+                    method.shrink()

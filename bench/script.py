@@ -1,4 +1,4 @@
-"""The bare script. It makes the steps of a growth in the same order as the function, and nothing else."""
+"""Add members with a bare script, which takes the same steps as the provider function and does nothing else."""
 
 from __future__ import annotations
 
@@ -9,115 +9,131 @@ from functools import partial
 from pathlib import Path
 
 from bench import clients
-from bench.ways import LARGE, PATIENCE, SMALL, Growth, until
-from etcd_resize.certificates.authority import AUTHORITY
-from etcd_resize.certificates.pki import Authority
+from bench.growth_methods import (
+    INITIAL_SIZE,
+    STEP_TIMEOUT_SECONDS,
+    TARGET_SIZE,
+    GrowthMeasurement,
+    wait_for_cluster,
+)
+from etcd_resize.certificates.authority import CA_DOCUMENT
+from etcd_resize.certificates.pki import CaKeyPair
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.model.membership import ClusterView, Identity, Member
 from playground.host.waiting import wait_until
-from playground.load.client_bundle import bucket
-from playground.load.observer import is_whole
+from playground.load.client_bundle import get_bucket_name
+from playground.load.observer import has_healthy_voters
 from playground.load.world import World
-from tests.support.etcd import Etcd
+from tests.support.etcd import EtcdProcess
 from tests.support.tls import Issuer
 
-HANG_SECONDS = 0.15
-"""Often, etcd answers nobody for seven seconds after it has received its data. A restart ends that."""
+HANG_TIMEOUT_SECONDS = 0.15
+"""etcd often stops responding for seven seconds after it has received its data. A restart ends that hang."""
 
 
-class Script:
-    """Adds etcd processes to the cluster of a stack. They have the settings that the stack gives its members."""
+class ScriptMethod:
+    """The baseline, which adds local etcd processes to a stack's cluster, with the settings of the stack's members."""
 
     def __init__(self, world: World, folder: Path) -> None:
         self._world, self._folder = world, folder
         self._issuer = Issuer(world.stack, folder)
-        self._issuer.authority = _authority(world)
-        self._members: dict[Identity, Etcd] = {}
+        self._issuer.authority = _download_ca(world)
+        self._members: dict[Identity, EtcdProcess] = {}
 
-    def grow(self) -> Growth:
-        """See ``Way.grow``."""
+    def grow(self) -> GrowthMeasurement:
+        """Add etcd processes until the cluster has ``TARGET_SIZE`` voters, and return the measurement."""
         world = self._world
-        with world.gateway() as gateway, clients.writing(world.endpoints, world.client_bundle) as writers:
-            # Each new etcd gets a list of the members up to itself. The others do not know it yet, so it exits when it
-            # reaches them.
-            initial = {member.name: member.peer_urls[0] for member in gateway.view().voters}
-            for number in range(SMALL + 1, LARGE + 1):
+        with world.connect() as gateway, clients.run_writers(world.endpoints, world.client_bundle) as writers:
+            # Each new etcd gets an initial cluster that ends with itself. It is not a member yet, so it exits as
+            # soon as it reaches the others.
+            initial_cluster = {
+                member.name: member.peer_urls[0] for member in gateway.observe_cluster().voters
+            }
+            for number in range(INITIAL_SIZE + 1, TARGET_SIZE + 1):
                 address = f"{world.playground.network}.250.{number}"
                 identity = Identity(world.stack, f"script-{number}", address, tls=True)
-                initial |= {identity.name: identity.peer_url}
-                self._members[identity] = self._started(identity, initial)
+                initial_cluster |= {identity.name: identity.peer_url}
+                self._members[identity] = self._start_etcd(identity, initial_cluster)
             wait_until(
-                lambda: not any(member.running for member in self._members.values()), "they reach the others"
+                lambda: not any(member.is_running for member in self._members.values()),
+                "they reach the others",
             )
             for identity, member in self._members.items():
-                self._join(gateway, identity.peer_url, member)
-            until(gateway, lambda view: is_whole(view, LARGE))
-            return writers.growth()
+                self._join_member(gateway, identity.peer_url, member)
+            wait_for_cluster(gateway, lambda view: has_healthy_voters(view, TARGET_SIZE))
+            return writers.finish_measurement()
 
     def shrink(self) -> None:
-        """See ``Way.shrink``."""
-        with self._world.gateway() as gateway:
+        """Remove the added members from the cluster, and stop their processes."""
+        with self._world.connect() as gateway:
             for identity in self._members:
-                _change(gateway, partial(_remove, gateway, identity.peer_url))
+                _retry_until_accepted(gateway, partial(_remove_member, gateway, identity.peer_url))
         self.close()
 
     def close(self) -> None:
-        """End every process, and delete its data."""
+        """Kill all added etcd processes, and delete their data."""
         for member in self._members.values():
             member.kill()
         self._members.clear()
         shutil.rmtree(self._folder, ignore_errors=True)
 
-    def _started(self, identity: Identity, initial: Mapping[str, str]) -> Etcd:
-        settings = _settings(self._world) | self._issuer.environment(identity, initial, "existing")
-        return Etcd(self._world.playground.etcds[self._world.playground.version], self._folder, settings)
+    def _start_etcd(self, identity: Identity, initial_cluster: Mapping[str, str]) -> EtcdProcess:
+        settings = _read_etcd_environment(self._world) | self._issuer.prepare_member_environment(
+            identity, initial_cluster, "existing"
+        )
+        return EtcdProcess(
+            self._world.playground.etcd_binaries[self._world.playground.default_etcd_version],
+            self._folder,
+            settings,
+        )
 
-    def _join(self, gateway: EtcdClient, url: str, member: Etcd) -> None:
-        _change(gateway, lambda _: gateway.add_learner(url))
+    def _join_member(self, gateway: EtcdClient, url: str, member: EtcdProcess) -> None:
+        """Add a member as a learner, start it, restart it if it hangs, and promote it."""
+        _retry_until_accepted(gateway, lambda _: gateway.add_learner(url))
         member.start()
         log = self._folder / f"{member.name}.log"
-        wait_until(lambda: b'"applied snapshot"' in log.read_bytes(), "it has its data", PATIENCE)
+        wait_until(lambda: b'"applied snapshot"' in log.read_bytes(), "it has its data", STEP_TIMEOUT_SECONDS)
         try:
-            wait_until(lambda: b'"ready to serve' in log.read_bytes(), "it serves", HANG_SECONDS)
+            wait_until(lambda: b'"ready to serve' in log.read_bytes(), "it serves", HANG_TIMEOUT_SECONDS)
         except TimeoutError:
             member.process.terminate()
             member.process.wait()
             member.start()
-        until(gateway, lambda view: _at(view, url).health.serving)
-        _change(gateway, lambda view: gateway.promote(_at(view, url)))
+        wait_for_cluster(gateway, lambda view: _get_member_by_peer_url(view, url).health.serving)
+        _retry_until_accepted(gateway, lambda view: gateway.promote(_get_member_by_peer_url(view, url)))
 
 
-def _remove(gateway: EtcdClient, url: str, view: ClusterView) -> None:
-    gateway.remove(_at(view, url))
+def _remove_member(gateway: EtcdClient, url: str, view: ClusterView) -> None:
+    gateway.remove(_get_member_by_peer_url(view, url))
 
 
-def _settings(world: World) -> dict[str, str]:
-    """The variables of etcd on the stack's first instance."""
+def _read_etcd_environment(world: World) -> dict[str, str]:
+    """Return etcd's environment variables on the stack's first machine."""
     environment = Path(f"/proc/{world.machines[0].pid}/environ").read_text(encoding="utf-8")
     variables = (line.partition("=") for line in environment.split("\0"))
     return {name: value for name, _, value in variables if name.startswith(("ETCD_", "GO"))}
 
 
-def _authority(world: World) -> Authority:
-    """The certificate authority of the stack's cluster."""
-    stored = world.playground.client("s3").get_object(
-        Bucket=bucket(world.playground, world.stack), Key=f"{world.stack}/{AUTHORITY}"
+def _download_ca(world: World) -> CaKeyPair:
+    """Return the certificate authority of the stack's cluster."""
+    response = world.playground.client("s3").get_object(
+        Bucket=get_bucket_name(world.playground, world.stack), Key=f"{world.stack}/{CA_DOCUMENT}"
     )
-    record = json.load(stored["Body"])
-    return Authority(record["certificate"], record["key"])
+    record = json.load(response["Body"])
+    return CaKeyPair(record["certificate"], record["key"])
 
 
-def _change(gateway: EtcdClient, change: Callable[[ClusterView], None]) -> None:
-    """Repeat a change until etcd accepts it."""
+def _retry_until_accepted(gateway: EtcdClient, change: Callable[[ClusterView], None]) -> None:
+    """Retry a membership change until etcd accepts it."""
 
-    def accepted(view: ClusterView) -> bool:
+    def try_change(view: ClusterView) -> bool:
         change(view)
         return True
 
-    until(gateway, accepted)
+    wait_for_cluster(gateway, try_change)
 
 
-def _at(view: ClusterView, url: str) -> Member:
-    member = view.at(url)
+def _get_member_by_peer_url(view: ClusterView, url: str) -> Member:
+    member = view.find_member_by_url(url)
     assert member  # noqa: S101 - for mypy
     return member

@@ -25,8 +25,8 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from etcd_resize.errors import Refused
+from etcd_resize.handlers import snapshot_check
 from etcd_resize.planning.check_memory import MEGABYTE, NEW_STACK_MB
-from etcd_resize.upkeep import snapshot_check
 from playground.host import tools
 
 MB_PER_VCPU = 1769
@@ -96,12 +96,12 @@ def sum_anonymous_memory(processes: Path) -> int:
 
 def measure_check(snapshot: Path, version: str, memory_mb: int) -> tuple[int, float, str]:
     """Check a snapshot in a new process. Return its peak memory in bytes, its CPU time, and its result."""
-    from tests.support.memory import limited  # noqa: PLC0415 - the measured process must not load pytest
+    from tests.support.memory_limit import create_memory_cgroup  # noqa: PLC0415 - the measured process must not load pytest
 
     command = [sys.executable, "-m", "bench.snapshot_check", f"--check={snapshot}"]
     command += [f"--etcd={version}", f"--memory={memory_mb}"]
     peak, before = 0, os.times()
-    with limited(memory_mb) as processes:
+    with create_memory_cgroup(memory_mb) as processes:
         joining = ["/bin/sh", "-c", 'echo $$ > "$0" && exec "$@"', str(processes)]
         with subprocess.Popen([*joining, *command], stdout=subprocess.PIPE, text=True) as check:
             while check.poll() is None:
@@ -119,15 +119,15 @@ def check_snapshot(snapshot: Path, program: Path, memory_mb: int) -> str:
     with tempfile.TemporaryDirectory(prefix="bench-") as folder:
         copy = Path(shutil.copy(snapshot, folder))
         try:
-            with snapshot_check.restored(copy, program.parent, limits) as etcd:
-                return f"checked {etcd.contents(0).keys:,} keys"
+            with snapshot_check.run_etcd_on_snapshot(copy, program.parent, limits) as etcd:
+                return f"checked {etcd.read_contents(0).keys:,} keys"
         except Refused as refusal:
             return str(refusal)
 
 
 def measure_series(version: str, memory_mb: int, value_bytes: int, counts: Sequence[int]) -> None:
     """Print a row for each number of keys, up to the first one that cannot be checked."""
-    program = tools.etcd(version)
+    program = tools.find_etcd(version)
     with tempfile.TemporaryDirectory(prefix="bench-") as folder, run_etcd(program, Path(folder)) as url:
         snapshot = Path(folder, "snapshot.db")
         for written, count in zip((0, *counts), counts, strict=False):
@@ -153,7 +153,9 @@ def measure_series(version: str, memory_mb: int, value_bytes: int, counts: Seque
 def main() -> None:
     """Print the measurements as a Markdown table."""
     parser = argparse.ArgumentParser(prog="python -m bench.snapshot_check", description=__doc__)
-    parser.add_argument("--etcd", default=tools.ETCD, help="the version of etcd (default: %(default)s)")
+    parser.add_argument(
+        "--etcd", default=tools.DEFAULT_ETCD_VERSION, help="the version of etcd (default: %(default)s)"
+    )
     parser.add_argument("--memory", type=int, default=NEW_STACK_MB, help="in MB (default: %(default)s)")
     parser.add_argument("--value-bytes", type=int, choices=SERIES, help="measure only values of this size")
     parser.add_argument(
@@ -162,7 +164,7 @@ def main() -> None:
     parser.add_argument("--check", type=Path, help="only check this snapshot, without a control group")
     options = parser.parse_args()
     if options.check:
-        print(check_snapshot(options.check, tools.etcd(options.etcd), options.memory))
+        print(check_snapshot(options.check, tools.find_etcd(options.etcd), options.memory))
         return
     if os.geteuid():
         parser.error("limiting the memory of a process needs root")

@@ -1,60 +1,73 @@
-"""The stack, as users have it: an update of the stack, and the functions in the playground's Lambda."""
+"""Add members as users do: with a stack update, which runs the functions in the playground's Lambda."""
 
 from __future__ import annotations
 
 import shutil
 
 from bench import clients
-from bench.ways import LARGE, PATIENCE, SMALL, Growth, until
+from bench.growth_methods import (
+    INITIAL_SIZE,
+    STEP_TIMEOUT_SECONDS,
+    TARGET_SIZE,
+    GrowthMeasurement,
+    wait_for_cluster,
+)
 from playground.client.account import PlaygroundError
 from playground.host.waiting import wait_until
-from playground.load.client_bundle import bucket
-from playground.load.observer import is_whole
+from playground.load.client_bundle import get_bucket_name
+from playground.load.observer import has_healthy_voters
 from playground.load.world import World
-from playground.machines.process_machine import FOLDER
+from playground.machines.process_machine import CONFIG_DIR
 
 BOOT_SECONDS = 6
-"""How long an instance takes to install etcd. So the function already waits when the measurement begins, as on AWS."""
+"""The simulated time to install etcd. It ensures that the function is already waiting when the measurement starts,
+as on AWS."""
 
 
-class Stack:
-    """A stack whose instances are processes."""
+class StackMethod:
+    """The method that adds members by updating a playground stack, whose instances are local processes."""
 
     def __init__(self, world: World) -> None:
         self._world = world
 
-    def grow(self) -> Growth:
-        """See ``Way.grow``."""
+    def grow(self) -> GrowthMeasurement:
+        """Update the stack to ``TARGET_SIZE`` members, and return the measurement."""
         world = self._world
         with (
-            world.ordered("boot-seconds", str(BOOT_SECONDS)),
-            world.gateway() as gateway,
-            clients.writing(world.endpoints, world.client_bundle) as writers,
+            world.inject_fault("boot-seconds", str(BOOT_SECONDS)),
+            world.connect() as gateway,
+            clients.run_writers(world.endpoints, world.client_bundle) as writers,
         ):
-            world.begin(LARGE)
-            wait_until(lambda: self._installed() == LARGE, "all instances are ready", PATIENCE)
-            writers.measure()
-            until(gateway, lambda view: is_whole(view, LARGE))
-            growth = writers.growth()
-        if (status := world.rest()) != "UPDATE_COMPLETE":
-            raise PlaygroundError(f"{world.stack} is in {status}: {world.reason}")
+            world.start_deploy(TARGET_SIZE)
+            wait_until(
+                lambda: self._count_installed_machines() == TARGET_SIZE,
+                "all instances are ready",
+                STEP_TIMEOUT_SECONDS,
+            )
+            writers.start_measurement()
+            wait_for_cluster(gateway, lambda view: has_healthy_voters(view, TARGET_SIZE))
+            growth = writers.finish_measurement()
+        if (status := world.wait_until_idle()) != "UPDATE_COMPLETE":
+            raise PlaygroundError(f"{world.stack} is in {status}: {world.failure_reason}")
         return growth
 
     def shrink(self) -> None:
-        """See ``Way.shrink``."""
-        removed = self._world.machines[SMALL:]
-        self._world.resize(SMALL)
+        """Update the stack back to ``INITIAL_SIZE`` members, and delete the leftover data and snapshots."""
+        removed = self._world.machines[INITIAL_SIZE:]
+        self._world.resize(INITIAL_SIZE)
         for machine in removed:
             shutil.rmtree(machine.folder)
         self._delete_snapshots()
 
     def _delete_snapshots(self) -> None:
-        """The local S3 keeps them in memory."""
+        """Delete all snapshots, because the playground's S3 keeps them in memory."""
         world = self._world
-        s3, name = world.playground.client("s3"), bucket(world.playground, world.stack)
+        s3, name = world.playground.client("s3"), get_bucket_name(world.playground, world.stack)
         versions = s3.list_object_versions(Bucket=name, Prefix=f"{world.stack}/snapshots/")["Versions"]
         for version in versions:
             s3.delete_object(Bucket=name, Key=version["Key"], VersionId=version["VersionId"])
 
-    def _installed(self) -> int:
-        return sum((machine.folder / "root" / FOLDER / "state").exists() for machine in self._world.machines)
+    def _count_installed_machines(self) -> int:
+        return sum(
+            (machine.folder / "root" / CONFIG_DIR / "state").exists() for machine in self._world.machines
+        )

@@ -1,5 +1,4 @@
-"""The command ``etcd-resize``, for people who run a cluster on AWS or in the playground.
+"""The ``etcd-resize`` command, which operates a cluster on AWS or in the playground.
 
-It calls AWS with the user's credentials, and the Lambda functions of the stack do the work.
-Modules and functions whose docstring says PURE do no I/O.
+The command calls AWS with the user's credentials, and the stack's Lambda functions do the work on the cluster.
 """

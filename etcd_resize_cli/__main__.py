@@ -1,4 +1,4 @@
-"""The command line: the commands with their options, and the error messages."""
+"""Parse the command line, run the command, and turn exceptions into error messages."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ from botocore.exceptions import (
 )
 
 from etcd_resize.errors import EtcdResizeError, InvalidRequest
-from etcd_resize.model.outlook import LEASES
-from etcd_resize_cli.problem import Failed, own_options
+from etcd_resize.model.recovery_preview import LEASE_POLICIES
+from etcd_resize_cli.errors import CommandError, format_global_options
 
-FUNCTIONS = {
+FUNCTION_DESCRIPTIONS = {
     "resize": "changes the cluster",
     "inside": "calls the members, in the VPC",
     "health": "checks the cluster every minute",
@@ -35,8 +35,8 @@ FUNCTIONS = {
     "check": "restores the newest snapshot every day",
     "net": "sets up names, addresses and the S3 endpoint",
 }
-"""The functions of a stack, and what each does. In AWS, their names begin with the stack's name and ``-etcd-``."""
-ADVISED = {
+"""The purpose of each Lambda function of a stack, by short name. The name in AWS is ``<stack>-etcd-<short name>``."""
+RECORDED_COMMANDS = {
     "repair",
     "restart",
     "replace",
@@ -49,74 +49,86 @@ ADVISED = {
     "logs",
     "client",
 }
-"""The commands that ``status`` can name."""
-ENDED = {"ExpiredToken", "ExpiredTokenException", "RequestExpired"}
-"""What AWS says when the credentials have ended."""
-SIZES = tuple("1234567")
-SIGN_IN = (
+"""The commands that ``status`` can suggest. Their runs are recorded in the command history."""
+EXPIRED_CREDENTIALS_CODES = {"ExpiredToken", "ExpiredTokenException", "RequestExpired"}
+"""The error codes with which AWS rejects expired credentials."""
+VALID_CLUSTER_SIZES = tuple("1234567")
+EXPIRED_CREDENTIALS_MESSAGE = (
     "your credentials have ended, so sign in again. If CloudFormation had begun a change, run etcd-resize status: with"
     " a service role, the change goes on"
 )
-STOPS_SAM = "the-message-above-says-what-to-do"
-NO_CLUSTER = """unset ETCDCTL_DISCOVERY_SRV
+SAM_ABORT_ARGUMENT = "the-message-above-says-what-to-do"
+CONNECT_FAILED_SCRIPT = """unset ETCDCTL_DISCOVERY_SRV
 export ETCDCTL_ENDPOINTS=unix:///etcd-resize-connect-has-failed
 false"""
-AFTER_ERROR = {"vpc": STOPS_SAM, "connect": NO_CLUSTER}
-"""What is printed after an error in ``$(etcd-resize …)``, where the shell ignores the exit status.
+STDOUT_AFTER_ERROR = {"vpc": SAM_ABORT_ARGUMENT, "connect": CONNECT_FAILED_SCRIPT}
+"""What a command prints to stdout after an error, because the shell ignores the exit status of ``$(etcd-resize
+…)``.
 
-sam takes STOPS_SAM for a parameter without a value, and stops. NO_CLUSTER makes ``eval`` fail, and then each etcdctl.
-Otherwise, etcdctl would talk to localhost, or to the cluster that was chosen before.
+sam treats ``SAM_ABORT_ARGUMENT`` as a parameter without a value, and stops. ``CONNECT_FAILED_SCRIPT`` makes
+``eval`` and every later etcdctl call fail. Otherwise etcdctl would connect to localhost, or to the previously
+selected cluster.
 """
 
 
-class Parser(argparse.ArgumentParser):
-    """Answers a typo with the nearest choice, instead of a list of all."""
+class SuggestingParser(argparse.ArgumentParser):
+    """An argument parser that responds to a typo with the closest choice, instead of listing all choices."""
 
     def error(self, message: str) -> NoReturn:
-        """See argparse."""
+        """Print the error and exit. If an invalid choice resembles a valid one, suggest the valid one."""
         typo = re.search(r"invalid choice: '(.+)' \(choose from (.+)\)", message)
-        if typo and (near := get_close_matches(typo[1], re.findall(r"[\w-]+", typo[2]), n=1)):
-            message = f"there is no {typo[1]}: do you mean {near[0]}?"
+        if typo and (close_matches := get_close_matches(typo[1], re.findall(r"[\w-]+", typo[2]), n=1)):
+            message = f"there is no {typo[1]}: do you mean {close_matches[0]}?"
         super().error(message)
 
 
-class Version(argparse.Action):
-    """Prints the release and its build. Only this option needs the template, which takes long to read."""
+class PrintVersionAction(argparse.Action):
+    """The action of ``--version``, which loads the template lazily, because parsing it is slow."""
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
-        """See argparse."""
-        from etcd_resize_cli import files  # noqa: PLC0415 - it loads a parser of YAML
+        """Print the version of the release and the checksum of its build, and exit."""
+        from etcd_resize_cli import release_files  # noqa: PLC0415 - it loads a parser of YAML
 
-        release = files.template()["Metadata"]["AWS::ServerlessRepo::Application"]["SemanticVersion"]
-        print(f"{parser.prog} {release} (build {files.build()})")
+        release = release_files.load_template()["Metadata"]["AWS::ServerlessRepo::Application"][
+            "SemanticVersion"
+        ]
+        print(f"{parser.prog} {release} (build {release_files.get_build_checksum()})")
         parser.exit()
 
 
 @cache
-def parser() -> argparse.ArgumentParser:
-    """The parser of the command line. Each command has a function of the same name in ``commands``."""
-    common = Parser(add_help=False, argument_default=argparse.SUPPRESS)
+def build_parser() -> argparse.ArgumentParser:
+    """Build the argument parser. Each subcommand is implemented by the function of the same name in ``commands``."""
+    common = SuggestingParser(add_help=False, argument_default=argparse.SUPPRESS)
     common.add_argument("--stack", "--stack-name", help="the name of the stack (default: etcd)")
     common.add_argument("--region", help="the AWS region (default: that of the AWS CLI)")
     common.add_argument("--profile", help="the profile of the AWS CLI")
-    whole = Parser(prog="etcd-resize", description="Runs etcd clusters on AWS.", parents=[common])
-    whole.add_argument(
-        "--version", nargs=0, action=Version, help="print the release that deploy installs, and exit"
+    root_parser = SuggestingParser(
+        prog="etcd-resize", description="Runs etcd clusters on AWS.", parents=[common]
     )
-    subcommands = whole.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    root_parser.add_argument(
+        "--version",
+        nargs=0,
+        action=PrintVersionAction,
+        help="print the release that deploy installs, and exit",
+    )
+    subcommands = root_parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
     def command(name: str, description: str) -> argparse.ArgumentParser:
-        subparser = _add(subcommands, common, name, description)
+        """Add a subcommand. scripts/interface finds the subcommands by searching for calls of this function."""
+        subparser = _add_subparser(subcommands, common, name, description)
         subparser.set_defaults(command=name.replace("-", "_"))
         return subparser
 
-    _take_reports(command("status", "check the cluster, and name the next command if something is wrong"))
-    _take_regions(
+    _add_status_options(
+        command("status", "check the cluster, and name the next command if something is wrong")
+    )
+    _add_list_options(
         command("list", "show all clusters of the region, each with its health and its next command")
     )
     deploy = command("deploy", "create a cluster, or update it to this release")
     resize = command("resize", "change the number of members")
-    resize.add_argument("size", type=_size, metavar="SIZE", help="from 1 to 7")
+    resize.add_argument("size", type=_parse_cluster_size, metavar="SIZE", help="from 1 to 7")
     replace = command("replace", "replace members, for a newer image or changed parameters")
     replace.add_argument(
         "words", nargs="*", metavar="MEMBER|NAME=VALUE", help="like etcd-2, or like VolumeSize=40"
@@ -135,12 +147,12 @@ def parser() -> argparse.ArgumentParser:
         "function",
         nargs="?",
         default="resize",
-        choices=FUNCTIONS,
-        help="; ".join(f"{name} {description}" for name, description in FUNCTIONS.items()),
+        choices=FUNCTION_DESCRIPTIONS,
+        help="; ".join(f"{name} {description}" for name, description in FUNCTION_DESCRIPTIONS.items()),
     )
     log.add_argument("--hours", type=float, default=1.0, help="how far to look back (default: %(default)g)")
     command("connect", "download the client's certificate, and print the variables for etcdctl")
-    _take_members(command("restart", "stop and start the instances of members; their data stays"))
+    _add_restart_arguments(command("restart", "stop and start the instances of members; their data stays"))
     repair = command("repair", "repair a lost quorum, deleted stored state, or a failed rollback")
     snapshot = command("snapshot", "take a snapshot")
     snapshot.add_argument("--list", action="store_true", help="only list the snapshots, the newest last")
@@ -151,8 +163,8 @@ def parser() -> argparse.ArgumentParser:
         metavar="SNAPSHOT",
         help="like s3://my-bucket/etcd/snapshots/monday.db, or s3://my-copies/ for the newest copy",
     )
-    _take_clients(command("client", "give each application its own certificate"), common)
-    _take_users(command("user", "give each database its own user in etcd"), common)
+    _add_client_actions(command("client", "give each application its own certificate"), common)
+    _add_user_actions(command("user", "give each database its own user in etcd"), common)
     command("defragment", "defragment the database of each member")
     delete = command("delete", "delete the cluster; its snapshots stay")
     delete.add_argument(
@@ -162,14 +174,16 @@ def parser() -> argparse.ArgumentParser:
     )
     vpc = command("vpc", "print the parameters of a VPC for a new cluster")
     terraform = command("terraform", "upload the release, and print the stack's configuration for Terraform")
-    for in_vpc in (vpc, terraform):
-        in_vpc.add_argument("vpc", nargs="?", default="", metavar="VPC-ID", help="(default: the default VPC)")
+    for vpc_parser in (vpc, terraform):
+        vpc_parser.add_argument(
+            "vpc", nargs="?", default="", metavar="VPC-ID", help="(default: the default VPC)"
+        )
     vpc.add_argument("--instance-type", default="", help="of the members")
     vpc.add_argument("--zones", action="store_true", help="print Zones for a new VPC of network.yaml instead")
     role = command(
         "role", "create or update the account's service role, with which CloudFormation changes stacks"
     )
-    _take_actions(role)
+    _add_role_options(role)
     command("user-data", "print the UserData that an instance would get; this works offline").add_argument(
         "words", nargs="*", metavar="FILE|NAME=VALUE", help="your document, and parameters"
     )
@@ -185,21 +199,21 @@ def parser() -> argparse.ArgumentParser:
             metavar="NAME=VALUE",
             help=f"like {example}; all other parameters stay as they are",
         )
-    for restoring in (repair, restore):
-        restoring.add_argument(
+    for restore_parser in (repair, restore):
+        restore_parser.add_argument(
             "--leases",
-            choices=LEASES,
+            choices=LEASE_POLICIES,
             help="keep all leases in the restored data, or revoke all (default: auto, which revokes those of at most 5"
             " minutes)",
         )
-    for confirmed in (repair, restore, delete):
-        confirmed.add_argument("--yes", action="store_true", help="do not ask")
-    for changing in (deploy, resize, replace, upgrade, restore):
-        _take_options(changing)
-    return whole
+    for confirming_parser in (repair, restore, delete):
+        confirming_parser.add_argument("--yes", action="store_true", help="do not ask")
+    for update_parser in (deploy, resize, replace, upgrade, restore):
+        _add_stack_change_options(update_parser)
+    return root_parser
 
 
-def _take_reports(status: argparse.ArgumentParser) -> None:
+def _add_status_options(status: argparse.ArgumentParser) -> None:
     """Add the options that choose what ``etcd-resize status`` prints."""
     status.add_argument("--json", action="store_true", help="print the health report as data")
     status.add_argument(
@@ -212,7 +226,7 @@ def _take_reports(status: argparse.ArgumentParser) -> None:
     )
 
 
-def _take_members(restart: argparse.ArgumentParser) -> None:
+def _add_restart_arguments(restart: argparse.ArgumentParser) -> None:
     """Add the arguments of ``etcd-resize restart``."""
     restart.add_argument("members", nargs="+", metavar="MEMBER", help="like etcd-2")
     restart.add_argument(
@@ -220,31 +234,34 @@ def _take_members(restart: argparse.ArgumentParser) -> None:
     )
 
 
-def _take_regions(listing: argparse.ArgumentParser) -> None:
+def _add_list_options(list_parser: argparse.ArgumentParser) -> None:
     """Add the options of ``etcd-resize list``."""
-    listing.add_argument("--all-regions", action="store_true", help="show the clusters of all regions")
-    listing.add_argument("--json", action="store_true", help="print them as data")
+    list_parser.add_argument("--all-regions", action="store_true", help="show the clusters of all regions")
+    list_parser.add_argument("--json", action="store_true", help="print them as data")
 
 
-def _actions(
+def _make_action_adder(
     command: argparse.ArgumentParser, common: argparse.ArgumentParser
 ) -> Callable[[str, str], argparse.ArgumentParser]:
-    """A function that adds an action to the command, with the ``common`` options."""
+    """Return a function that adds an action, such as ``client add``, with the ``common`` options."""
     actions = command.add_subparsers(title="actions", metavar="ACTION", dest="action", required=True)
-    return partial(_add, actions, common)
+    return partial(_add_subparser, actions, common)
 
 
-def _add(choices: Any, common: argparse.ArgumentParser, name: str, text: str) -> argparse.ArgumentParser:
+def _add_subparser(
+    choices: Any, common: argparse.ArgumentParser, name: str, text: str
+) -> argparse.ArgumentParser:
+    """Add a subparser that accepts the ``common`` options and uses ``text`` as its help and description."""
     sentence = f"{text[0].upper()}{text[1:]}."
-    added: argparse.ArgumentParser = choices.add_parser(
+    subparser: argparse.ArgumentParser = choices.add_parser(
         name, help=text, description=sentence, parents=[common]
     )
-    return added
+    return subparser
 
 
-def _take_clients(client: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
+def _add_client_actions(client: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
     """Add the actions of ``etcd-resize client``."""
-    action = _actions(client, common)
+    action = _make_action_adder(client, common)
     add = action("add", "issue a certificate, and print the application's settings")
     add.add_argument(
         "--kubernetes", action="store_true", help="for kube-apiserver, which logs in by its certificate"
@@ -258,23 +275,24 @@ def _take_clients(client: argparse.ArgumentParser, common: argparse.ArgumentPars
     revoke.add_argument(
         "--disconnect", action="store_true", help="also close open connections: restart one member at a time"
     )
-    for named in (add, renew, revoke):
-        named.add_argument("client", metavar="NAME", help="like orders")
-    for issuing in (add, renew):
-        _take_destination(issuing, "a secret in Secrets Manager for the files")
+    for named_parser in (add, renew, revoke):
+        named_parser.add_argument("client", metavar="NAME", help="like orders")
+    for issuing_parser in (add, renew):
+        _add_destination_options(issuing_parser, "a secret in Secrets Manager for the files")
 
 
-def _take_destination(action: argparse.ArgumentParser, secret: str) -> None:
-    where = action.add_mutually_exclusive_group()
-    where.add_argument(
+def _add_destination_options(action: argparse.ArgumentParser, secret_help: str) -> None:
+    """Add the mutually exclusive options ``--folder`` and ``--secret``, which choose where credentials are stored."""
+    group = action.add_mutually_exclusive_group()
+    group.add_argument(
         "--folder", type=Path, help="for the certificate's files (default: one under ~/.config/etcd-resize)"
     )
-    where.add_argument("--secret", default="", help=secret)
+    group.add_argument("--secret", default="", help=secret_help)
 
 
-def _take_users(user: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
+def _add_user_actions(user: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
     """Add the actions of ``etcd-resize user``."""
-    action = _actions(user, common)
+    action = _make_action_adder(user, common)
     add = action("add", "add a user, and print its settings for Patroni")
     add.add_argument("user", metavar="NAME", help="like orders")
     keys = add.add_mutually_exclusive_group(required=True)
@@ -283,7 +301,7 @@ def _take_users(user: argparse.ArgumentParser, common: argparse.ArgumentParser) 
     add.add_argument(
         "--certificate", action="store_true", help="also issue a certificate, as client add does"
     )
-    _take_destination(
+    _add_destination_options(
         add, "a new or empty secret in Secrets Manager for the password, and the certificate's files"
     )
     action("list", "list the users, and what each can read and write")
@@ -295,9 +313,9 @@ def _take_users(user: argparse.ArgumentParser, common: argparse.ArgumentParser) 
         action(name, description).add_argument("--yes", action="store_true", help="do not ask")
 
 
-def _take_actions(role: argparse.ArgumentParser) -> None:
-    """Add the tags of the role, and what the command can do in place of creating it."""
-    _take_tags(role)
+def _add_role_options(role: argparse.ArgumentParser) -> None:
+    """Add the options of ``etcd-resize role``: ``--tag``, ``--template`` and ``--delete``."""
+    _add_tag_option(role)
     actions = role.add_mutually_exclusive_group()
     actions.add_argument(
         "--template", action="store_true", help="only print its template, for an administrator"
@@ -305,130 +323,134 @@ def _take_actions(role: argparse.ArgumentParser) -> None:
     actions.add_argument("--delete", action="store_true", help="delete it, if no stack has it")
 
 
-def _take_tags(command: argparse.ArgumentParser) -> None:
+def _add_tag_option(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--tag",
         action="append",
-        type=_tag,
+        type=_parse_tag,
         default=[],
         metavar="NAME=VALUE",
         help="a tag for the stack and all its resources; repeat the option for more",
     )
 
 
-def _take_options(changing: argparse.ArgumentParser) -> None:
-    """Add the options of a command that changes the stack. The stack keeps what is set once."""
-    changing.add_argument(
+def _add_stack_change_options(command: argparse.ArgumentParser) -> None:
+    """Add the options that all commands which change the stack accept. Once set, they stay in effect on the stack."""
+    command.add_argument(
         "--dry-run", action="store_true", help="only print what would change, and what it would cost"
     )
-    changing.add_argument(
+    command.add_argument(
         "--role-arn", default="", help="the service role that CloudFormation uses from now on"
     )
-    _take_tags(changing)
-    changing.add_argument(
+    _add_tag_option(command)
+    command.add_argument(
         "--notification-arn", action="append", default=[], help="an SNS topic for the events of the stack"
     )
-    changing.add_argument(
+    command.add_argument(
         "--termination-protection", choices=["on", "off"], help="whether AWS refuses to delete the stack"
     )
 
 
-def _tag(text: str) -> tuple[str, str]:
+def _parse_tag(text: str) -> tuple[str, str]:
     name, equals, value = text.partition("=")
     if not (name and equals):
         raise argparse.ArgumentTypeError(f"{text!r} must have a name and a value, like team=databases")
     return name, value
 
 
-def _size(text: str) -> int:
-    if text not in SIZES:
+def _parse_cluster_size(text: str) -> int:
+    if text not in VALID_CLUSTER_SIZES:
         raise argparse.ArgumentTypeError(f"{text!r} must be a number from 1 to 7, like 5")
     return int(text)
 
 
-def main(words: list[str] | None = None) -> int:
-    """Run a command line, by default that of this process, and return its exit status."""
-    if words is None:
-        signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # ``etcd-resize … | head`` ends without an error
-        for stream in (sys.stdout, sys.stderr):  # documents and keys are UTF-8, whatever the locale
+def main(argv: list[str] | None = None) -> int:
+    """Run a command line, by default that of this process, and return the exit status."""
+    if argv is None:
+        # Let ``etcd-resize … | head`` end without an error.
+        signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+        for stream in (sys.stdout, sys.stderr):  # Documents and keys are UTF-8 in every locale.
             if isinstance(stream, io.TextIOWrapper) and stream.encoding.lower() in {
                 "ascii",
                 "ansi_x3.4-1968",
             }:
                 stream.reconfigure(encoding="utf-8")
-    typed = sys.argv[1:] if words is None else words
+    command_line = sys.argv[1:] if argv is None else argv
     status: object = 1
     try:
-        arguments = _read(typed or ["--help"])
-        return (status := _run(arguments, typed))
-    except SystemExit as end:  # after --help, or because of a wrong option
-        status = end.code
+        arguments = _parse_arguments(command_line or ["--help"])
+        return (status := _run_command(arguments, command_line))
+    except SystemExit as system_exit:  # argparse exits after --help or an invalid option.
+        status = system_exit.code
         raise
     finally:
-        if status and (output := AFTER_ERROR.get(_command(typed))):
+        if status and (output := STDOUT_AFTER_ERROR.get(_extract_command_name(command_line))):
             print(output)
 
 
-def _command(typed: Sequence[str]) -> str:
-    """The command in a command line, which may have other errors."""
-    options = {before for before in typed if before.startswith("--") and "=" not in before}
-    words = (word for before, word in pairwise(["", *typed]) if before not in options)
+def _extract_command_name(command_line: Sequence[str]) -> str:
+    """Return the name of the subcommand in a command line, even if the command line cannot be parsed."""
+    options = {previous for previous in command_line if previous.startswith("--") and "=" not in previous}
+    words = (word for previous, word in pairwise(["", *command_line]) if previous not in options)
     return next((word for word in words if not word.startswith("-")), "")
 
 
-def _read(typed: list[str]) -> argparse.Namespace:
-    """Parse the command line. argparse alone does not accept more ``words`` after an option."""
-    whole = parser()
-    arguments, rest = whole.parse_known_args(typed)
-    if rest and ("words" not in arguments or any(word.startswith("-") for word in rest)):
+def _parse_arguments(command_line: list[str]) -> argparse.Namespace:
+    """Parse the command line, and also accept ``NAME=VALUE`` arguments after an option, which argparse rejects."""
+    root_parser = build_parser()
+    arguments, unparsed = root_parser.parse_known_args(command_line)
+    if unparsed and ("words" not in arguments or any(word.startswith("-") for word in unparsed)):
         command = arguments.command.replace("_", "-")
-        whole.error(f"{command} does not take {' '.join(rest)}: see etcd-resize {command} --help")
-    if rest:
-        arguments.words = [*arguments.words, *rest]
+        root_parser.error(f"{command} does not take {' '.join(unparsed)}: see etcd-resize {command} --help")
+    if unparsed:
+        arguments.words = [*arguments.words, *unparsed]
     return arguments
 
 
-def _run(arguments: argparse.Namespace, typed: Sequence[str]) -> int:
-    note: Callable[[str], None] = lambda _: None  # noqa: E731
+def _run_command(arguments: argparse.Namespace, command_line: Sequence[str]) -> int:
+    """Run the subcommand and return its exit status. Print expected exceptions as messages without a traceback."""
+    record_run: Callable[[str], None] = lambda _: None  # noqa: E731
     try:
-        # these imports load boto3, which takes a second: --help and a wrong option do not need it
+        # These imports load boto3, which takes a second. --help and usage errors should not wait for it.
         from etcd_resize_cli import commands  # noqa: PLC0415
         from etcd_resize_cli.cloud.account import Account  # noqa: PLC0415
 
         account = Account(getattr(arguments, "region", ""), getattr(arguments, "profile", ""))
         name = getattr(arguments, "stack", "etcd")
-        if arguments.command in ADVISED:
-            note = partial(commands.note, account, name, typed)
-        note("")
-        function = "list_clusters" if arguments.command == "list" else arguments.command  # Python has a list
+        if arguments.command in RECORDED_COMMANDS:
+            record_run = partial(commands.record_command_run, account, name, command_line)
+        record_run("")
+        # ``list`` is a builtin.
+        function = "list_clusters" if arguments.command == "list" else arguments.command
         status: int = getattr(commands, function)(account, name, arguments)
-    except (BotoCoreError, ClientError, EtcdResizeError, KeyboardInterrupt, OSError, Failed) as error:
-        note(text := _message(error))
+    except (BotoCoreError, ClientError, EtcdResizeError, KeyboardInterrupt, OSError, CommandError) as error:
+        record_run(text := _format_error(error))
         print(text, file=sys.stderr)
-        options = own_options(arguments)
+        options = format_global_options(arguments)
         if "etcd-resize " in text and "--stack" not in text and options not in text:
             print(f"Add {options} to this command, too.", file=sys.stderr)
         return 1
     return status
 
 
-def _message(error: BaseException) -> str:
+def _format_error(error: BaseException) -> str:
+    """Return the message that the user sees for an exception."""
     text = str(error)
     match error:
         case NoCredentialsError():
             text = "you are not signed in to AWS: run aws login or aws configure, or name a --profile"
         case LoginRefreshRequired() | UnauthorizedSSOTokenError():
-            text = SIGN_IN
+            text = EXPIRED_CREDENTIALS_MESSAGE
         case EndpointConnectionError():
             text = f"{text}. Check the name of the region, and your connection to the internet"
-        case ClientError() if error.response["Error"].get("Code") in ENDED:
-            text = SIGN_IN
+        case ClientError() if error.response["Error"].get("Code") in EXPIRED_CREDENTIALS_CODES:
+            text = EXPIRED_CREDENTIALS_MESSAGE
         case ClientError():
             text = str(error.response["Error"].get("Message") or error)
         case InvalidRequest():
             text = "\n".join(error.problems)
         case EtcdResizeError():
-            text = error.whole
+            text = error.full_message
         case OSError(filename=str() as file):
             text = f"cannot use {file}: {error.strerror}"
         case KeyboardInterrupt():

@@ -6,7 +6,7 @@ import shlex
 from argparse import Namespace
 from collections.abc import Iterator, Mapping, Sequence
 
-from etcd_resize_cli.problem import own_options
+from etcd_resize_cli.errors import format_global_options
 
 NOT_COMMAND_OPTIONS = {"command", "snapshot", "words", "stack", "region", "profile"}
 """The attributes of the parsed arguments that are positional, or that ``own_options`` formats."""
@@ -27,7 +27,7 @@ def with_members(arguments: Namespace, members: Sequence[str]) -> str:
 def _format(arguments: Namespace, words: Sequence[str]) -> str:
     snapshot = [arguments.snapshot] if "snapshot" in arguments else []
     command = shlex.join([arguments.command, *snapshot, *words, *_format_options(arguments)])
-    return " ".join(filter(None, ("etcd-resize", command, own_options(arguments))))
+    return " ".join(filter(None, ("etcd-resize", command, format_global_options(arguments))))
 
 
 def _format_options(arguments: Namespace) -> Iterator[str]:

@@ -1,4 +1,8 @@
-"""A function for each command. It takes the account, the stack's name and the options, and returns the exit status."""
+"""Implement the subcommands of ``etcd-resize``.
+
+Each subcommand is a function that takes the account, the stack name and the parsed arguments, and returns the exit
+status.
+"""
 
 from __future__ import annotations
 
@@ -16,136 +20,169 @@ from pathlib import Path
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize.model.outlook import AUTO
-from etcd_resize.model.plan import STATUS
-from etcd_resize_cli import files
-from etcd_resize_cli.access import connecting, issuing, logins
-from etcd_resize_cli.cloud import lines, networks, stacks, uploading
+from etcd_resize.model.plan import CHECK_STATUS_REMEDY
+from etcd_resize.model.recovery_preview import LEASES_AUTO
+from etcd_resize_cli import release_files
+from etcd_resize_cli.access import client_certificates, connection, etcd_users
+from etcd_resize_cli.cloud import function_logs, networks, stacks, uploads
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.reasons import is_over, last_failure
+from etcd_resize_cli.cloud.stack_failures import find_last_failures, has_later_operation
+from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
 from etcd_resize_cli.cloud.stacks import (
-    STUCK,
+    ROLLBACK_FAILED_STATUS,
     Stack,
-    at_rest,
-    deletable,
-    existing,
-    find,
-    health_report,
-    invoke,
+    fetch_health_report,
+    find_stack,
+    get_cluster_stack,
+    invoke_function,
+    require_deletable,
+    require_updatable,
 )
-from etcd_resize_cli.cloud.watching import Watcher, patiently
 from etcd_resize_cli.deployment import (
-    documents,
-    explaining,
+    failure_report,
     hcl,
     parameters,
     preflight,
+    release_template,
     service_roles,
-    upgrading,
+    upgrade_checks,
     versions,
 )
-from etcd_resize_cli.deployment.changing import Changer
-from etcd_resize_cli.deployment.terraform import configuration
-from etcd_resize_cli.diagnosis import findings, listing, members, prefixes, situations, summary
-from etcd_resize_cli.diagnosis.attempts import Attempts
+from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.deployment.terraform import generate_terraform_configuration
+from etcd_resize_cli.diagnosis import cluster_list, findings, members, prefixes, situations, summary
+from etcd_resize_cli.diagnosis.command_history import CommandHistory
 from etcd_resize_cli.diagnosis.findings import Situation
-from etcd_resize_cli.problem import Failed, own_options
-from etcd_resize_cli.repair import copied, last_snapshot, parts, recreating, remedies, repairing, surveying
-from etcd_resize_cli.repair.restoring import Recovery, confirm
+from etcd_resize_cli.errors import CommandError, format_global_options
+from etcd_resize_cli.repair import (
+    cluster_repair,
+    last_snapshot,
+    lease_preview,
+    missing_resources,
+    resource_inventory,
+    snapshot_copies,
+    state_repair,
+)
+from etcd_resize_cli.repair.recovery import Recovery, confirm_with_stack_name
 
-HEALTHY_SECONDS = 300.0
-"""How long a member may take to be healthy after its instance was restarted."""
-PARAMETER = re.compile(r"[A-Z]\w+=")
-OF_DELETED_STACK = copied.OF_LOST_STACK - {*networks.OF_VPC, "SnapshotCopyBucket"}
-"""Parameters that have no meaning for a new stack in the same VPC."""
+RESTART_HEALTH_TIMEOUT_SECONDS = 300.0
+"""How long a member may take to become healthy after a restart of its instance."""
+PARAMETER_ASSIGNMENT_PATTERN = re.compile(r"[A-Z]\w+=")
+PARAMETERS_OMITTED_FROM_RESTORE = snapshot_copies.NON_TRANSFERABLE_PARAMETERS - {
+    *networks.VPC_SPECIFIC_PARAMETERS,
+    "SnapshotCopyBucket",
+}
+"""The parameters of a deleted stack that do not apply to a new stack in the same VPC."""
 
 
 def status(account: Account, name: str, arguments: Namespace) -> int:
-    """Say whether the cluster is fine, show its members, and say what to do next."""
+    """Print the health of the cluster, a table of its members, and the command to run next."""
     if arguments.parameters:
-        changed = documents.changed(existing(account, name).parameters, ())
+        changed = release_template.list_non_default_parameters(
+            get_cluster_stack(account, name).parameters, ()
+        )
         print(
             json.dumps(dict(word.split("=", 1) for word in changed)) if arguments.json else "\n".join(changed)
         )
         return 0
     if arguments.by_prefix:
-        prefixes.show(account, existing(account, name), as_data=arguments.json)
+        prefixes.print_prefix_usage(account, get_cluster_stack(account, name), as_json=arguments.json)
         return 0
     if arguments.json:
-        health = situations.as_data(account, existing(account, name))
+        health = situations.build_json_status(account, get_cluster_stack(account, name))
         print(json.dumps(health, indent=2))
-        return 0 if summary.is_fine(health) else 1
-    stack = stacks.named(account, name)
+        return 0 if summary.is_cluster_healthy(health) else 1
+    stack = stacks.get_stack(account, name)
     with ThreadPoolExecutor() as pool:
-        checked = pool.submit(stacks.check, account, stack)
+        type_check = pool.submit(stacks.require_cluster_stack, account, stack)
         try:
-            situation, failed = situations.of_stack(account, stack)
+            situation, failures = situations.observe_stack(account, stack)
         finally:
-            checked.result()  # this is the cause of each other error
-    print(summary.headline(name, situation.report) if stack.has_cluster else f"{name} has no cluster now.")
-    if change := summary.change(stack.status):
+            type_check.result()  # If the stack is not a cluster, that explains any other error.
+    print(
+        summary.format_headline(name, situation.report)
+        if stack.has_cluster
+        else f"{name} has no cluster now."
+    )
+    if change := summary.format_stack_status(stack.status):
         print(change)
-    if summary.has_failed(stack.status):
-        print(explaining.text(failed, files.error_messages()).removesuffix(f": {STATUS}"))
+    if summary.is_failed_status(stack.status):
+        print(
+            failure_report.format_failures(failures, release_files.read_errors_page()).removesuffix(
+                f": {CHECK_STATUS_REMEDY}"
+            )
+        )
     if stack.has_cluster:
-        print("", *summary.table(situation.report, situation.instances), sep="\n")
-        notes = summary.newest_copy(situation.report), summary.newer_etcd(situation.report)
-        for text in filter(None, (*notes, summary.outdated(stack.outputs))):
+        print("", *summary.format_member_table(situation.report, situation.instances), sep="\n")
+        notes = (
+            summary.format_snapshot_copy_age(situation.report),
+            summary.format_patch_release_notice(situation.report),
+        )
+        for text in filter(None, (*notes, summary.format_outdated_members_notice(stack.outputs))):
             print(f"\n{text}")
-    return _advise(account, name, situation, arguments)
+    return _print_problems_and_advice(account, name, situation, arguments)
 
 
 def list_clusters(account: Account, _: str, arguments: Namespace) -> int:
-    """Show the clusters of a region, or of all."""
-    return 0 if listing.show(account, arguments) else 1
+    """Print the clusters of one region, or of all regions."""
+    return 0 if cluster_list.print_clusters(account, arguments) else 1
 
 
-def note(account: Account, name: str, typed: Sequence[str], error: str) -> None:
-    """Remember a command line for ``status``."""
-    with suppress(Failed):  # without a region
-        Attempts(connecting.folder_of(account, name)).note(typed, error)
+def record_command_run(account: Account, name: str, command_line: Sequence[str], error: str) -> None:
+    """Record a command line and its error in the history, so that ``status`` does not suggest it again in vain."""
+    with suppress(CommandError):  # No region is configured.
+        CommandHistory(connection.get_config_folder(account, name)).record_run(command_line, error)
 
 
-def _advise(account: Account, name: str, situation: Situation, arguments: Namespace) -> int:
-    """Say what is wrong, and the next command, unless that has not helped. Return the exit status."""
-    problems = findings.findings(situation)
+def _print_problems_and_advice(
+    account: Account, name: str, situation: Situation, arguments: Namespace
+) -> int:
+    """Print the problems and the command to run next, and return the exit status.
+
+    If that command was run recently and did not help, print its outcome instead of suggesting it again.
+    """
+    problems = findings.diagnose_problems(situation)
     for problem in problems:
         print(f"\n{problem}")
-    if in_vain := Attempts(connecting.folder_of(account, name)).in_vain(problems):
-        print(f"\n{in_vain}")
-    elif command := findings.next_command(problems, own_options(arguments)):
+    if failed_attempt := CommandHistory(connection.get_config_folder(account, name)).describe_failed_attempt(
+        problems
+    ):
+        print(f"\n{failed_attempt}")
+    elif command := findings.choose_next_command(problems, format_global_options(arguments)):
         print(f"\nNext: {command}")
-    return 0 if summary.is_fine(situation.report) else 1
+    return 0 if summary.is_cluster_healthy(situation.report) else 1
 
 
 def deploy(account: Account, name: str, arguments: Namespace) -> int:
-    """Deploy the release that is installed with this command."""
-    _deploy(_changer(account, name, arguments), arguments.words)
+    """Create the stack, or update it to the release that is installed with this command."""
+    _upload_and_deploy(_build_changer(account, name, arguments), arguments.words)
     return 0
 
 
-def _deploy(changer: Changer, words: Sequence[str]) -> None:
-    declared = documents.declared()
-    requested = parameters.read(words, declared)
-    parameters.check(requested, documents.allowed())
-    changer, requested = service_roles.equip(changer, requested)
+def _upload_and_deploy(changer: StackChanger, assignments: Sequence[str]) -> None:
+    """Validate the ``NAME=VALUE`` parameters, upload the release, and create or update the stack."""
+    declared = release_template.get_parameter_types()
+    requested = parameters.parse_assignments(assignments, declared)
+    parameters.check_allowed_values(requested, release_template.get_allowed_values())
+    changer, requested = service_roles.apply_service_role(changer, requested)
 
     def upload_release() -> str:
-        then = "says what would change" if changer.dry_run else "creates or updates the stack"
-        changer.say(f"{changer.name}: the release is uploaded, then CloudFormation {then}.")
-        return uploading.upload(changer.account, files.release(), changer.say)
+        next_step = "says what would change" if changer.dry_run else "creates or updates the stack"
+        changer.echo(f"{changer.name}: the release is uploaded, then CloudFormation {next_step}.")
+        return uploads.upload_release(changer.account, release_files.get_release_folder(), changer.echo)
 
     if stack := changer.deploy(upload_release, requested, declared):
-        changer.say(f"Clients find the cluster at {stack.output('ClientEndpoints')}")
-        if older := summary.outdated(stack.outputs):
-            changer.say(older)
+        changer.echo(f"Clients find the cluster at {stack.get_output('ClientEndpoints')}")
+        if outdated_notice := summary.format_outdated_members_notice(stack.outputs):
+            changer.echo(outdated_notice)
 
 
-def _changer(account: Account, name: str, arguments: Namespace) -> Changer:
-    return Changer(
+def _build_changer(account: Account, name: str, arguments: Namespace) -> StackChanger:
+    """Build a ``StackChanger`` from the command line options."""
+    return StackChanger(
         account,
         name,
-        _console(),
+        _create_console(),
         arguments.role_arn,
         dict(arguments.tag),
         arguments.notification_arn,
@@ -155,421 +192,505 @@ def _changer(account: Account, name: str, arguments: Namespace) -> Changer:
     )
 
 
-def _updater(account: Account, name: str, arguments: Namespace) -> Changer:
-    return service_roles.equip(_changer(account, name, arguments))[0]
+def _build_changer_with_role(account: Account, name: str, arguments: Namespace) -> StackChanger:
+    """Build a ``StackChanger`` from the command line options, and select the service role for the update."""
+    return service_roles.apply_service_role(_build_changer(account, name, arguments))[0]
 
 
 def resize(account: Account, name: str, arguments: Namespace) -> int:
-    """Change the size, and nothing else."""
-    stack = at_rest(existing(account, name))
-    before = stack.parameters["ClusterSize"]
-    if arguments.size > int(before):
-        _expect_healthy(account, stack)
-    changer = _updater(account, name, arguments)
-    plan = f"{name}: ClusterSize {before} → {arguments.size}. {summary.resized(int(before), arguments.size)}"
+    """Change the number of members, and leave all other parameters unchanged."""
+    stack = require_updatable(get_cluster_stack(account, name))
+    current_size = stack.parameters["ClusterSize"]
+    if arguments.size > int(current_size):
+        _require_healthy_voters(account, stack)
+    changer = _build_changer_with_role(account, name, arguments)
+    plan = f"{name}: ClusterSize {current_size} → {arguments.size}. {summary.describe_resize(int(current_size), arguments.size)}"
     changer.update(stack, {"ClusterSize": str(arguments.size)}, plan=plan)
     return 0
 
 
-def _expect_healthy(account: Account, stack: Stack) -> None:
-    """Raise Failed if no member can join now. The function refuses it only after new instances have booted."""
+def _require_healthy_voters(account: Account, stack: Stack) -> None:
+    """Raise CommandError if a voting member is unhealthy, because no new member can join then.
+
+    The provider function would refuse the resize too, but only after the new instances have booted.
+    """
     down: list[str] = []
 
-    def all_answer() -> bool:
-        down[:] = summary.unhealthy_voters(health_report(account, stack))
+    def are_all_voters_healthy() -> bool:
+        down[:] = summary.list_unhealthy_voters(fetch_health_report(account, stack))
         return not down
 
-    with suppress(Failed), _console().status("checking the members"):  # the update does not need this report
-        patiently(all_answer, situations.STARTING_SECONDS)
+    # The update can proceed without a health report.
+    with suppress(CommandError), _create_console().status("checking the members"):
+        poll_until(are_all_voters_healthy, situations.WARM_UP_SECONDS)
     if down:
-        raise Failed(
+        raise CommandError(
             f"no member can join, because these are not healthy: {', '.join(down)}. Run etcd-resize status"
         )
 
 
 def replace(account: Account, name: str, arguments: Namespace) -> int:
-    """Replace members, and change other parameters in the same update."""
-    words = [word for word in arguments.words if "=" in word]
-    named = [word for word in arguments.words if "=" not in word]
-    if bool(named) == arguments.all:
-        raise Failed("name the members to replace, like etcd-2, or type --all")
-    stack = at_rest(existing(account, name))
-    replaced = members.replacement(account, stack, named)
-    changer = _updater(account, name, arguments)
-    who = ", ".join(named) or "all members"
-    plan = f"{name}: {who} will be replaced. New instances boot and join, then the old ones leave."
-    changer.update(stack, replaced, words, plan=plan)
+    """Replace the named members, or all members, and optionally change parameters in the same update."""
+    assignments = [word for word in arguments.words if "=" in word]
+    member_names = [word for word in arguments.words if "=" not in word]
+    if bool(member_names) == arguments.all:
+        raise CommandError("name the members to replace, like etcd-2, or type --all")
+    stack = require_updatable(get_cluster_stack(account, name))
+    replacement_parameters = members.build_replacement_parameters(account, stack, member_names)
+    changer = _build_changer_with_role(account, name, arguments)
+    member_list = ", ".join(member_names) or "all members"
+    plan = f"{name}: {member_list} will be replaced. New instances boot and join, then the old ones leave."
+    changer.update(stack, replacement_parameters, assignments, plan=plan)
     return 0
 
 
 def upgrade(account: Account, name: str, arguments: Namespace) -> int:
-    """Update the stack once for each minor version on the way."""
-    stack = at_rest(existing(account, name))
-    upgrading.check_source(stack)
-    changer = _updater(account, name, arguments)
-    current = stack.output("EtcdVersion")
-    way = versions.steps(current, arguments.versions or [upgrading.newest_patch(current)])
-    if not way:
-        changer.say(f"{name} runs etcd {current} already.")
+    """Upgrade etcd, with one stack update for each minor version between the current and the target version."""
+    stack = require_updatable(get_cluster_stack(account, name))
+    upgrade_checks.check_no_custom_etcd_source(stack)
+    changer = _build_changer_with_role(account, name, arguments)
+    current = stack.get_output("EtcdVersion")
+    upgrade_path = versions.plan_upgrade_steps(
+        current, arguments.versions or [upgrade_checks.find_newest_patch_release(current)]
+    )
+    if not upgrade_path:
+        changer.echo(f"{name} runs etcd {current} already.")
         return 0
-    upgrading.check_v2(account, stack, way[-1], changer.say)
-    way = [upgrading.pinned(account, stack, version, changer.say) for version in way]
-    shown = " → ".join([current, *(version.partition("#")[0] for version in way)])
-    changer.say(f"{name}: etcd {shown}. Each step replaces all members, one at a time.")
-    for number, version in enumerate(way, 1):
-        plan = f"Step {number} of {len(way)}: etcd {version.partition('#')[0]}"
-        changed = {"EtcdVersion": version, **members.replacement(account, stack, ())}
+    upgrade_checks.check_v2_api_unused(account, stack, upgrade_path[-1], changer.echo)
+    upgrade_path = [
+        upgrade_checks.pin_version_checksum(account, stack, version, changer.echo) for version in upgrade_path
+    ]
+    path_text = " → ".join([current, *(version.partition("#")[0] for version in upgrade_path)])
+    changer.echo(f"{name}: etcd {path_text}. Each step replaces all members, one at a time.")
+    for number, version in enumerate(upgrade_path, 1):
+        plan = f"Step {number} of {len(upgrade_path)}: etcd {version.partition('#')[0]}"
+        changed = {"EtcdVersion": version, **members.build_replacement_parameters(account, stack, ())}
         updated = changer.update(stack, changed, plan=plan)
-        if updated is None:  # a dry run shows the first step
+        if updated is None:  # A dry run previews only the first step.
             break
         stack = updated
     return 0
 
 
 def why(account: Account, name: str, _: Namespace) -> int:
-    """Print the last failure."""
-    if (stack := find(account, name)) is None:
-        raise Failed(f"there is no stack {name} in {account.region}: check --stack and --region")
+    """Print the error messages of the stack's last failed operation, and what to do about them."""
+    if (stack := find_stack(account, name)) is None:
+        raise CommandError(f"there is no stack {name} in {account.region}: check --stack and --region")
     client = account.client("cloudformation")
-    failed = last_failure(client, name)
-    if not stack.changes and not summary.has_failed(stack.status) and is_over(client, name, failed):
+    failures = find_last_failures(client, name)
+    if (
+        not stack.is_changing
+        and not summary.is_failed_status(stack.status)
+        and has_later_operation(client, name, failures)
+    ):
         print("A later change has succeeded, so this is over:")
-    print(explaining.text(failed, files.error_messages()) or "Nothing has failed.")
-    if not stack.was_created and (left := explaining.left_bucket(account, stack.id)):
-        print(left)
+    print(failure_report.format_failures(failures, release_files.read_errors_page()) or "Nothing has failed.")
+    if not stack.was_created and (
+        bucket_notice := failure_report.describe_retained_bucket(account, stack.id)
+    ):
+        print(bucket_notice)
     return 0
 
 
 def logs(account: Account, name: str, arguments: Namespace) -> int:
-    """Print the log of a function."""
-    for line in lines.logged(account, existing(account, name), arguments.function, arguments.hours):
+    """Print the recent log lines of one of the stack's Lambda functions."""
+    for line in function_logs.read_log_lines(
+        account, get_cluster_stack(account, name), arguments.function, arguments.hours
+    ):
         print(line)
     return 0
 
 
 def connect(account: Account, name: str, _: Namespace) -> int:
-    """Print shell commands for ``eval "$(etcd-resize connect)"``."""
-    print(*connecting.connect(account, existing(account, name)), sep="\n")
+    """Download the client certificate, and print shell commands for ``eval "$(etcd-resize connect)"``."""
+    print(*connection.prepare_etcdctl_environment(account, get_cluster_stack(account, name)), sep="\n")
     return 0
 
 
 def restart(account: Account, name: str, arguments: Namespace) -> int:
-    """Restart the members that are down at the same time, because a quorum may need all of them.
+    """Restart the instances of the named members, and wait until the members are healthy.
 
-    Then restart the others, one by one.
+    Members that are down restart together, because a quorum may need all of them. The others then restart one at a
+    time.
     """
-    stack, console = existing(account, name), _console()
+    stack, console = get_cluster_stack(account, name), _create_console()
     document = arguments.user_data.read_bytes() if arguments.user_data else None
-    instances = {member: members.instance_of(account, stack, member) for member in arguments.members}
-    health = health_report(account, stack)
-    if summary.has_no_access(health):  # all would count as down, and restart at the same time
-        raise Failed("; ".join(health["problems"]))
-    if removed := [member for member in instances if summary.has_removed(health, member)]:
-        names = " ".join(removed)  # its old data could form another cluster with that of others
-        raise Failed(f"{names}: no member of the cluster any more. Run etcd-resize replace {names}")
-    down = [member for member in instances if not summary.is_healthy(health, member)]
+    instances = {member: members.get_instance_id(account, stack, member) for member in arguments.members}
+    health = fetch_health_report(account, stack)
+    if summary.is_login_rejected(health):  # All members would count as down and restart together.
+        raise CommandError("; ".join(health["problems"]))
+    if removed := [member for member in instances if summary.is_member_removed(health, member)]:
+        names = " ".join(removed)  # A removed member's data could form a second cluster.
+        raise CommandError(f"{names}: no member of the cluster any more. Run etcd-resize replace {names}")
+    down = [member for member in instances if not summary.is_member_healthy(health, member)]
     for batch in [down, *([member] for member in instances if member not in down)]:
         if not batch:
             continue
-        if batch != down and not summary.may_restart(health_report(account, stack), batch[0]):
-            raise Failed(
+        if batch != down and not summary.can_restart_safely(fetch_health_report(account, stack), batch[0]):
+            raise CommandError(
                 f"without {batch[0]}, the cluster has no quorum: first restart the members that are down"
             )
         console.print(f"Restarting {', '.join(batch)}. This takes one to two minutes.")
         with console.status("restarting"), ThreadPoolExecutor(len(batch)) as pool:
-            list(pool.map(lambda member: members.restart(account, instances[member], document), batch))
+            list(
+                pool.map(lambda member: members.restart_instance(account, instances[member], document), batch)
+            )
             _wait_until_healthy(account, stack, batch)
         console.print(f"{', '.join(batch)}: healthy.")
     return 0
 
 
 def _wait_until_healthy(account: Account, stack: Stack, names: Sequence[str]) -> None:
-    def healthy() -> bool:
-        health = health_report(account, stack)
-        return all(summary.is_healthy(health, member) for member in names)
+    """Wait until the named members are healthy. Raise CommandError after the timeout."""
 
-    if not patiently(healthy, HEALTHY_SECONDS):
-        raise Failed(f"{', '.join(names)}: not healthy yet. Run etcd-resize status")
+    def are_members_healthy() -> bool:
+        health = fetch_health_report(account, stack)
+        return all(summary.is_member_healthy(health, member) for member in names)
+
+    if not poll_until(are_members_healthy, RESTART_HEALTH_TIMEOUT_SECONDS):
+        raise CommandError(f"{', '.join(names)}: not healthy yet. Run etcd-resize status")
 
 
 def repair(account: Account, name: str, arguments: Namespace) -> int:
-    """Bring back what the stack needs to go on: first say how, then ask, then do it."""
-    stack = existing(account, name)
-    if stack.status != STUCK:
-        at_rest(stack)
-    inventory = parts.inventory(account, stack)
-    recreated = remedies.recreate_image_parameter(account, stack, inventory, asks=not arguments.yes)
+    """Repair deleted resources, the stored state, a lost quorum and a failed rollback.
+
+    Each stage prints what it will do, and asks for confirmation before it changes anything.
+    """
+    stack = get_cluster_stack(account, name)
+    if stack.status != ROLLBACK_FAILED_STATUS:
+        require_updatable(stack)
+    inventory = resource_inventory.take_inventory(account, stack)
+    recreated = cluster_repair.recreate_image_parameter(account, stack, inventory, asks=not arguments.yes)
     if missing := inventory.missing or inventory.damages:
-        stack = _restore_functions(account, stack, inventory, asks=not arguments.yes)
-    stored = repairing.examine(account, stack)
-    # without its stored state, nothing is known of the cluster
-    repairs = stored.repairs or tuple(remedies.repairs(account, stack, situations.of_cluster(account, stack)))
-    repairs += tuple(remedies.retries(account, stack))
+        stack = _repair_missing_resources(account, stack, inventory, needs_confirmation=not arguments.yes)
+    state_diagnosis = state_repair.diagnose_stored_state(account, stack)
+    # The cluster cannot be diagnosed without its stored state, so repair the state first.
+    repairs = state_diagnosis.repairs or tuple(
+        cluster_repair.plan_cluster_repairs(account, stack, situations.observe_cluster(account, stack))
+    )
+    repairs += tuple(cluster_repair.plan_renewal_retry(account, stack))
     for repair_step in repairs:
         print(f"- {repair_step.description}")
-    if stored.lost:
-        print(stored.lost)
+    if state_diagnosis.permanent_loss:
+        print(state_diagnosis.permanent_loss)
     if repairs and not arguments.yes:
-        confirm(name)
+        confirm_with_stack_name(name)
     for repair_step in repairs:
-        repair_step.make()
-    if stored.lost:
+        repair_step.perform()
+    if state_diagnosis.permanent_loss:
         return 1
-    health, lost = health_report(account, stack), ""
-    recovers = summary.needs_recovery(health)
-    if recovers:
-        lost = _recovery(account, stack, arguments).after_outage(health)
-    _restore_stack(account, stack, lost)
+    health, lost_members = fetch_health_report(account, stack), ""
+    is_recovering = summary.needs_recovery(health)
+    if is_recovering:
+        lost_members = _build_recovery(account, stack, arguments).recover_quorum(health)
+    _repair_stack(account, stack, lost_members)
     if recreated:
-        remedies.resume_healing(account, stack, _console())
-    has_acted = bool(missing or recreated or repairs or recovers or stack.status == STUCK)
+        cluster_repair.resume_healing(account, stack, _create_console())
+    has_acted = bool(
+        missing or recreated or repairs or is_recovering or stack.status == ROLLBACK_FAILED_STATUS
+    )
     return _report_repair(account, stack, arguments, has_acted=has_acted)
 
 
 def _report_repair(account: Account, stack: Stack, arguments: Namespace, *, has_acted: bool) -> int:
     """Print the state of the cluster after a repair, and what to do next. Return the exit status."""
-    name, situation = stack.name, situations.of_cluster(account, existing(account, stack.id))
-    if summary.is_fine(situation.report) and not has_acted:
+    name, situation = stack.name, situations.observe_cluster(account, get_cluster_stack(account, stack.id))
+    if summary.is_cluster_healthy(situation.report) and not has_acted:
         print(f"{name}: there is nothing to repair.")
-    print(summary.headline(name, situation.report))
-    return _advise(account, name, situation, arguments)
+    print(summary.format_headline(name, situation.report))
+    return _print_problems_and_advice(account, name, situation, arguments)
 
 
-def _recovery(account: Account, stack: Stack, arguments: Namespace) -> Recovery:
-    return Recovery(account, stack, _console(), asks=not arguments.yes, leases=arguments.leases or AUTO)
+def _build_recovery(account: Account, stack: Stack, arguments: Namespace) -> Recovery:
+    return Recovery(
+        account,
+        stack,
+        _create_console(),
+        needs_confirmation=not arguments.yes,
+        leases=arguments.leases or LEASES_AUTO,
+    )
 
 
-def _restore_functions(account: Account, stack: Stack, inventory: parts.Inventory, *, asks: bool) -> Stack:
-    """Create deleted parts again, because the other repairs need them. Only members wait, as they need a quorum."""
+def _repair_missing_resources(
+    account: Account, stack: Stack, inventory: resource_inventory.Inventory, *, needs_confirmation: bool
+) -> Stack:
+    """Repair damaged resources and recreate deleted ones, and return the refreshed stack.
+
+    This runs first, because the other repairs need these resources. If only member stacks are missing, they are
+    recreated later, because new members need a quorum to join.
+    """
     for damage in inventory.damages:
         if not damage.problem.command:
-            raise Failed(str(damage.problem), "missing")
+            raise CommandError(str(damage.problem), "missing")
         print(f"- {damage.problem}")
     if inventory.missing:
-        print(f"- create {parts.named(inventory.missing)} again")
-    if asks:
-        confirm(stack.name)
-    for mend in filter(None, (damage.mend for damage in inventory.damages)):
+        print(f"- create {resource_inventory.format_resource_list(inventory.missing)} again")
+    if needs_confirmation:
+        confirm_with_stack_name(stack.name)
+    for fix in filter(None, (damage.fix for damage in inventory.damages)):
         try:
-            mend()
-        except ClientError as error:  # a lost quorum must not wait for a DNS record
+            fix()
+        except ClientError as error:  # A failed DNS repair must not delay the recovery of the quorum.
             print(error)
-    if not all(part.is_member for part in inventory.missing):
-        _restore_stack(account, stack, "")
-    return existing(account, stack.name)
+    if not all(resource.is_member_stack for resource in inventory.missing):
+        _repair_stack(account, stack, "")
+    return get_cluster_stack(account, stack.name)
 
 
-def _restore_stack(account: Account, stack: Stack, lost: str) -> None:
-    """End a rollback that has failed, create the parts again that were deleted, and replace the ``lost`` members.
+def _repair_stack(account: Account, stack: Stack, lost_members: str) -> None:
+    """Finish a failed rollback, recreate deleted resources, and replace the members that are lost.
 
-    ``lost``: those that a recovery could not bring back: some by name, ``all``, or none.
+    ``lost_members`` names the members that a recovery could not bring back. It is a comma-separated list, ``all``,
+    or empty.
     """
-    inventory, console = parts.inventory(account, stack), _console()
-    if stack.status == STUCK:
-        _continue_rollback(account, stack, recreating.skipped(account, inventory, stack))
-    stack, replaced = existing(account, stack.name), dict[str, str]()
-    if lost:
-        console.print(f"{stack.name}: {lost} will be replaced. The cluster works meanwhile.")
-        replaced = members.replacement(account, stack, [] if lost == "all" else lost.split(", "))
-    recreating.recreate(account, stack, inventory.missing, console, replaced)
-    if replaced and all(part.stack != stack.id for part in inventory.missing):
-        Changer(account, stack.name, console, enforce_quota=False).update(stack, replaced)
+    inventory, console = resource_inventory.take_inventory(account, stack), _create_console()
+    if stack.status == ROLLBACK_FAILED_STATUS:
+        _continue_rollback(
+            account, stack, missing_resources.find_resources_to_skip(account, inventory, stack)
+        )
+    stack, replacement_parameters = get_cluster_stack(account, stack.name), dict[str, str]()
+    if lost_members:
+        console.print(f"{stack.name}: {lost_members} will be replaced. The cluster works meanwhile.")
+        replacement_parameters = members.build_replacement_parameters(
+            account, stack, [] if lost_members == "all" else lost_members.split(", ")
+        )
+    missing_resources.recreate_resources(account, stack, inventory.missing, console, replacement_parameters)
+    if replacement_parameters and all(resource.stack_id != stack.id for resource in inventory.missing):
+        StackChanger(account, stack.name, console, enforce_quota=False).update(stack, replacement_parameters)
 
 
 def _continue_rollback(account: Account, stack: Stack, skipped: Sequence[str]) -> None:
-    without = f", without what cannot go back: {', '.join(skipped)}" if skipped else ""
-    print(f"The rollback of the last update continues{without}.")
-    watcher = Watcher(account, stack, _console())
-    skipping = {"ResourcesToSkip": skipped} if skipped else {}
-    account.client("cloudformation").continue_update_rollback(StackName=stack.id, **skipping)
-    if watcher.until_rest() != "UPDATE_ROLLBACK_COMPLETE":
-        raise Failed(explaining.explained(account, stack.id))
+    """Continue a failed rollback without the ``skipped`` resources. Raise CommandError if it fails again."""
+    skipped_text = f", without what cannot go back: {', '.join(skipped)}" if skipped else ""
+    print(f"The rollback of the last update continues{skipped_text}.")
+    watcher = StackWatcher(account, stack, _create_console())
+    skip_option = {"ResourcesToSkip": skipped} if skipped else {}
+    account.client("cloudformation").continue_update_rollback(StackName=stack.id, **skip_option)
+    if watcher.wait_for_completion() != "UPDATE_ROLLBACK_COMPLETE":
+        raise CommandError(failure_report.explain_last_failure(account, stack.id))
 
 
 def snapshot(account: Account, name: str, arguments: Namespace) -> int:
-    """Take a snapshot, and print its URI."""
-    stack = existing(account, name)
+    """Take a snapshot and print its URI, or list the existing snapshots."""
+    stack = get_cluster_stack(account, name)
     if arguments.list:
-        for uri, facts in members.snapshots(account, stack).items():
-            print(f"{facts}  {uri}")
+        for uri, details in members.list_snapshots(account, stack).items():
+            print(f"{details}  {uri}")
         return 0
-    answer = invoke(account, stack, "upkeep", {"action": "snapshot"})
-    print(answer.get("Snapshot") or " ".join(answer.values()))
+    response = invoke_function(account, stack, "upkeep", {"action": "snapshot"})
+    print(response.get("Snapshot") or " ".join(response.values()))
     if arguments.check:
-        _print_answer(invoke(account, stack, "check", {}))
+        _print_response(invoke_function(account, stack, "check", {}))
     return 0
 
 
 def user(account: Account, name: str, arguments: Namespace) -> int:
-    """Add, list or remove etcd's users, or let etcd ask for them."""
-    logins.run(account, existing(account, name), arguments)
+    """Add, list or remove etcd users, or enable or disable authentication."""
+    etcd_users.run_user_command(account, get_cluster_stack(account, name), arguments)
     return 0
 
 
 def client(account: Account, name: str, arguments: Namespace) -> int:
     """Add, list, renew or revoke the certificates of applications."""
-    issuing.run(account, existing(account, name), arguments)
+    client_certificates.run_client_command(account, get_cluster_stack(account, name), arguments)
     return 0
 
 
 def restore(account: Account, name: str, arguments: Namespace) -> int:
-    """Bring an existing stack back to a snapshot, or create a new one from it."""
-    if (stack := find(account, name)) and stack.was_created:
-        copied.refuse_folder(arguments.snapshot, name)
+    """Restore a snapshot into the existing stack, or create a new stack from the snapshot."""
+    if (stack := find_stack(account, name)) and stack.was_created:
+        snapshot_copies.require_single_snapshot_uri(arguments.snapshot, name)
         if arguments.words:
-            raise Failed(
+            raise CommandError(
                 f"the stack {name} exists, and a restore keeps its parameters: leave out {' '.join(arguments.words)},"
                 f" or name a new stack, like --stack {name}-2"
             )
-        recovery = _recovery(account, at_rest(existing(account, name)), arguments)
-        lost = recovery.to_snapshot(arguments.snapshot, dry_run=arguments.dry_run)
+        recovery = _build_recovery(account, require_updatable(get_cluster_stack(account, name)), arguments)
+        lost_members = recovery.restore_snapshot(arguments.snapshot, dry_run=arguments.dry_run)
         if not arguments.dry_run:
-            _restore_stack(account, stack, lost)
+            _repair_stack(account, stack, lost_members)
             print(f"{name} has the data of the snapshot.")
         return 0
-    changer = _changer(account, name, arguments)
-    words = [*arguments.words, *([f"RestoreLeases={arguments.leases}"] if arguments.leases else [])]
-    words = copied.parameters(account, arguments.snapshot, words, changer.say)
-    requested = parameters.read(words, documents.declared())
-    surveying.show(account, requested["RestoreFrom"], requested.get("RestoreLeases", AUTO), changer.say)
-    _deploy(changer, words)
+    changer = _build_changer(account, name, arguments)
+    assignments = [*arguments.words, *([f"RestoreLeases={arguments.leases}"] if arguments.leases else [])]
+    assignments = snapshot_copies.build_restore_parameters(
+        account, arguments.snapshot, assignments, changer.echo
+    )
+    requested = parameters.parse_assignments(assignments, release_template.get_parameter_types())
+    lease_preview.print_lease_preview(
+        account, requested["RestoreFrom"], requested.get("RestoreLeases", LEASES_AUTO), changer.echo
+    )
+    _upload_and_deploy(changer, assignments)
     return 0
 
 
 def defragment(account: Account, name: str, _: Namespace) -> int:
-    """Defragment one member after the other, the leader last."""
-    _print_answer(invoke(account, existing(account, name), "upkeep", {"action": "defragment"}))
+    """Defragment the members one at a time, with the leader last."""
+    _print_response(
+        invoke_function(account, get_cluster_stack(account, name), "upkeep", {"action": "defragment"})
+    )
     return 0
 
 
-def _print_answer(answer: Mapping[str, object]) -> None:
-    print(*(f"{key}: {value}" for key, value in answer.items()), sep="\n")
+def _print_response(response: Mapping[str, object]) -> None:
+    print(*(f"{key}: {value}" for key, value in response.items()), sep="\n")
 
 
-def _check_deletion(stack: Stack, health: findings.Report, obstacle: str) -> None:
-    """Raise Failed for a deletion that would fail halfway. The functions, which can repeat it, are gone by then."""
-    if (others := summary.foreign_voters(health)) and not stack.parameters.get("ExistingEndpoints"):
-        raise Failed(
-            f"nothing was deleted, because {', '.join(others)} would lose the quorum: first delete the stack of these"
+def _check_deletion(stack: Stack, health: findings.HealthReport, obstacle: str) -> None:
+    """Raise CommandError if other members would lose their quorum, or if the last snapshot cannot be taken.
+
+    Such a deletion would fail halfway, after the Lambda functions that a retry needs have been deleted.
+    """
+    if (foreign_members := summary.list_foreign_voters(health)) and not stack.parameters.get(
+        "ExistingEndpoints"
+    ):
+        raise CommandError(
+            f"nothing was deleted, because {', '.join(foreign_members)} would lose the quorum: first delete the stack of these"
             " members, or run etcdctl member remove for each of them"
         )
     if obstacle:
-        raise Failed(
+        raise CommandError(
             f"nothing was deleted, because the functions cannot take a last snapshot: {obstacle}. To delete the stack"
             " all the same, add --without-snapshot"
         )
 
 
 def delete(account: Account, name: str, arguments: Namespace) -> int:
-    """Delete the stack. The function takes a last snapshot."""
-    stack, console = deletable(existing(account, name)), _console()
-    shares = stack.parameters.get("RouteTableIds")
+    """Delete the stack after confirmation. The provider function takes a last snapshot during the deletion."""
+    stack, console = require_deletable(get_cluster_stack(account, name)), _create_console()
+    shares_s3_endpoint = stack.parameters.get("RouteTableIds")
     bucket = stack.outputs.get("SnapshotsBucket", "with the snapshots")
-    health, obstacle = last_snapshot.examine(account, stack)
+    health, obstacle = last_snapshot.check_last_snapshot_possible(account, stack)
     _check_deletion(stack, health, "" if arguments.without_snapshot else obstacle)
 
-    def rehearse() -> str:
+    def try_snapshot() -> str:
+        """Take a trial snapshot. Return the error message, or an empty string on success."""
         with console.status("taking a snapshot, to see that the last one can be taken"):
-            return last_snapshot.rehearse(account, stack)
+            return last_snapshot.take_trial_snapshot(account, stack)
 
-    answers = bool(health.get("has_quorum")) and not obstacle
-    if arguments.without_snapshot and answers and not rehearse():
-        raise Failed(
+    can_take_snapshot = bool(health.get("has_quorum")) and not obstacle
+    if arguments.without_snapshot and can_take_snapshot and not try_snapshot():
+        raise CommandError(
             "this is for a stack that can take no snapshot, or whose deletion has failed: run etcd-resize delete"
         )
-    then = (
+    bucket_fate = (
         "stays, but it will have no last snapshot."
         if arguments.without_snapshot
-        else summary.bucket_then(health)
+        else summary.describe_bucket_after_deletion(health)
     )
     console.print(
         (
-            f"This deletes the stack {name}, its members and their data.\nThe bucket {bucket} {then}"
+            f"This deletes the stack {name}, its members and their data.\nThe bucket {bucket} {bucket_fate}"
             if stack.was_created
             else f"This deletes what is left of {name}, whose first deploy failed."
         )
-        + ("\nThe last cluster in the VPC deletes the S3 endpoint that clusters share." if shares else "")
-        + (f"\n{hcl.RECREATES}" if stack.parameters.get(hcl.MANAGED_BY) else ""),
+        + (
+            "\nThe last cluster in the VPC deletes the S3 endpoint that clusters share."
+            if shares_s3_endpoint
+            else ""
+        )
+        + (f"\n{hcl.TERRAFORM_DELETE_WARNING}" if stack.parameters.get(hcl.MANAGED_BY_PARAMETER) else ""),
     )
     if not arguments.yes:
-        confirm(name, "delete it", "nothing was deleted")
-    if answers and not arguments.without_snapshot:
-        _check_deletion(stack, health, rehearse())
+        confirm_with_stack_name(name, "delete it", "nothing was deleted")
+    if can_take_snapshot and not arguments.without_snapshot:
+        _check_deletion(stack, health, try_snapshot())
     client = account.client("cloudformation")
     if arguments.without_snapshot:
-        members.release(account.client("ec2"), members.owned_instances(account, stack))
-    deleting = service_roles.for_deletion(account, stack, console)
+        members.disable_instance_protection(
+            account.client("ec2"), members.list_owned_instance_ids(account, stack)
+        )
+    role_option = service_roles.get_deletion_role_option(account, stack, console)
 
     def try_delete(mode: str = "STANDARD") -> bool:
-        watcher = Watcher(account, stack, console)
-        client.delete_stack(StackName=stack.id, DeletionMode=mode, **deleting)
-        return watcher.until_rest() == "DELETE_COMPLETE"
+        watcher = StackWatcher(account, stack, console)
+        client.delete_stack(StackName=stack.id, DeletionMode=mode, **role_option)
+        return watcher.wait_for_completion() == "DELETE_COMPLETE"
 
-    deleted = try_delete() or (members.delete_left_over(account, stack) and try_delete())
+    deleted = try_delete() or (members.delete_orphaned_member_stacks(account, stack) and try_delete())
     if not deleted and arguments.without_snapshot:
-        if remaining := members.owned_instances(account, stack):
-            raise Failed(f"the instances {', '.join(remaining)} still run: run this again in a minute")
-        members.delete_left_over(account, stack, also_own=True)
+        if remaining := members.list_owned_instance_ids(account, stack):
+            raise CommandError(f"the instances {', '.join(remaining)} still run: run this again in a minute")
+        members.delete_orphaned_member_stacks(account, stack, include_owned=True)
         deleted = try_delete("FORCE_DELETE_STACK")
     if not deleted:
-        raise Failed(explaining.explained(account, stack.id))
-    _say_how_to_restore(account, stack, own_options(arguments))
+        raise CommandError(failure_report.explain_last_failure(account, stack.id))
+    _print_restore_command(account, stack, format_global_options(arguments))
     return 0
 
 
-def _say_how_to_restore(account: Account, stack: Stack, options: str) -> None:
-    """Name the newest snapshot of a deleted stack, which ``etcd-resize snapshot --list`` no longer finds."""
-    with suppress(ClientError, Failed):  # the user may have no permission to list the bucket
-        if uris := [*members.snapshots(account, stack)]:
-            words = shlex.join([uris[-1], *documents.changed(stack.parameters, OF_DELETED_STACK)])
-            command = " ".join(filter(None, ("etcd-resize", options, "restore", words)))
+def _print_restore_command(account: Account, stack: Stack, options: str) -> None:
+    """Print the command that recreates a deleted stack from its newest snapshot.
+
+    After the deletion, ``etcd-resize snapshot --list`` can no longer find the snapshots.
+    """
+    with suppress(ClientError, CommandError):  # The user may lack permission to list the bucket.
+        if uris := [*members.list_snapshots(account, stack)]:
+            restore_arguments = shlex.join(
+                [
+                    uris[-1],
+                    *release_template.list_non_default_parameters(
+                        stack.parameters, PARAMETERS_OMITTED_FROM_RESTORE
+                    ),
+                ]
+            )
+            command = " ".join(filter(None, ("etcd-resize", options, "restore", restore_arguments)))
             print(f"This creates the cluster again from its newest snapshot:\n{command}")
 
 
 def vpc(account: Account, name: str, arguments: Namespace) -> int:
-    """Print parameters for ``sam deploy --parameter-overrides ClusterSize=3 $(etcd-resize vpc)``."""
+    """Print the network parameters for ``sam deploy --parameter-overrides ClusterSize=3 $(etcd-resize vpc)``."""
     if arguments.zones:
-        print(networks.zones_of_new_vpc(account, name, arguments.instance_type))
+        print(networks.choose_zones_for_new_vpc(account, name, arguments.instance_type))
         return 0
-    defaults, notes = networks.for_stack(account, name, arguments.vpc, arguments.instance_type)
-    notes += preflight.warnings(account, name, defaults)
+    defaults, notes = networks.get_network_parameters_for_stack(
+        account, name, arguments.vpc, arguments.instance_type
+    )
+    notes += preflight.collect_preflight_warnings(account, name, defaults)
     print(*notes, sep="\n", end="\n" if notes else "", file=sys.stderr)
-    defaults |= service_roles.boundary(account, name)
+    defaults |= service_roles.get_missing_boundary_parameter(account, name)
     print(*(f"{key}={value}" for key, value in defaults.items()))
     return 0
 
 
 def terraform(account: Account, name: str, arguments: Namespace) -> int:
-    """Print the configuration for ``etcd-resize terraform > etcd.tf``."""
-    print(configuration(account, name, arguments.vpc, lambda text: print(text, file=sys.stderr)))
+    """Print the Terraform configuration of the stack, for ``etcd-resize terraform > etcd.tf``."""
+    print(
+        generate_terraform_configuration(
+            account, name, arguments.vpc, lambda text: print(text, file=sys.stderr)
+        )
+    )
     return 0
 
 
 def role(account: Account, name: str, arguments: Namespace) -> int:
-    """Create or update the service role, and print the option for ``sam deploy $(etcd-resize role)``."""
+    """Create, update or delete the service role, or print its template.
+
+    After a creation or update, print the option for ``sam deploy $(etcd-resize role)``.
+    """
     if arguments.template:
-        print(files.text(service_roles.FILE), end="")
+        print(release_files.read_template_text(service_roles.ROLE_TEMPLATE_NAME), end="")
         return 0
     if arguments.delete:
-        service_roles.delete(account)
+        service_roles.delete_role(account)
         return 0
-    say = partial(print, file=sys.stderr)
-    arn = service_roles.create(account, arguments.words, say, dict(arguments.tag))
-    for warning in preflight.warnings(account, name, {}):
-        say(warning)
-    print(f"--role-arn {arn.arn}")
+    echo = partial(print, file=sys.stderr)
+    service_role = service_roles.create_or_update_role(account, arguments.words, echo, dict(arguments.tag))
+    for warning in preflight.collect_preflight_warnings(account, name, {}):
+        echo(warning)
+    print(f"--role-arn {service_role.arn}")
     return 0
 
 
 def user_data(_: Account, __: str, arguments: Namespace) -> int:
-    """Print the UserData of an instance, as ``make user-data`` does."""
-    named = [word for word in arguments.words if not PARAMETER.match(word)]
-    if len(named) > 1:
-        raise Failed(f"name one file, and not {' and '.join(named)}")
-    words = [word for word in arguments.words if word not in named]
-    print(documents.document(Path(named[0]) if named else None, words))
+    """Print the UserData that an instance would get, as ``make user-data`` does."""
+    file_names = [word for word in arguments.words if not PARAMETER_ASSIGNMENT_PATTERN.match(word)]
+    if len(file_names) > 1:
+        raise CommandError(f"name one file, and not {' and '.join(file_names)}")
+    assignments = [word for word in arguments.words if word not in file_names]
+    print(release_template.preview_user_data(Path(file_names[0]) if file_names else None, assignments))
     return 0
 
 
-def _console() -> Console:
+def _create_console() -> Console:
     return Console(soft_wrap=True, markup=False, highlight=False)

@@ -1,4 +1,4 @@
-"""Reads CloudFormation templates, and evaluates the settings in them. PURE."""
+"""Parse CloudFormation templates, and evaluate the cluster settings in them. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -9,17 +9,18 @@ from typing import Any
 
 import yaml
 
-from etcd_resize.cloudformation.request import SETTINGS
-from etcd_resize_cli.problem import Failed
+from etcd_resize.cloudformation.request import SETTINGS_RESOURCE_TYPE
+from etcd_resize_cli.errors import CommandError
 
-_SUB = re.compile(r"\$\{([A-Za-z0-9:.]+)\}")
-
-
-class Loader(yaml.CSafeLoader):
-    """Reads CloudFormation's short forms like the long ones: ``!Ref Name`` as ``{Ref: Name}``."""
+_SUB_VARIABLE_PATTERN = re.compile(r"\$\{([A-Za-z0-9:.]+)\}")
 
 
-def _long(loader: Loader, name: str, node: yaml.Node) -> dict[str, Any]:
+class TemplateLoader(yaml.CSafeLoader):
+    """A YAML loader that expands CloudFormation's short forms, so that ``!Ref Name`` becomes ``{Ref: Name}``."""
+
+
+def _expand_short_form(loader: TemplateLoader, name: str, node: yaml.Node) -> dict[str, Any]:
+    """Convert a YAML tag such as ``!Sub`` into the long form of the intrinsic function."""
     value: Any = None
     if isinstance(node, yaml.ScalarNode):
         value = loader.construct_scalar(node)
@@ -30,83 +31,89 @@ def _long(loader: Loader, name: str, node: yaml.Node) -> dict[str, Any]:
     return {name if name in {"Ref", "Condition"} else f"Fn::{name}": value}
 
 
-Loader.add_multi_constructor("!", _long)
+TemplateLoader.add_multi_constructor("!", _expand_short_form)
 
 
 @dataclass(frozen=True)
-class Template:
-    """A template with the values of a stack."""
+class TemplateEvaluator:
+    """An evaluator of a template's intrinsic functions and conditions, for the values of one stack."""
 
     body: Mapping[str, Any]
     values: Mapping[str, str]
-    """What its functions refer to: parameters, pseudo parameters, and attributes like ``Provider.Arn``."""
+    """The values that intrinsic functions refer to: parameters, pseudo parameters, and attributes like
+    ``Provider.Arn``."""
 
-    def settings(self) -> dict[str, Any]:
-        """The properties of ``Custom::EtcdSettings``, as CloudFormation sends them."""
+    def evaluate_settings(self) -> dict[str, Any]:
+        """Return the properties of ``Custom::EtcdSettings`` as CloudFormation would send them."""
         resources = self.body["Resources"].values()
         properties = next(
-            (resource["Properties"] for resource in resources if resource["Type"] == SETTINGS), None
+            (resource["Properties"] for resource in resources if resource["Type"] == SETTINGS_RESOURCE_TYPE),
+            None,
         )
         if properties is None:
-            raise Failed("the stack is of release 0.2, whose settings cannot be made anew")
-        return {name: _text(self._value(value)) for name, value in properties.items()}
+            raise CommandError("the stack is of release 0.2, whose settings cannot be made anew")
+        return {name: _stringify_property(self._evaluate(value)) for name, value in properties.items()}
 
-    def _value(self, value: Any) -> Any:
+    def _evaluate(self, value: Any) -> Any:
+        """Evaluate the intrinsic functions in a value. Raise CommandError for an unsupported function."""
         if isinstance(value, list):
-            return [self._value(entry) for entry in value]
+            return [self._evaluate(entry) for entry in value]
         if not isinstance(value, Mapping) or len(value) != 1:
             return value
         ((function, arguments),) = value.items()
         functions: dict[str, Callable[[Any], Any]] = {
-            "Ref": self._named,
-            "Fn::GetAtt": lambda operands: self._named(
+            "Ref": self._resolve_reference,
+            "Fn::GetAtt": lambda operands: self._resolve_reference(
                 operands if isinstance(operands, str) else ".".join(operands)
             ),
-            "Fn::If": lambda operands: self._value(
-                operands[1 if self._holds({"Condition": operands[0]}) else 2]
+            "Fn::If": lambda operands: self._evaluate(
+                operands[1 if self._evaluate_condition({"Condition": operands[0]}) else 2]
             ),
-            "Fn::Sub": self._put_in,
-            "Fn::Join": lambda operands: operands[0].join(map(str, self._value(operands[1]))),
-            "Fn::Split": lambda operands: str(self._value(operands[1])).split(operands[0]),
-            "Fn::Select": lambda operands: self._value(operands[1])[int(operands[0])],
+            "Fn::Sub": self._evaluate_sub,
+            "Fn::Join": lambda operands: operands[0].join(map(str, self._evaluate(operands[1]))),
+            "Fn::Split": lambda operands: str(self._evaluate(operands[1])).split(operands[0]),
+            "Fn::Select": lambda operands: self._evaluate(operands[1])[int(operands[0])],
         }
         if function not in functions:
-            raise Failed(
+            raise CommandError(
                 f"the settings in the template of the stack have {function}, which this release cannot read"
             )
         return functions[function](arguments)
 
-    def _put_in(self, operands: Any) -> str:
-        text, more = (operands, {}) if isinstance(operands, str) else operands
-        names = {name: str(self._value(variable)) for name, variable in more.items()}
-        return _SUB.sub(lambda match: names.get(match[1]) or self._named(match[1]), text)
+    def _evaluate_sub(self, operands: Any) -> str:
+        """Evaluate the operands of ``Fn::Sub``."""
+        text, variables = (operands, {}) if isinstance(operands, str) else operands
+        names = {name: str(self._evaluate(variable)) for name, variable in variables.items()}
+        return _SUB_VARIABLE_PATTERN.sub(
+            lambda match: names.get(match[1]) or self._resolve_reference(match[1]), text
+        )
 
-    def _holds(self, condition: Mapping[str, Any]) -> bool:
+    def _evaluate_condition(self, condition: Mapping[str, Any]) -> bool:
         ((function, operands),) = condition.items()
         match function:
             case "Condition":
-                return self._holds(self.body["Conditions"][operands])
+                return self._evaluate_condition(self.body["Conditions"][operands])
             case "Fn::Equals":
-                first, second = map(self._value, operands)
-                return bool(_text(first) == _text(second))
+                first, second = map(self._evaluate, operands)
+                return bool(_stringify_property(first) == _stringify_property(second))
             case "Fn::Not":
-                return not self._holds(operands[0])
+                return not self._evaluate_condition(operands[0])
             case "Fn::And":
-                return all(map(self._holds, operands))
+                return all(map(self._evaluate_condition, operands))
             case "Fn::Or":
-                return any(map(self._holds, operands))
-        raise Failed(
+                return any(map(self._evaluate_condition, operands))
+        raise CommandError(
             f"a condition in the template of the stack has {function}, which this release cannot read"
         )
 
-    def _named(self, name: str) -> str:
+    def _resolve_reference(self, name: str) -> str:
         if name not in self.values:
-            raise Failed(f"the settings of the stack refer to {name}, whose value is not known")
+            raise CommandError(f"the settings of the stack refer to {name}, whose value is not known")
         return self.values[name]
 
 
-def _text(value: Any) -> Any:
-    """A value as CloudFormation sends it."""
+def _stringify_property(value: Any) -> Any:
+    """Convert a scalar to a string, as CloudFormation does with the properties of a custom resource."""
     if isinstance(value, bool):
         return str(value).lower()
     return value if isinstance(value, list | str) else str(value)

@@ -1,1 +1,4 @@
-"""The playground: a small AWS on one machine, where stacks deploy and machines boot etcd. It is not in the releases."""
+"""Emulate a small AWS on one computer, where stacks can be deployed and machines boot etcd.
+
+The playground is a development tool, and is not part of the releases.
+"""

@@ -1,4 +1,7 @@
-"""The playground's command line: `python -m playground up | status | health | maintain | shell | down | trees`."""
+"""Implement the playground's command line.
+
+Usage: `python -m playground up | status | health | maintain | shell | down | trees`.
+"""
 
 from __future__ import annotations
 
@@ -15,87 +18,97 @@ import time
 from pathlib import Path
 from typing import TypeAlias
 
-from playground.client.account import KINDS, PORT, USERS_OWN, PlaygroundError
-from playground.client.local import Playground, end_cloud, end_machines, read_state
+from playground.client.account import (
+    DEFAULT_NETWORK_BY_KIND,
+    DEFAULT_PORT,
+    REAL_ACCOUNT_VARIABLES,
+    PlaygroundError,
+)
+from playground.client.local import Playground, destroy_machines, read_state, stop_server
 from playground.client.profiles import PROFILES, apply_profile
 from playground.host import tools
-from playground.host.addresses import port
-from playground.host.processes import start_time
-from playground.machines import containers, tree
-from playground.machines.machines import by_name
+from playground.host.addresses import parse_port
+from playground.host.processes import read_start_time
+from playground.machines import containers, rootfs
+from playground.machines.machines import sort_by_name
 
-STACK = "etcd"
+DEFAULT_STACK_NAME = "etcd"
 """The default name of the stack."""
-ACTIONS = ("snapshot", "defragment")
+MAINTENANCE_ACTIONS = ("snapshot", "defragment")
 """The actions of the function ClusterMaintenance that `maintain` offers."""
-PAGE = "page"
-"""The file with the address of the live page. Who knows this address can change the playground."""
-DOWN_SECONDS = 30.0
-"""How long `up` may take to end everything in order. Then `down` kills it."""
+PAGE_URL_FILE = "page"
+"""The file that contains the URL of the live page. Anyone who knows this URL can control the playground."""
+SHUTDOWN_TIMEOUT_SECONDS = 30.0
+"""How long the `up` process may take to shut down gracefully before `down` kills it."""
 
-Commands: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"  # noqa: SLF001 - it has no other name
+Subparsers: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"  # noqa: SLF001 - it has no other name
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the command. Returns the exit status."""
-    options = _parser().parse_args(arguments)
+    """Run the subcommand that the arguments select, and return its exit status."""
+    options = _build_parser().parse_args(arguments)
     try:
         return int(options.command(options))
-    except (PlaygroundError, tools.ToolMissing, tree.TreeError) as error:
+    except (PlaygroundError, tools.ToolMissing, rootfs.RootfsError) as error:
         print(error, file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         return 130
 
 
-def _parser() -> argparse.ArgumentParser:
+def _build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m playground",
         description="A small AWS on this machine: a local CloudFormation for real sam, and machines that boot etcd. "
         "It needs no account and no docker, and no root unless the machines are containers.",
     )
-    directory = argparse.ArgumentParser(add_help=False)
-    directory.add_argument(
+    directory_parser = argparse.ArgumentParser(add_help=False)
+    directory_parser.add_argument(
         "--directory",
         type=Path,
         default=Path(".playground"),
         help="where everything lies (default: %(default)s)",
     )
-    commands = parser.add_subparsers(title="commands", required=True)
-    _add_up(commands, directory)
-    status = commands.add_parser("status", parents=[directory], help="show the stacks and the machines")
-    status.set_defaults(command=_status)
-    _add_health(commands, directory)
-    _add_maintain(commands, directory)
-    _add_shell(commands, directory)
-    down = commands.add_parser(
-        "down", parents=[directory], help="end everything, also after an `up` that was killed"
+    subparsers = parser.add_subparsers(title="commands", required=True)
+    _add_up_parser(subparsers, directory_parser)
+    status = subparsers.add_parser(
+        "status", parents=[directory_parser], help="show the stacks and the machines"
     )
-    down.set_defaults(command=_down)
-    trees = commands.add_parser(
+    status.set_defaults(command=_run_status_command)
+    _add_health_parser(subparsers, directory_parser)
+    _add_maintain_parser(subparsers, directory_parser)
+    _add_shell_parser(subparsers, directory_parser)
+    down = subparsers.add_parser(
+        "down", parents=[directory_parser], help="end everything, also after an `up` that was killed"
+    )
+    down.set_defaults(command=_run_down_command)
+    trees = subparsers.add_parser(
         "trees", help="build what container machines boot, if it is not there yet (root; a few minutes)"
     )
-    trees.set_defaults(command=_trees)
+    trees.set_defaults(command=_run_trees_command)
     return parser
 
 
 # ---- up ----
 
 
-def _add_up(commands: Commands, directory: argparse.ArgumentParser) -> None:
-    up = commands.add_parser(
+def _add_up_parser(subparsers: Subparsers, directory_parser: argparse.ArgumentParser) -> None:
+    up = subparsers.add_parser(
         "up",
-        parents=[directory],
+        parents=[directory_parser],
         help="start it, and stay until Ctrl-C or `down`",
         description="Start the playground, build the stack, and print what to type. Ctrl-C or `down` ends everything.",
     )
-    free = "the first one that is free, from"
+    default_help = "the first one that is free, from"
     up.add_argument(
-        "--port", type=port, default=0, help=f"the port of the local AWS (default: {free} {PORT})"
+        "--port",
+        type=parse_port,
+        default=0,
+        help=f"the port of the local AWS (default: {default_help} {DEFAULT_PORT})",
     )
     up.add_argument(
         "--machines",
-        choices=KINDS,
+        choices=DEFAULT_NETWORK_BY_KIND,
         default="process",
         help="what a machine is: a process, or a container with its own systemd and cloud-init (default: %(default)s)",
     )
@@ -106,11 +119,11 @@ def _add_up(commands: Commands, directory: argparse.ArgumentParser) -> None:
         help="the quotas of the account: a new one has 5 vCPUs, and Lambda allows 512 MB and 10 concurrent executions"
         " (default: %(default)s)",
     )
-    networks = ", or ".join(f"{network} for {kind}" for kind, network in KINDS.items())
+    networks = ", or ".join(f"{network} for {kind}" for kind, network in DEFAULT_NETWORK_BY_KIND.items())
     up.add_argument(
         "--network",
         default="",
-        help=f"the first half of the machines' addresses (default: {free} {networks})",
+        help=f"the first half of the machines' addresses (default: {default_help} {networks})",
     )
     up.add_argument(
         "--page-port", type=int, default=0, help="the port of the live page (default: any that is free)"
@@ -118,20 +131,22 @@ def _add_up(commands: Commands, directory: argparse.ArgumentParser) -> None:
     up.add_argument("--etcd", type=Path, help="the etcd of new clusters (default: the one of `make tools`)")
     up.add_argument(
         "--release",
-        choices=tree.RELEASES,
-        default=tree.DEFAULT,
+        choices=rootfs.RELEASE_TITLES,
+        default=rootfs.DEFAULT_RELEASE,
         help="the Debian of container machines (default: %(default)s)",
     )
-    up.set_defaults(command=_up)
+    up.set_defaults(command=_run_up_command)
 
 
-def _up(options: argparse.Namespace) -> int:
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # the page reports members that do not answer
-    from playground.demo.live import Live  # noqa: PLC0415 - the other commands do without etcd's and AWS's packages
+def _run_up_command(options: argparse.Namespace) -> int:
+    """Start the playground, build the stack, and serve the live page until a signal requests a shutdown."""
+    # The live page already reports unreachable members.
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    from playground.demo.live_page import LivePage  # noqa: PLC0415 - the other commands do without etcd's and AWS's packages
 
-    asked = threading.Event()
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, lambda *_: asked.set())
+    shutdown_requested = threading.Event()
+    for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(signal_number, lambda *_: shutdown_requested.set())
     playground = Playground(
         options.directory,
         kind=options.machines,
@@ -141,16 +156,16 @@ def _up(options: argparse.Namespace) -> int:
         release=options.release,
     )
     print(f"starting the local AWS in {playground.directory} ...", flush=True)
-    with playground, apply_profile(playground.control, options.account):
+    with playground, apply_profile(playground.control_dir, options.account):
         print("building the stack with sam ...", flush=True)
         playground.build()
-        _write_environment(playground)
-        with Live(playground, STACK, port=options.page_port) as live:
-            _write_page(playground.directory, live.address)
-            print(_instructions(playground, live.address), flush=True)
-            while playground.alive and not asked.wait(0.5):
+        _write_environment_file(playground)
+        with LivePage(playground, DEFAULT_STACK_NAME, port=options.page_port) as live:
+            _write_page_url(playground.directory, live.address)
+            print(_format_instructions(playground, live.address), flush=True)
+            while playground.is_running and not shutdown_requested.wait(0.5):
                 pass
-        if not asked.is_set():
+        if not shutdown_requested.is_set():
             raise PlaygroundError(
                 f"The local AWS ended by itself, see {playground.directory}/logs/cloudformation.log."
             )
@@ -158,89 +173,105 @@ def _up(options: argparse.Namespace) -> int:
     return 0
 
 
-def _write_environment(playground: Playground) -> None:
+def _write_environment_file(playground: Playground) -> None:
+    """Write the shell script that users source to point their commands at the playground."""
     (playground.directory / "environment").write_text(
-        "\n".join(_exports(playground)) + "\n", encoding="utf-8"
+        "\n".join(_build_shell_exports(playground)) + "\n", encoding="utf-8"
     )
 
 
-def _write_page(directory: Path, address: str) -> None:
-    page = directory / PAGE
-    page.unlink(missing_ok=True)
-    page.touch(mode=0o600)
-    page.write_text(address, encoding="utf-8")
+def _write_page_url(directory: Path, url: str) -> None:
+    """Write the URL of the live page to a file that only its owner can read."""
+    url_file = directory / PAGE_URL_FILE
+    url_file.unlink(missing_ok=True)
+    url_file.touch(mode=0o600)
+    url_file.write_text(url, encoding="utf-8")
 
 
-def _exports(playground: Playground) -> list[str]:
-    etcdctl = playground.etcds[playground.version].parent
-    programs = os.pathsep.join(str(folder) for folder in (*playground.programs, etcdctl))
-    lines = [f"export {name}={shlex.quote(value)}" for name, value in playground.settings.items()]
-    return [*lines, f'export PATH={shlex.quote(programs)}:"$PATH"', f"unset {' '.join(USERS_OWN)}"]
+def _build_shell_exports(playground: Playground) -> list[str]:
+    """Return the shell statements that point sam, aws and etcd-resize at the playground."""
+    etcdctl_dir = playground.etcd_binaries[playground.default_etcd_version].parent
+    search_path = os.pathsep.join(str(folder) for folder in (*playground.tool_dirs, etcdctl_dir))
+    lines = [f"export {name}={shlex.quote(value)}" for name, value in playground.aws_variables.items()]
+    return [
+        *lines,
+        f'export PATH={shlex.quote(search_path)}:"$PATH"',
+        f"unset {' '.join(REAL_ACCOUNT_VARIABLES)}",
+    ]
 
 
-def _instructions(playground: Playground, page: str) -> str:
-    etcds = "\n".join(f"  {playground.etcd_version(version)}" for version in playground.etcds)
-    create = "etcd-resize deploy ClusterSize=1"
-    if tools.ETCD not in playground.etcds:  # a new cluster gets this version if EtcdVersion is empty
-        create += f" EtcdVersion={playground.etcd_version(playground.version)}"
-    in_vpc = "".join(f"{shlex.quote(str(_relative(Path(program))))} " for program in playground.in_vpc[:1])
+def _format_instructions(playground: Playground, page_url: str) -> str:
+    """Return the usage instructions that `up` prints when the playground is ready."""
+    etcd_versions = "\n".join(
+        f"  {playground.format_etcd_version(version)}" for version in playground.etcd_binaries
+    )
+    create_command = "etcd-resize deploy ClusterSize=1"
+    if (
+        tools.DEFAULT_ETCD_VERSION not in playground.etcd_binaries
+    ):  # a new cluster gets this version if EtcdVersion is empty
+        create_command += f" EtcdVersion={playground.format_etcd_version(playground.default_etcd_version)}"
+    in_vpc_prefix = "".join(
+        f"{shlex.quote(str(_make_relative(Path(program))))} " for program in playground.in_vpc_prefix[:1]
+    )
     return f"""
 The playground is up. To resize the cluster and kill machines, open this page in a browser on this computer:
 
-  {page}
+  {page_url}
 
 Or use another terminal, in this folder. This lets sam, aws and etcd-resize use the playground, and finds etcdctl:
 
-  source {_relative(playground.directory / "environment")}
+  source {_make_relative(playground.directory / "environment")}
 
 Then create a cluster, resize it, check it, write into it, print why a change failed, and delete it:
 
-  {create}
+  {create_command}
   etcd-resize resize 3
   etcd-resize status
-  eval "$(etcd-resize connect)" && {in_vpc}etcdctl put hello world
+  eval "$(etcd-resize connect)" && {in_vpc_prefix}etcdctl put hello world
   etcd-resize why
   etcd-resize delete
 
-{_names(playground)}
+{_format_dns_hint(playground)}
 
 Machines can install these versions, with etcd-resize deploy EtcdVersion=... For an upgrade, name all on the way:
 
-{etcds}
+{etcd_versions}
 
-Logs are in {_relative(playground.directory / "logs")} and beside each machine. Ctrl-C ends everything.
+Logs are in {_make_relative(playground.directory / "logs")} and beside each machine. Ctrl-C ends everything.
 """
 
 
-def _names(playground: Playground) -> str:
-    """What `up` prints about the members' DNS names."""
-    if not playground.in_vpc:
+def _format_dns_hint(playground: Playground) -> str:
+    """Return the paragraph of the instructions that explains how to resolve the members' DNS names."""
+    if not playground.in_vpc_prefix:
         return "The members have no names in DNS, because only root can open port 53. The outputs have addresses."
-    shell = shlex.join([str(_relative(Path(playground.in_vpc[0]))), "bash"])
-    return f"""The members have names in DNS, like {STACK}-1.{STACK}.internal. They are known in this shell:
+    shell = shlex.join([str(_make_relative(Path(playground.in_vpc_prefix[0]))), "bash"])
+    return f"""The members have names in DNS, like {DEFAULT_STACK_NAME}-1.{DEFAULT_STACK_NAME}.internal. They are known in this shell:
 
   {shell}"""
 
 
-def _relative(path: Path) -> Path:
-    here = Path.cwd()
-    return path.relative_to(here) if path.is_relative_to(here) else path
+def _make_relative(path: Path) -> Path:
+    """Return the path relative to the working directory, or unchanged if it is outside that directory."""
+    working_dir = Path.cwd()
+    return path.relative_to(working_dir) if path.is_relative_to(working_dir) else path
 
 
 # ---- status ----
 
 
-def _status(options: argparse.Namespace) -> int:
-    playground = Playground.running(options.directory)
+def _run_status_command(options: argparse.Namespace) -> int:
+    """Print the endpoint, the stacks and the machines of a running playground."""
+    playground = Playground.attach(options.directory)
     print(f"{playground.endpoint}, machines in {playground.network}.0.0/16")
-    state, page = read_state(playground.directory), playground.directory / PAGE
-    if page.exists() and _lives(state["pid"], state["started"]):
+    state, page = read_state(playground.directory), playground.directory / PAGE_URL_FILE
+    if page.exists() and _is_process_alive(state["pid"], state["started"]):
         print(f"live page: {page.read_text(encoding='utf-8')}")
     print("\nstacks")
     for stack in playground.client("cloudformation").describe_stacks()["Stacks"]:
         print(f"  {stack['StackStatus']:<28}  {stack['StackName']}")
     print("\nmachines")
-    for machine in by_name(playground.machines()):
+    for machine in sort_by_name(playground.list_machines()):
         protected = "protected" if machine.protected else ""
         print(
             f"  {machine.address:<15}  {machine.name or '-':<12}  {machine.state:<12}  {machine.instance}  {protected}"
@@ -251,20 +282,21 @@ def _status(options: argparse.Namespace) -> int:
 # ---- health ----
 
 
-def _add_health(commands: Commands, directory: argparse.ArgumentParser) -> None:
-    health = commands.add_parser(
+def _add_health_parser(subparsers: Subparsers, directory_parser: argparse.ArgumentParser) -> None:
+    health = subparsers.add_parser(
         "health",
-        parents=[directory],
+        parents=[directory_parser],
         help="ask a stack's ClusterHealth how its cluster is",
         description="Invoke the function ClusterHealth. The exit status is 0 for a healthy cluster, 2 for another one.",
     )
-    health.add_argument("--stack", default=STACK, help="the stack (default: %(default)s)")
+    health.add_argument("--stack", default=DEFAULT_STACK_NAME, help="the stack (default: %(default)s)")
     health.add_argument("--json", action="store_true", help="print the report as data")
-    health.set_defaults(command=_health)
+    health.set_defaults(command=_run_health_command)
 
 
-def _health(options: argparse.Namespace) -> int:
-    report = Playground.running(options.directory).invoke(options.stack, "Watch/ClusterHealth")
+def _run_health_command(options: argparse.Namespace) -> int:
+    """Print a stack's health report, and return 0 if the cluster is healthy or 2 if it is not."""
+    report = Playground.attach(options.directory).invoke_function(options.stack, "Watch/ClusterHealth")
     text = report.pop("text")
     print(json.dumps(report, indent=2) if options.json else "\n".join(text))
     return 0 if report["state"] == "healthy" else 2
@@ -273,98 +305,110 @@ def _health(options: argparse.Namespace) -> int:
 # ---- maintain ----
 
 
-def _add_maintain(commands: Commands, directory: argparse.ArgumentParser) -> None:
-    maintain = commands.add_parser(
+def _add_maintain_parser(subparsers: Subparsers, directory_parser: argparse.ArgumentParser) -> None:
+    maintain = subparsers.add_parser(
         "maintain",
-        parents=[directory],
+        parents=[directory_parser],
         help="take a snapshot of a stack's cluster, or defragment it",
         description="Invoke the function ClusterMaintenance, and print what it answers.",
     )
-    maintain.add_argument("action", choices=ACTIONS)
-    maintain.add_argument("--stack", default=STACK, help="the stack (default: %(default)s)")
-    maintain.set_defaults(command=_maintain)
+    maintain.add_argument("action", choices=MAINTENANCE_ACTIONS)
+    maintain.add_argument("--stack", default=DEFAULT_STACK_NAME, help="the stack (default: %(default)s)")
+    maintain.set_defaults(command=_run_maintain_command)
 
 
-def _maintain(options: argparse.Namespace) -> int:
-    playground = Playground.running(options.directory)
-    answer = playground.invoke(options.stack, "Watch/ClusterMaintenance", {"action": options.action})
-    print("\n".join(f"{name}: {told}" for name, told in answer.items()))
+def _run_maintain_command(options: argparse.Namespace) -> int:
+    """Invoke a stack's maintenance function, and print its response."""
+    playground = Playground.attach(options.directory)
+    response = playground.invoke_function(
+        options.stack, "Watch/ClusterMaintenance", {"action": options.action}
+    )
+    print("\n".join(f"{name}: {value}" for name, value in response.items()))
     return 0
 
 
 # ---- shell ----
 
 
-def _add_shell(commands: Commands, directory: argparse.ArgumentParser) -> None:
-    shell = commands.add_parser(
+def _add_shell_parser(subparsers: Subparsers, directory_parser: argparse.ArgumentParser) -> None:
+    shell = subparsers.add_parser(
         "shell",
-        parents=[directory],
+        parents=[directory_parser],
         help="run a command in a container machine, a shell if none is given (root)",
     )
     shell.add_argument("machine", help="the name of its member, or its instance id")
     shell.add_argument("command_line", nargs=argparse.REMAINDER, metavar="command")
-    shell.set_defaults(command=_shell)
+    shell.set_defaults(command=_run_shell_command)
 
 
-def _shell(options: argparse.Namespace) -> int:
-    found = [
+def _run_shell_command(options: argparse.Namespace) -> int:
+    """Run a command or a login shell in a container machine, and return its exit status."""
+    matches = [
         machine
-        for machine in Playground.running(options.directory).machines()
+        for machine in Playground.attach(options.directory).list_machines()
         if options.machine in (machine.name, machine.instance)
     ]
-    if not found:
+    if not matches:
         raise PlaygroundError(f"There is no machine {options.machine}: `status` lists them.")
-    if found[0].kind != "container" or found[0].pid is None:
+    if matches[0].kind != "container" or matches[0].pid is None:
         raise PlaygroundError(
             f"{options.machine} is not a running container, so it has no shell. `make up MACHINES=container` starts"
             " containers. The files of each machine are in .playground/machines."
         )
-    command = containers.enter(found[0].pid, *(options.command_line or ["bash", "-l"]))
+    command = containers.build_nsenter_command(matches[0].pid, *(options.command_line or ["bash", "-l"]))
     return subprocess.run(command, check=False).returncode
 
 
 # ---- down ----
 
 
-def _down(options: argparse.Namespace) -> int:
+def _run_down_command(options: argparse.Namespace) -> int:
+    """Stop the `up` process, the local AWS and all machines, even if `up` was killed earlier."""
     directory = options.directory.resolve()
     state = read_state(directory)
-    if state and _lives(state["pid"], state["started"]):
-        _signal(state["pid"], signal.SIGTERM)
-        _wait_for_end(state["pid"], state["started"])
-    if state and _lives(state["cloud_pid"], state["cloud_started"]):
-        end_cloud(state["cloud_pid"], lambda: not _lives(state["cloud_pid"], state["cloud_started"]))
-    left = end_machines(directory)
-    for file in ("state.json", PAGE):
+    if state and _is_process_alive(state["pid"], state["started"]):
+        _send_signal(state["pid"], signal.SIGTERM)
+        _wait_for_exit(state["pid"], state["started"])
+    if state and _is_process_alive(state["cloud_pid"], state["cloud_started"]):
+        stop_server(
+            state["cloud_pid"], lambda: not _is_process_alive(state["cloud_pid"], state["cloud_started"])
+        )
+    had_running_machines = destroy_machines(directory)
+    for file in ("state.json", PAGE_URL_FILE):
         (directory / file).unlink(missing_ok=True)
-    print("The playground is down." if state or left else f"No playground runs in {directory}.")
+    print(
+        "The playground is down." if state or had_running_machines else f"No playground runs in {directory}."
+    )
     return 0
 
 
 # ---- trees ----
 
 
-def _trees(_options: argparse.Namespace) -> int:
-    tree.install()
-    for release in tree.RELEASES:
-        print(tree.find(release), flush=True)
+def _run_trees_command(_options: argparse.Namespace) -> int:
+    """Build any missing root file systems for container machines, and print the paths of all of them."""
+    rootfs.install_host_packages()
+    for release in rootfs.RELEASE_TITLES:
+        print(rootfs.ensure_rootfs(release), flush=True)
     return 0
 
 
-def _lives(pid: int, started: str) -> bool:
-    return start_time(pid) == started
+def _is_process_alive(pid: int, started: str) -> bool:
+    """Return whether the process with this ID and start time is still running."""
+    return read_start_time(pid) == started
 
 
-def _signal(pid: int, number: signal.Signals) -> None:
-    with contextlib.suppress(ProcessLookupError):  # the process has just ended
-        os.kill(pid, number)
+def _send_signal(pid: int, signal_number: signal.Signals) -> None:
+    with contextlib.suppress(ProcessLookupError):  # The process has just exited.
+        os.kill(pid, signal_number)
 
 
-def _wait_for_end(pid: int, started: str) -> None:
-    deadline = time.monotonic() + DOWN_SECONDS
-    while _lives(pid, started):
+def _wait_for_exit(pid: int, started: str) -> None:
+    """Wait for a process to exit, and kill it if it takes longer than SHUTDOWN_TIMEOUT_SECONDS."""
+    deadline = time.monotonic() + SHUTDOWN_TIMEOUT_SECONDS
+    while _is_process_alive(pid, started):
         if time.monotonic() > deadline:
-            _signal(pid, signal.SIGKILL)
+            _send_signal(pid, signal.SIGKILL)
         time.sleep(0.1)
 
 

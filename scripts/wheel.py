@@ -1,6 +1,6 @@
-"""Adds the release to the wheel: templates, functions and layers. hatchling calls this when it builds a wheel.
+"""Add the release's templates, functions and layers to the wheel. hatchling calls this build hook.
 
-The wheel of an editable install has no release, because it uses the checkout.
+The wheel of an editable install contains no release, because it uses the checkout.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 
 class ReleaseHook(BuildHookInterface):  # type: ignore[misc]
-    """Builds the release in a scratch folder, and tells hatchling to take it from there."""
+    """A build hook that builds the release in a temporary folder, and tells hatchling to include it."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Build the release, before hatchling writes the wheel. ``version`` is its kind: standard or editable."""
+        """Build the release before hatchling writes the wheel. ``version`` is either standard or editable."""
         if sys.version_info < (3, 11):  # noqa: UP036 - pip compares requires-python only after it has built the wheel
             sys.exit("etcd-resize needs Python 3.11 or newer")
         if version == "editable":
@@ -27,16 +27,16 @@ class ReleaseHook(BuildHookInterface):  # type: ignore[misc]
         from scripts import release  # noqa: PLC0415 - the same
 
         self._scratch = TemporaryDirectory(prefix="etcd-resize-")
-        written = Path(self._scratch.name, "release")
+        release_folder = Path(self._scratch.name, "release")
         try:
-            release.assemble(written)
-        except BuildError as problem:
-            sys.exit(str(problem))
+            release.assemble_artifacts(release_folder)
+        except BuildError as error:
+            sys.exit(str(error))
         checksum = Path(self._scratch.name, "checksum")
-        checksum.write_text(release.checksum(), encoding="utf-8")
+        checksum.write_text(release.compute_source_checksum(), encoding="utf-8")
         build_data["force_include"] |= {
-            str(checksum): release.BUILD,
-            str(written): release.INSTALLED,
+            str(checksum): release.WHEEL_CHECKSUM_FILE,
+            str(release_folder): release.WHEEL_RELEASE_FOLDER,
             str(Path(self.root, "docs/errors.md")): "etcd_resize_cli/errors.md",
         }
 

@@ -1,6 +1,6 @@
-"""Prints the error messages of the last failure of a stack, a line each, as scripts/why.sh of releases 0.2 and 0.3 did.
+"""Print the error messages of a stack's last failure, in the format of scripts/why.sh in releases 0.2 and 0.3.
 
-A line has the time, the stack, the resource and the message, with tabs between them.
+Each line has the time, the stack, the resource and the message, separated by tabs.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from collections.abc import Iterable
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.reasons import Failure, last_failure
+from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
 
 
-def lines(failures: Iterable[Failure]) -> str:
-    """The lines for these error messages; empty if there are none. PURE."""
+def format_failure_lines(failures: Iterable[StackFailure]) -> str:
+    """Format each failure as one tab-separated line. Return an empty string if there are no failures."""
     return "".join(
         "\t".join(
             [failure.at.isoformat(), failure.stack, failure.resource, " ".join(failure.message.split())]
@@ -26,9 +26,9 @@ def lines(failures: Iterable[Failure]) -> str:
 
 
 def main(stack: str) -> str | None:
-    """Print the lines. Returns an error message, or None."""
+    """Print the last failures of a stack. Return an error message, or None on success."""
     try:
-        text = lines(last_failure(Account("", "").client("cloudformation"), stack))
+        text = format_failure_lines(find_last_failures(Account("", "").client("cloudformation"), stack))
     except (BotoCoreError, ClientError) as error:
         return str(error)
     print(text, end="")

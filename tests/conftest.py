@@ -1,4 +1,4 @@
-"""Fixtures for all tests: the etcd versions, and loopback addresses that no other test uses."""
+"""Configure pytest, and provide the fixtures for all tests: etcd binaries and unique loopback addresses."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from xdist.scheduler import LoadScopeScheduling
 from xdist.workermanage import WorkerController
 
 import etcd_resize  # noqa: F401 — before etcd3 and protobuf, see there
-from tests.support.addresses import TESTS
-from tests.support.etcd import VERSIONS, HandMade, program
+from tests.support.addresses import TESTS_NETWORK
+from tests.support.etcd import ETCD_VERSION_PARAMS, UnmanagedCluster, require_etcd
 
 _subnets = count(1)
 
@@ -26,38 +26,45 @@ settings.register_profile("many", deadline=None)
 """``make test`` draws few examples, the same each time. ``make test-long`` draws many. There is no deadline, because a
 busy machine is not a failure."""
 
-SLOWEST = ("stack", "faults", "playground", "load", "demo", "artifact")
-"""Folders of tests, the slowest first."""
-TOGETHER = ("playground", "artifact")
-"""The tests of such a folder share something that is slow to make, so each folder runs on one worker."""
+FOLDERS_SLOWEST_FIRST = ("stack", "faults", "playground", "load", "demo", "artifact")
+"""The test folders that run first, in order of decreasing duration."""
+SINGLE_WORKER_FOLDERS = ("playground", "artifact")
+"""The folders whose tests share something that is slow to build. Each of these folders runs on one worker."""
 
 
-def _folder(item: str) -> str:
-    return item.split("/")[1] if item.count("/") > 1 else ""
+def _get_test_folder(node_id: str) -> str:
+    return node_id.split("/")[1] if node_id.count("/") > 1 else ""
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Begin with the slowest tests, so that the last worker does not run long after the others."""
-    items.sort(key=lambda item: [*SLOWEST, _folder(item.nodeid)].index(_folder(item.nodeid)))
+    """Run the slowest tests first, so that the last worker does not finish long after the others."""
+    items.sort(
+        key=lambda item: [*FOLDERS_SLOWEST_FIRST, _get_test_folder(item.nodeid)].index(
+            _get_test_folder(item.nodeid)
+        )
+    )
 
 
 def pytest_collection_finish() -> None:
-    """Keep the garbage collector from scanning all modules and tests again and again."""
+    """Prevent the garbage collector from repeatedly scanning all collected modules and tests."""
     gc.freeze()
     gc.set_threshold(50_000)
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> LoadScopeScheduling:
-    """Keep a folder of ``TOGETHER``, or else a file, on one worker. `xdist_group` marks do not work with pytest 9."""
+    """Keep each folder of ``SINGLE_WORKER_FOLDERS``, and each other test file, on one worker.
 
-    class Together(LoadScopeScheduling):  # type: ignore[misc]
+    A custom scheduler is needed because `xdist_group` marks do not work with pytest 9.
+    """
+
+    class FolderScheduling(LoadScopeScheduling):  # type: ignore[misc]
         def _split_scope(self, nodeid: str) -> str:
-            folder = _folder(nodeid)
-            return folder if folder in TOGETHER else nodeid.partition("::")[0]
+            folder = _get_test_folder(nodeid)
+            return folder if folder in SINGLE_WORKER_FOLDERS else nodeid.partition("::")[0]
 
         def remove_node(self, node: WorkerController) -> str | None:
-            """A test that ends its worker has failed. xdist would repeat it, on eight new workers."""
+            """Treat a test that crashes its worker as failed, because xdist would repeat it on eight new workers."""
             tests = {test: unit for unit in self.assigned_work[node].values() for test in unit}
             crashed = next((test for test, unit in tests.items() if not unit[test]), None)
             if crashed:
@@ -65,12 +72,12 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Producer) -> LoadSco
             super().remove_node(node)
             return crashed
 
-    return Together(config, log)
+    return FolderScheduling(config, log)
 
 
 @pytest.fixture(scope="session", autouse=True)
 def _own_settings(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
-    """The command writes no file into the home of whoever runs the tests."""
+    """Use a temporary configuration folder, so that the command writes nothing into the user's home."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("XDG_CONFIG_HOME", str(tmp_path_factory.mktemp("settings")))
         yield
@@ -78,36 +85,38 @@ def _own_settings(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
 
 @pytest.fixture
 def etcd() -> Path:
-    """The default etcd, for tests that do not depend on the version."""
-    return program()
+    """Return the path of the default etcd, for tests that do not depend on the version."""
+    return require_etcd()
 
 
-@pytest.fixture(params=VERSIONS)
+@pytest.fixture(params=ETCD_VERSION_PARAMS)
 def each_etcd(request: pytest.FixtureRequest) -> Path:
-    """Each supported etcd, for tests that depend on etcd's answers."""
-    return program(request.param)
+    """Return the path of each supported etcd in turn, for tests that depend on etcd's responses."""
+    return require_etcd(request.param)
 
 
 @pytest.fixture
 def addresses() -> list[str]:
-    """Nine addresses for this test alone, so that it gets no late packets of another test."""
+    """Return nine addresses that only this test uses, so that it receives no late packets from another test."""
     number = next(_subnets)
-    return [f"{TESTS}.{number}.{last}" for last in range(11, 20)]
+    return [f"{TESTS_NETWORK}.{number}.{last}" for last in range(11, 20)]
 
 
 @pytest.fixture
-def hand_made(etcd: Path, addresses: list[str], tmp_path: Path) -> Iterator[Callable[[int], HandMade]]:
-    """Start a healthy cluster ``m1``, ``m2`` … of this size, without a stack."""
-    with ExitStack() as ending:
+def hand_made(
+    etcd: Path, addresses: list[str], tmp_path: Path
+) -> Iterator[Callable[[int], UnmanagedCluster]]:
+    """Yield a function that starts a healthy cluster ``m1``, ``m2`` … of a given size, without a stack."""
+    with ExitStack() as cleanup:
 
-        def make(size: int) -> HandMade:
+        def start_cluster(size: int) -> UnmanagedCluster:
             names = {f"m{number}": addresses[number - 1] for number in range(1, size + 1)}
-            made = HandMade(etcd, tmp_path / "hand", names)
-            ending.callback(made.stop)
-            made.wait_healthy()
-            return made
+            cluster = UnmanagedCluster(etcd, tmp_path / "hand", names)
+            cleanup.callback(cluster.stop)
+            cluster.wait_until_healthy()
+            return cluster
 
-        yield make
+        yield start_cluster
 
 
 @pytest.fixture

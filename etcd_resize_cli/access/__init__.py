@@ -1,1 +1,1 @@
-"""What clients need: certificates, and users of etcd."""
+"""Manage the credentials of etcd's clients: certificates and etcd users."""

@@ -14,23 +14,23 @@ from tempfile import TemporaryDirectory, mkdtemp
 from urllib.parse import urlsplit
 
 from etcd_resize_cli.access.keys import CA_FILE, CERTIFICATE_FILE, KEY_FILE
-from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.errors import CommandError
 
-FILES = {"ETCDCTL_CACERT": CA_FILE, "ETCDCTL_CERT": CERTIFICATE_FILE, "ETCDCTL_KEY": KEY_FILE}
-BUNDLE = Path("/etc/etcd-client")
-"""Where docs/clients.md puts the certificates."""
+BUNDLE_FILE_NAMES = {"ETCDCTL_CACERT": CA_FILE, "ETCDCTL_CERT": CERTIFICATE_FILE, "ETCDCTL_KEY": KEY_FILE}
+DEFAULT_INSTALL_PATH = Path("/etc/etcd-client")
+"""The folder in which docs/clients.md tells users to install the certificates."""
 
 KeyCheck = Callable[[Mapping[str, str]], str]
 """Takes stored files that include a private key. Returns whose key it is, or an empty text if it may be replaced."""
 
 
 @dataclass(frozen=True)
-class Folder:
-    """A folder on this machine."""
+class FolderStore:
+    """A local folder that stores a client's certificate files."""
 
     path: Path
-    installed: Path = BUNDLE
-    """Where the application reads the files."""
+    install_path: Path = DEFAULT_INSTALL_PATH
+    """The folder from which the application reads the files."""
     remedy: str = f"name another folder with --folder, or move {KEY_FILE} away"
     """What the user can do if the folder has the key of another client."""
     moves_conflicts_aside: bool = False
@@ -48,7 +48,7 @@ class Folder:
                 TemporaryDirectory(dir=self.path).cleanup()
                 if KEY_FILE in (files := self._read_files()) and (conflict := check_key(files)):
                     if not self.moves_conflicts_aside:
-                        raise Failed(f"{self.path} has {conflict}: {self.remedy}")
+                        raise CommandError(f"{self.path} has {conflict}: {self.remedy}")
                     backup = self._move_aside(files)
                     print(f"{self.path} had {conflict}. The old files are now in {backup}.", file=sys.stderr)
                 yield
@@ -83,33 +83,40 @@ class Folder:
     def _read_files(self) -> dict[str, str]:
         """Read those of a client's files that exist."""
         files = {}
-        for name in FILES.values():
+        for name in BUNDLE_FILE_NAMES.values():
             with suppress(FileNotFoundError):
                 files[name] = (self.path / name).read_text(encoding="utf-8", errors="replace")
         return files
 
-    def store(self, files: Mapping[str, str]) -> None:
-        """Write all files before one is replaced, because a client may be reading them. Owner and mode stay."""
+    def store_files(self, files: Mapping[str, str]) -> None:
+        """Write the files, and preserve the owner and mode of those that already exist.
+
+        All files are staged before the first one is replaced, because a client may be reading them.
+        """
         with TemporaryDirectory(dir=self.path) as staging:
             for name, text in files.items():
-                new = Path(staging, name)
-                new.touch(mode=0o600)
-                new.write_text(text, encoding="utf-8")
+                staged_file = Path(staging, name)
+                staged_file.touch(mode=0o600)
+                staged_file.write_text(text, encoding="utf-8")
                 with suppress(FileNotFoundError):
-                    old = (self.path / name).stat()
-                    os.chown(new, old.st_uid, old.st_gid)
-                    new.chmod(old.st_mode)
+                    old_stat = (self.path / name).stat()
+                    os.chown(staged_file, old_stat.st_uid, old_stat.st_gid)
+                    staged_file.chmod(old_stat.st_mode)
             for name in files:
                 Path(staging, name).replace(self.path / name)
 
     def __str__(self) -> str:
         copy = (
-            "" if self.installed == self.path else f". Copy them to {self.installed} on the client's machine"
+            ""
+            if self.install_path == self.path
+            else f". Copy them to {self.install_path} on the client's machine"
         )
         return f"The files are in {self.path}{copy}."
 
 
-def patroni(endpoints: str, folder: Path = BUNDLE, user: str = "", password: str = "") -> Iterator[str]:
+def format_patroni_settings(
+    endpoints: str, folder: Path = DEFAULT_INSTALL_PATH, user: str = "", password: str = ""
+) -> Iterator[str]:
     """Render the settings of Patroni, as in docs/clients.md. ``password`` is empty if it is not to be shown."""
     urls = [urlsplit(url) for url in endpoints.split(",")]
     yield "etcd3:"
@@ -123,17 +130,18 @@ def patroni(endpoints: str, folder: Path = BUNDLE, user: str = "", password: str
     elif user:
         yield f"  # password: add that of {user}"
     if urls[0].scheme == "https":
-        yield from _paths("  ", ("cacert", "cert", "key"), folder)
+        yield from _format_file_settings("  ", ("cacert", "cert", "key"), folder)
 
 
-def kubeadm(endpoints: str, folder: Path) -> Iterator[str]:
-    """The settings in kubeadm's ``ClusterConfiguration``."""
+def format_kubeadm_settings(endpoints: str, folder: Path) -> Iterator[str]:
+    """Yield the YAML lines of the ``etcd`` section of kubeadm's ``ClusterConfiguration``."""
     yield "etcd:"
     yield "  external:"
     yield f"    endpoints: {json.dumps(endpoints.split(','))}"
-    yield from _paths("    ", ("caFile", "certFile", "keyFile"), folder)
+    yield from _format_file_settings("    ", ("caFile", "certFile", "keyFile"), folder)
 
 
-def _paths(indent: str, settings: tuple[str, ...], folder: Path) -> Iterator[str]:
-    for setting, file in zip(settings, FILES.values(), strict=True):
+def _format_file_settings(indent: str, settings: tuple[str, ...], folder: Path) -> Iterator[str]:
+    """Yield one YAML line each for the paths of the CA certificate, the client certificate and the key."""
+    for setting, file in zip(settings, BUNDLE_FILE_NAMES.values(), strict=True):
         yield f"{indent}{setting}: {folder / file}"

@@ -12,9 +12,9 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize_cli.access.bundles import BUNDLE, FILES, KeyCheck
+from etcd_resize_cli.access.bundles import BUNDLE_FILE_NAMES, DEFAULT_INSTALL_PATH, KeyCheck
 from etcd_resize_cli.access.keys import KEY_FILE
-from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.errors import CommandError
 
 OWNER = "client"
 """The key in a secret's JSON that says whose files it has."""
@@ -79,7 +79,9 @@ class Secret:
         """Undo ``claim``, unless the value has changed since. Only a secret that ``claim`` has created is deleted."""
         if self._claim is None:
             return
-        with suppress(BotoCoreError, ClientError, Failed):  # The caller reports the error that led here.
+        with suppress(
+            BotoCoreError, ClientError, CommandError
+        ):  # The caller reports the error that led here.
             if not self._was_created:
                 self.swap(self._claim, EMPTY)
             elif self.read() in {self._claim, Version()}:  # A read may not show the new secret yet.
@@ -92,7 +94,7 @@ class Secret:
             self._manager.put_secret_value(SecretId=self.name, SecretString=text, ClientRequestToken=new.id)
         except ClientError as error:
             if _get_code(error) == EXISTS:
-                raise Failed(
+                raise CommandError(
                     f"another command has written to the secret {self.name}: choose another name"
                 ) from error
             raise
@@ -106,7 +108,7 @@ class Secret:
         """Write the first value of an existing secret. Raise ``creation_error`` if there is no such secret."""
         current = self.read()
         if current.text != EMPTY:
-            raise Failed(f"the secret {self.name} exists, and has a value: choose another name")
+            raise CommandError(f"the secret {self.name} exists, and has a value: choose another name")
         try:
             return self.swap(current, text)
         except ClientError as error:
@@ -117,7 +119,7 @@ class Secret:
     def _raise_if_scheduled_for_deletion(self, error: ClientError) -> None:
         """Translate AWS's error. Its code also has other causes, so only its message is evidence."""
         if _get_code(error) == "InvalidRequestException" and "for deletion" in str(error):
-            raise Failed(
+            raise CommandError(
                 f"the secret {self.name} is scheduled for deletion: choose another name with --secret, or run aws"
                 f" secretsmanager restore-secret --secret-id {shlex.quote(self.name)}"
             ) from error
@@ -126,7 +128,7 @@ class Secret:
 class SecretBundle:
     """The files of a client in a secret: JSON with a text for each file."""
 
-    installed = BUNDLE
+    install_path = DEFAULT_INSTALL_PATH
     """Where the application reads the files."""
 
     def __init__(self, secret: Secret, owner: str) -> None:
@@ -141,14 +143,14 @@ class SecretBundle:
         if self._reserved.text == EMPTY:
             self._reserved = self._secret.claim(json.dumps({OWNER: self._owner, CLAIM: str(uuid.uuid4())}))
         elif KEY_FILE in (content := self._parse(self._reserved)) and (conflict := check_key(content)):
-            raise Failed(f"the secret {self.name} has {conflict}: choose another name with --secret")
+            raise CommandError(f"the secret {self.name} has {conflict}: choose another name with --secret")
         try:
             yield
         except BaseException:
             self._secret.release()
             raise
 
-    def store(self, files: Mapping[str, str]) -> None:
+    def store_files(self, files: Mapping[str, str]) -> None:
         """Write the files into the reserved secret. Its other keys stay, such as the password."""
         content = self._parse(self._reserved)
         if KEY_FILE in content:
@@ -163,14 +165,16 @@ class SecretBundle:
         with suppress(ValueError):
             if isinstance(content := json.loads(version.text), dict) and content.get(OWNER) == self._owner:
                 return content
-        raise Failed(f"the secret {self.name} exists, and is not that of this client: choose another name")
+        raise CommandError(
+            f"the secret {self.name} exists, and is not that of this client: choose another name"
+        )
 
     def __str__(self) -> str:
         read = f"get-secret-value --secret-id {shlex.quote(self.name)} --query SecretString --output text"
-        write = f"""printf %s "$json" | jq -j --arg file $file '.[$file]' > {self.installed}/$file"""
+        write = f"""printf %s "$json" | jq -j --arg file $file '.[$file]' > {self.install_path}/$file"""
         return (
             f"The files are in the secret {self.name}. This installs them on the client's machine:\n(umask 077;"
-            f" json=$(aws secretsmanager {read}) && for file in {' '.join(FILES.values())}; do {write}; done)"
+            f" json=$(aws secretsmanager {read}) && for file in {' '.join(BUNDLE_FILE_NAMES.values())}; do {write}; done)"
         )
 
 

@@ -1,1 +1,1 @@
-"""The user's account and its stacks, as AWS describes them."""
+"""Access the user's AWS account and its CloudFormation stacks."""

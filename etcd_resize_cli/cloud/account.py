@@ -1,4 +1,4 @@
-"""The user's AWS account, with the credentials and the region of the AWS CLI."""
+"""Create boto3 clients for the user's AWS account, with the credentials and the region of the AWS CLI."""
 
 from __future__ import annotations
 
@@ -11,61 +11,70 @@ from typing import Any
 import boto3
 from botocore.config import Config
 
-from etcd_resize.aws import kept_alive, retry_throttled
-from etcd_resize_cli.problem import Failed
+from etcd_resize.aws import enable_tcp_keepalive, retry_throttled
+from etcd_resize_cli.errors import CommandError
 
-FUNCTION_SECONDS = 930.0
-"""How long a function may take to answer: more than Lambda gives it."""
-ONCE = Config(read_timeout=FUNCTION_SECONDS, retries={"total_max_attempts": 1})
-"""For Lambda: boto3 must not call a function again that is still running."""
-PATIENTLY = Config(retries={"mode": "standard", "total_max_attempts": 8})
-"""For all other services: CloudFormation limits the requests per second."""
+LAMBDA_READ_TIMEOUT_SECONDS = 930.0
+"""How long to wait for a Lambda function's response. This exceeds Lambda's maximum run time."""
+LAMBDA_CLIENT_CONFIG = Config(read_timeout=LAMBDA_READ_TIMEOUT_SECONDS, retries={"total_max_attempts": 1})
+"""Retries are disabled, because boto3 must not invoke a function again while it is still running."""
+RETRYING_CLIENT_CONFIG = Config(retries={"mode": "standard", "total_max_attempts": 8})
+"""The configuration for all other services. It retries often, because CloudFormation throttles requests."""
 
 
 class Account:
-    """One account in one region."""
+    """An AWS account in one region, with a cache of boto3 clients."""
 
     def __init__(self, region: str = "", profile: str = "") -> None:
-        # boto3 does not read AWS_REGION, which the AWS CLI prefers
-        named = region or os.environ.get("AWS_REGION") or None
+        # The AWS CLI prefers AWS_REGION, but boto3 does not read that variable.
+        chosen_region = region or os.environ.get("AWS_REGION") or None
         self._profile = profile
-        self._session = boto3.Session(profile_name=profile or None, region_name=named)
-        self._cached, self._making = cache(self._client), threading.Lock()
+        self._session = boto3.Session(profile_name=profile or None, region_name=chosen_region)
+        self._get_cached_client, self._session_lock = cache(self._create_client), threading.Lock()
 
     @property
     def region(self) -> str:
-        """Raises Failed if the user has set no region."""
+        """Return the name of the region. Raise CommandError if the user has not configured one."""
         if not self._session.region_name:
-            raise Failed("no region is set: run aws configure, or add an option like --region eu-central-1")
+            raise CommandError(
+                "no region is set: run aws configure, or add an option like --region eu-central-1"
+            )
         return str(self._session.region_name)
 
     def client(self, service: str, region: str = "") -> Any:
-        """The client for a service. Threads may share it, but not the session that makes it."""
-        with self._making:
-            return self._cached(service, region)
+        """Return the cached boto3 client for a service.
 
-    def _client(self, service: str, region: str) -> Any:
-        where = region or self.region
+        Clients are thread-safe, but the session that creates them is not, so this method holds a lock.
+        """
+        with self._session_lock:
+            return self._get_cached_client(service, region)
+
+    def _create_client(self, service: str, region: str) -> Any:
+        chosen_region = region or self.region
         if service == "lambda":
-            client = self._session.client(service, region_name=where, config=ONCE)
+            client = self._session.client(service, region_name=chosen_region, config=LAMBDA_CLIENT_CONFIG)
             client.meta.events.register("needs-retry", retry_throttled)  # a throttled function has not run
-            return kept_alive(client)
-        return self._session.client(service, region_name=where, config=PATIENTLY)
+            return enable_tcp_keepalive(client)
+        return self._session.client(service, region_name=chosen_region, config=RETRYING_CLIENT_CONFIG)
 
-    def in_region(self, region: str) -> Account:
-        """The same account in another region."""
+    def with_region(self, region: str) -> Account:
+        """Return the same account in another region."""
         return Account(region, self._profile)
 
-    def seconds_left(self) -> float | None:
-        """How long the credentials last; None if they do not end, or do not say when. boto3 renews them if it can."""
+    def get_seconds_until_credentials_expire(self) -> float | None:
+        """Return the remaining lifetime of the credentials, or None if they have no known expiry.
+
+        boto3 refreshes the credentials first if it can.
+        """
         credentials = self._session.get_credentials()
         if credentials is None:
             return None
         credentials.get_frozen_credentials()
-        end: datetime | None = getattr(credentials, "_expiry_time", None)  # boto3 has no public name for it
-        return (end - datetime.now(UTC)).total_seconds() if end else None
+        # boto3 has no public API for this.
+        expiry: datetime | None = getattr(credentials, "_expiry_time", None)
+        return (expiry - datetime.now(UTC)).total_seconds() if expiry else None
 
     @cached_property
-    def number(self) -> str:
-        """The account's ID."""
+    def account_id(self) -> str:
+        """Return the 12-digit AWS account ID."""
         return str(self.client("sts").get_caller_identity()["Account"])

@@ -1,4 +1,4 @@
-"""What CloudFormation's events say while a stack changes. PURE."""
+"""Interpret CloudFormation's stack events. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -6,51 +6,65 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-STACK = "AWS::CloudFormation::Stack"
-BEGINS = re.compile(r"(?:CREATE|UPDATE|DELETE|IMPORT)_IN_PROGRESS")
-"""The status of a stack when an operation begins. A rollback is part of the operation that failed."""
-FOLLOWS = re.compile(r"Resource .* cancelled|The following resource\(s\) failed to ")
-"""The reason in events that only follow the failure of another resource."""
-RETURNED = re.compile(r"Message returned: (.*) \(RequestId: [^)]*\)$", re.DOTALL)
-MEMBER = re.compile(r"-Member(\d)-\w+$")
-"""The end of the name that CloudFormation gives to the nested stack of a member."""
+STACK_RESOURCE_TYPE = "AWS::CloudFormation::Stack"
+OPERATION_START_PATTERN = re.compile(r"(?:CREATE|UPDATE|DELETE|IMPORT)_IN_PROGRESS")
+"""The statuses that a stack has when an operation starts. A rollback counts as part of the operation that failed."""
+SECONDARY_FAILURE_PATTERN = re.compile(r"Resource .* cancelled|The following resource\(s\) failed to ")
+"""The status reasons of failures that are only the consequence of another resource's failure."""
+CUSTOM_RESOURCE_MESSAGE_PATTERN = re.compile(r"Message returned: (.*) \(RequestId: [^)]*\)$", re.DOTALL)
+MEMBER_STACK_NAME_PATTERN = re.compile(r"-Member(\d)-\w+$")
+"""The suffix of the name that CloudFormation gives to a member's nested stack."""
 
 
-Event = Mapping[str, Any]
+StackEvent = Mapping[str, Any]
 
 
-def begins(event: Event) -> bool:
-    """Whether this is the first event of an operation on the whole stack."""
-    return event["PhysicalResourceId"] == event["StackId"] and bool(BEGINS.fullmatch(event["ResourceStatus"]))
+def is_operation_start(event: StackEvent) -> bool:
+    """Return whether the event is the first one of a create, update, delete or import of the whole stack."""
+    return event["PhysicalResourceId"] == event["StackId"] and bool(
+        OPERATION_START_PATTERN.fullmatch(event["ResourceStatus"])
+    )
 
 
-def failures(events: Iterable[Event]) -> Iterator[Event]:
-    """The events that say what went wrong."""
+def filter_failure_events(events: Iterable[StackEvent]) -> Iterator[StackEvent]:
+    """Yield the events that report the cause of a failure, and skip those that only report its consequences."""
     for event in events:
-        sentence = event.get("ResourceStatusReason", "")
-        if event["ResourceStatus"].endswith("_FAILED") and sentence and not FOLLOWS.match(sentence):
+        reason = event.get("ResourceStatusReason", "")
+        if (
+            event["ResourceStatus"].endswith("_FAILED")
+            and reason
+            and not SECONDARY_FAILURE_PATTERN.match(reason)
+        ):
             yield event
 
 
-def message(event: Event) -> str:
-    """The error message of the function, or else of AWS."""
-    sentence = str(event.get("ResourceStatusReason", ""))
-    returned = RETURNED.search(sentence)
-    return returned[1] if returned else sentence
+def extract_error_message(event: StackEvent) -> str:
+    """Return the custom resource's own error message from an event, or else CloudFormation's whole reason."""
+    reason = str(event.get("ResourceStatusReason", ""))
+    match = CUSTOM_RESOURCE_MESSAGE_PATTERN.search(reason)
+    return match[1] if match else reason
 
 
-def describe(event: Event, cluster: str, *, rolls_back: bool = False) -> str:
-    """One event of a stack as a line for the user; empty if the user does not need it."""
-    status, kind, physical = event["ResourceStatus"], event["ResourceType"], event["PhysicalResourceId"]
-    if list(failures([event])):
-        return f"{event['LogicalResourceId']} failed: {message(event)}"
-    if physical == event["StackId"]:
+def format_event(event: StackEvent, cluster: str, *, is_rolling_back: bool = False) -> str:
+    """Format a stack event as a progress line. Return an empty string if the event is not worth showing."""
+    status, resource_type, physical_id = (
+        event["ResourceStatus"],
+        event["ResourceType"],
+        event["PhysicalResourceId"],
+    )
+    if list(filter_failure_events([event])):
+        return f"{event['LogicalResourceId']} failed: {extract_error_message(event)}"
+    if physical_id == event["StackId"]:
         return "CloudFormation rolls back" if status.endswith("ROLLBACK_IN_PROGRESS") else ""
-    if kind == "Custom::EtcdSettings" and not rolls_back and status in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}:
+    if (
+        resource_type == "Custom::EtcdSettings"
+        and not is_rolling_back
+        and status in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
+    ):
         return "the settings are valid"
-    if kind == "AWS::EC2::Instance" and physical:
-        number = MEMBER.search(event["StackName"])
+    if resource_type == "AWS::EC2::Instance" and physical_id:
+        number = MEMBER_STACK_NAME_PATTERN.search(event["StackName"])
         member = f"{cluster}-{number[1]}" if number else event["StackName"]
-        words = {"CREATE_IN_PROGRESS": "boots", "DELETE_COMPLETE": "is deleted"}
-        return f"{member}: the instance {physical} {words[status]}" if status in words else ""
+        verbs = {"CREATE_IN_PROGRESS": "boots", "DELETE_COMPLETE": "is deleted"}
+        return f"{member}: the instance {physical_id} {verbs[status]}" if status in verbs else ""
     return ""

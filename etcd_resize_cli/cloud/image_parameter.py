@@ -13,11 +13,11 @@ from dataclasses import dataclass
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws import as_tags
-from etcd_resize.errors import REPAIR, REPLACE_ALL, Problem
+from etcd_resize.aws import format_tags
+from etcd_resize.errors import REPAIR_COMMAND, REPLACE_ALL_COMMAND, Problem
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.errors import CommandError
 
 IMAGE_ID = "ImageId"
 TAGS = {"etcd-resize": "image"}
@@ -47,8 +47,12 @@ class DeletedParameter:
             " the cluster nor replace a member"
         )
         if self.can_be_recreated:
-            return Problem("missing", text, f"create it again with its last value, {self.image}", REPAIR)
-        return Problem("missing", text, f"choose another parameter, and run {REPLACE_ALL} {IMAGE_ID}=NAME")
+            return Problem(
+                "missing", text, f"create it again with its last value, {self.image}", REPAIR_COMMAND
+            )
+        return Problem(
+            "missing", text, f"choose another parameter, and run {REPLACE_ALL_COMMAND} {IMAGE_ID}=NAME"
+        )
 
 
 def find_deleted_parameter(account: Account, stack: Stack) -> DeletedParameter | None:
@@ -71,7 +75,7 @@ def _read_last_value(account: Account, stack: Stack) -> str:
 def recreate_parameter(account: Account, parameter: DeletedParameter) -> None:
     """Create the parameter with its last value. SSM refuses if somebody else has created it in the meantime."""
     account.client("ssm").put_parameter(
-        Name=parameter.name, Type="String", Value=parameter.image, Tags=as_tags(TAGS)
+        Name=parameter.name, Type="String", Value=parameter.image, Tags=format_tags(TAGS)
     )
 
 
@@ -81,4 +85,4 @@ def check_parameter(account: Account, stack: Stack, requested: Mapping[str, str]
     if requested.get(IMAGE_ID, current) == current and (deleted := find_deleted_parameter(account, stack)):
         problem = deleted.problem
         then = f". To do so, run {problem.command}" if problem.command else ""
-        raise Failed(f"{problem}{then}", problem.kind, problem.command)
+        raise CommandError(f"{problem}{then}", problem.kind, problem.command)

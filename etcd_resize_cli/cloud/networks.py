@@ -1,6 +1,6 @@
-"""The parameters for a cluster in a VPC: subnets in up to three zones, and their route tables.
+"""Choose the network parameters of a cluster: subnets in up to three availability zones, and their route tables.
 
-Route tables are left out if somebody else has created a gateway endpoint for S3 there.
+A route table is omitted if it already has a gateway endpoint for S3 that this project did not create.
 """
 
 from __future__ import annotations
@@ -8,77 +8,88 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from etcd_resize.planning.vpc import TABLES, check_vpc_unchanged
+from etcd_resize.planning.vpc import ROUTE_TABLES_TAG, check_vpc_unchanged
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import find
-from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.cloud.stacks import find_stack
+from etcd_resize_cli.errors import CommandError
 
-FREE = 8
-"""Free addresses that a subnet needs: for three members, three replacements, and the function in the VPC."""
-ZONES = 3
-INSTANCE_TYPE = "t4g.small"
-"""The default of the template."""
-INHERITED = ("VpcId", "SubnetIds", "ClientCidr")
-"""An existing stack keeps these parameters. With other subnets, its members would be replaced."""
+MIN_FREE_ADDRESSES = 8
+"""The free addresses that a subnet needs for three members, three replacements, and the proxy function."""
+ZONE_COUNT = 3
+DEFAULT_INSTANCE_TYPE = "t4g.small"
+"""The default of the template's parameter ``InstanceType``."""
+RETAINED_NETWORK_PARAMETERS = ("VpcId", "SubnetIds", "ClientCidr")
+"""The parameters that an existing stack keeps, because different subnets would replace its members."""
 
-Described = Mapping[str, Any]
-OF_VPC = (
+Ec2Description = Mapping[str, Any]
+VPC_SPECIFIC_PARAMETERS = (
     *("VpcId", "SubnetIds", "RouteTableIds", "HostedZoneId", "ClientCidr", "ClientSecurityGroupId"),
     *("PrometheusSecurityGroupId", "ExistingSecurityGroupId"),
 )
-"""Parameters that have no meaning in another VPC."""
+"""The parameters whose values are invalid in another VPC."""
 
 
-def parameters(account: Account, vpc: str = "", instance_type: str = "") -> tuple[dict[str, str], list[str]]:
-    """The parameters of a new stack in this VPC or in the default one, and remarks for the user.
+def choose_network_parameters(
+    account: Account, vpc: str = "", instance_type: str = ""
+) -> tuple[dict[str, str], list[str]]:
+    """Return the network parameters for a new stack in ``vpc`` or the default VPC, and notes for the user.
 
-    Raises Failed with what to do if no cluster can run there.
+    Raise CommandError with a remedy if a cluster cannot run in that VPC.
     """
     ec2, notes = account.client("ec2"), list[str]()
-    network = _network(account, vpc)
-    here, owner = [{"Name": "vpc-id", "Values": [network["VpcId"]]}], network["OwnerId"]
-    more: dict[str, str] = {"InstanceType": instance_type} if instance_type else {}
-    if shared := bool(vpc) and owner != account.number:
+    network = _describe_vpc(account, vpc)
+    vpc_filter, owner = [{"Name": "vpc-id", "Values": [network["VpcId"]]}], network["OwnerId"]
+    extra_parameters: dict[str, str] = {"InstanceType": instance_type} if instance_type else {}
+    if is_shared_vpc := bool(vpc) and owner != account.account_id:
         notes.append(
             f"{network['VpcId']} belongs to the account {owner}. Only that account can create a gateway endpoint for S3"
             " there: make sure that the subnets have one"
         )
-        more["Domain"] = "off"  # the names' private hosted zone needs the owner, too
-    elif vpc:  # a default VPC has DNS
-        _need_dns(account, network["VpcId"])
-    kind = instance_type or INSTANCE_TYPE
-    zones = _zones(account, kind)
+        extra_parameters["Domain"] = "off"  # Only the owner can associate a private hosted zone.
+    elif vpc:  # A default VPC has DNS enabled.
+        _require_vpc_dns(account, network["VpcId"])
+    effective_type = instance_type or DEFAULT_INSTANCE_TYPE
+    zones = _list_zones_offering_type(account, effective_type)
     subnets_in_zones = ec2.describe_subnets(
-        Filters=[*here, {"Name": "availability-zone-id", "Values": zones}]
+        Filters=[*vpc_filter, {"Name": "availability-zone-id", "Values": zones}]
     )["Subnets"]
-    tables = ec2.describe_route_tables(Filters=here)["RouteTables"]
-    subnets = choose(subnets_in_zones, tables)
-    good = f"a subnet with IPv4 and {FREE} free addresses in one of the zones that have {kind} ({', '.join(zones)})"
+    tables = ec2.describe_route_tables(Filters=vpc_filter)["RouteTables"]
+    subnets = choose_subnets(subnets_in_zones, tables)
+    subnet_requirement = f"a subnet with IPv4 and {MIN_FREE_ADDRESSES} free addresses in one of the zones that have {effective_type} ({', '.join(zones)})"
     if not subnets:
-        raise Failed(f"{network['VpcId']} has no subnet that can be used: create {good}, or name another VPC")
-    if len(subnets) < ZONES:
+        raise CommandError(
+            f"{network['VpcId']} has no subnet that can be used: create {subnet_requirement}, or name another VPC"
+        )
+    if len(subnets) < ZONE_COUNT:
         notes.append(
             "the members are not in three zones, so the failure of one can stop the cluster. For another zone, create "
-            + good
+            + subnet_requirement
         )
     values = {"VpcId": network["VpcId"], "SubnetIds": ",".join(subnets)}
-    if not shared:
-        endpoints = ec2.describe_vpc_endpoints(Filters=here)["VpcEndpoints"]
-        if lacking := needing_endpoint(subnets, tables, endpoints):
-            values["RouteTableIds"] = ",".join(lacking)
-    return {**values, "ClientCidr": network["CidrBlock"], **more}, notes
+    if not is_shared_vpc:
+        endpoints = ec2.describe_vpc_endpoints(Filters=vpc_filter)["VpcEndpoints"]
+        if tables_without_endpoint := find_route_tables_needing_endpoint(subnets, tables, endpoints):
+            values["RouteTableIds"] = ",".join(tables_without_endpoint)
+    return {**values, "ClientCidr": network["CidrBlock"], **extra_parameters}, notes
 
 
-def for_stack(account: Account, name: str, vpc: str, instance_type: str) -> tuple[dict[str, str], list[str]]:
-    """Like ``parameters``, but an existing stack keeps its VPC and its subnets."""
-    stack = find(account, name)
+def get_network_parameters_for_stack(
+    account: Account, name: str, vpc: str, instance_type: str
+) -> tuple[dict[str, str], list[str]]:
+    """Return the network parameters of an existing stack, or choose them for a new stack, with notes for the user.
+
+    Raise CommandError if ``vpc`` differs from the VPC of the existing stack.
+    """
+    stack = find_stack(account, name)
     if not stack or not stack.was_created or not stack.parameters.get("VpcId"):
-        return parameters(account, vpc, instance_type)
+        return choose_network_parameters(account, vpc, instance_type)
     if vpc not in {"", stack.parameters["VpcId"]}:
-        raise Failed(
+        raise CommandError(
             f"the stack {name} cannot move to another VPC: leave out {vpc}, or name a new stack with --stack"
         )
-    previous = {name: stack.parameters[name] for name in INHERITED if stack.parameters.get(name)}
+    previous = {
+        name: stack.parameters[name] for name in RETAINED_NETWORK_PARAMETERS if stack.parameters.get(name)
+    }
     return previous | ({"InstanceType": instance_type} if instance_type else {}), []
 
 
@@ -86,104 +97,116 @@ def refuse_vpc_change(current: Mapping[str, str], requested: Mapping[str, str]) 
     """Raise Failed if the requested parameters would move a stack with the ``current`` ones to another VPC."""
     vpc = current.get("VpcId")
     if vpc and (problem := check_vpc_unchanged(vpc, requested.get("VpcId", vpc))):
-        raise Failed(str(problem))
+        raise CommandError(str(problem))
 
 
-def zones_of_new_vpc(account: Account, name: str, instance_type: str) -> str:
-    """The parameter ``Zones`` of network.yaml; empty for an existing stack, whose subnets it would replace."""
-    if (stack := find(account, name)) and stack.was_created:
+def choose_zones_for_new_vpc(account: Account, name: str, instance_type: str) -> str:
+    """Return the ``Zones=…`` argument for network.yaml, with zones that offer the instance type.
+
+    Return an empty string if the stack exists, because different zones would replace its subnets.
+    """
+    if (stack := find_stack(account, name)) and stack.was_created:
         return ""
-    offered = _zones(account, instance_type or INSTANCE_TYPE)
+    offered = _list_zones_offering_type(account, instance_type or DEFAULT_INSTANCE_TYPE)
     described = account.client("ec2").describe_availability_zones()["AvailabilityZones"]
     names = sorted(zone["ZoneName"] for zone in described if zone["ZoneId"] in offered)
-    return f"Zones={','.join((names * ZONES)[:ZONES])}"
+    return f"Zones={','.join((names * ZONE_COUNT)[:ZONE_COUNT])}"
 
 
-def choose(subnets: Iterable[Described], tables: Sequence[Described]) -> list[str]:
-    """One subnet in each of up to three zones, if possible a private one. PURE."""
+def choose_subnets(subnets: Iterable[Ec2Description], tables: Sequence[Ec2Description]) -> list[str]:
+    """Return the ID of one usable subnet in each of up to three zones, preferring private subnets."""
     usable = [
         subnet
         for subnet in subnets
         if not subnet.get("Ipv6Native")
         and not subnet.get("OutpostArn")
-        and subnet["AvailableIpAddressCount"] >= FREE
+        and subnet["AvailableIpAddressCount"] >= MIN_FREE_ADDRESSES
     ]
     best: dict[str, tuple[bool, str]] = {}
     for subnet in sorted(usable, key=lambda subnet: (subnet["AvailabilityZoneId"], subnet["SubnetId"])):
-        candidate = (_may_be_public(_table(subnet["SubnetId"], tables)), subnet["SubnetId"])
+        candidate = (_may_be_public(_find_route_table(subnet["SubnetId"], tables)), subnet["SubnetId"])
         zone = subnet["AvailabilityZoneId"]
         best[zone] = min(best.get(zone, candidate), candidate, key=lambda group: group[0])
-    return [subnet for _, subnet in list(best.values())[:ZONES]]
+    return [subnet for _, subnet in list(best.values())[:ZONE_COUNT]]
 
 
-def needing_endpoint(
-    subnets: Iterable[str], tables: Sequence[Described], endpoints: Iterable[Described]
+def find_route_tables_needing_endpoint(
+    subnets: Iterable[str], tables: Sequence[Ec2Description], endpoints: Iterable[Ec2Description]
 ) -> list[str]:
-    """The route tables of these subnets that have no gateway endpoint for S3, or one that stacks share. PURE.
+    """Return the route tables of the subnets that have no S3 gateway endpoint, or have the one that stacks share.
 
-    A stack that names the route table of a shared endpoint keeps this endpoint from being deleted with another stack.
+    A stack must name the route tables of the shared endpoint, so that deleting another stack does not delete the
+    endpoint.
     """
-    have = {
+    tables_with_endpoint = {
         table
         for endpoint in endpoints
         if endpoint["VpcEndpointType"] == "Gateway"
         and endpoint["ServiceName"].endswith(".s3")
-        and not any(tag["Key"] == TABLES for tag in endpoint.get("Tags", []))
+        and not any(tag["Key"] == ROUTE_TABLES_TAG for tag in endpoint.get("Tags", []))
         for table in endpoint.get("RouteTableIds", ())
     }
-    table_ids = [table["RouteTableId"] for subnet in subnets if (table := _table(subnet, tables))]
-    return list(dict.fromkeys(table for table in table_ids if table not in have))
+    table_ids = [table["RouteTableId"] for subnet in subnets if (table := _find_route_table(subnet, tables))]
+    return list(dict.fromkeys(table for table in table_ids if table not in tables_with_endpoint))
 
 
-def _table(subnet: str, tables: Sequence[Described]) -> Described | None:
+def _find_route_table(subnet: str, tables: Sequence[Ec2Description]) -> Ec2Description | None:
     """Return the subnet's own route table, or else the VPC's main one. Return None if EC2 shows neither."""
     associated = [(association, table) for table in tables for association in table.get("Associations", ())]
-    own = [table for candidate, table in associated if candidate.get("SubnetId") == subnet]
-    return next(iter(own or [table for candidate, table in associated if candidate.get("Main")]), None)
+    explicit_tables = [table for candidate, table in associated if candidate.get("SubnetId") == subnet]
+    return next(
+        iter(explicit_tables or [table for candidate, table in associated if candidate.get("Main")]), None
+    )
 
 
-def _may_be_public(table: Described | None) -> bool:
+def _may_be_public(table: Ec2Description | None) -> bool:
     """Return whether the route table leads to an internet gateway, or is unknown."""
     if table is None or "Routes" not in table:
         return True
     return any(str(route.get("GatewayId", "")).startswith("igw-") for route in table["Routes"])
 
 
-def _network(account: Account, vpc: str) -> Described:
+def _describe_vpc(account: Account, vpc: str) -> Ec2Description:
+    """Describe ``vpc`` or the default VPC. Raise CommandError if it is missing or has dedicated tenancy."""
     criterion = {"Name": "vpc-id", "Values": [vpc]} if vpc else {"Name": "is-default", "Values": ["true"]}
     networks = account.client("ec2").describe_vpcs(Filters=[criterion])["Vpcs"]
     if not networks:
-        raise Failed(
+        raise CommandError(
             f"there is no {vpc or 'default VPC'} in {account.region}: name another VPC, or create the default one with"
             " aws ec2 create-default-vpc"
         )
-    network: Described = networks[0]
+    network: Ec2Description = networks[0]
     if network["InstanceTenancy"] == "dedicated":
-        raise Failed(f"{network['VpcId']} is for dedicated instances, and Lambda has none: name another VPC")
+        raise CommandError(
+            f"{network['VpcId']} is for dedicated instances, and Lambda has none: name another VPC"
+        )
     return network
 
 
-def _need_dns(account: Account, vpc: str) -> None:
-    """Raise Failed if DNS is off in the VPC. Without DNS, nothing there finds S3's gateway endpoint."""
+def _require_vpc_dns(account: Account, vpc: str) -> None:
+    """Raise CommandError if DNS is disabled in the VPC, because the members need DNS to reach S3."""
     for name in ("enableDnsSupport", "enableDnsHostnames"):
         attribute = account.client("ec2").describe_vpc_attribute(VpcId=vpc, Attribute=name)
         if not attribute[name[0].upper() + name[1:]]["Value"]:
             option = "--enable-dns-support" if name == "enableDnsSupport" else "--enable-dns-hostnames"
-            raise Failed(
+            raise CommandError(
                 f"DNS is off in {vpc}, and the members need it: run"
                 f" aws ec2 modify-vpc-attribute --vpc-id {vpc} {option}"
             )
 
 
-def _zones(account: Account, kind: str) -> list[str]:
-    """The zones that have the instance type, without local zones: use1-az1, but not use1-bos1-az1."""
+def _list_zones_offering_type(account: Account, instance_type: str) -> list[str]:
+    """Return the IDs of the availability zones that offer an instance type. Raise CommandError if there are none.
+
+    Local Zones, such as use1-bos1-az1, are excluded.
+    """
     offered = account.client("ec2").describe_instance_type_offerings(
-        LocationType="availability-zone-id", Filters=[{"Name": "instance-type", "Values": [kind]}]
+        LocationType="availability-zone-id", Filters=[{"Name": "instance-type", "Values": [instance_type]}]
     )["InstanceTypeOfferings"]
     zones = sorted(offer["Location"] for offer in offered if offer["Location"].count("-") == 1)
     if not zones:
-        raise Failed(
-            f"{account.region} has no {kind}: choose another InstanceType. For an Intel or AMD processor, also set"
+        raise CommandError(
+            f"{account.region} has no {instance_type}: choose another InstanceType. For an Intel or AMD processor, also set"
             " ImageId=/aws/service/debian/release/13/latest/amd64"
         )
     return zones

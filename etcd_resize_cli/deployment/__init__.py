@@ -1,1 +1,1 @@
-"""What creates and changes a stack: parameters, previews, upgrades and the service role."""
+"""Create and update stacks: parameters, change sets, previews, upgrades and the service role."""

@@ -1,7 +1,8 @@
-"""Estimates what a cluster costs per month, from the templates and the stack's parameters. PURE.
+"""Estimate the monthly cost of a cluster from the templates and the stack's parameters.
 
-The alarms, the dashboard and the functions come from the templates. The metrics are those that the health report of a
-healthy cluster sends. The prices are AWS's list prices of us-east-1, before its free tier.
+The alarms, the dashboard and the functions are counted in the templates. The metrics are those that the health
+report of a healthy cluster sends. Prices are AWS's list prices in dollars for us-east-1, without the free tier.
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -9,23 +10,23 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, TypeAlias
 
-from etcd_resize.model.membership import ClusterView, DesiredMember, Health, Identity, Member, Tried
-from etcd_resize.model.records import ManagedMember, State
-from etcd_resize.upkeep.report import (
-    INTERVALS,
+from etcd_resize.maintenance.report import (
+    MAX_SNAPSHOT_AGE_INTERVALS,
+    HealthReport,
     Observations,
-    Report,
-    alarming,
-    as_metrics,
-    judge,
-    snapshot_limit,
+    build_metrics,
+    build_report,
+    compute_max_snapshot_age,
+    select_alarm_metrics,
 )
+from etcd_resize.model.membership import ClusterView, DesiredMember, Health, Identity, Member, VoterCheck
+from etcd_resize.model.records import ManagedMember, State
 
-HOURS = 730
-"""Hours of a month, as AWS counts them."""
-MINUTES = HOURS * 60
+HOURS_PER_MONTH = 730
+"""The number of hours that AWS counts as one month."""
+MINUTES_PER_MONTH = HOURS_PER_MONTH * 60
 
-INSTANCES = {
+LARGE_INSTANCE_HOURLY_PRICES = {
     "t3": 0.0832,
     "t3a": 0.0752,
     "t4g": 0.0672,
@@ -45,98 +46,148 @@ INSTANCES = {
     "r7i": 0.1323,
     "r7g": 0.1071,
 }
-"""Price per hour of the size ``large``, by family."""
-SIZES = {"nano": 1 / 16, "micro": 1 / 8, "small": 1 / 4, "medium": 1 / 2, "large": 1, "xlarge": 2}
-"""Price of a size, as a multiple of ``large``. ``2xlarge`` costs twice as much as ``xlarge``, and so on."""
-VOLUME, STORED = 0.08, 0.023
-"""Price of a gigabyte per month: on a gp3 volume, and in S3."""
-KEY, ZONE = 1.00, 0.50
-"""Price per month of a KMS key, and of a hosted zone."""
-ROTATION = 1.00
-"""What each of the first two yearly rotations adds to the price of a KMS key."""
-ADDRESS = 0.005 * HOURS
-"""Price per month of a public IPv4 address."""
-BETWEEN_ZONES = 0.02
-"""Price of a gigabyte that goes from one availability zone to another. Each side pays half of it."""
-OTHER_ZONE = 2 / 3
-"""How often the member that sends a snapshot is in another zone than the function, with three zones."""
-PARTS = 1024 / 8 + 2
-"""Requests for an upload of 1 GB: the parts of 8 MiB, the start and the end."""
-KEPT_DAYS = 7
-"""How many days S3 keeps an expired snapshot as an older version."""
-METRIC, ALARM, DASHBOARD = 0.30, 0.10, 3.00
-"""Price per month of a custom metric, of each metric that an alarm watches, and of a dashboard."""
-GIGABYTE_SECOND = 0.0000133334
-"""Price of a gigabyte-second of a function on arm64. An invocation costs as much as 0.015 gigabyte-seconds."""
-READ, WRITE, LIST, DECRYPT = 0.0004 / 1000, 0.005 / 1000, 0.005 / 1000, 0.03 / 10_000
-"""Price of a request: GetObject, PutObject and ListObjectsV2 of S3, and Decrypt of KMS."""
-LOGGED = 0.50 / 10**9
-"""Price of a byte in CloudWatch Logs."""
+"""The hourly price of the size ``large``, by instance family."""
+SIZE_PRICE_FACTORS = {
+    "nano": 1 / 16,
+    "micro": 1 / 8,
+    "small": 1 / 4,
+    "medium": 1 / 2,
+    "large": 1,
+    "xlarge": 2,
+}
+"""The price of each size as a multiple of ``large``. ``2xlarge`` costs twice as much as ``xlarge``, and so on."""
+VOLUME_GB_PRICE, S3_GB_PRICE = 0.08, 0.023
+"""The monthly price of a gigabyte on a gp3 volume, and in S3."""
+KMS_KEY_PRICE, HOSTED_ZONE_PRICE = 1.00, 0.50
+"""The monthly price of a KMS key, and of a hosted zone."""
+KMS_ROTATION_PRICE = 1.00
+"""The amount that each of the first two yearly rotations adds to the monthly price of a KMS key."""
+PUBLIC_IPV4_PRICE = 0.005 * HOURS_PER_MONTH
+"""The monthly price of a public IPv4 address."""
+CROSS_ZONE_GB_PRICE = 0.02
+"""The price of transferring a gigabyte between availability zones. Each side pays half of it."""
+CROSS_ZONE_PROBABILITY = 2 / 3
+"""The probability that the member which sends a snapshot and the function are in different zones, out of three."""
+UPLOAD_REQUESTS_PER_GB = 1024 / 8 + 2
+"""The requests in a multipart upload of 1 GB: one per part of 8 MiB, one to start it and one to complete it."""
+NONCURRENT_VERSION_DAYS = 7
+"""The number of days for which S3 keeps an expired snapshot as a noncurrent version."""
+METRIC_PRICE, ALARM_PRICE, DASHBOARD_PRICE = 0.30, 0.10, 3.00
+"""The monthly price of a custom metric, of each metric that an alarm watches, and of a dashboard."""
+LAMBDA_GB_SECOND_PRICE = 0.0000133334
+"""The price of a gigabyte-second of Lambda on arm64. An invocation costs as much as 0.015 gigabyte-seconds."""
+S3_GET_PRICE, S3_PUT_PRICE, S3_LIST_PRICE, KMS_DECRYPT_PRICE = (
+    0.0004 / 1000,
+    0.005 / 1000,
+    0.005 / 1000,
+    0.03 / 10_000,
+)
+"""The price of one request: S3's GetObject, PutObject and ListObjectsV2, and KMS's Decrypt."""
+LOG_BYTE_PRICE = 0.50 / 10**9
+"""The price of ingesting one byte into CloudWatch Logs."""
 
-READS, LISTS, DECRYPTS = 5, 1, 2
-"""How many of these requests one health report makes. A test counts them."""
-REPORT_SECONDS = 1.0
-"""How many seconds Lambda charges at most for one report."""
+GETS_PER_REPORT, LISTS_PER_REPORT, DECRYPTS_PER_REPORT = 5, 1, 2
+"""The number of requests of each type that one health report makes. A test verifies these numbers."""
+REPORT_BILLED_SECONDS = 1.0
+"""The maximum duration that Lambda bills for one health report."""
 CHECK_GIGABYTE_SECONDS = 180.0
 """What Lambda charges at most for the check of a snapshot of 1 GB. With less memory, the check takes longer."""
-REPORT_BYTES, MEMBER_BYTES = 1700, 900
-"""How many bytes one report logs at most, and how many each member adds to it. A test measures them."""
+LOG_BYTES_PER_REPORT, LOG_BYTES_PER_MEMBER = 1700, 900
+"""The maximum number of bytes that one health report logs, and that each member adds. A test verifies both."""
 
 Template: TypeAlias = Mapping[str, Any]
-Row: TypeAlias = tuple[str, float]
-"""What is paid for, and its dollars per month."""
+CostItem: TypeAlias = tuple[str, float]
+"""The description of an item, and its cost in dollars per month."""
 
 
-def hourly(instance_type: str) -> float | None:
-    """Price of an instance per hour; None if it is not known here."""
+def get_hourly_price(instance_type: str) -> float | None:
+    """Return the hourly price of an instance type in dollars, or None if the type is not in the price table."""
     family, _, size = instance_type.strip().partition(".")
-    factor = SIZES.get(size)
+    factor = SIZE_PRICE_FACTORS.get(size)
     if factor is None and size.removesuffix("xlarge").isdecimal():
         factor = 2.0 * int(size.removesuffix("xlarge"))
-    return INSTANCES[family] * factor if family in INSTANCES and factor else None
-
-
-def members(parameters: Mapping[str, str]) -> Iterator[Row]:
-    """The costs of the members and their data, with snapshots of 1 GB."""
-    size, instance = int(parameters["ClusterSize"]), parameters["InstanceType"]
-    price = (hourly(instance) or 0.0) * HOURS
-    yield f"instances, `{instance}`, ${price:.2f} each", size * price
-    volume = int(parameters["VolumeSize"]) * VOLUME
-    yield f"volumes of {parameters['VolumeSize']} GiB, ${volume:.2f} each", size * volume
-    limit = snapshot_limit(parameters["SnapshotRate"], 0)
-    daily = 86400 * INTERVALS / limit if limit else 0
-    count = (int(parameters["SnapshotRetentionDays"]) + KEPT_DAYS) * daily
-    yield f"{count:.0f} scheduled snapshots of 1 GB", count * STORED
-    sent = daily * HOURS / 24
-    yield "their upload to S3, mostly between zones", sent * (OTHER_ZONE * BETWEEN_ZONES + PARTS * WRITE)
-    yield "a KMS key and a hosted zone", KEY + ZONE
-
-
-def monitoring(parameters: Mapping[str, str], whole: Template, watch: Template) -> Iterator[Row]:
-    """The costs of monitoring. ``whole`` and ``watch``: the resources of template.yaml and of watch.yaml."""
-    size, all_metrics = int(parameters["ClusterSize"]), parameters["CloudWatchMetrics"] == "all"
-    automatic = {"Heals": "HealAfterMinutes", "Refreshes": "RefreshDays"}
-    off = {condition for condition, name in automatic.items() if parameters.get(name, "0") == "0"}
-    kinds = [resource["Type"] for resource in watch.values() if resource.get("Condition") not in off]
-    sent = as_metrics(healthy(size))
-    yield _counted("custom metrics", METRIC, len(sent if all_metrics else alarming(sent)))
-    yield _counted("alarms", ALARM, kinds.count("AWS::CloudWatch::Alarm"))
-    if all_metrics:
-        yield _counted("dashboard", DASHBOARD, kinds.count("AWS::CloudWatch::Dashboard"))
-    yield _function("health report each minute", watch["ClusterHealth"], MINUTES, REPORT_SECONDS)
-    yield _function("function in the VPC for this report", whole["Inside"], MINUTES, REPORT_SECONDS)
-    check = CHECK_GIGABYTE_SECONDS
-    yield f"daily check of a snapshot: {check:g} GB-seconds", 30 * check * GIGABYTE_SECOND
-    requests = READS * READ + LISTS * LIST + DECRYPTS * DECRYPT
-    yield (
-        "requests and logs of the report",
-        MINUTES * (requests + (REPORT_BYTES + MEMBER_BYTES * size) * LOGGED),
+    return (
+        LARGE_INSTANCE_HOURLY_PRICES[family] * factor
+        if family in LARGE_INSTANCE_HOURLY_PRICES and factor
+        else None
     )
 
 
-def healthy(size: int) -> Report:
-    """The report of a cluster that has no problems and no unknown values."""
-    listed = [
+def estimate_member_costs(parameters: Mapping[str, str]) -> Iterator[CostItem]:
+    """Yield the monthly costs of the members and their data, assuming snapshots of 1 GB."""
+    size, instance = int(parameters["ClusterSize"]), parameters["InstanceType"]
+    price = (get_hourly_price(instance) or 0.0) * HOURS_PER_MONTH
+    yield f"instances, `{instance}`, ${price:.2f} each", size * price
+    volume = int(parameters["VolumeSize"]) * VOLUME_GB_PRICE
+    yield f"volumes of {parameters['VolumeSize']} GiB, ${volume:.2f} each", size * volume
+    limit = compute_max_snapshot_age(parameters["SnapshotRate"], 0)
+    snapshots_per_day = 86400 * MAX_SNAPSHOT_AGE_INTERVALS / limit if limit else 0
+    count = (int(parameters["SnapshotRetentionDays"]) + NONCURRENT_VERSION_DAYS) * snapshots_per_day
+    yield f"{count:.0f} scheduled snapshots of 1 GB", count * S3_GB_PRICE
+    snapshots_per_month = snapshots_per_day * HOURS_PER_MONTH / 24
+    yield (
+        "their upload to S3, mostly between zones",
+        snapshots_per_month
+        * (CROSS_ZONE_PROBABILITY * CROSS_ZONE_GB_PRICE + UPLOAD_REQUESTS_PER_GB * S3_PUT_PRICE),
+    )
+    yield "a KMS key and a hosted zone", KMS_KEY_PRICE + HOSTED_ZONE_PRICE
+
+
+def estimate_monitoring_costs(
+    parameters: Mapping[str, str], main_resources: Template, watch_resources: Template
+) -> Iterator[CostItem]:
+    """Yield the monthly costs of metrics, alarms, the dashboard and the scheduled functions.
+
+    ``main_resources`` and ``watch_resources`` are the resources of template.yaml and watch.yaml.
+    """
+    size, all_metrics = int(parameters["ClusterSize"]), parameters["CloudWatchMetrics"] == "all"
+    automatic = {"Heals": "HealAfterMinutes", "Refreshes": "RefreshDays"}
+    false_conditions = {
+        condition for condition, name in automatic.items() if parameters.get(name, "0") == "0"
+    }
+    resource_types = [
+        resource["Type"]
+        for resource in watch_resources.values()
+        if resource.get("Condition") not in false_conditions
+    ]
+    metrics = build_metrics(build_healthy_report(size))
+    yield _build_unit_cost_item(
+        "custom metrics", METRIC_PRICE, len(metrics if all_metrics else select_alarm_metrics(metrics))
+    )
+    yield _build_unit_cost_item("alarms", ALARM_PRICE, resource_types.count("AWS::CloudWatch::Alarm"))
+    if all_metrics:
+        yield _build_unit_cost_item(
+            "dashboard", DASHBOARD_PRICE, resource_types.count("AWS::CloudWatch::Dashboard")
+        )
+    yield _estimate_function_cost(
+        "health report each minute",
+        watch_resources["ClusterHealth"],
+        MINUTES_PER_MONTH,
+        REPORT_BILLED_SECONDS,
+    )
+    yield _estimate_function_cost(
+        "function in the VPC for this report",
+        main_resources["Inside"],
+        MINUTES_PER_MONTH,
+        REPORT_BILLED_SECONDS,
+    )
+    check = CHECK_GIGABYTE_SECONDS
+    yield f"daily check of a snapshot: {check:g} GB-seconds", 30 * check * LAMBDA_GB_SECOND_PRICE
+    requests = (
+        GETS_PER_REPORT * S3_GET_PRICE
+        + LISTS_PER_REPORT * S3_LIST_PRICE
+        + DECRYPTS_PER_REPORT * KMS_DECRYPT_PRICE
+    )
+    yield (
+        "requests and logs of the report",
+        MINUTES_PER_MONTH
+        * (requests + (LOG_BYTES_PER_REPORT + LOG_BYTES_PER_MEMBER * size) * LOG_BYTE_PRICE),
+    )
+
+
+def build_healthy_report(size: int) -> HealthReport:
+    """Build a sample health report of a cluster with ``size`` members, no problems and no unknown values."""
+    desired_members = [
         DesiredMember(Identity("etcd", f"etcd-{number}", f"10.0.0.{number}"), f"i-{number}")
         for number in range(1, size + 1)
     ]
@@ -149,26 +200,34 @@ def healthy(size: int) -> Report:
             (member.identity.client_url,),
             health=health,
         )
-        for number, member in enumerate(listed, 1)
+        for number, member in enumerate(desired_members, 1)
     )
-    return judge(
+    return build_report(
         Observations(
             "etcd",
             0.0,
-            State(accepted=(tuple(map(str, listed)),), members=tuple(map(ManagedMember, listed))),
+            State(
+                reconciled_member_lists=(tuple(map(str, desired_members)),),
+                members=tuple(map(ManagedMember, desired_members)),
+            ),
             ClusterView(1, view, has_quorum=True),
-            tried={member.id: Tried(member.id, 0.002) for member in view},
+            voter_tests={member.id: VoterCheck(member.id, 0.002) for member in view},
             snapshot_at=0.0,
-            snapshot_limit=7200.0,
-            shown_until=1e9,
+            max_snapshot_age=7200.0,
+            certificate_expiry=1e9,
         )
     )
 
 
-def _counted(text: str, price: float, count: int) -> Row:
+def _build_unit_cost_item(text: str, price: float, count: int) -> CostItem:
+    """Build the cost item for ``count`` units at ``price`` each."""
     return f"{text}, ${price:.2f} each", count * price
 
 
-def _function(text: str, function: Template, times: int, seconds: float) -> Row:
+def _estimate_function_cost(text: str, function: Template, invocations: int, seconds: float) -> CostItem:
+    """Build the cost item for a Lambda function that runs ``invocations`` times a month for ``seconds`` each."""
     gigabytes = function["Properties"]["MemorySize"] / 1024
-    return f"{text}: {seconds:g} s of {gigabytes:.2g} GB", times * seconds * gigabytes * GIGABYTE_SECOND
+    return (
+        f"{text}: {seconds:g} s of {gigabytes:.2g} GB",
+        invocations * seconds * gigabytes * LAMBDA_GB_SECOND_PRICE,
+    )

@@ -1,4 +1,4 @@
-"""Writes Terraform's configuration of a stack. PURE."""
+"""Render the Terraform configuration of a stack in HCL. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from etcd_resize.model.records import AUTOMATIC
+from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 
-MANAGED_BY, TERRAFORM = "ManagedBy", "terraform"
-"""The parameter that marks a stack of Terraform, and its value."""
-RECREATES = (
+MANAGED_BY_PARAMETER, MANAGED_BY_TERRAFORM = "ManagedBy", "terraform"
+"""The name and the value of the parameter that marks a stack as managed by Terraform."""
+TERRAFORM_DELETE_WARNING = (
     "Terraform manages this stack, and its next apply will create an empty cluster. Use terraform destroy."
 )
-RESOURCE = """\
+RESOURCE_TEMPLATE = """\
 # for a provider in {region}
 resource "aws_cloudformation_stack" "{name}" {{
 {arguments}
@@ -32,7 +32,7 @@ resource "aws_cloudformation_stack" "{name}" {{
 output "{name}_endpoints" {{
   value = aws_cloudformation_stack.{name}.outputs["ClientEndpoints"]
 }}"""
-IMPORT = """
+IMPORT_TEMPLATE = """
 
 import {{
   to = aws_cloudformation_stack.{name}
@@ -40,35 +40,49 @@ import {{
 }}"""
 
 
-def configuration(
-    name: str, region: str, request: Mapping[str, Any], parameters: Mapping[str, str], identity: str = ""
+def render_configuration(
+    name: str, region: str, request: Mapping[str, Any], parameters: Mapping[str, str], stack_id: str = ""
 ) -> str:
-    """The resource and its output. ``request``: as for CreateStack. ``identity``: the ID of a stack that exists."""
-    arguments = _assignments({"name": name, **_arguments(request, {MANAGED_BY: TERRAFORM, **parameters})})
-    text = RESOURCE.format(name=name, region=region, arguments="\n".join(arguments))
-    return text + (IMPORT.format(name=name, identity=identity) if identity else "")
+    """Render the ``aws_cloudformation_stack`` resource and its output.
+
+    ``request`` has the same keys as a CreateStack request. With the ``stack_id`` of an existing stack, add an
+    ``import`` block.
+    """
+    arguments = _format_assignments(
+        {
+            "name": name,
+            **_build_resource_arguments(request, {MANAGED_BY_PARAMETER: MANAGED_BY_TERRAFORM, **parameters}),
+        }
+    )
+    text = RESOURCE_TEMPLATE.format(name=name, region=region, arguments="\n".join(arguments))
+    return text + (IMPORT_TEMPLATE.format(name=name, identity=stack_id) if stack_id else "")
 
 
-def undone(
+def format_drift_warning(
     name: str, before: Mapping[str, str], requested: Mapping[str, str], request: Mapping[str, Any]
 ) -> str:
-    """The warning for a change that Terraform would undo; empty if it would not.
+    """Return a warning if Terraform's next apply would undo this change, or an empty string otherwise.
 
-    ``before``, ``requested``: parameters. ``request``: what else changes, as for CreateChangeSet.
+    ``before`` and ``requested`` are the current and the new parameters. ``request`` holds the other changes, with
+    the same keys as a CreateChangeSet request.
     """
-    if {before.get(MANAGED_BY), requested.get(MANAGED_BY, TERRAFORM)} != {TERRAFORM}:
+    if {before.get(MANAGED_BY_PARAMETER), requested.get(MANAGED_BY_PARAMETER, MANAGED_BY_TERRAFORM)} != {
+        MANAGED_BY_TERRAFORM
+    }:
         return ""
-    # an earlier value of AUTOMATIC replaces no member
+    # Resetting the parameter for automatic replacements replaces no member, so it needs no warning.
     changed = {
-        key: value for key, value in requested.items() if key != AUTOMATIC and value != before.get(key)
+        key: value
+        for key, value in requested.items()
+        if key != AUTOMATIC_REPLACEMENT_PARAMETER and value != before.get(key)
     }
-    lines = _assignments(_arguments(request, changed))
+    lines = _format_assignments(_build_resource_arguments(request, changed))
     warning = f"Warning: Terraform manages {name}, and its next apply will undo this change. To keep it, set:"
     return "\n".join([warning, *lines]) if lines else ""
 
 
-def _arguments(request: Mapping[str, Any], parameters: Mapping[str, str]) -> dict[str, Any]:
-    """The arguments of ``aws_cloudformation_stack`` that are not empty."""
+def _build_resource_arguments(request: Mapping[str, Any], parameters: Mapping[str, str]) -> dict[str, Any]:
+    """Return the non-empty arguments of the ``aws_cloudformation_stack`` resource."""
     arguments = {
         "template_url": request.get("TemplateURL"),
         "iam_role_arn": request.get("RoleARN"),
@@ -80,24 +94,24 @@ def _arguments(request: Mapping[str, Any], parameters: Mapping[str, str]) -> dic
     return {name: value for name, value in arguments.items() if value}
 
 
-def _assignments(values: Mapping[str, Any], indent: str = "  ") -> list[str]:
-    """Lines as `terraform fmt` aligns them. Maps must come last."""
+def _format_assignments(values: Mapping[str, Any], indent: str = "  ") -> list[str]:
+    """Format values as HCL assignments, aligned as ``terraform fmt`` would. Maps must come last in ``values``."""
     keys = {
-        key: key if re.fullmatch(r"(?!for$|null$)[A-Za-z][A-Za-z0-9_-]*", key) else _literal(key)
+        key: key if re.fullmatch(r"(?!for$|null$)[A-Za-z][A-Za-z0-9_-]*", key) else _format_literal(key)
         for key in values
     }
     width = max((len(keys[key]) for key, value in values.items() if not isinstance(value, dict)), default=0)
     lines = []
     for key, value in values.items():
         if isinstance(value, dict):
-            lines += [f"{indent}{key} = {{", *_assignments(value, f"{indent}  "), f"{indent}}}"]
+            lines += [f"{indent}{key} = {{", *_format_assignments(value, f"{indent}  "), f"{indent}}}"]
         else:
-            lines.append(f"{indent}{keys[key]:{width}} = {_literal(value)}")
+            lines.append(f"{indent}{keys[key]:{width}} = {_format_literal(value)}")
     return lines
 
 
-def _literal(value: object) -> str:
-    """A string or a list of strings, in which Terraform expands nothing."""
+def _format_literal(value: object) -> str:
+    """Format a string or a list of strings as an HCL literal, and escape Terraform's interpolation syntax."""
     if isinstance(value, str) and re.fullmatch(r"0|[1-9][0-9]*", value):
         return value
     return json.dumps(value, ensure_ascii=False).replace("${", "$${").replace("%{", "%%{")

@@ -1,4 +1,4 @@
-"""Reads the parameters that a user types. PURE."""
+"""Parse and validate the stack parameters on the command line. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -6,64 +6,66 @@ import re
 from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
 
-from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.errors import CommandError
 
-QUOTES = "\"'\u201c\u201d\u201e\u2018\u2019"
-"""Quotes that people copy with a value."""
+QUOTE_CHARACTERS = "\"'\u201c\u201d\u201e\u2018\u2019"
+"""The quotation marks that users may accidentally copy along with a value."""
 
 
-def read(words: Iterable[str], declared: Mapping[str, str]) -> dict[str, str]:
-    """The values by name, from words like ``ClusterSize=3``. ``declared``: the template's parameters with their types.
+def parse_assignments(assignments: Iterable[str], declared: Mapping[str, str]) -> dict[str, str]:
+    """Parse arguments like ``ClusterSize=3`` into a dictionary. Raise one CommandError that lists all mistakes.
 
-    Raises Failed with all mistakes.
+    ``declared`` maps the names of the template's parameters to their types.
     """
     values: dict[str, str] = {}
     problems = []
-    for word in _whole(words):
-        name, equals, value = (part.strip() for part in word.partition("="))
+    for assignment in _rejoin_split_lists(assignments):
+        name, equals, value = (part.strip() for part in assignment.partition("="))
         if not equals:
-            problems.append(f"{word!r} has no value: type NAME=VALUE, like ClusterSize=3")
+            problems.append(f"{assignment!r} has no value: type NAME=VALUE, like ClusterSize=3")
         elif name not in declared:
-            problems.append(f"there is no parameter {name}{_nearest(name, declared)}")
+            problems.append(f"there is no parameter {name}{_suggest_similar_name(name, declared)}")
         elif name in values:
             problems.append(f"{name} is there twice")
         else:
-            values[name] = _clean(value, declared[name])
+            values[name] = _normalize_value(value, declared[name])
     if problems:
-        raise Failed("; ".join(problems))
+        raise CommandError("; ".join(problems))
     return values
 
 
-def check(values: Mapping[str, str], allowed: Mapping[str, list[str]]) -> None:
-    """Raises Failed if a value is not ``allowed``. AWS would not list the allowed values."""
+def check_allowed_values(values: Mapping[str, str], allowed: Mapping[str, list[str]]) -> None:
+    """Raise CommandError if a value is not among the allowed ones. AWS's own error would not list them."""
     problems = [
         f"{name} must be one of {', '.join(allowed[name])}, and not {value!r}"
         for name, value in values.items()
         if value not in allowed.get(name, [value])
     ]
     if problems:
-        raise Failed("; ".join(problems))
+        raise CommandError("; ".join(problems))
 
 
-def _whole(words: Iterable[str]) -> list[str]:
-    """Join the two words of ``SubnetIds=a, b``: without quotes, the shell splits it at the space."""
-    words_read: list[str] = []
-    for word in words:
-        if words_read and "=" not in word and (words_read[-1].endswith(",") or word.startswith(",")):
-            words_read[-1] += word
+def _rejoin_split_lists(arguments: Iterable[str]) -> list[str]:
+    """Rejoin lists like ``SubnetIds=a, b``, which the shell splits at the space if they are not quoted."""
+    joined: list[str] = []
+    for argument in arguments:
+        if joined and "=" not in argument and (joined[-1].endswith(",") or argument.startswith(",")):
+            joined[-1] += argument
         else:
-            words_read.append(word)
-    return words_read
+            joined.append(argument)
+    return joined
 
 
-def _nearest(name: str, names: Iterable[str]) -> str:
-    small = {name.lower(): name for name in names}
-    near = get_close_matches(name.lower(), small, n=1)
-    return f": do you mean {small[near[0]]}?" if near else ""
+def _suggest_similar_name(name: str, names: Iterable[str]) -> str:
+    """Return a "do you mean" suffix for a misspelled name, or an empty string if no name is similar."""
+    by_lowercase = {name.lower(): name for name in names}
+    close_matches = get_close_matches(name.lower(), by_lowercase, n=1)
+    return f": do you mean {by_lowercase[close_matches[0]]}?" if close_matches else ""
 
 
-def _clean(value: str, kind: str) -> str:
-    value = value.strip().strip(QUOTES).strip()
-    if not kind.startswith(("List<", "CommaDelimitedList")):
+def _normalize_value(value: str, parameter_type: str) -> str:
+    """Strip quotes and whitespace from a value, and separate the items of a list parameter with commas."""
+    value = value.strip().strip(QUOTE_CHARACTERS).strip()
+    if not parameter_type.startswith(("List<", "CommaDelimitedList")):
         return value
-    return ",".join(part.strip(QUOTES) for part in re.split(r"[\s,;]+", value) if part)
+    return ",".join(part.strip(QUOTE_CHARACTERS) for part in re.split(r"[\s,;]+", value) if part)

@@ -1,6 +1,6 @@
-"""What AWS can say before the first instance: the quota of vCPUs, the zones, the image, and names in DNS.
+"""Check the vCPU quota, the availability zones, the image and the DNS names before any instance is launched.
 
-Each check that the user has no permission for is left out, and so is one that AWS does not answer.
+A check is skipped if the user lacks permission for it, or if AWS does not respond.
 """
 
 from __future__ import annotations
@@ -14,27 +14,27 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws.apis import resources_of
-from etcd_resize.aws.ec2 import image_of
+from etcd_resize.aws.apis import list_stack_resources
+from etcd_resize.aws.ec2 import parse_image
 from etcd_resize.errors import Problem
-from etcd_resize.planning.rules import larger_volume
+from etcd_resize.planning.rules import find_volume_size_warning
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import NEVER_CREATED, find
+from etcd_resize_cli.cloud.stacks import NEVER_CREATED_STATUSES, find_stack
 from etcd_resize_cli.deployment import quota
-from etcd_resize_cli.deployment.documents import defaults
-from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.deployment.release_template import get_parameter_defaults
+from etcd_resize_cli.errors import CommandError
 
-NEEDED = {"ClusterSize", "ImageId", "InstanceType", "SubnetIds", "VolumeSize", "VpcId"}
-Values = Mapping[str, str]
-Check = Callable[[Account, str, Values, Values], Iterator[Problem]]
+REQUIRED_PARAMETERS = {"ClusterSize", "ImageId", "InstanceType", "SubnetIds", "VolumeSize", "VpcId"}
+ParameterValues = Mapping[str, str]
+PreflightCheck = Callable[[Account, str, ParameterValues, ParameterValues], Iterator[Problem]]
 
 
-def check(
+def run_preflight_checks(
     account: Account,
     name: str,
-    requested: Values,
-    before: Values,
-    say: Callable[[str], None],
+    requested: ParameterValues,
+    before: ParameterValues,
+    echo: Callable[[str], None],
     *,
     arguments: Namespace | None = None,
     enforce_quota: bool = True,
@@ -44,50 +44,67 @@ def check(
     ``before`` is empty for a new stack. ``arguments`` is the user's command line, from which a refusal derives one that
     works. Without ``enforce_quota``, a shortage of vCPUs is only a warning.
     """
-    values = {**(before or defaults()), **requested}
-    if not values.keys() >= NEEDED:  # a template of the user's own
+    values = {**(before or get_parameter_defaults()), **requested}
+    if not values.keys() >= REQUIRED_PARAMETERS:  # The stack uses a custom template.
         return
     if not values["ClusterSize"].isdecimal():  # CloudFormation refuses this, and names the allowed values
         return
     shortage = partial(_quota_shortage, arguments=arguments)
-    obstacles = _objections(account, name, values, before, _zones, _names)
-    shortages = _objections(account, name, values, before, shortage)
+    obstacles = _run_checks(
+        account, name, values, before, _check_instance_type_in_zones, _check_dns_conflicts
+    )
+    shortages = _run_checks(account, name, values, before, shortage)
     if obstacles := obstacles + (shortages if enforce_quota else []):
-        raise Failed("\n".join(obstacles))
+        raise CommandError("\n".join(obstacles))
     headroom = partial(_quota_headroom, arguments=arguments)
-    for warning in shortages or _objections(account, name, values, before, headroom):
-        say(f"Warning: {warning}")
-    for note in _objections(account, name, values, before, _image):
-        say(note)
+    for warning in shortages or _run_checks(account, name, values, before, headroom):
+        echo(f"Warning: {warning}")
+    for note in _run_checks(account, name, values, before, _check_image_fits_volume):
+        echo(note)
 
 
-def warnings(account: Account, name: str, values: Values) -> list[str]:
+def collect_preflight_warnings(account: Account, name: str, values: ParameterValues) -> list[str]:
     """Run the checks for ``sam deploy`` if the stack is new, and return their findings as warnings.
 
     They stop nothing, because sam's line can have other parameters than the defaults, which are taken here.
     """
     with suppress(BotoCoreError, ClientError):
-        if (stack := find(account, name)) and stack.was_created:
+        if (stack := find_stack(account, name)) and stack.was_created:
             return []
-    network = (_zones, _names) if "VpcId" in values else ()
-    sentences = _objections(account, name, {**defaults(), **values}, {}, _quota_shortage, _image, *network)
-    return [f"Warning: {sentence}" for sentence in sentences]
+    network_checks = (_check_instance_type_in_zones, _check_dns_conflicts) if "VpcId" in values else ()
+    messages = _run_checks(
+        account,
+        name,
+        {**get_parameter_defaults(), **values},
+        {},
+        _quota_shortage,
+        _check_image_fits_volume,
+        *network_checks,
+    )
+    return [f"Warning: {message}" for message in messages]
 
 
-def _objections(account: Account, name: str, values: Values, before: Values, *checks: Check) -> list[str]:
-    sentences: list[str] = []
-    for look in checks:
+def _run_checks(
+    account: Account, name: str, values: ParameterValues, before: ParameterValues, *checks: PreflightCheck
+) -> list[str]:
+    """Run the checks and return the messages of their problems. Skip a check whose AWS call fails."""
+    messages: list[str] = []
+    for run_check in checks:
         with suppress(BotoCoreError, ClientError):
-            sentences += map(str, look(account, name, values, before))
-    return sentences
+            messages += map(str, run_check(account, name, values, before))
+    return messages
 
 
-def _changes(values: Values, before: Values, *names: str) -> bool:
+def _has_any_changed(values: ParameterValues, before: ParameterValues, *names: str) -> bool:
     return any(values[name] != before.get(name) for name in names)
 
 
 def _quota_shortage(
-    account: Account, name: str, values: Values, before: Values, arguments: Namespace | None = None
+    account: Account,
+    name: str,
+    values: ParameterValues,
+    before: ParameterValues,
+    arguments: Namespace | None = None,
 ) -> Iterator[Problem]:
     """Report a change whose new instances do not fit into the vCPU quota."""
     try:
@@ -102,7 +119,7 @@ def _quota_shortage(
 
 
 def _quota_headroom(
-    account: Account, name: str, values: Values, before: Values, arguments: Namespace | None
+    account: Account, name: str, values: ParameterValues, before: ParameterValues, arguments: Namespace | None
 ) -> Iterator[Problem]:
     """Report a change after which the vCPU quota is too small for a replacement of all members."""
     if all(values.get(key) == before.get(key) for key in ("ClusterSize", "InstanceType", "RefreshDays")):
@@ -116,39 +133,61 @@ def _quota_headroom(
         yield Problem("refused", warning)
 
 
-def _zones(account: Account, _: str, values: Values, before: Values) -> Iterator[Problem]:
-    if not values["SubnetIds"] or not _changes(values, before, "SubnetIds", "InstanceType", "ClusterSize"):
+def _check_instance_type_in_zones(
+    account: Account, _: str, values: ParameterValues, before: ParameterValues
+) -> Iterator[Problem]:
+    """Yield a problem if a new member would be launched in a zone that does not offer the instance type."""
+    if not values["SubnetIds"] or not _has_any_changed(
+        values, before, "SubnetIds", "InstanceType", "ClusterSize"
+    ):
         return
-    ec2, kind = account.client("ec2"), values["InstanceType"].strip()
-    zones = quota.list_zones(account, kind)
-    size, had = int(values["ClusterSize"]), int(before.get("ClusterSize", 0))
+    ec2, instance_type = account.client("ec2"), values["InstanceType"].strip()
+    zones = quota.list_zones(account, instance_type)
+    size, current_size = int(values["ClusterSize"]), int(before.get("ClusterSize", 0))
     subnets = values["SubnetIds"].split(",")
-    first = 0 if _changes(values, before, "SubnetIds", "InstanceType") else had
-    used = sorted({subnets[number % len(subnets)].strip() for number in range(first, size)})
+    first_new_index = 0 if _has_any_changed(values, before, "SubnetIds", "InstanceType") else current_size
+    used = sorted({subnets[number % len(subnets)].strip() for number in range(first_new_index, size)})
     described = ec2.describe_subnets(SubnetIds=used)["Subnets"] if used else []
-    if lacking := [subnet for subnet in described if subnet["AvailabilityZone"] not in zones]:
-        places = ", ".join(f"{subnet['AvailabilityZone']} ({subnet['SubnetId']})" for subnet in lacking)
+    if unsupported_subnets := [subnet for subnet in described if subnet["AvailabilityZone"] not in zones]:
+        places = ", ".join(
+            f"{subnet['AvailabilityZone']} ({subnet['SubnetId']})" for subnet in unsupported_subnets
+        )
         elsewhere = f", or SubnetIds in {', '.join(zones)}" if zones else ""
-        yield Problem("refused", f"AWS has no {kind} in {places}", f"choose another InstanceType{elsewhere}")
+        yield Problem(
+            "refused", f"AWS has no {instance_type} in {places}", f"choose another InstanceType{elsewhere}"
+        )
 
 
-def _image(account: Account, _: str, values: Values, before: Values) -> Iterator[Problem]:
-    if _changes(values, before, "ImageId", "VolumeSize") and values["VolumeSize"].isdigit():
+def _check_image_fits_volume(
+    account: Account, _: str, values: ParameterValues, before: ParameterValues
+) -> Iterator[Problem]:
+    """Yield a problem if the image needs a larger volume than ``VolumeSize``."""
+    if _has_any_changed(values, before, "ImageId", "VolumeSize") and values["VolumeSize"].isdigit():
         image = account.client("ssm").get_parameter(Name=values["ImageId"])["Parameter"]["Value"]
         for described in account.client("ec2").describe_images(ImageIds=[image])["Images"]:
-            yield from filter(None, [larger_volume(int(values["VolumeSize"]), image_of(described))])
+            yield from filter(
+                None, [find_volume_size_warning(int(values["VolumeSize"]), parse_image(described))]
+            )
 
 
-def _names(account: Account, name: str, values: Values, before: Values) -> Iterator[Problem]:
-    """A VPC asks only the private zone with the longest matching name, so a new zone hides names of the others."""
-    domain = _domain(name, values)
-    if values.get("HostedZoneId") or domain in {"", _domain(name, before)}:
+def _check_dns_conflicts(
+    account: Account, name: str, values: ParameterValues, before: ParameterValues
+) -> Iterator[Problem]:
+    """Yield a problem if the stack's hosted zone would duplicate a private zone of the VPC or hide its records.
+
+    A VPC queries only the private zone with the longest matching name, so a new zone can hide records of other
+    zones.
+    """
+    domain = _get_stack_domain(name, values)
+    if values.get("HostedZoneId") or domain in {"", _get_stack_domain(name, before)}:
         return
-    for zone in _private_zones(account, values["VpcId"]):
+    for zone in _list_private_zones(account, values["VpcId"]):
         apex = zone["Name"].lower()
         if apex == domain:
             text = f"the VPC has a hosted zone {domain[:-1]} already"
-        elif domain.endswith(f".{apex}") and (hidden := _below(account, zone["HostedZoneId"], domain)):
+        elif domain.endswith(f".{apex}") and (
+            hidden := _list_names_under_domain(account, zone["HostedZoneId"], domain)
+        ):
             text = f"the stack's zone {domain[:-1]} would hide {hidden[0][:-1]} of the zone {apex[:-1]} from the VPC"
         else:
             continue
@@ -158,37 +197,40 @@ def _names(account: Account, name: str, values: Values, before: Values) -> Itera
 
 def _belongs_to_failed_stack(account: Account, name: str, zone_id: str) -> bool:
     """Tell whether a failed creation of the stack left this zone behind. It is deleted before the next attempt."""
-    stack = find(account, name)
-    if stack is None or stack.status not in NEVER_CREATED:
+    stack = find_stack(account, name)
+    if stack is None or stack.status not in NEVER_CREATED_STATUSES:
         return False
     return any(
         resource["ResourceType"] == "AWS::Route53::HostedZone"
         and resource.get("PhysicalResourceId") == zone_id
-        for resource in resources_of(account.client("cloudformation"), stack.id)
+        for resource in list_stack_resources(account.client("cloudformation"), stack.id)
     )
 
 
-def _domain(name: str, values: Values) -> str:
-    """The domain of the stack, with a dot at its end; empty for none."""
+def _get_stack_domain(name: str, values: ParameterValues) -> str:
+    """Return the stack's DNS domain with a trailing dot, or an empty string if ``Domain`` is off."""
     domain = values.get("Domain", "off")
     if domain == "off":
         return ""
     return f"{(domain or f'{name}.internal').lower().rstrip('.')}."
 
 
-def _private_zones(account: Account, vpc: str) -> Iterator[Mapping[str, Any]]:
-    route53, more = account.client("route53"), dict[str, str]()
+def _list_private_zones(account: Account, vpc: str) -> Iterator[Mapping[str, Any]]:
+    route53, page_arguments = account.client("route53"), dict[str, str]()
     while True:
-        page = route53.list_hosted_zones_by_vpc(VPCId=vpc, VPCRegion=account.region, **more)
+        page = route53.list_hosted_zones_by_vpc(VPCId=vpc, VPCRegion=account.region, **page_arguments)
         yield from page["HostedZoneSummaries"]
         if not page.get("NextToken"):
             return
-        more = {"NextToken": page["NextToken"]}
+        page_arguments = {"NextToken": page["NextToken"]}
 
 
-def _below(account: Account, zone: str, domain: str) -> list[str]:
-    """The first names of a zone that are the domain or end in it. Route 53 lists them together."""
-    with suppress(ClientError):  # the zone can belong to another account
+def _list_names_under_domain(account: Account, zone: str, domain: str) -> list[str]:
+    """Return the record names of a hosted zone that equal ``domain`` or lie below it.
+
+    Route 53 lists these names consecutively. Only the first page is read.
+    """
+    with suppress(ClientError):  # The zone may belong to another account.
         page = account.client("route53").list_resource_record_sets(HostedZoneId=zone, StartRecordName=domain)
         names = (record["Name"].replace("\\052", "*") for record in page["ResourceRecordSets"])
         return list(takewhile(lambda name: f".{name}".endswith(f".{domain}"), names))

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws import instances_with, tags_of
+from etcd_resize.aws import find_instances, parse_tags
 from etcd_resize_cli import command_line
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.deployment import preview
@@ -97,7 +97,7 @@ def read_usage(account: Account, stack_name: str, demand: Demand) -> Usage | Non
     # Stopped instances use no quota. Spot instances and dedicated hosts have quotas of their own.
     running = [
         instance
-        for instance in instances_with(ec2, {"instance-state-name": ["pending", "running"]})
+        for instance in find_instances(ec2, {"instance-state-name": ["pending", "running"]})
         if STANDARD_FAMILY.match(instance["InstanceType"])
         and "InstanceLifecycle" not in instance
         and instance.get("Placement", {}).get("Tenancy") != "host"
@@ -111,7 +111,7 @@ def read_usage(account: Account, stack_name: str, demand: Demand) -> Usage | Non
         return None
     by_cluster = by_others = 0
     for instance in running:
-        owner = tags_of(instance).get("aws:cloudformation:stack-name", "")
+        owner = parse_tags(instance).get("aws:cloudformation:stack-name", "")
         if not re.fullmatch(rf"{re.escape(stack_name)}-Member\d-\w+", owner):
             by_others += vcpus[instance["InstanceType"]]
         elif demand.previous_size:  # What a failed creation has left is deleted before the next attempt.

@@ -1,6 +1,6 @@
-"""The service role: CloudFormation changes a stack with it, and not with the credentials of whoever asks.
+"""Manage the service role, which CloudFormation uses instead of the caller's credentials to change a stack.
 
-An account has one for all clusters and regions. ``etcd-resize role`` creates it from role.yaml.
+An account has one service role for all clusters and regions. ``etcd-resize role`` creates it from role.yaml.
 """
 
 from __future__ import annotations
@@ -14,32 +14,38 @@ from typing import Any
 from botocore.exceptions import BotoCoreError, ClientError, WaiterError
 from rich.console import Console
 
-from etcd_resize.aws import as_parameters, as_tags, code, entries, tags_of
+from etcd_resize.aws import build_update_parameters, format_tags, get_error_code, paginate, parse_tags
 from etcd_resize.errors import Problem
-from etcd_resize_cli import files
+from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import NEVER_CREATED, Stack, failed_creation, find, processed_template
+from etcd_resize_cli.cloud.stacks import (
+    NEVER_CREATED_STATUSES,
+    Stack,
+    find_deleted_failed_stack,
+    find_stack,
+    processed_template,
+)
 from etcd_resize_cli.deployment import parameters
-from etcd_resize_cli.deployment.changing import Changer
-from etcd_resize_cli.deployment.explaining import explained
-from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.deployment.failure_report import explain_last_failure
+from etcd_resize_cli.errors import CommandError
 
-FILE = "role.yaml"
-NAME, STACK = "etcd-resize", "etcd-resize-role"
+ROLE_TEMPLATE_NAME = "role.yaml"
+ROLE_NAME, ROLE_STACK_NAME = "etcd-resize", "etcd-resize-role"
 """The names of the role and of its stack."""
-BOUNDARY = "PermissionsBoundary"
-"""The parameter of a cluster's stack. The service role creates only roles that have its boundary."""
-COMMAND = "etcd-resize role"
-TAG = "etcd-resize:"
-"""How the names of the role's tags begin."""
-NOTHING = "No updates are to be performed"
-MINUTE = 60
+BOUNDARY_PARAMETER = "PermissionsBoundary"
+"""The cluster stack's parameter for the permissions boundary. The service role creates only roles with its boundary."""
+ROLE_COMMAND = "etcd-resize role"
+ROLE_TAG_PREFIX = "etcd-resize:"
+"""The prefix of the keys of the role's tags."""
+NO_UPDATES_MESSAGE = "No updates are to be performed"
+SECONDS_PER_MINUTE = 60
 OUTDATED = Problem(
     "outdated",
-    f"the service role {NAME} and its permissions boundary are older than the stack's release, so a restore, a repair"
+    f"the service role {ROLE_NAME} and its permissions boundary are older than the stack's release, so a restore, a repair"
     " or an update can fail for lack of permissions",
-    f"run {COMMAND}",
-    COMMAND,
+    f"run {ROLE_COMMAND}",
+    ROLE_COMMAND,
 )
 OWN_BOUNDARY = ":policy/etcd-resize-functions"
 """The end of the ARN of the boundary that role.yaml creates. An account can use another one instead."""
@@ -53,111 +59,136 @@ RELEASE_WITHOUT_UPLOAD_CHECK = "0.6.0"
 
 @dataclass(frozen=True)
 class ServiceRole:
-    """The service role of the account, by its tags."""
+    """The service role of the account, as its tags describe it."""
 
     arn: str
     boundary: str
-    """The ARN of the policy that the functions' roles must have as their boundary."""
+    """The ARN of the policy that the roles of the Lambda functions must have as their permissions boundary."""
     revision: int
-    """Counts the changes of role.yaml."""
-    stack: str
-    """The ID of the stack that has the role."""
+    """The revision of role.yaml from which the role was deployed."""
+    stack_id: str
+    """The ID of the stack that contains the role."""
 
     @property
     def region(self) -> str:
-        """The region of that stack."""
-        return self.stack.split(":")[3]
+        """Return the region of the stack that contains the role."""
+        return self.stack_id.split(":")[3]
 
     def limits_functions_of(self, stack: Stack) -> bool:
         """Tell whether the stack's functions have the boundary that is updated together with this role."""
-        return self.boundary.endswith(OWN_BOUNDARY) and stack.parameters.get(BOUNDARY) == self.boundary
+        return (
+            self.boundary.endswith(OWN_BOUNDARY) and stack.parameters.get(BOUNDARY_PARAMETER) == self.boundary
+        )
 
 
 @dataclass(frozen=True)
-class Choice:
-    """With which role CloudFormation changes a stack."""
+class RoleChoice:
+    """The service role that CloudFormation should use for a change of a stack."""
 
     role: str = ""
-    """The ARN; empty if the stack keeps what it has."""
+    """The ARN of the role, or empty to keep the stack's current role, if any."""
     parameters: Mapping[str, str] = field(default_factory=dict)
-    """Parameters that the stack needs for the role. An existing stack needs them before it can have the role."""
+    """The parameters that the role requires. An existing stack must be updated with them before it can use the role."""
     remark: str = ""
-    """Why CloudFormation works with the user's credentials; empty if it has a role."""
+    """The reason why CloudFormation will use the user's credentials, or empty if it uses a role."""
 
 
-def choose(role: ServiceRole | None, named: str, stack: Stack | None, requested: Mapping[str, str]) -> Choice:
-    """The service role for a change. PURE.
+def choose_service_role(
+    role: ServiceRole | None, requested_role: str, stack: Stack | None, requested: Mapping[str, str]
+) -> RoleChoice:
+    """Decide which service role to use for a change of a stack. This function does no I/O.
 
-    ``named``: the role that the user names. ``stack``: None for a new one. ``requested``: the parameters that change.
+    ``role`` is the account's service role, and ``requested_role`` is the one from the command line, if any.
+    ``stack`` is None for a new stack. ``requested`` holds the parameters that change.
     """
-    if named and (role is None or named not in {role.arn, NAME}):
-        return Choice(named)
-    if stack and stack.options.get("RoleARN") and not named:
-        return Choice()
+    if requested_role and (role is None or requested_role not in {role.arn, ROLE_NAME}):
+        return RoleChoice(requested_role)
+    if stack and stack.options.get("RoleARN") and not requested_role:
+        return RoleChoice()
     if role is None:
-        return Choice(remark=f"To create one with the permissions that it needs, run {COMMAND}")
-    has = stack.parameters.get(BOUNDARY, "") if stack else requested.get(BOUNDARY, "")
-    missing = {} if has else {BOUNDARY: role.boundary}
+        return RoleChoice(remark=f"To create one with the permissions that it needs, run {ROLE_COMMAND}")
+    current_boundary = (
+        stack.parameters.get(BOUNDARY_PARAMETER, "") if stack else requested.get(BOUNDARY_PARAMETER, "")
+    )
+    missing_parameters = {} if current_boundary else {BOUNDARY_PARAMETER: role.boundary}
     remark = ""
-    if has not in {"", role.boundary}:
-        remark = f"The role {NAME} is only for stacks with {BOUNDARY}={role.boundary}"
-    elif stack and missing:
+    if current_boundary not in {"", role.boundary}:
+        remark = f"The role {ROLE_NAME} is only for stacks with {BOUNDARY_PARAMETER}={role.boundary}"
+    elif stack and missing_parameters:
         remark = "The next etcd-resize deploy gives it the role of this account"
-    return Choice("" if remark else role.arn, missing, remark)
+    return RoleChoice("" if remark else role.arn, missing_parameters, remark)
 
 
-def look_up(account: Account) -> ServiceRole | None:
-    """The service role of the account; None if there is none. Raises ClientError if the user may not look."""
-    described = _described(account)
-    tags = tags_of(described or {})
-    if not described or f"{TAG}revision" not in tags:
-        return None  # a role that somebody made for something else
+def find_service_role(account: Account) -> ServiceRole | None:
+    """Return the account's service role, or None if there is none. Raise ClientError if access is denied."""
+    description = _describe_role(account)
+    tags = parse_tags(description or {})
+    if not description or f"{ROLE_TAG_PREFIX}revision" not in tags:
+        return None  # A role of this name without the tag belongs to something else.
     return ServiceRole(
-        described["Arn"], tags[f"{TAG}boundary"], int(tags[f"{TAG}revision"]), tags[f"{TAG}stack"]
+        description["Arn"],
+        tags[f"{ROLE_TAG_PREFIX}boundary"],
+        int(tags[f"{ROLE_TAG_PREFIX}revision"]),
+        tags[f"{ROLE_TAG_PREFIX}stack"],
     )
 
 
-def _described(account: Account) -> Mapping[str, Any] | None:
-    """The role as IAM describes it, whoever has made it."""
+def _describe_role(account: Account) -> Mapping[str, Any] | None:
+    """Return IAM's description of the role named ``ROLE_NAME``, regardless of who created it, or None."""
     try:
-        description: Mapping[str, Any] = account.client("iam").get_role(RoleName=NAME)["Role"]
+        description: Mapping[str, Any] = account.client("iam").get_role(RoleName=ROLE_NAME)["Role"]
     except ClientError as error:
-        if code(error) == "NoSuchEntity":
+        if get_error_code(error) == "NoSuchEntity":
             return None
         raise
     return description
 
 
-def equip(changer: Changer, requested: Mapping[str, str] | None = None) -> tuple[Changer, dict[str, str]]:
+def apply_service_role(
+    changer: StackChanger, requested: Mapping[str, str] | None = None
+) -> tuple[StackChanger, dict[str, str]]:
     """The changer with the service role of its stack, and the parameters, also those for the role.
 
     ``requested``: the parameters of a deploy; None for another change. Raises Failed if the role is older than the
     release that the stack has after the change, because it may lack permissions.
     """
     account, requested_values = changer.account, dict(requested or {})
-    stack = find(account, changer.name)
-    created = stack if stack and stack.was_created else None
-    failed = None if created else stack or failed_creation(account, changer.name)
-    before = created.options.get("RoleARN", "") if created else ""
+    stack = find_stack(account, changer.name)
+    created_stack = stack if stack and stack.was_created else None
+    failed_stack = None if created_stack else stack or find_deleted_failed_stack(account, changer.name)
+    current_role = created_stack.options.get("RoleARN", "") if created_stack else ""
     try:
-        role = look_up(account)
-    except ClientError as error:  # this does not mean that there is none
-        chosen = Choice(changer.role, remark="" if changer.role or before else _message(error))
-    else:
-        chosen = choose(
-            role, changer.role, created, {**(failed.parameters if failed else {}), **requested_values}
+        role = find_service_role(account)
+    except ClientError as error:  # The role may exist although the user cannot read it.
+        choice = RoleChoice(
+            changer.role, remark="" if changer.role or current_role else _format_client_error(error)
         )
-        if role and (role.arn == (chosen.role or before) or (created and role.limits_functions_of(created))):
-            _check_revision(account, role, created if requested is None else None)
-    if created and chosen.parameters and requested is not None and not changer.dry_run:
-        changer.say(f"{changer.name}: first, its functions get the boundary that the role {NAME} demands.")
+    else:
+        choice = choose_service_role(
+            role,
+            changer.role,
+            created_stack,
+            {**(failed_stack.parameters if failed_stack else {}), **requested_values},
+        )
+        if role and (
+            role.arn == (choice.role or current_role)
+            or (created_stack and role.limits_functions_of(created_stack))
+        ):
+            _check_revision(account, role, created_stack if requested is None else None)
+    if created_stack and choice.parameters and requested is not None and not changer.dry_run:
+        changer.echo(
+            f"{changer.name}: first, its functions get the boundary that the role {ROLE_NAME} demands."
+        )
         # CloudFormation refuses every update that keeps an ImageId whose SSM parameter is deleted.
         image = {name: value for name, value in requested.items() if name == "ImageId"}
-        replace(changer, role="").update(created, {**chosen.parameters, **image})
-        return equip(changer, requested)
-    if chosen.remark:
-        changer.say(without(account.seconds_left(), chosen.remark))
-    return replace(changer, role=chosen.role), {**({} if created else chosen.parameters), **requested_values}
+        replace(changer, role="").update(created_stack, {**choice.parameters, **image})
+        return apply_service_role(changer, requested)
+    if choice.remark:
+        changer.echo(format_no_role_warning(account.get_seconds_until_credentials_expire(), choice.remark))
+    return replace(changer, role=choice.role), {
+        **({} if created_stack else choice.parameters),
+        **requested_values,
+    }
 
 
 def _check_revision(account: Account, role: ServiceRole, kept: Stack | None) -> None:
@@ -165,7 +196,9 @@ def _check_revision(account: Account, role: ServiceRole, kept: Stack | None) -> 
     if kept and _is_outdated(account, role, kept):
         raise _make_outdated_error()
     if not kept and role.revision < revision():
-        raise Failed(f"the role {NAME} is older than this release, and may lack permissions: run {COMMAND}")
+        raise CommandError(
+            f"the role {ROLE_NAME} is older than this release, and may lack permissions: run {ROLE_COMMAND}"
+        )
 
 
 def get_required_revision(template: Mapping[str, Any]) -> int:
@@ -195,7 +228,7 @@ def find_outdated_role(account: Account, stack: Stack) -> Problem | None:
     A role or a template that the user cannot read is unknown, and nothing is reported for it.
     """
     with suppress(BotoCoreError, ClientError):
-        role = look_up(account)
+        role = find_service_role(account)
         is_used = role and (stack.options.get("RoleARN") == role.arn or role.limits_functions_of(stack))
         if role and is_used and _is_outdated(account, role, stack):
             return OUTDATED
@@ -209,113 +242,135 @@ def check_upload_allowed(account: Account, stack: Stack) -> None:
     first, so the decision is left to them.
     """
     with suppress(BotoCoreError, ClientError):
-        role = look_up(account)
+        role = find_service_role(account)
         if not (role and role.limits_functions_of(stack) and role.revision < FIRST_REVISION_WITH_UPLOADS):
             return
         template = processed_template(account, stack.id)
         if not _get_declared_revision(template) and _get_release(template) == RELEASE_WITHOUT_UPLOAD_CHECK:
-            raise Failed(
+            raise CommandError(
                 "the permissions boundary of the stack's functions does not allow the upload of the last snapshot,"
-                f" which a restore takes first: run {COMMAND}, then run this command again",
+                f" which a restore takes first: run {ROLE_COMMAND}, then run this command again",
                 OUTDATED.kind,
                 OUTDATED.command,
             )
 
 
-def _make_outdated_error() -> Failed:
-    return Failed(f"{OUTDATED}, then run this command again", OUTDATED.kind, OUTDATED.command)
+def _make_outdated_error() -> CommandError:
+    return CommandError(f"{OUTDATED}, then run this command again", OUTDATED.kind, OUTDATED.command)
 
 
-def boundary(account: Account, name: str) -> dict[str, str]:
-    """The parameter that a stack needs before it can have the service role; empty if it has one, or needs none."""
-    with suppress(ClientError):  # then nobody uses the role
-        stack = find(account, name)
-        return dict(choose(look_up(account), "", stack, {}).parameters)
+def get_missing_boundary_parameter(account: Account, name: str) -> dict[str, str]:
+    """Return the boundary parameter that a stack needs for the service role, or nothing if it does not need it."""
+    with suppress(ClientError):  # A role that cannot be read is not used.
+        stack = find_stack(account, name)
+        return dict(choose_service_role(find_service_role(account), "", stack, {}).parameters)
     return {}
 
 
-def for_deletion(account: Account, stack: Stack, console: Console) -> dict[str, str]:
-    """The option for DeleteStack. The service role can delete each cluster, also one that was created without it."""
+def get_deletion_role_option(account: Account, stack: Stack, console: Console) -> dict[str, str]:
+    """Return the ``RoleARN`` option for DeleteStack if the stack has no role of its own and the account has one.
+
+    The service role can delete any cluster, even one that was created without it. If there is no role, print a
+    warning.
+    """
     if stack.options.get("RoleARN"):
         return {}
     with suppress(ClientError):
-        if role := look_up(account):
+        if role := find_service_role(account):
             return {"RoleARN": role.arn}
-    console.print(without(account.seconds_left(), choose(None, "", None, {}).remark))
+    console.print(
+        format_no_role_warning(
+            account.get_seconds_until_credentials_expire(), choose_service_role(None, "", None, {}).remark
+        )
+    )
     return {}
 
 
-def _message(error: ClientError) -> str:
+def _format_client_error(error: ClientError) -> str:
     text = str(error.response["Error"].get("Message", error)).rstrip(".")
     return text[0].upper() + text[1:]
 
 
-def without(seconds: float | None, remark: str) -> str:
-    """What the lack of a service role means. PURE. ``seconds``: how long the credentials last; None if unknown."""
+def format_no_role_warning(seconds_left: float | None, remark: str) -> str:
+    """Return the warning that CloudFormation will use the user's credentials, because the stack has no role.
+
+    ``seconds_left`` is the remaining lifetime of the credentials, or None if it is unknown.
+    """
     text = f"The stack has no service role, so CloudFormation uses your credentials. {remark}."
-    if seconds is None:
+    if seconds_left is None:
         return text
-    minutes = int(max(seconds, 0) // MINUTE)
+    minutes = int(max(seconds_left, 0) // SECONDS_PER_MINUTE)
     return (
         f"{text}\nThey end in {minutes} minutes. A change that takes longer fails, and so does its rollback."
     )
 
 
 def revision() -> int:
-    """The revision of the role that this release needs."""
-    return int(tags_of(files.template(FILE)["Resources"]["Role"]["Properties"])[f"{TAG}revision"])
+    """Return the revision of the service role that this release needs."""
+    return int(
+        parse_tags(release_files.load_template(ROLE_TEMPLATE_NAME)["Resources"]["Role"]["Properties"])[
+            f"{ROLE_TAG_PREFIX}revision"
+        ]
+    )
 
 
-def create(
-    account: Account, words: Sequence[str], say: Callable[[str], None], tags: Mapping[str, str] | None = None
+def create_or_update_role(
+    account: Account,
+    assignments: Sequence[str],
+    echo: Callable[[str], None],
+    tags: Mapping[str, str] | None = None,
 ) -> ServiceRole:
-    """Create the service role, or update it to this release. Parameters and tags that are not named stay."""
-    role, template = look_up(account), files.template(FILE)
-    requested = parameters.read(
-        words, {name: parameter["Type"] for name, parameter in template["Parameters"].items()}
+    """Create the service role, or update it to this release. Omitted parameters and tags keep their values."""
+    role, template = find_service_role(account), release_files.load_template(ROLE_TEMPLATE_NAME)
+    requested = parameters.parse_assignments(
+        assignments, {name: parameter["Type"] for name, parameter in template["Parameters"].items()}
     )
     if role and not (requested or tags) and role.revision >= revision():
         return role
     if role and role.revision > revision():
-        raise Failed(f"the role {NAME} is newer than this release: install the newest etcd-resize")
-    here = account.in_region(role.region) if role else account
-    stack = find(here, role.stack if role else STACK)
-    if stack and stack.status in NEVER_CREATED:
-        _remove(here, stack.id)
+        raise CommandError(f"the role {ROLE_NAME} is newer than this release: install the newest etcd-resize")
+    role_account = account.with_region(role.region) if role else account
+    stack = find_stack(role_account, role.stack_id if role else ROLE_STACK_NAME)
+    if stack and stack.status in NEVER_CREATED_STATUSES:
+        _delete_role_stack(role_account, stack.id)
         stack = None
-    say(f"{'updating' if stack else 'creating'} the service role {NAME}, which takes half a minute")
-    # If somebody has deleted the role, CloudFormation takes it for complete. All clusters need the boundary meanwhile
-    if stack and _described(account) is None:
+    echo(f"{'updating' if stack else 'creating'} the service role {ROLE_NAME}, which takes half a minute")
+    # If the role was deleted by hand, CloudFormation still considers it complete. Remove it from the template
+    # first, so that the next update recreates it. Keep the boundary, which all clusters need in the meantime.
+    if stack and _describe_role(account) is None:
         body = {name: part for name, part in template.items() if name != "Outputs"}
         body["Resources"] = {"Boundary": template["Resources"]["Boundary"]}
-        _deploy(here, stack, requested, template["Parameters"], json.dumps(body))
+        _deploy_role_stack(role_account, stack, requested, template["Parameters"], json.dumps(body))
         requested = {}
-    _deploy(here, stack, requested, template["Parameters"], tags=tags)
-    new_role = look_up(account)
+    _deploy_role_stack(role_account, stack, requested, template["Parameters"], tags=tags)
+    new_role = find_service_role(account)
     assert new_role  # noqa: S101 - its stack is complete
     return new_role
 
 
-def delete(account: Account) -> None:
-    """Delete the service role. Raises Failed while a stack has it, which could then not be changed or deleted."""
-    role = look_up(account)
+def delete_role(account: Account) -> None:
+    """Delete the service role and its stack.
+
+    Raise CommandError while another stack uses the role, because that stack could no longer be changed or deleted.
+    """
+    role = find_service_role(account)
     if role is None:
-        raise Failed(f"there is no role {NAME} in this account")
-    if users := ", ".join(_users(account, role.arn)):
-        raise Failed(f"these stacks have the role {NAME}, so delete them first: {users}")
-    _remove(account.in_region(role.region), role.stack)
+        raise CommandError(f"there is no role {ROLE_NAME} in this account")
+    if stack_names := ", ".join(_find_stacks_using_role(account, role.arn)):
+        raise CommandError(f"these stacks have the role {ROLE_NAME}, so delete them first: {stack_names}")
+    _delete_role_stack(account.with_region(role.region), role.stack_id)
 
 
-def _users(account: Account, role: str) -> Iterator[str]:
-    """The stacks of all regions that have this role, without those that are nested in them."""
+def _find_stacks_using_role(account: Account, role: str) -> Iterator[str]:
+    """Yield the name and region of each top-level stack that uses the role, in all regions."""
     for region in account.client("ec2").describe_regions()["Regions"]:
         client = account.client("cloudformation", region["RegionName"])
-        for stack in entries(client, "describe_stacks", "Stacks"):
+        for stack in paginate(client, "describe_stacks", "Stacks"):
             if stack.get("RoleARN") == role and not stack.get("ParentId"):
                 yield f"{stack['StackName']} in {region['RegionName']}"
 
 
-def _deploy(
+def _deploy_role_stack(
     account: Account,
     stack: Stack | None,
     requested: Mapping[str, str],
@@ -324,39 +379,44 @@ def _deploy(
     *,
     tags: Mapping[str, str] | None = None,
 ) -> None:
+    """Create or update the role's stack from ``body``, by default role.yaml, and wait for the result."""
     client = account.client("cloudformation")
     arguments: dict[str, Any] = {
-        "TemplateBody": body or files.text(FILE),
+        "TemplateBody": body or release_files.read_template_text(ROLE_TEMPLATE_NAME),
         "Capabilities": ["CAPABILITY_NAMED_IAM"],
-        "Parameters": as_parameters(requested, {*declared} & {*(stack.parameters if stack else ())}),
+        "Parameters": build_update_parameters(
+            requested, {*declared} & {*(stack.parameters if stack else ())}
+        ),
     }
     if tags:
-        arguments["Tags"] = as_tags({**tags_of(stack.options if stack else {}), **tags})
-    if stack is None:  # nobody deletes by accident what all clusters need
-        created = client.create_stack(StackName=STACK, EnableTerminationProtection=True, **arguments)
-        _wait(account, "stack_create_complete", created["StackId"])
+        arguments["Tags"] = format_tags({**parse_tags(stack.options if stack else {}), **tags})
+    if stack is None:  # All clusters need this stack, so protect it against accidental deletion.
+        created = client.create_stack(
+            StackName=ROLE_STACK_NAME, EnableTerminationProtection=True, **arguments
+        )
+        _wait_for_stack(account, "stack_create_complete", created["StackId"])
         return
     try:
         client.update_stack(StackName=stack.id, **arguments)
     except ClientError as error:
-        if NOTHING not in str(error):
+        if NO_UPDATES_MESSAGE not in str(error):
             raise
     else:
-        _wait(account, "stack_update_complete", stack.id)
+        _wait_for_stack(account, "stack_update_complete", stack.id)
 
 
-def _remove(account: Account, stack: str) -> None:
+def _delete_role_stack(account: Account, stack: str) -> None:
     client = account.client("cloudformation")
     client.update_termination_protection(StackName=stack, EnableTerminationProtection=False)
     client.delete_stack(StackName=stack)
-    _wait(account, "stack_delete_complete", stack)
+    _wait_for_stack(account, "stack_delete_complete", stack)
 
 
-def _wait(account: Account, end: str, stack: str) -> None:
-    """Wait for this end of an operation. Raises Failed with the reason if there is another one."""
+def _wait_for_stack(account: Account, waiter_name: str, stack: str) -> None:
+    """Wait with the named boto3 waiter. Raise CommandError with the reason if the stack operation fails."""
     try:
-        account.client("cloudformation").get_waiter(end).wait(
+        account.client("cloudformation").get_waiter(waiter_name).wait(
             StackName=stack, WaiterConfig={"Delay": 2, "MaxAttempts": 300}
         )
     except WaiterError as error:
-        raise Failed(explained(account, stack)) from error
+        raise CommandError(explain_last_failure(account, stack)) from error

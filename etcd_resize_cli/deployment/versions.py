@@ -1,4 +1,4 @@
-"""The steps of an upgrade of etcd, one minor version at a time. PURE."""
+"""Plan an etcd upgrade, one minor version at a time. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -6,30 +6,35 @@ import re
 from collections.abc import Sequence
 
 from etcd_resize.etcd import releases
-from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.errors import CommandError
 
-WHOLE = r"[vV]?\d+\.\d+\.\d+"
+FULL_VERSION_PATTERN = r"[vV]?\d+\.\d+\.\d+"
 
 
-def steps(current: str, versions: Sequence[str]) -> list[str]:
-    """The values of ``EtcdVersion``, one for each update. Empty if the cluster already runs the wanted release.
+def plan_upgrade_steps(current: str, versions: Sequence[str]) -> list[str]:
+    """Return the ``EtcdVersion`` value for each stack update, or an empty list if the target is already running.
 
-    ``versions``: the last one is the release to reach. Before it come releases on the way whose sha256 the user gives,
-    like ``3.7.5#sha256=…``. Raises Failed if there is no way.
+    The last entry of ``versions`` is the target. Earlier entries are intermediate releases for which the user
+    supplies a checksum, like ``3.7.5#sha256=…``. Raise CommandError if there is no upgrade path.
     """
-    by_version = {releases.parse(version): version for version in versions}
-    goal = versions[-1]
-    if releases.parse(current) is None:
-        raise Failed(f"the version of the cluster is not known: its output EtcdVersion is {current!r}")
-    if wrong := [version for version in versions if not re.fullmatch(WHOLE, version.partition("#")[0])]:
-        raise Failed(f"{wrong[0]!r} must be a whole release, like 3.7.4, and no release candidate")
-    commands: list[str] = []
-    while releases.parse(current) != releases.parse(goal):
-        step = releases.next_step(goal, [current])
-        if releases.parse(step) == releases.parse(current):
-            raise Failed(
-                str(releases.obstacle(goal, [current]) or f"there is no way from etcd {current} to {goal}")
+    by_version = {releases.parse_version(version): version for version in versions}
+    target = versions[-1]
+    if releases.parse_version(current) is None:
+        raise CommandError(f"the version of the cluster is not known: its output EtcdVersion is {current!r}")
+    if invalid := [
+        version for version in versions if not re.fullmatch(FULL_VERSION_PATTERN, version.partition("#")[0])
+    ]:
+        raise CommandError(f"{invalid[0]!r} must be a whole release, like 3.7.4, and no release candidate")
+    upgrade_path: list[str] = []
+    while releases.parse_version(current) != releases.parse_version(target):
+        step = releases.choose_next_upgrade_version(target, [current])
+        if releases.parse_version(step) == releases.parse_version(current):
+            raise CommandError(
+                str(
+                    releases.find_version_conflict(target, [current])
+                    or f"there is no way from etcd {current} to {target}"
+                )
             )
         current = step
-        commands.append(by_version.get(releases.parse(step), step))
-    return commands
+        upgrade_path.append(by_version.get(releases.parse_version(step), step))
+    return upgrade_path

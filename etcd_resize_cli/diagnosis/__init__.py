@@ -1,1 +1,1 @@
-"""What is wrong with a cluster or a stack, and the next command."""
+"""Diagnose the problems of a cluster or its stack, and suggest the command to run next."""

@@ -1,4 +1,4 @@
-"""What to do about an error message of AWS, from the table in docs/errors.md. PURE."""
+"""Look up the remedy for an AWS error message in the table of docs/errors.md. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -7,28 +7,36 @@ import re
 
 from etcd_resize.errors import Problem
 
-_ROW = re.compile(r"^\| (`.+?`) \| (.+) \|$", re.MULTILINE)
-_LINK = re.compile(r"\[([^]]+)\]\(([^)#]*)(?:#[^)]*)?\)")
-_COMMAND = re.compile(r"\*\*`([^`]+)`\*\*")
-"""A command in bold is what ``etcd-resize status`` names first."""
+_TABLE_ROW_PATTERN = re.compile(r"^\| (`.+?`) \| (.+) \|$", re.MULTILINE)
+_MARKDOWN_LINK_PATTERN = re.compile(r"\[([^]]+)\]\(([^)#]*)(?:#[^)]*)?\)")
+_BOLD_COMMAND_PATTERN = re.compile(r"\*\*`([^`]+)`\*\*")
+"""A command in bold type, which ``etcd-resize status`` suggests before any other command."""
 
 
-def advice(message: str, page: str) -> Problem:
-    """The message, with the remedy in the row that has the most of it. In a row, … stands for any text."""
+def look_up_remedy(message: str, errors_page: str) -> Problem:
+    """Return an error message as a problem, with the remedy from the table row whose matching text is longest.
+
+    In a row, … matches any text. The remedy is empty if no row matches.
+    """
     line = " ".join(message.split())
     matches = (
-        (words, remedy)
-        for messages, remedy in _ROW.findall(page)
-        for words in re.findall(r"`([^`]+)`", messages)
-        if re.search(".*".join(re.escape(part.strip()) for part in words.split("…")), line)
+        (pattern, remedy)
+        for messages, remedy in _TABLE_ROW_PATTERN.findall(errors_page)
+        for pattern in re.findall(r"`([^`]+)`", messages)
+        if re.search(".*".join(re.escape(part.strip()) for part in pattern.split("…")), line)
     )
     _, remedy = max(matches, key=lambda match: len(match[0]), default=("", ""))
-    plain = _LINK.sub(_named, remedy).replace("**", "").replace("`", "").replace(r"\|", "|")
-    return Problem("stack", message, plain, "".join(_COMMAND.findall(remedy)[:1]))
+    plain_remedy = (
+        _MARKDOWN_LINK_PATTERN.sub(_format_link_as_text, remedy)
+        .replace("**", "")
+        .replace("`", "")
+        .replace(r"\|", "|")
+    )
+    return Problem("stack", message, plain_remedy, "".join(_BOLD_COMMAND_PATTERN.findall(remedy)[:1]))
 
 
-def _named(link: re.Match[str]) -> str:
-    """The words of a link, and its target in brackets."""
-    words, target = link.groups()
+def _format_link_as_text(link: re.Match[str]) -> str:
+    """Format a Markdown link as its label, followed by its target in parentheses."""
+    label, target = link.groups()
     path = target if "://" in target else posixpath.normpath(f"docs/{target}")
-    return f"{words} ({path})" if target else str(words)
+    return f"{label} ({path})" if target else str(label)

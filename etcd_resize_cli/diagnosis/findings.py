@@ -1,7 +1,8 @@
-"""What is wrong with a cluster, and the next command that mends it. PURE.
+"""Diagnose the problems of a cluster, and choose the command that fixes them. This module does no I/O.
 
-The health report has a remedy for most of its problems. Here are those that also need what EC2 and CloudFormation say.
-``repairing`` and ``remedies`` do what ``etcd-resize repair`` promises.
+The health report includes a remedy for most of its problems. This module adds the diagnoses that also need
+information from EC2 and CloudFormation. The modules ``state_repair`` and ``cluster_repair`` implement the fixes for
+which it suggests ``etcd-resize repair``.
 """
 
 from __future__ import annotations
@@ -12,297 +13,394 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import urlsplit
 
-from etcd_resize.errors import REPAIR, REPLACE_ALL, Kind, Problem
+from etcd_resize.errors import REPAIR_COMMAND, REPLACE_ALL_COMMAND, Problem, ProblemKind
 from etcd_resize.etcd import releases
-from etcd_resize.etcd.tuning import starts_slowly
-from etcd_resize.model.membership import quorum
-from etcd_resize.model.specs import TERMINATED, UNTUNED
-from etcd_resize.planning.housekeeping import NEARLY_FULL
-from etcd_resize.planning.rules import volume_obstacle
-from etcd_resize_cli.diagnosis.earlier import problems
+from etcd_resize.etcd.tuning import is_quota_larger_than_memory
+from etcd_resize.model.membership import compute_quorum_size
+from etcd_resize.model.specs import ETCD_DEFAULTS, TERMINATED
+from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
+from etcd_resize.planning.rules import find_volume_size_error
+from etcd_resize_cli.diagnosis.legacy_report import parse_report_problems
 
-Report = Mapping[str, Any]
-"""The answer of the function ``ClusterHealth``, see ``as_data`` in ``etcd_resize.upkeep.report``. Without ``state``,
-there is no report."""
+HealthReport = Mapping[str, Any]
+"""The JSON response of the health function. A response without the key ``state`` contains no report."""
 
-_NEVER_CREATED = Problem(
+_NEVER_CREATED_PROBLEM = Problem(
     "stack", "the first deploy has failed", "correct its parameters in the next one", "etcd-resize deploy"
 )
-_INCOMPLETE = Problem("stack", "the stack can only be deleted", command="etcd-resize delete")
-_STUCK = "the rollback of the last change has failed, so the stack takes no other change"
-STACK = {
-    "UPDATE_ROLLBACK_FAILED": Problem("stack", _STUCK, command=REPAIR),
-    **dict.fromkeys(("ROLLBACK_COMPLETE", "ROLLBACK_FAILED"), _NEVER_CREATED),
-    **dict.fromkeys(("CREATE_FAILED", "DELETE_FAILED"), _INCOMPLETE),
+_INCOMPLETE_STACK_PROBLEM = Problem("stack", "the stack can only be deleted", command="etcd-resize delete")
+_ROLLBACK_FAILED_MESSAGE = "the rollback of the last change has failed, so the stack takes no other change"
+PROBLEMS_BY_STACK_STATUS = {
+    "UPDATE_ROLLBACK_FAILED": Problem("stack", _ROLLBACK_FAILED_MESSAGE, command=REPAIR_COMMAND),
+    **dict.fromkeys(("ROLLBACK_COMPLETE", "ROLLBACK_FAILED"), _NEVER_CREATED_PROBLEM),
+    **dict.fromkeys(("CREATE_FAILED", "DELETE_FAILED"), _INCOMPLETE_STACK_PROBLEM),
 }
-"""What follows from the status of a stack, and the next command."""
-SLOW_SECONDS = 0.5
-"""A member answers a read within milliseconds. One whose volume is slow first has to apply the last writes."""
-RESTART_SECONDS = (240.0, 3600.0)
-"""If an instance was restarted so long ago, and its member is down, another restart does not help."""
-OWN_NAME = re.compile(r"-[1-7]$")
-"""The end of the names of a stack's members. Those that other stacks add with its function have other names."""
-LARGEST_QUOTA = 8 * 1024**3
+"""The problem that each failed stack status implies, with the command that fixes it."""
+SLOW_READ_SECONDS = 0.5
+"""A read normally takes milliseconds. A member with a slow volume takes longer, because it must apply writes first."""
+RECENT_RESTART_RANGE_SECONDS = (240.0, 3600.0)
+"""If a member is down although its instance was restarted within this range of time ago, another restart will not
+help."""
+OWN_MEMBER_NAME_PATTERN = re.compile(r"-[1-7]$")
+"""The name suffix of the stack's own members. Members that other stacks add through its function have other names."""
+MAX_QUOTA_BYTES = 8 * 1024**3
 """The largest QuotaBackendBytes that the template accepts."""
-OFF, GONE = {"stopping", "stopped"}, {"shutting-down", TERMINATED}
-ROOMY = 0.75
-"""A defragmentation is enough if the database then fills less than this part of its quota. Below NEARLY_FULL, so that
-the alarm ends."""
-SIZES = ("small", "medium", "large", "xlarge")
+STOPPED_STATES, TERMINATED_STATES = {"stopping", "stopped"}, {"shutting-down", TERMINATED}
+MAX_QUOTA_FRACTION_AFTER_DEFRAGMENT = 0.75
+"""Defragmentation is sufficient if the database then uses less than this fraction of its quota.
+
+The value is below ``NEARLY_FULL``, so that the alarm clears.
+"""
+INSTANCE_SIZES = ("small", "medium", "large", "xlarge")
 
 
 @dataclass(frozen=True)
-class Instance:
-    """The instance of a member, as EC2 describes it."""
+class MemberInstance:
+    """The EC2 instance of a member."""
 
     member: str
-    """Name of the member."""
+    """The name of the member."""
     address: str
     id: str
     state: str
-    """EC2's word. ``terminated`` also if EC2 does not know the instance any more."""
-    restarted: float = float("inf")
-    """Seconds since it was stopped and started again; infinite if it never was."""
-    tagged: bool = True
-    """Whether it has the tag without which the functions may not change it."""
+    """The EC2 state name. It is also ``terminated`` if EC2 no longer knows the instance."""
+    seconds_since_restart: float = float("inf")
+    """The time since the instance was stopped and started again, or infinity if that never happened."""
+    has_provider_tag: bool = True
+    """Whether the instance has the tag that permits the Lambda functions to modify it."""
 
     @property
     def label(self) -> str:
-        """Its member and its ID, as messages name it."""
+        """Return the member name and the instance ID, as messages show them."""
         return f"{self.member} ({self.id})"
 
 
 @dataclass(frozen=True)
 class Situation:
-    """The input: what the functions, EC2 and CloudFormation say at one moment."""
+    """The input of a diagnosis: what the Lambda functions, EC2 and CloudFormation report at one moment."""
 
-    report: Report
-    instances: Collection[Instance] = ()
+    report: HealthReport
+    instances: Collection[MemberInstance] = ()
     status: str = "UPDATE_COMPLETE"
     """The status of the stack."""
     parameters: Mapping[str, str] = field(default_factory=dict)
-    """Those of the stack."""
+    """The parameters of the stack."""
     alarms: Collection[str] = ()
-    """The short names of the CloudWatch alarms that fire."""
-    idle: Collection[str] = ()
-    """The schedules of the stack's functions that are turned off."""
-    unreported: Problem | None = None
-    """Why there is no report."""
-    first: str = ""
-    """The command that mends the cause of the stack's last failure, without which another change fails, too."""
-    deleted: Sequence[Problem] = ()
-    """The parts of the stack that somebody has deleted."""
+    """The short names of the CloudWatch alarms that are firing."""
+    disabled_schedules: Collection[str] = ()
+    """The names of the disabled EventBridge rules that should run the stack's functions."""
+    report_error: Problem | None = None
+    """The reason why there is no health report, if it is missing."""
+    prerequisite_command: str = ""
+    """The command that fixes the cause of the stack's last failure. Any other change would fail until it has run."""
+    resource_problems: Sequence[Problem] = ()
+    """The problems caused by stack resources that were deleted outside CloudFormation."""
     outdated_role: Problem | None = None
     """Set if the service role is known to be older than the stack's release."""
 
     @property
-    def changes(self) -> bool:
-        """Whether CloudFormation is changing the stack. Members join and leave then, and it accepts no other change."""
+    def is_changing(self) -> bool:
+        """Return whether a stack operation is in progress, during which members may join and leave.
+
+        CloudFormation accepts no other change in the meantime.
+        """
         return self.status.endswith("_IN_PROGRESS")
 
     @property
     def members(self) -> Sequence[Mapping[str, Any]]:
-        """The members that the cluster lists, by name; none if no member answers."""
+        """Return the cluster's members sorted by name, or an empty list if no member responds."""
         return sorted(self.report.get("members", ()), key=lambda member: member["name"])
 
-    def is_own(self, member: Mapping[str, Any]) -> bool:
-        """Whether the member belongs to the stack. Functions of release 0.4 and older do not say it."""
+    def is_own_member(self, member: Mapping[str, Any]) -> bool:
+        """Return whether a member belongs to this stack.
+
+        Reports of release 0.4 and older do not include this information, so all their members count as the stack's
+        own.
+        """
         managed = self.report.get("managed")
-        return not managed or host(member) in {own["address"] for own in managed}
+        return not managed or get_member_address(member) in {
+            managed_member["address"] for managed_member in managed
+        }
 
 
-def concerned(report: Report, kind: Kind) -> list[str]:
-    """The ``member`` of each problem or warning of this kind."""
-    return [problem.member for problem in problems(report, "problems", "warnings") if problem.kind == kind]
+def list_affected_members(report: HealthReport, kind: ProblemKind) -> list[str]:
+    """Return the ``member`` field of each problem or warning of this kind in the report."""
+    return [
+        problem.member
+        for problem in parse_report_problems(report, "problems", "warnings")
+        if problem.kind == kind
+    ]
 
 
-def host(member: Mapping[str, Any]) -> str:
-    """The address of a member in the report."""
+def get_member_address(member: Mapping[str, Any]) -> str:
+    """Return the host part of the endpoint of a member in the report."""
     return urlsplit(member["endpoint"]).hostname or str(member["endpoint"])
 
 
-def label(member: Mapping[str, Any]) -> str:
-    """The name of a member, or where it was expected if it has never started."""
+def format_member_label(member: Mapping[str, Any]) -> str:
+    """Return the name of a member, or its endpoint if the member has never started and has no name."""
     return str(member["name"] or member["endpoint"])
 
 
-def findings(situation: Situation) -> list[Problem]:
-    """All that is wrong, the most severe first."""
-    severe = (_quorum, _deleted, _corrupt, _space, _functions, _foreign, _down, _stack)
-    checks = (*severe, _check_role, _outgrown, _absent, _slow, _others, _left_over)
-    problems = [
+def diagnose_problems(situation: Situation) -> list[Problem]:
+    """Return all problems of the cluster and its stack, the most severe first."""
+    severe = (
+        _diagnose_quorum,
+        _diagnose_deleted_resources,
+        _diagnose_corruption,
+        _diagnose_database_space,
+        _diagnose_blocked_functions,
+        _diagnose_foreign_members,
+        _diagnose_restartable_members,
+        _diagnose_stack_status,
+    )
+    checks = (
+        *severe,
+        _check_role,
+        _diagnose_version_mismatch,
+        _diagnose_membership,
+        _diagnose_slow_members,
+        _diagnose_remaining_problems,
+        _diagnose_orphaned_instances,
+    )
+    diagnosed = [
         finding
-        for check in (checks if "state" in situation.report else (_deleted, _stack, _functions, _check_role))
+        for check in (
+            checks
+            if "state" in situation.report
+            else (
+                _diagnose_deleted_resources,
+                _diagnose_stack_status,
+                _diagnose_blocked_functions,
+                _check_role,
+            )
+        )
         for finding in check(situation)
     ]
-    problems += filter(None, [situation.unreported])
-    problems += _alarms(situation, is_well=not problems)
-    if situation.changes:  # every other command waits for the end of the change
+    diagnosed += filter(None, [situation.report_error])
+    diagnosed += _diagnose_alarms(situation, has_no_other_problems=not diagnosed)
+    if situation.is_changing:  # Other commands must wait until the stack operation has finished.
         return [
-            problem if problem.kind == "unhealthy" else replace(problem, command="") for problem in problems
+            problem if problem.kind == "unhealthy" else replace(problem, command="") for problem in diagnosed
         ]
-    return [_after(situation.first, problem) if problem.kind == "stack" else problem for problem in problems]
+    return [
+        _prepend_command(situation.prerequisite_command, problem) if problem.kind == "stack" else problem
+        for problem in diagnosed
+    ]
 
 
-def _after(first: str, problem: Problem) -> Problem:
-    commands = dict.fromkeys(filter(None, (first, *problem.command.split(" && "))))
+def _prepend_command(prerequisite: str, problem: Problem) -> Problem:
+    """Return the problem with ``prerequisite`` placed before its command, if it has a command."""
+    commands = dict.fromkeys(filter(None, (prerequisite, *problem.command.split(" && "))))
     return replace(problem, command=" && ".join(commands)) if problem.command else problem
 
 
-def next_command(problems: Iterable[Problem], options: str = "") -> str:
-    """The one command to run next; empty if all is well. ``options``: those that the user has typed."""
+def choose_next_command(problems: Iterable[Problem], options: str = "") -> str:
+    """Return the command of the first problem that has one, or an empty string.
+
+    The user's global ``options`` are inserted into each call of ``etcd-resize``.
+    """
     command = next((finding.command for finding in problems if finding.command), "")
-    # etcdctl's arguments can have the user etcd-resize
+    # Match only at the start of a command, because etcdctl's arguments can name the user etcd-resize.
     return re.sub(r"(?:^|(?<=&& ))etcd-resize ", f"etcd-resize {options} ", command) if options else command
 
 
-def slow_leader(report: Report) -> str:
-    """The ID of a leader that a majority follows, although no read is answered; empty if there is none."""
+def find_slow_leader(report: HealthReport) -> str:
+    """Return the ID of a leader that has a majority although the cluster serves no reads, or an empty string."""
     return str(report.get("elected", "")) if report.get("state") == "unavailable" else ""
 
 
-def slow_members(report: Report) -> list[Mapping[str, Any]]:
-    """The members that answer too late, although the cluster has a quorum. Every read also waits for the leader."""
-    late = concerned(report, "slow")
+def find_slow_members(report: HealthReport) -> list[Mapping[str, Any]]:
+    """Return the members that respond too slowly although the cluster has a quorum.
+
+    If the leader is slow, return only the leader, because every read on another member waits for the leader too.
+    """
+    timed_out_ids = list_affected_members(report, "slow")
     slow = [
         member
         for member in report.get("members", ())
         if member["version"]
-        and (member["id"] in late or (member["healthy"] and (member["read_seconds"] or 0) > SLOW_SECONDS))
+        and (
+            member["id"] in timed_out_ids
+            or (member["healthy"] and (member["read_seconds"] or 0) > SLOW_READ_SECONDS)
+        )
     ]
     return ([member for member in slow if member["leader"]] or slow) if report.get("has_quorum") else []
 
 
-def _quorum(situation: Situation) -> Iterator[Problem]:
+def _diagnose_quorum(situation: Situation) -> Iterator[Problem]:
+    """Yield the problems of an unfinished recovery, a leader that is too slow, or a lost quorum."""
     if situation.report.get("recovering"):
         text = "an etcd-resize repair or restore has not ended, so the stack takes no change"
-        yield Problem("quorum", text, command=REPAIR)
+        yield Problem("quorum", text, command=REPAIR_COMMAND)
     if situation.report["state"] != "unavailable":
         return
-    if identity := slow_leader(situation.report):
-        names = [label(member) for member in situation.members if member["id"] == identity]
+    if leader_id := find_slow_leader(situation.report):
+        names = [format_member_label(member) for member in situation.members if member["id"] == leader_id]
         text = f"the leader {' '.join(names)} works too slowly, so clients cannot write"
-        yield Problem("slow", f"{text}. Its volume may be slow", command=REPAIR)
+        yield Problem("slow", f"{text}. Its volume may be slow", command=REPAIR_COMMAND)
         return
-    gone = [instance.member for instance in situation.instances if instance.state in GONE]
-    off = [
-        f"{instance.member} ({instance.state})" for instance in situation.instances if instance.state in OFF
+    terminated = [instance.member for instance in situation.instances if instance.state in TERMINATED_STATES]
+    stopped = [
+        f"{instance.member} ({instance.state})"
+        for instance in situation.instances
+        if instance.state in STOPPED_STATES
     ]
     text = "the cluster has no quorum, so clients cannot write"
-    text += f". The instances of {', '.join(gone)} no longer exist" if gone else ""
-    text += f". These instances do not run: {', '.join(off)}" if off else ""
-    yield Problem("quorum", text, command=REPAIR)
+    text += f". The instances of {', '.join(terminated)} no longer exist" if terminated else ""
+    text += f". These instances do not run: {', '.join(stopped)}" if stopped else ""
+    yield Problem("quorum", text, command=REPAIR_COMMAND)
 
 
-def _deleted(situation: Situation) -> Iterator[Problem]:
-    """Early, because the other commands need the stack's parts."""
-    yield from situation.deleted
+def _diagnose_deleted_resources(situation: Situation) -> Iterator[Problem]:
+    """Yield the problems of deleted resources. They rank high, because the other remedies need those resources."""
+    yield from situation.resource_problems
 
 
-def _corrupt(situation: Situation) -> Iterator[Problem]:
-    for identity in concerned(situation.report, "corrupt"):
-        names = [label(member) for member in situation.members if member["id"] == identity]
+def _diagnose_corruption(situation: Situation) -> Iterator[Problem]:
+    """Yield a problem for each of etcd's CORRUPT alarms."""
+    for member_id in list_affected_members(situation.report, "corrupt"):
+        names = [format_member_label(member) for member in situation.members if member["id"] == member_id]
         text = f"the data of {names[0]} differ from those of the others" if names else "a member has left"
-        if identity:
-            yield Problem("corrupt", f"alarm CORRUPT: {text}, so clients cannot write", command=REPAIR)
+        if member_id:
+            yield Problem(
+                "corrupt", f"alarm CORRUPT: {text}, so clients cannot write", command=REPAIR_COMMAND
+            )
         else:
             text = "alarm CORRUPT: the members have different data, and no majority agrees"
             yield Problem("corrupt", text, "restore one of the snapshots", "etcd-resize snapshot --list")
 
 
-def has_free_space(report: Report) -> bool:
-    """Whether a defragmentation gives each database enough room."""
+def can_defragment_free_enough_space(report: HealthReport) -> bool:
+    """Return whether defragmentation would bring the database of every member well below its quota."""
     return all(
-        member["db_in_use"] < ROOMY * _quota(report, member)
+        member["db_in_use"] < MAX_QUOTA_FRACTION_AFTER_DEFRAGMENT * _get_quota_bytes(report, member)
         for member in report["members"]
         if member["version"]
     )
 
 
-def _quota(report: Report, member: Mapping[str, Any]) -> int:
-    """Maximum size of the member's database in bytes."""
-    quotas = {own["address"]: int(own["quota"]) for own in report.get("managed", ())}
-    return quotas.get(host(member), int(UNTUNED["QuotaBackendBytes"]))
+def _get_quota_bytes(report: HealthReport, member: Mapping[str, Any]) -> int:
+    """Return the maximum size of a member's database in bytes."""
+    quotas = {
+        managed_member["address"]: int(managed_member["quota"])
+        for managed_member in report.get("managed", ())
+    }
+    return quotas.get(get_member_address(member), int(ETCD_DEFAULTS["QuotaBackendBytes"]))
 
 
-def _space(situation: Situation) -> Iterator[Problem]:
-    is_full, defragment = concerned(situation.report, "no-space"), "etcd-resize defragment"
+def _diagnose_database_space(situation: Situation) -> Iterator[Problem]:
+    """Yield a problem if a database is full or nearly full, and suggest defragmentation or a larger quota."""
+    is_full, defragment = list_affected_members(situation.report, "no-space"), "etcd-resize defragment"
     used = max((member["quota_used"] for member in situation.members), default=0.0)
-    if not is_full and used < NEARLY_FULL:
+    if not is_full and used < NEARLY_FULL_FRACTION:
         return
     text = f"the database has reached {used:.0%} of its quota. At 100%, clients cannot write"
     if is_full:
         text = "alarm NOSPACE: the database is full, so clients can only read and delete"
-    if has_free_space(situation.report):
-        yield Problem("no-space", text, command=REPAIR if is_full else defragment)
-    elif (quota := min(_quota(situation.report, member) for member in situation.members)) >= LARGEST_QUOTA:
+    if can_defragment_free_enough_space(situation.report):
+        yield Problem("no-space", text, command=REPAIR_COMMAND if is_full else defragment)
+    elif (
+        quota := min(_get_quota_bytes(situation.report, member) for member in situation.members)
+    ) >= MAX_QUOTA_BYTES:
         yield Problem("no-space", f"{text}. The quota cannot be larger", "first delete keys", defragment)
     else:
-        yield Problem("no-space", text, command=" ".join((REPLACE_ALL, *_larger(situation, quota))))
+        yield Problem(
+            "no-space",
+            text,
+            command=" ".join((REPLACE_ALL_COMMAND, *_suggest_larger_quota_parameters(situation, quota))),
+        )
 
 
-def _larger(situation: Situation, quota: int) -> Iterator[str]:
-    """The parameters that give new members a larger quota, with an instance that has the memory and the volume for it.
+def _suggest_larger_quota_parameters(situation: Situation, quota: int) -> Iterator[str]:
+    """Yield the ``NAME=VALUE`` parameters for a quota above ``quota``, with enough memory and volume space for it.
 
-    None if the stack has them already, and only its members are older.
+    Yield nothing if the stack already has such parameters, and only its existing members use older values.
     """
     new_quota = int(situation.parameters.get("QuotaBackendBytes", str(quota)))
     if new_quota <= quota:
-        new_quota = min(2 * quota, LARGEST_QUOTA)
+        new_quota = min(2 * quota, MAX_QUOTA_BYTES)
         yield f"QuotaBackendBytes={new_quota}"
-    if larger := with_memory(situation.parameters.get("InstanceType", ""), new_quota):
-        yield f"InstanceType={larger}"
+    if larger_type := find_instance_type_with_enough_memory(
+        situation.parameters.get("InstanceType", ""), new_quota
+    ):
+        yield f"InstanceType={larger_type}"
     volume = int(situation.parameters.get("VolumeSize", "20"))
-    if volume_obstacle(volume, new_quota):
-        fits = next(size for size in range(volume, 100) if not volume_obstacle(size, new_quota))
-        yield f"VolumeSize={fits}"
+    if find_volume_size_error(volume, new_quota):
+        volume_size = next(size for size in range(volume, 100) if not find_volume_size_error(size, new_quota))
+        yield f"VolumeSize={volume_size}"
 
 
-def with_memory(instance_type: str, quota: int) -> str:
-    """The smallest type of the same family with enough memory for a database; empty if the type itself has enough."""
-    if not starts_slowly(instance_type, quota):
+def find_instance_type_with_enough_memory(instance_type: str, quota: int) -> str:
+    """Return the smallest instance type of the same family that has enough memory for a database of ``quota`` bytes.
+
+    Return an empty string if ``instance_type`` itself has enough.
+    """
+    if not is_quota_larger_than_memory(instance_type, quota):
         return ""
     family = instance_type.partition(".")[0]
-    return next(f"{family}.{size}" for size in SIZES if not starts_slowly(f"{family}.{size}", quota))
+    return next(
+        f"{family}.{size}"
+        for size in INSTANCE_SIZES
+        if not is_quota_larger_than_memory(f"{family}.{size}", quota)
+    )
 
 
-def _functions(situation: Situation) -> Iterator[Problem]:
-    """What keeps the stack's functions from their work."""
-    if untagged := [instance.label for instance in situation.instances if not instance.tagged]:
+def _diagnose_blocked_functions(situation: Situation) -> Iterator[Problem]:
+    """Yield the problems that keep the Lambda functions from working: missing tags and disabled schedules."""
+    if untagged := [instance.label for instance in situation.instances if not instance.has_provider_tag]:
         text = f"the tag etcd-resize:provider is missing on the instances of {', '.join(untagged)}"
-        yield Problem("instance", f"{text}, so the stack can neither protect nor replace them", "", REPAIR)
-    if situation.idle:
-        text = f"these schedules of the stack are turned off: {', '.join(situation.idle)}"
-        yield Problem("automatic", text, command=REPAIR)
+        yield Problem(
+            "instance", f"{text}, so the stack can neither protect nor replace them", "", REPAIR_COMMAND
+        )
+    if situation.disabled_schedules:
+        text = f"these schedules of the stack are turned off: {', '.join(situation.disabled_schedules)}"
+        yield Problem("automatic", text, command=REPAIR_COMMAND)
 
 
-def removable(situation: Situation) -> list[Mapping[str, Any]]:
-    """The unhealthy members that others have added, and that can be removed.
+def find_removable_members(situation: Situation) -> list[Mapping[str, Any]]:
+    """Return the unhealthy members that this stack did not add and that can safely be removed.
 
-    In a cluster that the stack has joined, a member that was healthy once belongs to somebody who may start it again.
+    If the stack has joined an existing cluster, a member that has run before is excluded, because its owner may
+    start it again.
     """
-    shared = bool(situation.parameters.get("ExistingEndpoints"))
-    return [member for member in _strangers(situation) if not (shared and member["name"])]
+    is_joined_cluster = bool(situation.parameters.get("ExistingEndpoints"))
+    return [
+        member
+        for member in _find_unhealthy_foreign_members(situation)
+        if not (is_joined_cluster and member["name"])
+    ]
 
 
-def _strangers(situation: Situation) -> list[Mapping[str, Any]]:
-    return [member for member in situation.members if not member["healthy"] and not situation.is_own(member)]
+def _find_unhealthy_foreign_members(situation: Situation) -> list[Mapping[str, Any]]:
+    return [
+        member
+        for member in situation.members
+        if not member["healthy"] and not situation.is_own_member(member)
+    ]
 
 
-def _foreign(situation: Situation) -> Iterator[Problem]:
-    can_go = removable(situation)
+def _diagnose_foreign_members(situation: Situation) -> Iterator[Problem]:
+    """Yield a problem for each unhealthy member that this stack did not add."""
+    removable_members = find_removable_members(situation)
     voters = sum(not member["learner"] for member in situation.members)
-    for member in _strangers(situation):
-        text = f"{label(member)} ({member['id']}) does not answer, and the stack has not added it"
-        if not member["learner"] and quorum(voters) > quorum(voters - 1):
-            text += f". Because of it, a quorum needs {quorum(voters)} members, and not {quorum(voters - 1)}"
+    for member in _find_unhealthy_foreign_members(situation):
+        text = (
+            f"{format_member_label(member)} ({member['id']}) does not answer, and the stack has not added it"
+        )
+        if not member["learner"] and compute_quorum_size(voters) > compute_quorum_size(voters - 1):
+            text += f". Because of it, a quorum needs {compute_quorum_size(voters)} members, and not {compute_quorum_size(voters - 1)}"
         remedy = f"start it again. If it is lost, run etcdctl member remove {member['id']}"
-        yield Problem("foreign", text, "", REPAIR) if member in can_go else Problem("foreign", text, remedy)
+        yield (
+            Problem("foreign", text, "", REPAIR_COMMAND)
+            if member in removable_members
+            else Problem("foreign", text, remedy)
+        )
 
 
-def _stack(situation: Situation) -> Iterator[Problem]:
-    if situation.status in STACK:
-        yield STACK[situation.status]
+def _diagnose_stack_status(situation: Situation) -> Iterator[Problem]:
+    if situation.status in PROBLEMS_BY_STACK_STATUS:
+        yield PROBLEMS_BY_STACK_STATUS[situation.status]
 
 
 def _check_role(situation: Situation) -> Iterator[Problem]:
@@ -311,141 +409,195 @@ def _check_role(situation: Situation) -> Iterator[Problem]:
         yield situation.outdated_role
 
 
-def _down(situation: Situation) -> Iterator[Problem]:
-    """Members that a restart of their instances may bring back. That is the last thing to do without a quorum."""
-    if down := _dead(situation, lost=False):
+def _diagnose_restartable_members(situation: Situation) -> Iterator[Problem]:
+    """Yield a problem for the members that are down, and that a restart of their instances may bring back.
+
+    A restart is the last remedy in the ranking that works without a quorum.
+    """
+    if down := _describe_down_members(situation, lost=False):
         yield Problem("unhealthy", ". ".join(down.values()), "", f"etcd-resize restart {' '.join(down)}")
 
 
-def _dead(situation: Situation, *, lost: bool) -> dict[str, str]:
-    """Why members are down, by name. ``lost``: those which no restart can help, or one has not helped; or the others.
+def _describe_down_members(situation: Situation, *, lost: bool) -> dict[str, str]:
+    """Return the reason why each member is down, by member name.
 
-    A member whose instance somebody has just stopped may still answer.
+    With ``lost``, select the members for which a restart cannot help or has not helped. Otherwise, select the
+    remaining ones. A member whose instance was just stopped counts as down, even if it still responds.
     """
-    reasons, slow = {}, slow_members(situation.report)
-    least, most = RESTART_SECONDS
-    for member in _staying(situation):
-        instance = next((it for it in situation.instances if it.address == host(member)), None)
-        state, restarted = (instance.state, instance.restarted) if instance else ("", most)
-        joins = situation.changes and member["learner"]
-        is_down = state in OFF | GONE or not (member["healthy"] or joins or member in slow)
-        is_lost = state in GONE or member["id"] in concerned(situation.report, "data-gone")
-        if is_down and lost == (is_lost or (state == "running" and least < restarted < most)):
-            its = f", and its instance {instance.id} is {state}" if instance else ""
+    reasons, slow = {}, find_slow_members(situation.report)
+    min_seconds, max_seconds = RECENT_RESTART_RANGE_SECONDS
+    for member in _list_retained_members(situation):
+        instance = next(
+            (
+                candidate
+                for candidate in situation.instances
+                if candidate.address == get_member_address(member)
+            ),
+            None,
+        )
+        state, restarted = (instance.state, instance.seconds_since_restart) if instance else ("", max_seconds)
+        is_joining = situation.is_changing and member["learner"]
+        is_down = state in STOPPED_STATES | TERMINATED_STATES or not (
+            member["healthy"] or is_joining or member in slow
+        )
+        is_lost = state in TERMINATED_STATES or member["id"] in list_affected_members(
+            situation.report, "data-gone"
+        )
+        if is_down and lost == (is_lost or (state == "running" and min_seconds < restarted < max_seconds)):
+            instance_text = f", and its instance {instance.id} is {state}" if instance else ""
             reasons[member["name"]] = (
-                f"{member['name']} is not healthy: {member['problem'] or 'it stops'}{its}"
+                f"{member['name']} is not healthy: {member['problem'] or 'it stops'}{instance_text}"
             )
     return reasons
 
 
-def _absent(situation: Situation) -> Iterator[Problem]:
-    """Members that only a replacement brings back, or that must leave."""
-    if situation.changes:
+def _diagnose_membership(situation: Situation) -> Iterator[Problem]:
+    """Yield problems for members that must be replaced, and for members that should have left the cluster."""
+    if situation.is_changing:
         return
-    reasons = _dead(situation, lost=True)
-    reasons |= {name: f"{name} was removed from the cluster" for name in concerned(situation.report, "stray")}
-    learners = [member["name"] for member in _staying(situation) if member["learner"] and member["healthy"]]
+    reasons = _describe_down_members(situation, lost=True)
+    reasons |= {
+        name: f"{name} was removed from the cluster"
+        for name in list_affected_members(situation.report, "stray")
+    }
+    learners = [
+        member["name"]
+        for member in _list_retained_members(situation)
+        if member["learner"] and member["healthy"]
+    ]
     reasons |= {name: f"{name} is still a learner, so it has no vote" for name in learners}
     if reasons:
         command = f"etcd-resize replace {' '.join(sorted(reasons))}"
         yield Problem("stray", ". ".join(reasons.values()), command=command)
-    if ghosts := situation.report.get("ghosts"):
-        text = f"{', '.join(ghosts)} should have left the cluster. The next change of the stack removes it"
-        yield Problem("ghost", text, command=_replace_any(situation))
+    if unexpected_members := situation.report.get("ghosts"):
+        text = f"{', '.join(unexpected_members)} should have left the cluster. The next change of the stack removes it"
+        yield Problem("ghost", text, command=_suggest_reconciling_command(situation))
 
 
-def _outgrown(situation: Situation) -> Iterator[Problem]:
-    """An upgrade has failed after the old members had left, so its rollback could only keep the new ones."""
-    wanted = releases.parse(situation.parameters.get("EtcdVersion", ""))
-    versions = {member["version"] for member in situation.members if situation.is_own(member)} - {""}
-    lowest = min(versions, key=lambda version: releases.parse(version) or (), default="")
-    runs = releases.parse(lowest)
-    if wanted and runs and runs[:2] > wanted[:2]:
-        text = f"the members run etcd {lowest}, but new ones would get {'.'.join(map(str, wanted))}, and could not join"
+def _diagnose_version_mismatch(situation: Situation) -> Iterator[Problem]:
+    """Yield a problem if the members run a newer minor version than ``EtcdVersion``, so that new ones cannot join.
+
+    This happens when an upgrade fails after the old members have left, because the rollback must keep the new ones.
+    """
+    configured = releases.parse_version(situation.parameters.get("EtcdVersion", ""))
+    versions = {member["version"] for member in situation.members if situation.is_own_member(member)} - {""}
+    lowest = min(versions, key=lambda version: releases.parse_version(version) or (), default="")
+    running = releases.parse_version(lowest)
+    if configured and running and running[:2] > configured[:2]:
+        text = f"the members run etcd {lowest}, but new ones would get {'.'.join(map(str, configured))}, and could not join"
         yield Problem("outdated", text, command=f"etcd-resize upgrade {lowest}")
 
 
-def _staying(situation: Situation) -> list[Mapping[str, Any]]:
-    """The members of the stack that its next change keeps."""
-    ghosts = concerned(situation.report, "ghost")
-    return [member for member in situation.members if situation.is_own(member) and member["id"] not in ghosts]
+def _list_retained_members(situation: Situation) -> list[Mapping[str, Any]]:
+    """Return the stack's own members that its next update will keep."""
+    unexpected_ids = list_affected_members(situation.report, "ghost")
+    return [
+        member
+        for member in situation.members
+        if situation.is_own_member(member) and member["id"] not in unexpected_ids
+    ]
 
 
-def _replace_any(situation: Situation) -> str:
-    """A change that makes the list of members true, and changes nothing for clients."""
-    names = [member["name"] for member in sorted(_staying(situation), key=lambda member: member["leader"])]
+def _suggest_reconciling_command(situation: Situation) -> str:
+    """Return a command that makes the stack reconcile its members without affecting clients.
+
+    The command replaces one member, preferably not the leader.
+    """
+    names = [
+        member["name"]
+        for member in sorted(_list_retained_members(situation), key=lambda member: member["leader"])
+    ]
     if names:
         return f"etcd-resize replace {names[0]}"
     size = max((member["db_size"] for member in situation.members), default=0)
-    return " ".join((REPLACE_ALL, *_larger(situation, size)))
+    return " ".join((REPLACE_ALL_COMMAND, *_suggest_larger_quota_parameters(situation, size)))
 
 
-def left_over(situation: Situation) -> list[Instance]:
-    """Instances that a rollback could not delete, because their members still voted then. Nobody else deletes them.
+def find_orphaned_instances(situation: Situation) -> list[MemberInstance]:
+    """Return the instances without a member that a rollback could not delete, because they were still voting then.
 
-    None as long as something is wrong with the cluster, because their data may be needed.
+    Nothing else deletes these instances. Return none while the cluster is unhealthy or changing, because their data
+    may be needed.
     """
     report = situation.report
-    if report.get("state") != "healthy" or situation.changes:
+    if report.get("state") != "healthy" or situation.is_changing:
         return []
-    addresses = {host(member) for member in situation.members} | {
-        own["address"] for own in report.get("managed", ())
+    addresses = {get_member_address(member) for member in situation.members} | {
+        managed_member["address"] for managed_member in report.get("managed", ())
     }
     return [
         instance
         for instance in situation.instances
         if instance.address not in addresses
-        and OWN_NAME.search(instance.member)
-        and instance.state not in GONE
+        and OWN_MEMBER_NAME_PATTERN.search(instance.member)
+        and instance.state not in TERMINATED_STATES
     ]
 
 
-def _left_over(situation: Situation) -> Iterator[Problem]:
-    if names := ", ".join(instance.label for instance in left_over(situation)):
+def _diagnose_orphaned_instances(situation: Situation) -> Iterator[Problem]:
+    if names := ", ".join(instance.label for instance in find_orphaned_instances(situation)):
         text = f"these instances have no member any more, and cost money: {names}"
-        yield Problem("instance", text, command=REPAIR)
+        yield Problem("instance", text, command=REPAIR_COMMAND)
 
 
-def _slow(situation: Situation) -> Iterator[Problem]:
-    if slow := slow_members(situation.report):
-        names = " ".join(member["name"] for member in slow if situation.is_own(member))
-        text = f"{', '.join(map(label, slow))} answers too late, probably because the volume is slow"
+def _diagnose_slow_members(situation: Situation) -> Iterator[Problem]:
+    if slow := find_slow_members(situation.report):
+        names = " ".join(member["name"] for member in slow if situation.is_own_member(member))
+        text = f"{', '.join(map(format_member_label, slow))} answers too late, probably because the volume is slow"
         yield Problem("slow", text, command=f"etcd-resize replace {names}" if names else "")
 
 
-COVERED = {"quorum", "corrupt", "no-space", "unhealthy", "slow", "data-gone", "learner", "ghost", "stray"}
-"""The kinds of which the other checks say more."""
+DIAGNOSED_KINDS = {
+    "quorum",
+    "corrupt",
+    "no-space",
+    "unhealthy",
+    "slow",
+    "data-gone",
+    "learner",
+    "ghost",
+    "stray",
+}
+"""The kinds of problems that the checks above describe in more detail than the health report does."""
 
 
-def _others(situation: Situation) -> Iterator[Problem]:
-    for problem in problems(situation.report, "problems", "warnings"):
+def _diagnose_remaining_problems(situation: Situation) -> Iterator[Problem]:
+    """Yield the problems and warnings of the health report that no other check covers."""
+    for problem in parse_report_problems(situation.report, "problems", "warnings"):
         if problem.kind == "size":
-            yield replace(problem, command=_replace_any(situation))
+            yield replace(problem, command=_suggest_reconciling_command(situation))
         elif problem.kind == "memory":
-            yield replace(problem, command=" ".join((REPLACE_ALL, *_larger(situation, 0))))
-        elif problem.kind not in COVERED:
+            yield replace(
+                problem,
+                command=" ".join((REPLACE_ALL_COMMAND, *_suggest_larger_quota_parameters(situation, 0))),
+            )
+        elif problem.kind not in DIAGNOSED_KINDS:
             yield problem
 
 
-PROVIDER_ERRORS, UPKEEP_ERRORS = "ProviderErrorsAlarm", "MaintenanceErrorsAlarm"
-UNSEEN = {
-    UPKEEP_ERRORS: ("etcd-resize logs upkeep shows why", "etcd-resize snapshot"),
-    PROVIDER_ERRORS: ("etcd-resize logs shows why", REPAIR),
+PROVIDER_ERRORS_ALARM, MAINTENANCE_ERRORS_ALARM = "ProviderErrorsAlarm", "MaintenanceErrorsAlarm"
+ALARM_REMEDIES = {
+    MAINTENANCE_ERRORS_ALARM: ("etcd-resize logs upkeep shows why", "etcd-resize snapshot"),
+    PROVIDER_ERRORS_ALARM: ("etcd-resize logs shows why", REPAIR_COMMAND),
     "FailedResizeAlarm": ("etcd-resize why shows what has failed", ""),
     **dict.fromkeys(("HealthErrorsAlarm", "HealthSilentAlarm"), ("etcd-resize logs health shows why", "")),
 }
-"""The alarms whose cause the report does not show, with their remedy and command."""
-RECENT_SECONDS = 300.0
-"""A snapshot that is not older shows that the function takes snapshots again."""
+"""The remedy and the command for each alarm whose cause does not appear in the health report."""
+RECENT_SNAPSHOT_SECONDS = 300.0
+"""A snapshot younger than this shows that the maintenance function is taking snapshots again."""
 
 
-def _alarms(situation: Situation, *, is_well: bool) -> Iterator[Problem]:
-    """Only an alarm that the report raises can be said to be over, and only if the report has nothing to say."""
+def _diagnose_alarms(situation: Situation, *, has_no_other_problems: bool) -> Iterator[Problem]:
+    """Yield a problem for each CloudWatch alarm that is firing.
+
+    An alarm's cause is described as resolved only if the alarm is based on the health report, the cluster is
+    healthy, and there are no other problems.
+    """
     age = situation.report.get("snapshot_age")
     for alarm in situation.alarms:
-        remedy, command = UNSEEN.get(alarm, ("", ""))
-        if alarm == UPKEEP_ERRORS and age is not None and age < RECENT_SECONDS:
+        remedy, command = ALARM_REMEDIES.get(alarm, ("", ""))
+        if alarm == MAINTENANCE_ERRORS_ALARM and age is not None and age < RECENT_SNAPSHOT_SECONDS:
             command = ""
-        is_over = situation.report.get("state") == "healthy" and is_well and not remedy
-        over = ", but its cause is over. It ends within minutes" if is_over else ""
-        yield Problem("alarm", f"{alarm} fires{over}", remedy, command)
+        is_resolved = situation.report.get("state") == "healthy" and has_no_other_problems and not remedy
+        resolved_text = ", but its cause is over. It ends within minutes" if is_resolved else ""
+        yield Problem("alarm", f"{alarm} fires{resolved_text}", remedy, command)

@@ -1,4 +1,7 @@
-"""The members of a stack: the parameters that replace them, their instances, alarms and snapshots."""
+"""Query and control the AWS resources of a stack's members: instances, alarms, schedules and snapshots.
+
+This module also builds the stack parameters that replace members.
+"""
 
 from __future__ import annotations
 
@@ -12,195 +15,247 @@ from typing import Any
 
 from botocore.exceptions import ClientError, WaiterError
 
-from etcd_resize.aws import PRESENT, PROVIDER, code, entries, instances_with, tags_of
-from etcd_resize.aws.apis import resources_of
+from etcd_resize.aws import (
+    NOT_TERMINATED_FILTER,
+    PROVIDER_TAG,
+    find_instances,
+    get_error_code,
+    paginate,
+    parse_tags,
+)
+from etcd_resize.aws.apis import list_stack_resources
 from etcd_resize.errors import Missing
-from etcd_resize.etcd.releases import of_machine
-from etcd_resize.model.records import AUTOMATIC, KeptSettings, child_of, stack_name
+from etcd_resize.etcd.releases import resolve_archive_url
+from etcd_resize.model.records import (
+    AUTOMATIC_REPLACEMENT_PARAMETER,
+    StoredSettings,
+    is_nested_stack,
+    parse_stack_name,
+)
 from etcd_resize.model.serialization import from_dict, parse_json_object
 from etcd_resize.model.specs import TERMINATED
-from etcd_resize.planning.replacing import next_replacement
+from etcd_resize.planning.replacement import build_replacement_parameter
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.cloud.watching import patiently
-from etcd_resize_cli.diagnosis.findings import Instance
-from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.diagnosis.findings import MemberInstance
+from etcd_resize_cli.errors import CommandError
 
-STOP_SECONDS = 60.0
-"""How long EC2 may take to apply a change of an instance's state or protection."""
-BOOT = timedelta(minutes=1)
-"""The volumes of a new instance are attached within this time."""
+EC2_CHANGE_TIMEOUT_SECONDS = 60.0
+"""How long EC2 may take to apply a change to an instance's state or protection."""
+VOLUME_ATTACH_WINDOW = timedelta(minutes=1)
+"""The volumes of a new instance are attached within this time after its launch."""
 
 
-def replacement(account: Account, stack: Stack, members: Iterable[str]) -> dict[str, str]:
-    """The parameters that replace these members, or all if none is named.
+def build_replacement_parameters(account: Account, stack: Stack, members: Iterable[str]) -> dict[str, str]:
+    """Return the stack parameters that replace the named members, or all members if none is named.
 
-    Raises Failed for a member that does not exist. A later deploy with the earlier parameters replaces nobody. But if
-    release 0.4 or older has deployed the stack, or if the user may not read the bucket, it does.
+    Raise CommandError if a member does not exist. A later deploy with the previous parameters normally replaces no
+    member. It does replace them again if the stack runs release 0.4 or older, or if the user may not read the
+    bucket.
     """
-    requested, commands = {*members}, _pairs(stack.output("ReplaceOne"))
-    numbers = {f"{stack.cluster}-{name.removeprefix('Replace')}": name for name in commands}
-    if missing := sorted(requested - numbers.keys()):
-        raise Failed(f"there is no member {', '.join(missing)}: the members are {', '.join(numbers)}")
-    if AUTOMATIC in stack.parameters and (stored := _settings(account, stack)):
-        chosen = [int(numbers[name].removeprefix("Replace")) for name in sorted(requested)]
-        return next_replacement(stack.parameters, stored.markers, chosen)
+    requested, replace_values = {*members}, _parse_assignments(stack.get_output("ReplaceOne"))
+    parameter_by_member = {
+        f"{stack.cluster_name}-{name.removeprefix('Replace')}": name for name in replace_values
+    }
+    if missing := sorted(requested - parameter_by_member.keys()):
+        raise CommandError(
+            f"there is no member {', '.join(missing)}: the members are {', '.join(parameter_by_member)}"
+        )
+    if AUTOMATIC_REPLACEMENT_PARAMETER in stack.parameters and (
+        settings := _read_stored_settings(account, stack)
+    ):
+        member_numbers = [
+            int(parameter_by_member[name].removeprefix("Replace")) for name in sorted(requested)
+        ]
+        return build_replacement_parameter(stack.parameters, settings.markers, member_numbers)
     if not requested:
-        return _pairs(stack.output("ReplaceAll"))
-    return {numbers[name]: commands[numbers[name]] for name in requested}
+        return _parse_assignments(stack.get_output("ReplaceAll"))
+    return {parameter_by_member[name]: replace_values[parameter_by_member[name]] for name in requested}
 
 
-def architecture(account: Account, stack: Stack) -> str:
-    """The CPU architecture of new members, as in the names of etcd's archives; empty if it is not known."""
-    stored = _settings(account, stack)
-    return of_machine("{arch}", stored.architecture) if stored else ""
+def get_cpu_architecture(account: Account, stack: Stack) -> str:
+    """Return the CPU architecture of new members as etcd's archives name it, or an empty string if it is unknown."""
+    settings = _read_stored_settings(account, stack)
+    return resolve_archive_url("{arch}", settings.architecture) if settings else ""
 
 
-def _settings(account: Account, stack: Stack) -> KeptSettings | None:
-    """The stored settings; None if the user may not read the bucket. Raises Failed if somebody has deleted them."""
-    s3, key = account.client("s3"), f"{stack.prefix}/settings.json"
+def _read_stored_settings(account: Account, stack: Stack) -> StoredSettings | None:
+    """Return the stack's stored settings, or None if the user may not read the bucket.
+
+    Raise CommandError if the settings have been deleted.
+    """
+    s3, key = account.client("s3"), f"{stack.state_prefix}/settings.json"
     try:
-        stored = s3.get_object(Bucket=stack.output("SnapshotsBucket"), Key=key)["Body"].read()
+        body = s3.get_object(Bucket=stack.get_output("SnapshotsBucket"), Key=key)["Body"].read()
     except s3.exceptions.NoSuchKey as missing:
-        raise Failed(str(Missing(key))) from missing
+        raise CommandError(str(Missing(key))) from missing
     except ClientError as refused:
-        if code(refused) != "AccessDenied":
+        if get_error_code(refused) != "AccessDenied":
             raise
         return None
-    return from_dict(KeptSettings, parse_json_object(stored, key), key)
+    return from_dict(StoredSettings, parse_json_object(body, key), key)
 
 
-def _pairs(output: str) -> dict[str, str]:
+def _parse_assignments(output: str) -> dict[str, str]:
     return dict(re.findall(r"(\w+)=(\S+)", output))
 
 
-def instances(
+def list_instances(
     account: Account, stack: Stack, member: str = "", managed: Iterable[Mapping[str, str]] = ()
-) -> list[Instance]:
-    """The instances of the stack, or those of one member: two while it is replaced.
+) -> list[MemberInstance]:
+    """Return the instances of the stack, or those of one member, which has two while it is being replaced.
 
-    The stack's tag finds them. ``managed``: members of the health report, whose instances are described in any case.
+    Instances are found by the provider tag. The instances of the ``managed`` members from the health report are
+    always included, even if they have lost the tag or no longer exist.
     """
-    tags = {f"tag:{PROVIDER}": [stack.output("Provider")], **({"tag:Name": [member]} if member else {})}
-    described = {instance.id: instance for instance in _instances(account, {**tags, **PRESENT})}
-    names = {own["instance"]: own for own in managed if own["instance"] not in described}
-    if names:
-        for instance in _instances(account, {"instance-id": [*names]}):
-            if own := names.pop(instance.id, None):
+    tags = {
+        f"tag:{PROVIDER_TAG}": [stack.get_output("Provider")],
+        **({"tag:Name": [member]} if member else {}),
+    }
+    by_id = {
+        instance.id: instance for instance in _describe_instances(account, {**tags, **NOT_TERMINATED_FILTER})
+    }
+    unmatched = {
+        managed_member["instance"]: managed_member
+        for managed_member in managed
+        if managed_member["instance"] not in by_id
+    }
+    if unmatched:
+        for instance in _describe_instances(account, {"instance-id": [*unmatched]}):
+            if managed_member := unmatched.pop(instance.id, None):
                 tagged = instance.state == TERMINATED
-                described[instance.id] = replace(
-                    instance, member=own["name"], address=own["address"], tagged=tagged
+                by_id[instance.id] = replace(
+                    instance,
+                    member=managed_member["name"],
+                    address=managed_member["address"],
+                    has_provider_tag=tagged,
                 )
     terminated = [
-        Instance(own["name"], own["address"], identity, TERMINATED) for identity, own in names.items()
+        MemberInstance(managed_member["name"], managed_member["address"], instance_id, TERMINATED)
+        for instance_id, managed_member in unmatched.items()
     ]
-    return sorted(
-        [*described.values(), *terminated], key=lambda instance: (instance.member, instance.address)
-    )
+    return sorted([*by_id.values(), *terminated], key=lambda instance: (instance.member, instance.address))
 
 
-def owned_instances(account: Account, stack: Stack, nested: str = "") -> list[str]:
-    """The IDs of the instances that are deleted with the stack, or with one ``nested`` stack of a member.
+def list_owned_instance_ids(account: Account, stack: Stack, nested: str = "") -> list[str]:
+    """Return the IDs of the instances that are deleted with the stack, or with the ``nested`` stack of one member.
 
-    Another stack may use the same functions, so its instances have the same tag.
+    The provider tag cannot identify them, because another stack may use the same Lambda functions and so the same
+    tag.
     """
-    named = {"tag:aws:cloudformation:stack-name": [nested or f"{stack.name}-Member*"]}
-    return [instance.id for instance in _instances(account, {**named, **PRESENT})]
+    stack_filter = {"tag:aws:cloudformation:stack-name": [nested or f"{stack.name}-Member*"]}
+    return [
+        instance.id for instance in _describe_instances(account, {**stack_filter, **NOT_TERMINATED_FILTER})
+    ]
 
 
-def delete_left_over(account: Account, stack: Stack, *, also_own: bool = False) -> bool:
-    """Delete the stacks of members that a rollback could not delete, with their instances, interfaces and names.
+def delete_orphaned_member_stacks(account: Account, stack: Stack, *, include_owned: bool = False) -> bool:
+    """Delete the member stacks that a rollback could not delete, and return whether there were any to delete.
 
-    They are not resources of the stack any more, and it cannot be deleted as long as they exist. While EC2 protects an
-    instance, its member may vote, so its stack stays. Returns whether any was deleted. ``also_own``: also
-    those that the stack still has, and could not delete.
+    This also deletes their instances, network interfaces and DNS records. These stacks are no longer resources of
+    the parent stack, but they block its deletion. A stack is skipped while its instance has termination protection,
+    because its member may still vote. With ``include_owned``, also delete the member stacks that the parent still
+    owns and failed to delete.
     """
     client, ec2 = account.client("cloudformation"), account.client("ec2")
-    free = [
+    unprotected_stacks = [
         nested
-        for nested in _left_over(client, stack, also_own=also_own)
+        for nested in _find_orphaned_member_stacks(client, stack, include_owned=include_owned)
         if not any(
-            _is_protected(ec2, instance, "DisableApiTermination")
-            for instance in owned_instances(account, stack, stack_name(nested))
+            _is_protection_enabled(ec2, instance, "DisableApiTermination")
+            for instance in list_owned_instance_ids(account, stack, parse_stack_name(nested))
         )
     ]
-    for nested in free:
-        for mode in ("STANDARD", "FORCE_DELETE_STACK"):  # the latter if the stack's functions are gone
+    for nested in unprotected_stacks:
+        for mode in ("STANDARD", "FORCE_DELETE_STACK"):  # Force it if the functions are gone.
             client.delete_stack(StackName=nested, DeletionMode=mode)
             with suppress(WaiterError):
                 client.get_waiter("stack_delete_complete").wait(StackName=nested, WaiterConfig={"Delay": 5})
                 break
-    return bool(free)
+    return bool(unprotected_stacks)
 
 
-def _left_over(client: Any, stack: Stack, *, also_own: bool) -> list[str]:
-    summaries = entries(client, "list_stacks", "StackSummaries", StackStatusFilter=["DELETE_FAILED"])
+def _find_orphaned_member_stacks(client: Any, stack: Stack, *, include_owned: bool) -> list[str]:
+    """Return the IDs of nested stacks in DELETE_FAILED, by default only those that the parent no longer owns."""
+    summaries = paginate(client, "list_stacks", "StackSummaries", StackStatusFilter=["DELETE_FAILED"])
     failed = [summary["StackId"] for summary in summaries]
-    owned = {resource.get("PhysicalResourceId") for resource in resources_of(client, stack.id)}
-    return [nested for nested in failed if child_of(stack.id, nested) and (also_own or nested not in owned)]
+    owned = {resource.get("PhysicalResourceId") for resource in list_stack_resources(client, stack.id)}
+    return [
+        nested
+        for nested in failed
+        if is_nested_stack(stack.id, nested) and (include_owned or nested not in owned)
+    ]
 
 
-def _instances(account: Account, criteria: Mapping[str, Sequence[str]]) -> Iterator[Instance]:
-    for described in instances_with(account.client("ec2"), criteria):
-        name, address = tags_of(described).get("Name", ""), described.get("PrivateIpAddress", "")
-        yield Instance(
-            name, address, described["InstanceId"], described["State"]["Name"], _restarted(described)
+def _describe_instances(account: Account, filters: Mapping[str, Sequence[str]]) -> Iterator[MemberInstance]:
+    for description in find_instances(account.client("ec2"), filters):
+        name, address = parse_tags(description).get("Name", ""), description.get("PrivateIpAddress", "")
+        yield MemberInstance(
+            name,
+            address,
+            description["InstanceId"],
+            description["State"]["Name"],
+            _get_seconds_since_restart(description),
         )
 
 
-def _restarted(instance: Mapping[str, Any]) -> float:
-    """Seconds since the instance was started again. A start changes its launch time, and not that of its volumes."""
-    started = instance["LaunchTime"]
+def _get_seconds_since_restart(instance: Mapping[str, Any]) -> float:
+    """Return the seconds since an instance was stopped and started again, or infinity if it never was.
+
+    A start resets the launch time of the instance, but not the attach time of its volumes.
+    """
+    launch_time = instance["LaunchTime"]
     volumes = [device.get("Ebs", {}) for device in instance.get("BlockDeviceMappings", ())]
-    created = [volume["AttachTime"] for volume in volumes if "AttachTime" in volume]
-    if started - min(created, default=started) < BOOT:
+    attach_times = [volume["AttachTime"] for volume in volumes if "AttachTime" in volume]
+    if launch_time - min(attach_times, default=launch_time) < VOLUME_ATTACH_WINDOW:
         return float("inf")
-    return float((datetime.now(UTC) - started).total_seconds())
+    return float((datetime.now(UTC) - launch_time).total_seconds())
 
 
-def instance_of(account: Account, stack: Stack, member: str) -> str:
-    """The instance of a member. Raises Failed if it has none, or two."""
-    candidates = instances(account, stack, member)
+def get_instance_id(account: Account, stack: Stack, member: str) -> str:
+    """Return the ID of a member's instance. Raise CommandError unless the member has exactly one instance."""
+    candidates = list_instances(account, stack, member)
     if len(candidates) != 1:
         problem = (
             "is being replaced now: wait until that has ended"
             if candidates
             else "has no instance: run etcd-resize status"
         )
-        raise Failed(f"{member} {problem}")
+        raise CommandError(f"{member} {problem}")
     return candidates[0].id
 
 
-def restart(account: Account, instance: str, user_data: bytes | None = None) -> None:
-    """Stop and start an instance, which can bring it to another host. Its data stays.
+def restart_instance(account: Account, instance: str, user_data: bytes | None = None) -> None:
+    """Stop and start an instance, which keeps its data but may move it to another host.
 
-    If a step fails, the instance is still started again, with the same protection as before. ``user_data`` replaces the
-    instance's UserData.
+    ``user_data`` replaces the instance's UserData. Even if a step fails, the instance is started again with its
+    previous protection.
     """
     ec2 = account.client("ec2")
     try:
-        stop(account, instance)
+        stop_instance(account, instance)
         if user_data is not None:
             ec2.modify_instance_attribute(InstanceId=instance, UserData={"Value": user_data})
     finally:
-        _insist(lambda: ec2.start_instances(InstanceIds=[instance]), "IncorrectInstanceState")
+        _retry_on_error_codes(lambda: ec2.start_instances(InstanceIds=[instance]), "IncorrectInstanceState")
 
 
-def stop(account: Account, instance: str) -> None:
-    """Stop an instance. EC2 protects it as before."""
+def stop_instance(account: Account, instance: str) -> None:
+    """Stop an instance and wait until it has stopped. Its stop protection is lifted only temporarily."""
     ec2 = account.client("ec2")
-    with _unprotected(ec2, instance):
-        refusals = ("OperationNotPermitted", "UnsupportedOperation")
-        _insist(lambda: ec2.stop_instances(InstanceIds=[instance]), *refusals)
-        # one that hangs is stopped by force after some minutes
-        patience = {"Delay": 5, "MaxAttempts": 120}
-        ec2.get_waiter("instance_stopped").wait(InstanceIds=[instance], WaiterConfig=patience)
+    with _suspend_stop_protection(ec2, instance):
+        retryable_codes = ("OperationNotPermitted", "UnsupportedOperation")
+        _retry_on_error_codes(lambda: ec2.stop_instances(InstanceIds=[instance]), *retryable_codes)
+        # EC2 forces a hanging instance to stop after a few minutes.
+        waiter_config = {"Delay": 5, "MaxAttempts": 120}
+        ec2.get_waiter("instance_stopped").wait(InstanceIds=[instance], WaiterConfig=waiter_config)
 
 
 @contextmanager
-def _unprotected(ec2: Any, instance: str) -> Iterator[None]:
-    """Turn off stop protection for a while. The instances of voting members have it."""
-    if not _is_protected(ec2, instance, "DisableApiStop"):
+def _suspend_stop_protection(ec2: Any, instance: str) -> Iterator[None]:
+    """Disable an instance's stop protection during the ``with`` block. Instances of voting members have it."""
+    if not _is_protection_enabled(ec2, instance, "DisableApiStop"):
         yield
         return
     ec2.modify_instance_attribute(InstanceId=instance, DisableApiStop={"Value": False})
@@ -210,62 +265,69 @@ def _unprotected(ec2: Any, instance: str) -> Iterator[None]:
         ec2.modify_instance_attribute(InstanceId=instance, DisableApiStop={"Value": True})
 
 
-def _insist(call: Callable[[], object], *codes: str) -> None:
-    """Repeat a call while EC2 refuses it with one of these codes, because EC2 has not applied the last change yet."""
-    deadline = time.monotonic() + STOP_SECONDS
+def _retry_on_error_codes(call: Callable[[], object], *codes: str) -> None:
+    """Retry an EC2 call while it fails with one of these codes, because a previous change has not taken effect yet."""
+    deadline = time.monotonic() + EC2_CHANGE_TIMEOUT_SECONDS
     while True:
         try:
             call()
         except ClientError as error:
-            if code(error) not in codes or time.monotonic() > deadline:
+            if get_error_code(error) not in codes or time.monotonic() > deadline:
                 raise
             time.sleep(3)
         else:
             return
 
 
-def release(ec2: Any, instances: Iterable[str]) -> None:
-    """Turn off stop and termination protection of these instances, and wait until EC2 shows this."""
+def disable_instance_protection(ec2: Any, instances: Iterable[str]) -> None:
+    """Disable the stop and termination protection of the instances, and wait until EC2 reports the change."""
     attributes = [
         (instance, name) for instance in instances for name in ("DisableApiStop", "DisableApiTermination")
     ]
     for instance, name in attributes:
         ec2.modify_instance_attribute(InstanceId=instance, **{name: {"Value": False}})
-    patiently(lambda: not any(_is_protected(ec2, *attribute) for attribute in attributes), STOP_SECONDS)
+    poll_until(
+        lambda: not any(_is_protection_enabled(ec2, *attribute) for attribute in attributes),
+        EC2_CHANGE_TIMEOUT_SECONDS,
+    )
 
 
-def _is_protected(ec2: Any, instance: str, name: str) -> bool:
+def _is_protection_enabled(ec2: Any, instance: str, name: str) -> bool:
     attribute = name[0].lower() + name[1:]
-    shown = ec2.describe_instance_attribute(InstanceId=instance, Attribute=attribute)
-    return bool(shown[name]["Value"])
+    response = ec2.describe_instance_attribute(InstanceId=instance, Attribute=attribute)
+    return bool(response[name]["Value"])
 
 
-def alarms(account: Account, stack: Stack) -> dict[str, str]:
-    """The stack's alarms in the state ALARM, by their short names; none if the user has no right to see them."""
+def list_firing_alarms(account: Account, stack: Stack) -> dict[str, str]:
+    """Return the full names of the stack's firing alarms by short name, or none if the user may not list them."""
     prefix = f"{stack.name}-Watch-"
     query = {"AlarmNamePrefix": prefix, "StateValue": "ALARM"}
     names: list[str] = []
     with suppress(ClientError):
-        firing = entries(account.client("cloudwatch"), "describe_alarms", "MetricAlarms", **query)
+        firing = paginate(account.client("cloudwatch"), "describe_alarms", "MetricAlarms", **query)
         names = sorted(alarm["AlarmName"] for alarm in firing)
     return {short[0]: name for name in names if (short := re.search(r"\w+Alarm", name.removeprefix(prefix)))}
 
 
-def idle_schedules(account: Account, stack: Stack) -> list[str]:
-    """The rules that run the stack's functions, and that somebody has disabled; none if the user may not see them."""
-    own = re.compile(rf"{re.escape(stack.name)}-(etcd-health$|Provider|Watch-)")
+def list_disabled_schedules(account: Account, stack: Stack) -> list[str]:
+    """Return the disabled EventBridge rules of the stack's functions, or none if the user may not list them."""
+    own_rule_pattern = re.compile(rf"{re.escape(stack.name)}-(etcd-health$|Provider|Watch-)")
     with suppress(ClientError):
-        rules = entries(account.client("events"), "list_rules", "Rules", NamePrefix=f"{stack.name}-")
-        return [rule["Name"] for rule in rules if own.match(rule["Name"]) and rule["State"] == "DISABLED"]
+        rules = paginate(account.client("events"), "list_rules", "Rules", NamePrefix=f"{stack.name}-")
+        return [
+            rule["Name"]
+            for rule in rules
+            if own_rule_pattern.match(rule["Name"]) and rule["State"] == "DISABLED"
+        ]
     return []
 
 
-def snapshots(account: Account, stack: Stack) -> dict[str, str]:
-    """The time and the size of each snapshot in the bucket, by its URI. The newest comes last."""
-    bucket, prefix = stack.output("SnapshotsBucket"), f"{stack.cluster}/snapshots/"
-    listed = entries(account.client("s3"), "list_objects_v2", "Contents", Bucket=bucket, Prefix=prefix)
-    stored = sorted((entry["LastModified"], entry["Key"], entry["Size"]) for entry in listed)
+def list_snapshots(account: Account, stack: Stack) -> dict[str, str]:
+    """Return the formatted time and size of each snapshot in the bucket by its URI, oldest first."""
+    bucket, prefix = stack.get_output("SnapshotsBucket"), f"{stack.cluster_name}/snapshots/"
+    objects = paginate(account.client("s3"), "list_objects_v2", "Contents", Bucket=bucket, Prefix=prefix)
+    sorted_objects = sorted((entry["LastModified"], entry["Key"], entry["Size"]) for entry in objects)
     return {
-        f"s3://{bucket}/{key}": f"{at.astimezone():%Y-%m-%d %H:%M:%S}  {size / 1024**2:8.1f} MiB"
-        for at, key, size in stored
+        f"s3://{bucket}/{key}": f"{modified.astimezone():%Y-%m-%d %H:%M:%S}  {size / 1024**2:8.1f} MiB"
+        for modified, key, size in sorted_objects
     }

@@ -1,4 +1,4 @@
-"""Shows which prefixes fill the database. The function ``SnapshotCheck`` reads this in a snapshot."""
+"""Show how much of the database each key prefix uses. The snapshot check function measures this in a snapshot."""
 
 from __future__ import annotations
 
@@ -7,28 +7,35 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack, invoke
-from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.cloud.stacks import Stack, invoke_function
+from etcd_resize_cli.errors import CommandError
 
 MIB = 1024 * 1024
-SHOWN = 20
+MAX_PREFIXES_SHOWN = 20
 
 
-def show(account: Account, stack: Stack, *, as_data: bool) -> None:
-    """Print the largest prefixes, or all as data."""
+def print_prefix_usage(account: Account, stack: Stack, *, as_json: bool) -> None:
+    """Print a table of the largest prefixes, or all prefixes as JSON."""
     if "off" in (stack.parameters.get("SnapshotRate"), stack.parameters.get("SnapshotCheck")):
-        raise Failed("this reads snapshots: set SnapshotRate and SnapshotCheck, one of which is off")
-    answer = invoke(account, stack, "check", {"action": "prefixes"})
-    if "Prefixes" not in answer:
-        raise Failed("an earlier release has made this stack: run etcd-resize deploy first")
+        raise CommandError("this reads snapshots: set SnapshotRate and SnapshotCheck, one of which is off")
+    response = invoke_function(account, stack, "check", {"action": "prefixes"})
+    if "Prefixes" not in response:
+        raise CommandError("an earlier release has made this stack: run etcd-resize deploy first")
     print(
-        *([json.dumps(answer, indent=2)] if as_data else table(answer["Prefixes"], answer["Snapshots"])),
+        *(
+            [json.dumps(response, indent=2)]
+            if as_json
+            else format_prefix_table(response["Prefixes"], response["Snapshots"])
+        ),
         sep="\n",
     )
 
 
-def table(prefixes: Sequence[Sequence[Any]], snapshots: Sequence[str]) -> Iterator[str]:
-    """The lines of the largest ``prefixes``. ``snapshots``: when the newest was taken, and the one before."""
+def format_prefix_table(prefixes: Sequence[Sequence[Any]], snapshot_times: Sequence[str]) -> Iterator[str]:
+    """Yield the lines of a table of the largest prefixes.
+
+    ``snapshot_times`` holds the time of the newest snapshot, and that of the previous one if there is one.
+    """
     rows = [("prefix", "keys", "revisions", "size", "growth")]
     rows += [
         (
@@ -38,12 +45,12 @@ def table(prefixes: Sequence[Sequence[Any]], snapshots: Sequence[str]) -> Iterat
             f"{size / MIB:,.1f} MiB",
             f"{growth / MIB:+,.1f} MiB",
         )
-        for prefix, keys, revisions, size, growth in prefixes[:SHOWN]
+        for prefix, keys, revisions, size, growth in prefixes[:MAX_PREFIXES_SHOWN]
     ]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for prefix, *figures in rows:
         yield "  ".join([prefix.ljust(widths[0]), *map(str.rjust, figures, widths[1:])])
-    if len(prefixes) > SHOWN:
-        yield f"and {len(prefixes) - SHOWN} more, which --json shows"
-    newest, *earlier = snapshots
-    yield f"\nSnapshot of {newest}." + "".join(f" The growth is since {at}." for at in earlier)
+    if len(prefixes) > MAX_PREFIXES_SHOWN:
+        yield f"and {len(prefixes) - MAX_PREFIXES_SHOWN} more, which --json shows"
+    newest, *earlier = snapshot_times
+    yield f"\nSnapshot of {newest}." + "".join(f" The growth is since {taken_at}." for taken_at in earlier)

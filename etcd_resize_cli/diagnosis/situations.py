@@ -1,4 +1,4 @@
-"""Asks the functions, EC2 and CloudFormation about a cluster, side by side. It changes nothing."""
+"""Collect the state of a cluster from the Lambda functions, EC2 and CloudFormation, concurrently and read-only."""
 
 from __future__ import annotations
 
@@ -7,98 +7,110 @@ from dataclasses import replace
 
 from etcd_resize import errors
 from etcd_resize.model.serialization import to_dict
-from etcd_resize_cli import files
+from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.reasons import Failure, last_failure
-from etcd_resize_cli.cloud.stacks import Stack, health_report
-from etcd_resize_cli.cloud.watching import patiently
+from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
+from etcd_resize_cli.cloud.stack_watcher import poll_until
+from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.diagnosis import findings, members, summary
-from etcd_resize_cli.diagnosis.advice import advice
+from etcd_resize_cli.diagnosis.advice import look_up_remedy
 from etcd_resize_cli.diagnosis.findings import Situation
-from etcd_resize_cli.problem import Failed
-from etcd_resize_cli.repair import parts
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import resource_inventory
 
-STARTING_SECONDS = 10.0
-"""How long a member may answer late after a start or an election."""
+WARM_UP_SECONDS = 10.0
+"""How long a member may respond slowly after a start or an election."""
 
 
-def of_stack(account: Account, stack: Stack, *, brief: bool = False) -> tuple[Situation, list[Failure]]:
-    """The situation, also of a stack without a cluster, and why its last change has failed, if it has."""
+def observe_stack(
+    account: Account, stack: Stack, *, brief: bool = False
+) -> tuple[Situation, list[StackFailure]]:
+    """Return the situation of a stack, which may have no cluster, and the failures of its last operation, if any."""
 
-    def look() -> Situation:
+    def observe() -> Situation:
         return (
-            of_cluster(account, stack, brief=brief)
+            observe_cluster(account, stack, brief=brief)
             if stack.has_cluster
             else Situation({}, status=stack.status)
         )
 
-    if not summary.has_failed(stack.status):
-        return look(), []
+    if not summary.is_failed_status(stack.status):
+        return observe(), []
     with ThreadPoolExecutor() as pool:
-        failures = pool.submit(last_failure, account.client("cloudformation"), stack.id)
-        situation, failed, page = look(), [*failures.result()], files.error_messages()
-    commands = (advice(failure.message, page).command for failure in failed)
-    return replace(situation, first=next(filter(None, commands), "")), failed
+        failures_future = pool.submit(find_last_failures, account.client("cloudformation"), stack.id)
+        situation, last_failures, errors_page = (
+            observe(),
+            [*failures_future.result()],
+            release_files.read_errors_page(),
+        )
+    commands = (look_up_remedy(failure.message, errors_page).command for failure in last_failures)
+    return replace(situation, prerequisite_command=next(filter(None, commands), "")), last_failures
 
 
-def as_data(account: Account, stack: Stack) -> findings.Report:
-    """The health report for ``status --json``. The deleted parts are in ``missing``, and among its problems."""
+def build_json_status(account: Account, stack: Stack) -> findings.HealthReport:
+    """Return the health report for ``status --json``, with deleted resources under ``missing`` and in ``problems``."""
     with ThreadPoolExecutor() as pool:
-        report = pool.submit(health_report, account, stack, test_write=True)
+        report_future = pool.submit(fetch_health_report, account, stack, test_write=True)
         role = pool.submit(service_roles.find_outdated_role, account, stack)
-        deleted = parts.inventory(account, stack).problems(stack.status)
-    health = {} if deleted and report.exception() else report.result()
-    if texts := [*map(str, deleted)]:
+        resource_problems = resource_inventory.take_inventory(account, stack).list_problems(stack.status)
+    health = {} if resource_problems and report_future.exception() else report_future.result()
+    if texts := [*map(str, resource_problems)]:
         health |= {name: [*health.get(name, ()), *texts] for name in ("text", "problems")}
-        health |= {"state": "degraded"} if summary.is_fine(health) else {}
+        health |= {"state": "degraded"} if summary.is_cluster_healthy(health) else {}
     if outdated := role.result():
         health |= {name: [*health.get(name, ()), str(outdated)] for name in ("text", "warnings")}
-    return {**health, "missing": [*map(to_dict, deleted)]}
+    return {**health, "missing": [*map(to_dict, resource_problems)]}
 
 
-def of_cluster(account: Account, stack: Stack, *, brief: bool = False) -> Situation:
-    """What they say of the cluster now.
+def observe_cluster(account: Account, stack: Stack, *, brief: bool = False) -> Situation:
+    """Collect the health report, instances, alarms, schedules and deleted resources of a cluster.
 
-    ``brief``: look for deleted parts only if something is wrong. That takes some fifty calls, and AWS throttles them.
+    With ``brief``, search for deleted resources only if the cluster is unhealthy. The search takes about fifty API
+    calls, which AWS throttles.
     """
-    health: findings.Report = {}
-    looks: list[bool] = []
-    unreported = None
+    health: findings.HealthReport = {}
+    poll_results: list[bool] = []
+    report_error = None
 
-    def is_steady() -> bool:
+    def poll_health_is_steady() -> bool:
+        """Fetch the health report, and return whether the last two reports show no slow member."""
         nonlocal health
-        health = health_report(account, stack)
-        looks.append(not (findings.slow_leader(health) or findings.slow_members(health)))
-        return all(looks[-2:])  # a member with a slow volume sometimes answers soon
+        health = fetch_health_report(account, stack)
+        poll_results.append(not (findings.find_slow_leader(health) or findings.find_slow_members(health)))
+        return all(poll_results[-2:])  # A member with a slow volume sometimes responds quickly.
 
     with ThreadPoolExecutor() as pool:
-        tagged = pool.submit(members.instances, account, stack)
-        alarms = pool.submit(members.alarms, account, stack)
-        idle = pool.submit(members.idle_schedules, account, stack)
+        instances_future = pool.submit(members.list_instances, account, stack)
+        alarms_future = pool.submit(members.list_firing_alarms, account, stack)
+        schedules_future = pool.submit(members.list_disabled_schedules, account, stack)
         role = pool.submit(service_roles.find_outdated_role, account, stack)
-        early = None if brief else pool.submit(parts.inventory, account, stack)
+        inventory_future = None if brief else pool.submit(resource_inventory.take_inventory, account, stack)
         try:
-            patiently(is_steady, STARTING_SECONDS)
-        except Failed as problem:
-            health, unreported = {}, errors.Problem(problem.kind, str(problem), command=problem.command)
-    instances, managed = tagged.result(), health.get("managed", ())
-    if len(looks) > 1 or {own["instance"] for own in managed} - {instance.id for instance in instances}:
-        instances = members.instances(account, stack, managed=managed)  # the first is old, or lacks one
-    inventory = early.result() if early else parts.Inventory()
-    if brief and not summary.is_fine(health):
-        inventory = parts.inventory(account, stack)
-    if deleted := inventory.problems(stack.status):
-        health = {**health, "state": "degraded"} if summary.is_fine(health) else health
-        unreported = None if unreported and unreported.kind == "stack" else unreported  # no such function
+            poll_until(poll_health_is_steady, WARM_UP_SECONDS)
+        except CommandError as error:
+            health, report_error = {}, errors.Problem(error.kind, str(error), command=error.command)
+    instances, managed = instances_future.result(), health.get("managed", ())
+    if len(poll_results) > 1 or {managed_member["instance"] for managed_member in managed} - {
+        instance.id for instance in instances
+    }:
+        # The first list is stale or incomplete.
+        instances = members.list_instances(account, stack, managed=managed)
+    inventory = inventory_future.result() if inventory_future else resource_inventory.Inventory()
+    if brief and not summary.is_cluster_healthy(health):
+        inventory = resource_inventory.take_inventory(account, stack)
+    if resource_problems := inventory.list_problems(stack.status):
+        health = {**health, "state": "degraded"} if summary.is_cluster_healthy(health) else health
+        # The function is deleted.
+        report_error = None if report_error and report_error.kind == "stack" else report_error
     return Situation(
-        summary.while_changing(health) if stack.changes else health,
+        summary.drop_transient_problems(health) if stack.is_changing else health,
         instances,
         stack.status,
         stack.parameters,
-        alarms.result(),
-        idle.result(),
-        errors.Problem("stack", health["text"][0]) if health and "state" not in health else unreported,
-        deleted=deleted,
+        alarms_future.result(),
+        schedules_future.result(),
+        errors.Problem("stack", health["text"][0]) if health and "state" not in health else report_error,
+        resource_problems=resource_problems,
         outdated_role=role.result(),
     )

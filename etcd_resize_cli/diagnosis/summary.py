@@ -1,4 +1,7 @@
-"""Turns the health report into text. ``findings`` says what to do. PURE."""
+"""Format the health report as text, and answer simple questions about it. This module does no I/O.
+
+The module ``findings`` decides what the user should do.
+"""
 
 from __future__ import annotations
 
@@ -6,41 +9,46 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 from etcd_resize.model.serialization import to_dict
-from etcd_resize_cli import cells
-from etcd_resize_cli.diagnosis.earlier import problems
-from etcd_resize_cli.diagnosis.findings import Instance, Report, host
+from etcd_resize_cli import formatting
+from etcd_resize_cli.diagnosis.findings import HealthReport, MemberInstance, get_member_address
+from etcd_resize_cli.diagnosis.legacy_report import parse_report_problems
 
 MIB = 1024 * 1024
-PASSING = {"learner", "ghost", "stray", "size"}
-"""The kinds of problems that a change of the stack causes, and that end with it."""
+TRANSIENT_PROBLEM_KINDS = {"learner", "ghost", "stray", "size"}
+"""The kinds of problems that a stack update causes, and that disappear when it finishes."""
 
 
-def while_changing(report: Report) -> Report:
-    """The report without the problems that members cause while they join or leave."""
+def drop_transient_problems(report: HealthReport) -> HealthReport:
+    """Return a copy of the report without the problems that members cause while they join or leave."""
     if "state" not in report:
         return report
     joining = {member["id"] for member in report["members"] if member["learner"]}
     lasting = [
-        it for it in problems(report, "problems") if it.kind not in PASSING and it.member not in joining
+        problem
+        for problem in parse_report_problems(report, "problems")
+        if problem.kind not in TRANSIENT_PROBLEM_KINDS and problem.member not in joining
     ]
     state = "healthy" if report["state"] == "degraded" and not lasting else report["state"]
-    values = {"problems": [*map(to_dict, lasting)], "warnings": [*map(to_dict, problems(report, "warnings"))]}
+    values = {
+        "problems": [*map(to_dict, lasting)],
+        "warnings": [*map(to_dict, parse_report_problems(report, "warnings"))],
+    }
     return {**report, "state": state, "wanted": len(report["members"]), "findings": values}
 
 
-def has_no_access(report: Report) -> bool:
-    """Whether the cluster works, but does not accept the functions' user. So their health is unknown."""
+def is_login_rejected(report: HealthReport) -> bool:
+    """Return whether the cluster works but rejects the functions' etcd user, so the members' health is unknown."""
     return report.get("state") == "degraded" and not report["members"]
 
 
-def headline(stack: str, report: Report) -> str:
-    """Whether the cluster is fine."""
+def format_headline(stack: str, report: HealthReport) -> str:
+    """Return one sentence that states whether the cluster works and how many members are healthy."""
     if "state" not in report:
         return f"{stack} has no health report."
     members = report["members"]
-    total = max(report["wanted"], len(members))  # others can have members in the cluster
+    total = max(report["wanted"], len(members))  # Other stacks may have members in the cluster.
     count = f"{sum(member['healthy'] for member in members)} of {total} members are healthy"
-    if has_no_access(report):
+    if is_login_rejected(report):
         return f"{stack} works, but its functions have no access to etcd."
     if report["state"] == "healthy" and (rejected := report.get("rejected_clients")):
         clients = f"the client {rejected[0]}" if len(rejected) == 1 else f"{len(rejected)} clients"
@@ -52,127 +60,147 @@ def headline(stack: str, report: Report) -> str:
     return f"{stack} does not work: clients cannot write. {count}."
 
 
-def change(status: str) -> str:
-    """What CloudFormation does with a stack, or that the last change failed; empty if there is nothing to say."""
+def format_stack_status(status: str) -> str:
+    """Return a sentence about a stack operation that is in progress or has failed, or an empty string otherwise."""
     if status.endswith("_IN_PROGRESS"):
         return f"CloudFormation is changing the stack: {status}."
-    return f"The last change of the stack failed: {status}." if has_failed(status) else ""
+    return f"The last change of the stack failed: {status}." if is_failed_status(status) else ""
 
 
-def has_failed(status: str) -> bool:
-    """Whether the last change of a stack at rest has failed."""
+def is_failed_status(status: str) -> bool:
+    """Return whether a stack status means that the last operation has finished with a failure or a rollback."""
     return not status.endswith("_IN_PROGRESS") and (not status.endswith("E_COMPLETE") or "ROLLBACK" in status)
 
 
-def needs_recovery(report: Report) -> bool:
-    """Whether the cluster has no quorum, or an earlier recovery has not ended."""
+def needs_recovery(report: HealthReport) -> bool:
+    """Return whether the cluster has no quorum, or an earlier recovery has not finished."""
     return report.get("state") == "unavailable" or report.get("recovering", False)
 
 
-def is_fine(report: Report) -> bool:
-    """Whether the cluster is healthy."""
+def is_cluster_healthy(report: HealthReport) -> bool:
+    """Return whether the report states that the cluster is healthy."""
     return report.get("state") == "healthy"
 
 
-def table(report: Report, instances: Collection[Instance]) -> list[str]:
-    """The members and their instances, a line each, under a heading."""
+def format_member_table(report: HealthReport, instances: Collection[MemberInstance]) -> list[str]:
+    """Return the lines of a table with one row for each member, and for each instance that has no member."""
     rows = [("member", "", "etcd", "database", "image", "address", "instance")]
     by_address = {instance.address or instance.id: instance for instance in instances}
     for member in sorted(report.get("members", []), key=lambda member: member["name"]):
-        instance = by_address.pop(host(member), None)
+        instance = by_address.pop(get_member_address(member), None)
         name = member["name"] or (instance.member if instance else member["id"])
-        rows.append((name, *_seen(member), host(member), _described(instance) if instance else ""))
+        rows.append(
+            (
+                name,
+                *_format_member_cells(member),
+                get_member_address(member),
+                _format_instance_cell(instance) if instance else "",
+            )
+        )
     absent = "NO MEMBER" if report.get("members") else "?"
     rows += [
-        (instance.member, absent, "", "", "", instance.address, _described(instance))
+        (instance.member, absent, "", "", "", instance.address, _format_instance_cell(instance))
         for instance in by_address.values()
     ]
-    return cells.aligned(rows)
+    return formatting.format_table(rows)
 
 
-def _described(instance: Instance) -> str:
-    """The ID, and the state if it does not run. A line must fit into 80 columns."""
+def _format_instance_cell(instance: MemberInstance) -> str:
+    """Return the instance ID, followed by the state only if it is not running, so that a row fits in 80 columns."""
     return instance.id if instance.state == "running" else f"{instance.id} {instance.state}"
 
 
-def _seen(member: Mapping[str, Any]) -> tuple[str, str, str, str]:
+def _format_member_cells(member: Mapping[str, Any]) -> tuple[str, str, str, str]:
+    """Return the table cells for a member's role, etcd version, database size and image."""
     role = "leader" if member["leader"] else "learner" if member["learner"] else "healthy"
     return (
         role if member["healthy"] else "NOT HEALTHY",
         member["version"] or "?",
         f"{member['db_size'] / MIB:.0f} MiB, {member['quota_used']:.0%}" if member["version"] else "?",
-        _image(member),
+        _format_image_age(member),
     )
 
 
-def _image(member: Mapping[str, Any]) -> str:
-    """The age of the member's image. An image without an age, but with a newer one, was withdrawn."""
+def _format_image_age(member: Mapping[str, Any]) -> str:
+    """Format the age of a member's image. An image that has no age but has a successor was withdrawn."""
     days, newer = member.get("image_days"), member.get("newer_image")
     age = f"{days:.0f} days" if days is not None else "withdrawn" if newer else "?"
     return f"{age}, newer exists" if newer else age
 
 
-def newest_copy(report: Report) -> str:
-    """How old the newest copy in another region or account is; empty if there is none."""
+def format_snapshot_copy_age(report: HealthReport) -> str:
+    """Return a sentence about the age of the newest snapshot copy in another region or account, if there is one."""
     if (seconds := report.get("copy_age")) is None:
         return ""
-    return f"The newest copy of a snapshot in another region or account is {cells.age(seconds)} old."
+    return (
+        f"The newest copy of a snapshot in another region or account is {formatting.format_age(seconds)} old."
+    )
 
 
-def newer_etcd(report: Report) -> str:
-    """That etcd has published a newer patch release; empty if the members have the newest."""
+def format_patch_release_notice(report: HealthReport) -> str:
+    """Return a notice that a newer etcd patch release exists, or an empty string if the members run the newest."""
     version = report.get("newer_version")
     return f"etcd {version} is a newer patch release: etcd-resize upgrade installs it." if version else ""
 
 
-def outdated(outputs: Mapping[str, str]) -> str:
-    """Which members still have earlier settings, by the outputs of their stack; empty if there are none."""
+def format_outdated_members_notice(outputs: Mapping[str, str]) -> str:
+    """Return a notice that names the members which still run with earlier settings, or an empty string."""
     names = outputs.get("Outdated", "none")
     if names == "none":
         return ""
     return f"These members keep earlier settings until you run etcd-resize replace --all: {names}"
 
 
-def may_restart(report: Report, name: str) -> bool:
-    """Whether this member may be restarted: clients can write without it, or it is not healthy anyway."""
+def can_restart_safely(report: HealthReport, name: str) -> bool:
+    """Return whether the cluster keeps its quorum without this member, or the member is already unhealthy."""
     voters = [member for member in report.get("members", []) if not member["learner"]]
     healthy_others = sum(member["healthy"] and member["name"] != name for member in voters)
-    return not is_healthy(report, name) or healthy_others > len(voters) // 2
+    return not is_member_healthy(report, name) or healthy_others > len(voters) // 2
 
 
-def has_removed(report: Report, name: str) -> bool:
-    """Whether a cluster that works does not list the member."""
+def is_member_removed(report: HealthReport, name: str) -> bool:
+    """Return whether the cluster has a quorum and does not list a member of this name."""
     return bool(report.get("has_quorum")) and all(member["name"] != name for member in report["members"])
 
 
-def is_healthy(report: Report, name: str) -> bool:
-    """Whether the cluster has a healthy member of this name."""
+def is_member_healthy(report: HealthReport, name: str) -> bool:
+    """Return whether the cluster has a healthy member of this name."""
     return any(member["name"] == name and member["healthy"] for member in report.get("members", []))
 
 
-def unhealthy_voters(report: Report) -> list[str]:
-    """The names of the voting members that are not healthy."""
+def list_unhealthy_voters(report: HealthReport) -> list[str]:
+    """Return the names of the voting members that are not healthy."""
     members = report.get("members", ())
     return [member["name"] for member in members if not (member["healthy"] or member["learner"])]
 
 
-def refusal(report: Report) -> str:
-    """Why etcd does not let the functions take snapshots or change members; empty if it does."""
-    return next((str(it) for it in problems(report, "problems") if it.kind in {"login", "password"}), "")
+def find_login_problem(report: HealthReport) -> str:
+    """Return the message of the authentication problem that blocks the Lambda functions, or an empty string.
+
+    With such a problem, the functions can neither take snapshots nor change members.
+    """
+    return next(
+        (
+            str(problem)
+            for problem in parse_report_problems(report, "problems")
+            if problem.kind in {"login", "password"}
+        ),
+        "",
+    )
 
 
-def foreign_voters(report: Report) -> list[str]:
-    """The names of the healthy voters that the stack has not added; none without a quorum."""
-    own = {managed["address"] for managed in report.get("managed", ())}
+def list_foreign_voters(report: HealthReport) -> list[str]:
+    """Return the names of the healthy voters that this stack did not add, or none if there is no quorum."""
+    own_addresses = {managed["address"] for managed in report.get("managed", ())}
     return [
         member["name"]
-        for member in (report["members"] if own and report.get("has_quorum") else ())
-        if member["healthy"] and not member["learner"] and host(member) not in own
+        for member in (report["members"] if own_addresses and report.get("has_quorum") else ())
+        if member["healthy"] and not member["learner"] and get_member_address(member) not in own_addresses
     ]
 
 
-def bucket_then(report: Report) -> str:
-    """What happens to the bucket if the stack is deleted now."""
+def describe_bucket_after_deletion(report: HealthReport) -> str:
+    """Return the end of a sentence that says whether the bucket gets a last snapshot when the stack is deleted."""
     if report.get("state") == "unavailable":
         return (
             "stays, but gets no last snapshot, because the cluster does not answer.\nIf you need its newest data, run"
@@ -181,23 +209,23 @@ def bucket_then(report: Report) -> str:
     return "stays, and gets a last snapshot. No client is stopped for it, so it lacks what clients write after that."
 
 
-def snapshot_obstacle(report: Report, stopped: Sequence[str]) -> str:
-    """Why the function would refuse to delete the cluster, and what to do; empty if it would not.
+def find_last_snapshot_obstacle(report: HealthReport, stopped: Sequence[str]) -> str:
+    """Return why the provider function would refuse to delete the cluster, with a remedy, or an empty string.
 
-    ``stopped``: the members whose instances are stopped.
+    ``stopped`` names the members whose instances are stopped.
     """
     if report.get("recovering"):
         return "a repair or a restore has not ended. Run etcd-resize repair"
     if stopped and report.get("state") == "unavailable":
         return f"stopped instances may have the newest data. Run etcd-resize restart {' '.join(stopped)}"
-    return refusal(report)
+    return find_login_problem(report)
 
 
-def resized(before: int, after: int) -> str:
-    """What a resize will do, in a few sentences."""
+def describe_resize(before: int, after: int) -> str:
+    """Return a few sentences that explain what a resize from ``before`` to ``after`` members will do."""
     if after == before:
         return "Nothing changes."
-    even = "" if after % 2 else f" {after} members survive no more losses than {after - 1}."
+    even_size_warning = "" if after % 2 else f" {after} members survive no more losses than {after - 1}."
     if after > before:
-        return f"New instances boot. When all are ready, they join one at a time.{even}"
-    return f"The last members leave one at a time, after a snapshot. Then their instances are deleted.{even}"
+        return f"New instances boot. When all are ready, they join one at a time.{even_size_warning}"
+    return f"The last members leave one at a time, after a snapshot. Then their instances are deleted.{even_size_warning}"

@@ -1,1 +1,1 @@
-"""What brings a cluster, its stack or its stored state back."""
+"""Repair a cluster, its stack or its stored state, and restore snapshots."""

@@ -1,128 +1,164 @@
-"""What ``restore`` and ``repair`` say before they ask. PURE. It says only what the functions have found out."""
+"""Build the texts that ``restore`` and ``repair`` show before they ask for confirmation.
+
+The texts state only what the Lambda functions have found out. This module does no I/O.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
-from etcd_resize.model.outlook import AUTO, KEEP, LONGEST_LOCK, Outlook, Source, Survey
+from etcd_resize.model.recovery_preview import (
+    LEASES_AUTO,
+    LEASES_KEEP,
+    MAX_LOCK_TTL_SECONDS,
+    LeaseSummary,
+    RecoveryPreview,
+    RecoverySource,
+)
 
-SHOWN = 20
-"""How many prefixes, and how many Patroni clusters, are named."""
-WATCHES = "etcd tells clients that watch keys to read them again."
-USERS = {
+MAX_NAMES_SHOWN = 20
+"""The maximum number of prefixes, and of Patroni clusters, that a text lists."""
+WATCHERS_NOTICE = "etcd tells clients that watch keys to read them again."
+ETCD_USERS_NOTICES = {
     "replaced": "etcd's users and their passwords will be those of the snapshot.",
     "disabled": (
         "The snapshot is from before etcd asked for users, so each client can then read and write all keys. After this,"
         " run etcd-resize user list, add the users that are missing, and run etcd-resize user enable-auth."
     ),
 }
-"""What a restore does to etcd's users."""
-PATRONI_ORDER = """An outdated PostgreSQL can become their primary. To lose no row:
+"""The notice for each effect that a restore can have on etcd's users."""
+PATRONI_INSTRUCTIONS = """An outdated PostgreSQL can become their primary. To lose no row:
   1. Before you go on, note each primary. Stop Patroni and PostgreSQL on its replicas, then on the primary.
   2. When etcd answers again, run patronictl remove SCOPE. This deletes only Patroni's old keys in etcd.
   3. Start Patroni on the primary. When patronictl list shows it as Leader, start the replicas.
 If a primary is down, it still starts first. See docs/patroni.md#restore-a-snapshot"""
-LEASES_STAY = (
+LEASES_KEPT_WARNING = (
     "so all leases stay, and clients can find locks of the past. If you run Patroni, follow"
     " docs/patroni.md#restore-a-snapshot"
 )
-OLDER_FUNCTIONS = (
-    f"An earlier release has deployed this stack. Its functions cannot revoke leases, {LEASES_STAY}. Run etcd-resize"
+OLD_RELEASE_WARNING = (
+    f"An earlier release has deployed this stack. Its functions cannot revoke leases, {LEASES_KEPT_WARNING}. Run etcd-resize"
     " deploy first if you can."
 )
 
 
-def of_data(survey: Survey, leases: str) -> Iterator[str]:
-    """What clients will find in the data. ``leases``: one of ``LEASES``."""
-    if survey.revoked or survey.kept:
+def describe_leases(lease_summary: LeaseSummary, leases: str) -> Iterator[str]:
+    """Yield lines about the leases that are revoked or kept, and about the Patroni clusters in the data.
+
+    ``leases`` is the value of the option ``--leases``.
+    """
+    if lease_summary.revoked or lease_summary.kept:
         rule = (
-            f"Those of at most {LONGEST_LOCK // 60} minutes count as locks, unless you add --leases keep."
-            if leases == AUTO
+            f"Those of at most {MAX_LOCK_TTL_SECONDS // 60} minutes count as locks, unless you add --leases keep."
+            if leases == LEASES_AUTO
             else f"You chose --leases {leases}."
         )
-        yield f"Leases: {survey.revoked:,} are revoked with their keys, {survey.kept:,} stay. {rule}"
-    if survey.prefixes:
+        yield f"Leases: {lease_summary.revoked:,} are revoked with their keys, {lease_summary.kept:,} stay. {rule}"
+    if lease_summary.prefixes:
         yield f"  {'revoked':>9}  {'stay':>9}  prefix"
-        for leased in survey.prefixes[:SHOWN]:
-            yield f"  {leased.revoked:>9,}  {leased.kept:>9,}  {leased.prefix or '(without /)'}"
-        if rest := survey.prefixes[SHOWN:]:
-            revoked, kept = sum(leased.revoked for leased in rest), sum(leased.kept for leased in rest)
-            yield f"  {revoked:>9,}  {kept:>9,}  {len(rest):,} more prefixes"
-    if survey.patroni:
-        more = f" and {len(survey.patroni) - SHOWN:,} more" if survey.patroni[SHOWN:] else ""
-        yield f"The data has the Patroni clusters {', '.join(survey.patroni[:SHOWN])}{more}."
-        yield PATRONI_ORDER
+        for prefix_counts in lease_summary.prefixes[:MAX_NAMES_SHOWN]:
+            yield f"  {prefix_counts.revoked:>9,}  {prefix_counts.kept:>9,}  {prefix_counts.prefix or '(without /)'}"
+        if remaining := lease_summary.prefixes[MAX_NAMES_SHOWN:]:
+            revoked, kept = (
+                sum(prefix_counts.revoked for prefix_counts in remaining),
+                sum(prefix_counts.kept for prefix_counts in remaining),
+            )
+            yield f"  {revoked:>9,}  {kept:>9,}  {len(remaining):,} more prefixes"
+    if lease_summary.patroni_prefixes:
+        more_text = (
+            f" and {len(lease_summary.patroni_prefixes) - MAX_NAMES_SHOWN:,} more"
+            if lease_summary.patroni_prefixes[MAX_NAMES_SHOWN:]
+            else ""
+        )
+        yield f"The data has the Patroni clusters {', '.join(lease_summary.patroni_prefixes[:MAX_NAMES_SHOWN])}{more_text}."
+        yield PATRONI_INSTRUCTIONS
 
 
-def of_restore(outlook: Outlook | None, users: str, leases: str) -> Iterator[str]:
-    """``outlook``: None from functions of release 0.5."""
-    if users in USERS:
-        yield USERS[users]
-    yield from of_data(outlook.survey, leases) if outlook and outlook.survey else [OLDER_FUNCTIONS]
-    yield f"All writes since the snapshot are lost. {WATCHES}"
-    early = "is taken while clients still write, and lacks the writes of the last seconds"
-    if outlook is None:
-        yield f"If the cluster answers, there is a last snapshot. It {early}."
-    elif not outlook.has_quorum:
+def describe_restore(preview: RecoveryPreview | None, users: str, leases: str) -> Iterator[str]:
+    """Yield lines that explain what restoring a snapshot does to users, leases and recent writes.
+
+    ``preview`` is None if the stack runs release 0.5, whose functions return no preview.
+    """
+    if users in ETCD_USERS_NOTICES:
+        yield ETCD_USERS_NOTICES[users]
+    yield from (
+        describe_leases(preview.lease_summary, leases)
+        if preview and preview.lease_summary
+        else [OLD_RELEASE_WARNING]
+    )
+    yield f"All writes since the snapshot are lost. {WATCHERS_NOTICE}"
+    early_snapshot_text = "is taken while clients still write, and lacks the writes of the last seconds"
+    if preview is None:
+        yield f"If the cluster answers, there is a last snapshot. It {early_snapshot_text}."
+    elif not preview.has_quorum:
         yield (
             "The cluster has no quorum on the instances that answer, so a last snapshot can lack acknowledged writes,"
             " and there may be none."
         )
-    elif outlook.older:
+    elif preview.legacy_members:
         yield (
-            f"An earlier release has made {', '.join(outlook.older)}, so the last snapshot {early}. To keep these"
+            f"An earlier release has made {', '.join(preview.legacy_members)}, so the last snapshot {early_snapshot_text}. To keep these"
             " writes, stop the clients, or run etcd-resize replace --all first."
         )
     else:
         yield "The members stop first, so a last snapshot keeps each write that they have acknowledged."
 
 
-def of_repair(outlook: Outlook | None, leases: str) -> Iterator[str]:
-    """``outlook``: None from functions of release 0.5. Otherwise it has a source."""
-    if outlook is None:
+def describe_repair(preview: RecoveryPreview | None, leases: str) -> Iterator[str]:
+    """Yield lines that explain which member or snapshot a repair continues from, and which writes may be lost.
+
+    ``preview`` is None if the stack runs release 0.5. Otherwise it must contain at least one source.
+    """
+    if preview is None:
         yield "The member with the newest data goes on, even if a snapshot is newer. It may lack writes of any age."
-        yield OLDER_FUNCTIONS
+        yield OLD_RELEASE_WARNING
         return
-    first, *others = outlook.sources
-    rival = next((source for source in others if bool(source.member) != bool(first.member)), None)
-    unknown = [source for source in outlook.sources if source.member and not source.revision]
+    best_source, *others = preview.sources
+    alternative = next((source for source in others if bool(source.member) != bool(best_source.member)), None)
+    unknown_revision = [source for source in preview.sources if source.member and not source.revision]
     yield (
         "The newest data goes on, which is known when the members have stopped:"
-        if unknown
+        if unknown_revision
         else ("The newest data goes on:")
     )
-    yield f"  {_described(first)}"
+    yield f"  {_describe_source(best_source)}"
     for source in others:
-        if source == rival or source.problem or source in unknown:
-            yield f"  {'or' if source in unknown or first in unknown else 'not'} {_described(source)}"
-    if rival is None:
+        if source == alternative or source.problem or source in unknown_revision:
+            yield f"  {'or' if source in unknown_revision or best_source in unknown_revision else 'not'} {_describe_source(source)}"
+    if alternative is None:
         yield (
             "  There is no snapshot since the last restore or repair."
-            if first.member
+            if best_source.member
             else ("  No member has its data any more.")
         )
-    if outlook.survey:
-        yield from of_data(outlook.survey, leases)
-    unread = [source.member for source in (first, *unknown) if source.member]
-    if leases != KEEP and (unknown or (unread and not outlook.survey)):
-        why = "an earlier release has made it" if unread[0] in outlook.older else "its data cannot be read"
-        yield f"If {unread[0]} goes on, no lease can be revoked, because {why}, {LEASES_STAY}."
-    lost = (
-        f"Writes after {_time(first.until)} may be lost." if first.until else "Writes of any age may be lost."
+    if preview.lease_summary:
+        yield from describe_leases(preview.lease_summary, leases)
+    unread_members = [source.member for source in (best_source, *unknown_revision) if source.member]
+    if leases != LEASES_KEEP and (unknown_revision or (unread_members and not preview.lease_summary)):
+        reason = (
+            "an earlier release has made it"
+            if unread_members[0] in preview.legacy_members
+            else "its data cannot be read"
+        )
+        yield f"If {unread_members[0]} goes on, no lease can be revoked, because {reason}, {LEASES_KEPT_WARNING}."
+    loss_warning = (
+        f"Writes after {_format_utc_time(best_source.complete_until)} may be lost."
+        if best_source.complete_until
+        else "Writes of any age may be lost."
     )
-    yield f"{lost} {WATCHES}"
+    yield f"{loss_warning} {WATCHERS_NOTICE}"
 
 
-def _described(source: Source) -> str:
-    what = f"the member {source.member}" if source.member else f"the snapshot {source.uri}"
-    facts = [
+def _describe_source(source: RecoverySource) -> str:
+    subject = f"the member {source.member}" if source.member else f"the snapshot {source.uri}"
+    details = [
         *([f"revision {source.revision:,}"] if source.revision else []),
-        *([f"complete until {_time(source.until)}"] if source.until else []),
+        *([f"complete until {_format_utc_time(source.complete_until)}"] if source.complete_until else []),
         *filter(None, [source.problem]),
     ]
-    return ", ".join([what, *facts])
+    return ", ".join([subject, *details])
 
 
-def _time(seconds: float) -> str:
+def _format_utc_time(seconds: float) -> str:
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M:%S} UTC"

@@ -1,66 +1,83 @@
-"""Whether a deletion can take its last snapshot.
+"""Check whether a last snapshot can be taken when the stack is deleted.
 
-This must be known before it begins: if the snapshot fails, CloudFormation still deletes the functions and their key.
+This must be known before the deletion starts, because CloudFormation deletes the Lambda functions and their KMS key
+even if the snapshot fails.
 """
 
 from __future__ import annotations
 
-from etcd_resize.errors import REPAIR
+from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack, health_report, invoke
+from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, invoke_function
 from etcd_resize_cli.diagnosis import members, summary
-from etcd_resize_cli.diagnosis.findings import Report
-from etcd_resize_cli.problem import Failed
-from etcd_resize_cli.repair import parts
-from etcd_resize_cli.repair.parts import Inventory
+from etcd_resize_cli.diagnosis.findings import HealthReport
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import resource_inventory
+from etcd_resize_cli.repair.resource_inventory import Inventory
 
-NEEDED = {"Provider", "ProviderRole", "Inside", "InsideRole", "NetworkProvider", "NetworkRole"}
-"""The resources without which a deletion fails."""
+RESOURCES_NEEDED_FOR_DELETION = {
+    "Provider",
+    "ProviderRole",
+    "Inside",
+    "InsideRole",
+    "NetworkProvider",
+    "NetworkRole",
+}
+"""The logical IDs of the resources without which a deletion fails."""
 
 
-def examine(account: Account, stack: Stack) -> tuple[Report, str]:
-    """The health report, if there is one, and what stands in the way of the snapshot; empty if nothing is known."""
-    inventory = parts.inventory(account, stack)
-    if (obstacle := missing_obstacle(inventory, stack.status)) or stack.status == "DELETE_FAILED":
+def check_last_snapshot_possible(account: Account, stack: Stack) -> tuple[HealthReport, str]:
+    """Return the health report, and the reason why a last snapshot cannot be taken.
+
+    The report is empty if it is unavailable. The reason is empty if no obstacle is known.
+    """
+    inventory = resource_inventory.take_inventory(account, stack)
+    if (
+        obstacle := find_missing_resource_obstacle(inventory, stack.status)
+    ) or stack.status == "DELETE_FAILED":
         return {}, obstacle
     try:
-        health = health_report(account, stack)
-    except Failed as problem:
+        health = fetch_health_report(account, stack)
+    except CommandError as problem:
         if inventory.damages:
             return {}, f"{inventory.damages[0].problem.text}. Run etcd-resize status"
         if inventory.missing:
-            return {}, _deleted(inventory)
-        # the stack of an early release, or one whose creation has failed, has no such function
-        is_due = stack.was_created and stack.status != "CREATE_FAILED" and problem.kind != "stack"
-        return {}, str(problem) if is_due or problem.kind == "missing" else ""
+            return {}, _format_deleted_resources_message(inventory)
+        # A stack has no health function if it is from an early release, or if its creation failed.
+        is_report_expected = stack.was_created and stack.status != "CREATE_FAILED" and problem.kind != "stack"
+        return {}, str(problem) if is_report_expected or problem.kind == "missing" else ""
     instances = (
-        members.instances(account, stack) if stack.was_created and summary.needs_recovery(health) else ()
+        members.list_instances(account, stack) if stack.was_created and summary.needs_recovery(health) else ()
     )
     stopped = [instance.member for instance in instances if instance.state in {"stopping", "stopped"}]
-    return health, summary.snapshot_obstacle(health, stopped)
+    return health, summary.find_last_snapshot_obstacle(health, stopped)
 
 
-def missing_obstacle(inventory: Inventory, status: str) -> str:
-    """What the deletion lacks; empty for nothing. PURE."""
+def find_missing_resource_obstacle(inventory: Inventory, status: str) -> str:
+    """Return a message if resources that the deletion needs are missing, or an empty string otherwise."""
     if status == "DELETE_FAILED":
-        left = {part.logical for part in {*inventory.listed} - {*inventory.missing}}
-        is_lost = "Cluster" in left and "Provider" not in left
+        remaining = {resource.logical_id for resource in {*inventory.resources} - {*inventory.missing}}
+        is_provider_deleted = "Cluster" in remaining and "Provider" not in remaining
         return (
             "the last deletion has removed the functions, and the members still have the data"
-            if is_lost
+            if is_provider_deleted
             else ""
         )
-    return _deleted(inventory) if NEEDED & {part.logical for part in inventory.missing} else ""
+    return (
+        _format_deleted_resources_message(inventory)
+        if RESOURCES_NEEDED_FOR_DELETION & {resource.logical_id for resource in inventory.missing}
+        else ""
+    )
 
 
-def _deleted(inventory: Inventory) -> str:
-    return f"somebody has deleted {parts.named(inventory.missing)}. Run {REPAIR}"
+def _format_deleted_resources_message(inventory: Inventory) -> str:
+    return f"somebody has deleted {resource_inventory.format_resource_list(inventory.missing)}. Run {REPAIR_COMMAND}"
 
 
-def rehearse(account: Account, stack: Stack) -> str:
-    """Take an ordinary snapshot, which goes the same way as the last one. Returns why that failed, or an empty text."""
+def take_trial_snapshot(account: Account, stack: Stack) -> str:
+    """Take a regular snapshot, which uses the same path as the last one. Return the error, or an empty string."""
     try:
-        invoke(account, stack, "upkeep", {"action": "snapshot"})
-    except Failed as problem:
-        return f"{problem}. Run etcd-resize status"
+        invoke_function(account, stack, "upkeep", {"action": "snapshot"})
+    except CommandError as error:
+        return f"{error}. Run etcd-resize status"
     return ""

@@ -1,8 +1,8 @@
-"""Where Lambda enters: its handlers in template.yaml are the names in ``HANDLERS``.
+"""Provide the Lambda entry points. The templates refer to the handlers by the names in ``HANDLERS``.
 
-A function that was deployed without its packages cannot import its own code. Lambda would write that into the log
-alone, and CloudFormation would wait for each answer until its timeout. So this module needs nothing but Python's own
-library, and says what is missing.
+A function that was deployed without its dependencies cannot import its own code. Lambda would only log the error,
+and CloudFormation would wait for each response until its timeout. This module therefore needs only the standard
+library, and reports which package is missing.
 """
 
 from __future__ import annotations
@@ -15,59 +15,68 @@ from importlib import import_module
 from typing import Any, TypeAlias
 
 from etcd_resize.cloudformation import response
-from etcd_resize.cloudformation.request import answerable
+from etcd_resize.cloudformation.request import normalize_event
 from etcd_resize.errors import EtcdResizeError
 
 Handler: TypeAlias = Callable[[object, Any], Any]
 
 HANDLERS = {
-    "provider": "etcd_resize.provider",
-    "health": "etcd_resize.upkeep.health",
-    "maintenance": "etcd_resize.upkeep.maintenance",
-    "check": "etcd_resize.upkeep.snapshot_check",
-    "inside": "etcd_resize.inside",
-    "network": "etcd_resize.network",
+    "provider": "etcd_resize.handlers.provider",
+    "health": "etcd_resize.handlers.health",
+    "maintenance": "etcd_resize.handlers.maintenance",
+    "check": "etcd_resize.handlers.snapshot_check",
+    "inside": "etcd_resize.handlers.etcd_proxy",
+    "network": "etcd_resize.handlers.network",
 }
 
 logger = logging.getLogger(__name__)
 
 
 class Unbuilt(EtcdResizeError):
-    """The function was deployed without its packages."""
+    """The function was deployed without its dependencies."""
 
-    def __init__(self, missing: ImportError) -> None:
+    def __init__(self, import_error: ImportError) -> None:
         super().__init__(
-            f"the function was deployed without its packages ({missing})",
+            f"the function was deployed without its packages ({import_error})",
             "run make build, then sam deploy without --template-file",
         )
 
 
 def __getattr__(name: str) -> Handler:
-    """The handler of that name. Lambda asks for one when it starts a function, so the others are not imported."""
+    """Import and return the handler with this name.
+
+    Lambda requests one handler when it starts a function, so the other handlers are never imported. If the import
+    fails, the returned handler reports the missing dependency.
+    """
     if name not in HANDLERS:
         raise AttributeError(name)
     try:
         handler: Handler = import_module(HANDLERS[name]).handler
-    except ImportError as missing:
-        return partial(refuse if name == "provider" else fail, Unbuilt(missing))
+    except ImportError as import_error:
+        return partial(
+            reply_missing_dependencies if name == "provider" else raise_missing_dependencies,
+            Unbuilt(import_error),
+        )
     return handler
 
 
-def fail(reason: Unbuilt, _event: object, _context: Any) -> None:
-    """Tell whoever invoked the function."""
+def raise_missing_dependencies(reason: Unbuilt, _event: object, _context: Any) -> None:
+    """Report the missing dependencies to the caller of the function, by raising the error."""
     raise reason
 
 
-def refuse(reason: Unbuilt, event: object, context: Any) -> None:
-    """Tell CloudFormation at once.
+def reply_missing_dependencies(reason: Unbuilt, event: object, context: Any) -> None:
+    """Report the missing dependencies to CloudFormation immediately, so that it does not wait for a timeout.
 
-    A Delete succeeds only for what was refused here, because there is nothing to delete. After any other Delete
-    CloudFormation would terminate an instance whose member may still vote.
+    A Delete succeeds only for a resource whose creation was refused here, because there is nothing to delete. If
+    any other Delete succeeded, CloudFormation would terminate an instance whose member may still vote.
     """
     logger.error("%s", reason)
-    response.check(event, context.invoked_function_arn, local=response.LOCAL in os.environ)
-    envelope = answerable(event)
-    refused = f"refused/{envelope['LogicalResourceId']}"
-    physical_id = envelope.get("PhysicalResourceId") or refused
-    deleted = envelope["RequestType"] == "Delete" and physical_id == refused
-    response.reply(envelope, context, physical_id, str(reason), {}, failed=not deleted)
+    response.check_event_origin(
+        event, context.invoked_function_arn, local=response.LOOPBACK_RESPONSES_VARIABLE in os.environ
+    )
+    envelope = normalize_event(event)
+    refused_id = f"refused/{envelope['LogicalResourceId']}"
+    physical_id = envelope.get("PhysicalResourceId") or refused_id
+    is_harmless_delete = envelope["RequestType"] == "Delete" and physical_id == refused_id
+    response.respond_to_event(envelope, context, physical_id, str(reason), {}, failed=not is_harmless_delete)

@@ -1,7 +1,9 @@
-"""A problem as a value, and the errors that carry one. Programs decide by its kind, and never read its text.
+"""Define the package's exceptions, and the ``Problem`` value that each of them carries.
 
-``etcd`` and ``aws`` translate what etcd, S3 and EC2 answer into these errors, once, and chain them with ``from``. They
-become a FAILED answer only in ``provider``.
+Code must branch on the kind of a problem, and never parse its text.
+
+The packages ``etcd`` and ``aws`` translate the errors of etcd, S3 and EC2 into these exceptions, once, and chain
+them with ``from``. Only ``provider`` turns an exception into a FAILED response to CloudFormation.
 """
 
 from __future__ import annotations
@@ -9,123 +11,136 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Literal, Self
 
-REASON_LIMIT = 240
-"""Characters of a problem's text that reach the stack's events. Its remedy has as many again."""
-LATER, BUG = "try again later", "please report this with the output of etcd-resize logs"
-REPAIR, REPLACE_ALL = "etcd-resize repair", "etcd-resize replace --all"
+MAX_REASON_LENGTH = 240
+"""The maximum number of characters of a problem's text in the stack's events. The same limit applies to its remedy."""
+RETRY_LATER_REMEDY, REPORT_BUG_REMEDY = (
+    "try again later",
+    "please report this with the output of etcd-resize logs",
+)
+REPAIR_COMMAND, REPLACE_ALL_COMMAND = "etcd-resize repair", "etcd-resize replace --all"
 
-Kind = Literal[
+ProblemKind = Literal[
     "quorum", "corrupt", "no-space", "unhealthy", "slow", "data-gone", "learner", "ghost", "stray", "foreign", "size",
     "login", "password", "certificate", "snapshot", "memory", "outdated", "instance", "stack", "automatic", "alarm",
     "missing", "invalid", "refused", "client", "revocation",
 ]  # fmt: skip
-"""The command of one release reads the functions of another, so a kind keeps its name and its meaning."""
+"""The categories of problems. The CLI of one release reads the responses of another release's functions, so a kind
+must never change its name or its meaning."""
 
 
 @dataclass(frozen=True)
 class Problem:
-    """One thing that is wrong, made where it is known."""
+    """A problem and its remedy, created by the code that detects the problem."""
 
-    kind: Kind
+    kind: ProblemKind
     text: str
     remedy: str = ""
-    """What to do, in words."""
+    """The instructions that tell the user how to fix the problem."""
     command: str = ""
-    """What ``etcd-resize status`` names as the next command; empty if a person must decide."""
+    """The command that ``etcd-resize status`` suggests next. It is empty if the user has to make a decision."""
     member: str = ""
-    """The ID of the member that it is about, or its name if the cluster does not list it."""
+    """The ID of the affected member, or the member's name if the cluster does not list it."""
 
     def __str__(self) -> str:
         return ": ".join(filter(None, (self.text, self.remedy)))
 
 
-def sentence(text: str, limit: int = REASON_LIMIT) -> str:
-    """``text`` on one line, at most ``limit`` characters.
+def shorten_message(text: str, limit: int = MAX_REASON_LENGTH) -> str:
+    """Collapse ``text`` into a single line of at most ``limit`` characters.
 
-    The middle is left out, because a text starts with what was wanted and ends with the cause.
+    The middle is cut out, because a message starts with the attempted action and ends with the cause.
     """
     line = " ".join(text.split())
     if len(line) <= limit:
         return line
-    head = (limit - 3) * 2 // 3
-    return f"{line[:head]}...{line[len(line) - (limit - 3 - head) :]}"
+    head_length = (limit - 3) * 2 // 3
+    return f"{line[:head_length]}...{line[len(line) - (limit - 3 - head_length) :]}"
 
 
-def quoted(value: object, limit: int) -> str:
-    """``value`` as a sentence quotes it: at most ``limit`` characters of it."""
+def quote_value(value: object, limit: int) -> str:
+    """Quote ``value`` for an error message, truncated to at most ``limit`` characters."""
     text = value if isinstance(value, str) else repr(value)
     return repr(text if len(text) <= limit else f"{text[: limit - 3]}...")
 
 
-def listed(problems: tuple[str, ...]) -> str:
-    """As many ``problems`` as a reason has room for, and where to find the others."""
-    whole = "; ".join(problems)
-    if len(whole) <= REASON_LIMIT or len(problems) == 1:
-        return sentence(whole)
-    for shown in range(len(problems) - 1, 0, -1):
-        rest = f"; etcd-resize logs has {len(problems) - shown} more"
-        text = "; ".join(problems[:shown])
-        if len(text) + len(rest) <= REASON_LIMIT:
-            return text + rest
-    return sentence(problems[0], REASON_LIMIT - len(rest)) + rest
+def summarize_problems(problems: tuple[str, ...]) -> str:
+    """Join as many ``problems`` as fit into a failure reason, and refer to the logs for the others."""
+    full_text = "; ".join(problems)
+    if len(full_text) <= MAX_REASON_LENGTH or len(problems) == 1:
+        return shorten_message(full_text)
+    for shown_count in range(len(problems) - 1, 0, -1):
+        suffix = f"; etcd-resize logs has {len(problems) - shown_count} more"
+        text = "; ".join(problems[:shown_count])
+        if len(text) + len(suffix) <= MAX_REASON_LENGTH:
+            return text + suffix
+    return shorten_message(problems[0], MAX_REASON_LENGTH - len(suffix)) + suffix
 
 
 class EtcdResizeError(Exception):
-    """Base of all errors of this package. As text, it is its ``problem`` on one line, fit for a stack event.
+    """The base class of all errors in this package.
 
-    ``whole``: the same without a limit, for the log and for a terminal. Lambda passes on only the class of an error and
-    its text, so the class has a ``kind`` and a ``command``, too.
+    ``str(error)`` is the error's ``problem`` on one line, shortened to fit into a stack event. ``full_message`` is
+    the same message without a length limit, for logs and terminals.
+
+    Lambda passes only an error's class name and message to the caller, so ``kind`` and ``command`` are also class
+    attributes.
     """
 
-    kind: Kind = "refused"
+    kind: ProblemKind = "refused"
     command = ""
 
     def __init__(self, text: str, remedy: str = "") -> None:
-        super().__init__(str(Problem(self.kind, sentence(text), sentence(remedy))))
+        super().__init__(str(Problem(self.kind, shorten_message(text), shorten_message(remedy))))
         self.problem = Problem(self.kind, " ".join(text.split()), remedy, self.command)
-        self.whole = str(self.problem)
+        self.full_message = str(self.problem)
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Python would call the constructor with the text alone, to copy an error or to pass it to another process."""
+        """Support copying and pickling without calling the constructor.
+
+        By default, Python would call the constructor with the message as its only argument.
+        """
         return BaseException.__new__, (type(self), *self.args), vars(self)
 
     @classmethod
-    def of(cls, problem: Problem) -> Self:
-        """The error for this problem."""
+    def from_problem(cls, problem: Problem) -> Self:
+        """Create an error that carries the given problem."""
         error = cls(problem.text, problem.remedy)
         error.problem = problem
         return error
 
-    def within(self, context: str) -> Refused:
-        """A refusal with the same remedy, whose text begins with ``context``."""
-        return Refused.of(replace(self.problem, text=f"{context}: {self.problem.text}"))
+    def with_context(self, context: str) -> Refused:
+        """Return a ``Refused`` error with the same remedy, whose text is prefixed with ``context``."""
+        return Refused.from_problem(replace(self.problem, text=f"{context}: {self.problem.text}"))
 
 
 class InvalidRequest(EtcdResizeError):
-    """The event's properties are wrong. The text names all that is wrong, and what each must be."""
+    """The event's properties are invalid. The message lists every invalid property and its expected form."""
 
     kind = "invalid"
 
     def __init__(self, *problems: str) -> None:
         super().__init__("; ".join(problems))
-        self.args, self.problems = (listed(problems),), problems
+        self.args, self.problems = (summarize_problems(problems),), problems
 
 
 class Refused(EtcdResizeError):
-    """The change is unsafe, or it did not become possible in time. The step that was refused has changed nothing."""
+    """The change is unsafe, or did not become possible in time. The refused step has changed nothing."""
 
     def __init__(self, text: str, remedy: str) -> None:
         super().__init__(text, remedy)
 
 
 class Missing(Refused):
-    """Somebody has deleted objects of the stored state. Nothing may be concluded from that, and nothing changed."""
+    """Objects of the stored state have been deleted from the bucket.
 
-    kind, command = "missing", REPAIR
+    Callers must not draw conclusions about the cluster from the missing objects. Nothing has been changed.
+    """
+
+    kind, command = "missing", REPAIR_COMMAND
 
     def __init__(self, *keys: str) -> None:
         self.keys = tuple(sorted(keys))
-        super().__init__(f"the bucket has no {', '.join(self.keys)}", f"run {REPAIR}, then try again")
+        super().__init__(f"the bucket has no {', '.join(self.keys)}", f"run {REPAIR_COMMAND}, then try again")
 
 
 class MalformedRecord(Refused):
@@ -133,40 +148,41 @@ class MalformedRecord(Refused):
 
 
 class LockedOut(Refused):
-    """etcd does not accept the functions' user, and has a quorum. So the cluster works."""
+    """etcd rejects the functions' user, but has a quorum, so the cluster itself works."""
 
     kind = "login"
 
 
 class GaveUp(Refused):
-    """Refused after a wait that was too long, with what it waited for."""
+    """A wait has timed out. The message says what the function was waiting for."""
 
 
 class OutOfTime(GaveUp):
-    """Refused because Lambda's time is over, with what the event waited for."""
+    """The Lambda invocation ran out of time during a wait. The message says what it was waiting for."""
 
 
 class Overtaken(EtcdResizeError):
-    """A later event holds the lock.
+    """A newer event has taken over the lock.
 
-    This one stops, and answers nobody: CloudFormation does not wait for it any more.
+    The current event stops without sending a response, because CloudFormation no longer waits for one.
     """
 
 
 class Unfinished(EtcdResizeError):
-    """Lambda's time is over. Lambda runs the event again, and the next run goes on."""
+    """The Lambda invocation ran out of time. Lambda retries the event, and the next attempt continues the work."""
 
 
 class Retryable(EtcdResizeError):
-    """A member or AWS did not answer, or answered "not now". Look again, then decide again.
+    """A member or an AWS service did not respond, or reported a temporary error.
 
-    The change that was asked for may or may not have happened: never repeat it without a new look.
+    The requested change may or may not have been applied. The caller must observe the cluster again and make a new
+    decision, instead of simply repeating the change.
     """
 
 
 class Unreached(Retryable):
-    """The function inside the VPC could not be asked. That says nothing about the cluster, and nothing was changed."""
+    """The proxy function in the VPC could not be invoked. Nothing was changed, and the cluster may be healthy."""
 
 
 class Unanswered(Unreached):
-    """The answer of that function was lost. It may have done what it was asked for, or may still be doing it."""
+    """The response of the proxy function was lost. The request may have succeeded, or may still be running."""

@@ -1,1 +1,1 @@
-"""The client side of the local AWS: start it, deploy to it, read its state, and end it."""
+"""Start the local AWS, deploy stacks to it, read its state, and stop it."""

@@ -1,6 +1,6 @@
-"""The account in the local AWS: build and deploy with sam, and read the state of the stacks.
+"""Build and deploy stacks in the local AWS with sam, and read their state.
 
-The local AWS must already run. Any process may have started it. This module never talks to etcd.
+The local AWS must already be running, but any process may have started it. This module never connects to etcd.
 """
 
 from __future__ import annotations
@@ -21,125 +21,144 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Self
 
-from etcd_resize.model.membership import host_of
-from etcd_resize_cli.cloud.reasons import operations
+from etcd_resize.model.membership import parse_host
+from etcd_resize_cli.cloud.stack_failures import iter_operations
 from playground.host import tools
-from playground.host.addresses import REGIONS
+from playground.host.addresses import FIRST_SUBNET_BY_REGION
 from playground.host.waiting import wait_until
 from playground.machines import in_vpc
 
-HOST = "127.0.0.1"
-KINDS = {"process": "127.77", "container": "10.77"}
-"""The kinds of machines, each with the default first half of its addresses. The playground skips a range in use."""
-PORT = 4566
-"""The default port of the local AWS. If another program uses it, the playground takes the next free port."""
-REGION = "us-east-1"
-SUBNETS = 3
-"""How many subnets a default VPC has."""
-PACKAGES = "packages"
-"""The bucket to which `package` uploads."""
-COMMAND_SECONDS = 1200.0
+SERVER_HOST = "127.0.0.1"
+DEFAULT_NETWORK_BY_KIND = {"process": "127.77", "container": "10.77"}
+"""The default network prefix (the first two octets) for each kind of machine. The playground skips a range that is
+in use."""
+DEFAULT_PORT = 4566
+"""The default port of the local AWS. If it is in use, the playground takes the next free port."""
+DEFAULT_REGION = "us-east-1"
+DEFAULT_SUBNET_COUNT = 3
+"""The number of subnets in a default VPC."""
+PACKAGES_BUCKET = "packages"
+"""The bucket to which `Account.package` uploads."""
+SAM_TIMEOUT_SECONDS = 1200.0
 """How long one sam command may take."""
-FUNCTION_SECONDS = 930.0
-"""How long boto3 waits for a function. Lambda's limit is 900 seconds, so boto3 never invokes a slow function twice."""
-REST_SECONDS = 300.0
+INVOKE_TIMEOUT_SECONDS = 930.0
+"""boto3's read timeout for Lambda. It exceeds Lambda's limit of 900 seconds, so that boto3 never retries a slow
+invocation."""
+STACK_OPERATION_TIMEOUT_SECONDS = 300.0
 """How long CloudFormation may take for one operation."""
-USERS_OWN = ("AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SESSION_TOKEN")
-"""Variables that would lead a command to the user's real account."""
+REAL_ACCOUNT_VARIABLES = ("AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SESSION_TOKEN")
+"""The environment variables that must be unset, because they would point a command at the user's real AWS account."""
 CAPABILITIES = ("CAPABILITY_IAM", "CAPABILITY_NAMED_IAM", "CAPABILITY_AUTO_EXPAND")
 
 
 class PlaygroundError(Exception):
-    """The playground cannot do what was asked. The message says why, and can end with the output of a command."""
+    """An operation of the playground failed. The message gives the reason, and may end with a command's output."""
 
 
 @dataclasses.dataclass(frozen=True)
-class Deployment:
-    """How a deploy or a delete ended."""
+class DeploymentResult:
+    """The result of `sam deploy` or `sam delete`."""
 
     ok: bool
     status: str
-    """The stack's status, such as UPDATE_ROLLBACK_COMPLETE. An empty string if the stack does not exist."""
+    """The stack's status, such as UPDATE_ROLLBACK_COMPLETE, or an empty string if the stack does not exist."""
     reason: str
-    """The first error message: of a resource, also in a nested stack, or of sam."""
+    """The first error message, either from a resource (including those of nested stacks) or from sam."""
     seconds: float
     output: str
-    """What sam printed."""
+    """The output of sam."""
 
 
-class Stacks:
-    """Reads the stacks of an account, in the local AWS or the real one."""
+class StackReader:
+    """A base class that reads the stacks of an account, either in the local AWS or in the real one."""
 
     def client(self, service: str) -> Any:
-        """The boto3 client for a service, such as ``ec2``."""
+        """Return the boto3 client for a service, such as ``ec2``."""
         raise NotImplementedError
 
-    def describe(self, stack: str) -> dict[str, Any] | None:
-        """The stack as in DescribeStacks, or None if it does not exist. A deleted stack is found only by its ID."""
+    def describe_stack(self, stack: str) -> dict[str, Any] | None:
+        """Return the stack's entry from DescribeStacks, or None if the stack does not exist.
+
+        A deleted stack can only be found by its ID.
+        """
         client = self.client("cloudformation")
         try:
-            described: dict[str, Any] = client.describe_stacks(StackName=stack)["Stacks"][0]
+            description: dict[str, Any] = client.describe_stacks(StackName=stack)["Stacks"][0]
         except client.exceptions.ClientError as error:
             if "does not exist" in str(error):
                 return None
             raise
-        return described
+        return description
 
-    def identity(self, stack: str) -> str:
-        """The stack's ID, which is also valid after the deletion. If the stack does not exist, its name."""
-        return str((self.describe(stack) or {}).get("StackId", stack))
+    def get_stack_id(self, stack: str) -> str:
+        """Return the stack's ID, which stays valid after deletion, or its name if the stack does not exist."""
+        return str((self.describe_stack(stack) or {}).get("StackId", stack))
 
-    def given(self, stack: str) -> dict[str, str]:
-        """The parameters of a stack, by name."""
-        return parameters_of(self.describe(stack) or {})
+    def get_stack_parameters(self, stack: str) -> dict[str, str]:
+        """Return the parameter values of a stack, keyed by name."""
+        return extract_parameters(self.describe_stack(stack) or {})
 
-    def status(self, stack: str) -> str:
-        """A stack's status, or an empty string if it does not exist. A deleted stack is found only by its ID."""
-        return str((self.describe(stack) or {}).get("StackStatus", ""))
+    def get_stack_status(self, stack: str) -> str:
+        """Return the status of a stack, or an empty string if the stack does not exist.
 
-    def outputs(self, stack: str) -> dict[str, str]:
-        """The outputs of a stack, by name."""
-        described = self.describe(stack) or {}
-        return {output["OutputKey"]: output["OutputValue"] for output in described.get("Outputs", [])}
+        A deleted stack can only be found by its ID.
+        """
+        return str((self.describe_stack(stack) or {}).get("StackStatus", ""))
 
-    def names(self, stack: str) -> tuple[str, ...]:
-        """The client URLs with DNS names in the output ClientEndpoints. Empty if it has IP addresses."""
-        urls = self.outputs(stack).get("ClientEndpoints", "").split(",")
-        return tuple(url for url in urls if url and not host_of(url)[-1].isdigit())
+    def get_outputs(self, stack: str) -> dict[str, str]:
+        """Return the outputs of a stack, keyed by name."""
+        description = self.describe_stack(stack) or {}
+        return {output["OutputKey"]: output["OutputValue"] for output in description.get("Outputs", [])}
 
-    def invoke(self, stack: str, function: str, event: Mapping[str, Any] | None = None) -> dict[str, Any]:
-        """Invoke the function with this logical ID, and return its answer. Raises PlaygroundError if it fails."""
-        named = self.resources(stack).get(function)
-        if not named:
+    def get_dns_endpoints(self, stack: str) -> tuple[str, ...]:
+        """Return the URLs in the output ClientEndpoints that have a DNS name instead of an IP address."""
+        urls = self.get_outputs(stack).get("ClientEndpoints", "").split(",")
+        return tuple(url for url in urls if url and not parse_host(url)[-1].isdigit())
+
+    def invoke_function(
+        self, stack: str, function: str, event: Mapping[str, Any] | None = None
+    ) -> dict[str, Any]:
+        """Invoke the stack's Lambda function with this logical ID, and return its response.
+
+        Raise PlaygroundError if the stack has no such function, or if the function fails.
+        """
+        function_name = self.get_physical_ids(stack).get(function)
+        if not function_name:
             raise PlaygroundError(f"The stack {stack} has no function {function}.")
-        result = self.client("lambda").invoke(FunctionName=named, Payload=json.dumps(event or {}))
-        answer = json.loads(result["Payload"].read())
+        result = self.client("lambda").invoke(FunctionName=function_name, Payload=json.dumps(event or {}))
+        response = json.loads(result["Payload"].read())
         if "FunctionError" in result:
-            raise PlaygroundError(f"{function} failed: {answer.get('errorMessage', answer)}")
-        return dict(answer)
+            raise PlaygroundError(f"{function} failed: {response.get('errorMessage', response)}")
+        return dict(response)
 
-    def resources(self, stack: str) -> dict[str, str]:
-        """The physical IDs by logical ID. In a nested stack, the logical ID is as in sam: ``Watch/ClusterHealth``."""
+    def get_physical_ids(self, stack: str) -> dict[str, str]:
+        """Return the physical IDs of a stack's resources, keyed by logical ID.
+
+        Resources of nested stacks are included under a path, as in sam: ``Watch/ClusterHealth``.
+        """
         ids = {}
         for resource in self.client("cloudformation").describe_stack_resources(StackName=stack)[
             "StackResources"
         ]:
-            logical, physical = resource["LogicalResourceId"], resource.get("PhysicalResourceId", "")
-            ids[logical] = physical
-            if resource["ResourceType"] == "AWS::CloudFormation::Stack" and physical:
-                ids |= {f"{logical}/{name}": inner for name, inner in self.resources(physical).items()}
+            logical_id, physical_id = resource["LogicalResourceId"], resource.get("PhysicalResourceId", "")
+            ids[logical_id] = physical_id
+            if resource["ResourceType"] == "AWS::CloudFormation::Stack" and physical_id:
+                ids |= {
+                    f"{logical_id}/{name}": nested_physical_id
+                    for name, nested_physical_id in self.get_physical_ids(physical_id).items()
+                }
         return ids
 
-    def reason(self, stack: str) -> str:
-        """Why the last operation on a stack failed: the first error message. Empty if it did not fail."""
+    def get_failure_reason(self, stack: str) -> str:
+        """Return the first error message of the stack's last operation, or an empty string if it succeeded."""
         client = self.client("cloudformation")
         with contextlib.suppress(client.exceptions.ClientError):
-            for _, failed in operations(client, stack):
-                return failed[0].message if failed else ""
+            for _, failed_events in iter_operations(client, stack):
+                return failed_events[0].message if failed_events else ""
         return ""
 
-    def _last_event(self, stack: str) -> str:
-        """The ID of a stack's newest event, or an empty string if the stack does not exist."""
+    def _get_latest_event_id(self, stack: str) -> str:
+        """Return the ID of a stack's newest event, or an empty string if the stack does not exist."""
         client = self.client("cloudformation")
         try:
             events = client.describe_stack_events(StackName=stack)["StackEvents"]
@@ -148,111 +167,127 @@ class Stacks:
         return str(events[0]["EventId"]) if events else ""
 
 
-class Account(Stacks):
-    """The account in the local AWS at `port`, with its files in `directory`.
+class Account(StackReader):
+    """The account in the local AWS that listens on `port` and keeps its files in `directory`.
 
-    `kind` says what its machines are. `network` is the first half of their addresses.
+    `kind` is the kind of its machines, and `network` is the first two octets of their addresses.
     """
 
     def __init__(self, directory: Path, *, kind: str, network: str, port: int) -> None:
         self.directory = directory.resolve()
         self.kind = kind
-        self.network = network or KINDS[kind]
+        self.network = network or DEFAULT_NETWORK_BY_KIND[kind]
         self.port = port
-        self.region = REGION
+        self.region = DEFAULT_REGION
         self._clients: dict[str, Any] = {}
-        self._making = threading.Lock()
-        self._commands: set[subprocess.Popen[str]] = set()
-        self._packaged: Path | None = None
+        self._clients_lock = threading.Lock()
+        self._running_commands: set[subprocess.Popen[str]] = set()
+        self._packaged_template: Path | None = None
 
-    def in_region(self, name: str) -> Self:
-        """The same account in another region of REGIONS."""
-        there = copy.copy(self)
-        vars(there).update(region=name, _clients={})
-        return there
+    def with_region(self, name: str) -> Self:
+        """Return a copy of this account that works in another region, which must have a default VPC."""
+        regional_account = copy.copy(self)
+        vars(regional_account).update(region=name, _clients={})
+        return regional_account
 
     # ---- endpoints and credentials ----
 
     @property
     def endpoint(self) -> str:
-        """The URL of all services of the local AWS."""
-        return f"https://{HOST}:{self.port}"
+        """Return the URL that serves all services of the local AWS."""
+        return f"https://{SERVER_HOST}:{self.port}"
 
     @property
-    def certificate(self) -> Path:
-        """The certificate of the local AWS, which clients must trust."""
+    def certificate_path(self) -> Path:
+        """Return the path of the TLS certificate of the local AWS, which clients must trust."""
         return self.directory / "cloud/tmp/ministack-tls/server.crt"
 
     @property
-    def control(self) -> Path:
-        """The folder for orders to the local AWS, see ``playground.server.orders``."""
+    def control_dir(self) -> Path:
+        """Return the directory of the control files, which ``playground.server.control_files`` describes."""
         return self.directory / "control"
 
     @property
-    def programs(self) -> list[Path]:
-        """The folders of sam, aws and uv, which a command needs in its PATH. A missing program is left out."""
+    def tool_dirs(self) -> list[Path]:
+        """Return the directories of sam, aws and uv for a command's PATH, and omit missing programs."""
         folders = []
-        for tool in (tools.sam, tools.aws, tools.uv):
+        for tool in (tools.find_sam, tools.find_aws_cli, tools.find_uv):
             with contextlib.suppress(tools.ToolMissing):
                 folders.append(tool().parent)
         return folders
 
     @property
-    def settings(self) -> dict[str, str]:
-        """The variables with which sam, aws and boto3 use the playground, without PATH."""
-        own = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
-        direct = (own, HOST, ".internal", f"{self.network}.0.0/16") if own != "*" else (own,)
+    def aws_variables(self) -> dict[str, str]:
+        """Return the environment variables, except PATH, that point sam, aws and boto3 at the playground."""
+        user_no_proxy = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
+        no_proxy_entries = (
+            (user_no_proxy, SERVER_HOST, ".internal", f"{self.network}.0.0/16")
+            if user_no_proxy != "*"
+            else (user_no_proxy,)
+        )
         return {
             "AWS_ENDPOINT_URL": self.endpoint,
-            "AWS_CA_BUNDLE": str(self.certificate),
+            "AWS_CA_BUNDLE": str(self.certificate_path),
             "AWS_ACCESS_KEY_ID": "playground",
             "AWS_SECRET_ACCESS_KEY": "playground",
             "AWS_DEFAULT_REGION": self.region,
             "AWS_REGION": self.region,
             "SAM_CLI_TELEMETRY": "0",
-            **dict.fromkeys(("NO_PROXY", "no_proxy"), ",".join(filter(None, direct))),
+            **dict.fromkeys(("NO_PROXY", "no_proxy"), ",".join(filter(None, no_proxy_entries))),
         }
 
     @property
     def environment(self) -> dict[str, str]:
-        """The variables that a command needs in addition to os.environ."""
-        path = [str(folder) for folder in self.programs] + [os.environ.get("PATH", os.defpath)]
-        return self.settings | {"PATH": os.pathsep.join(path)}
+        """Return the environment variables that a command needs in addition to os.environ."""
+        path = [str(folder) for folder in self.tool_dirs] + [os.environ.get("PATH", os.defpath)]
+        return self.aws_variables | {"PATH": os.pathsep.join(path)}
 
     @property
     def name_server(self) -> str:
-        """The address of the VPC's name server. Without root, the playground has none."""
+        """Return the address and port of the VPC's name server, which only runs if the playground has root."""
         return f"{self.network}.0.2:53"
 
     @property
-    def in_vpc(self) -> list[str]:
-        """Put these words before a command that needs the VPC's DNS names. Empty if there is no name server."""
-        return in_vpc.command(self.directory)
+    def in_vpc_prefix(self) -> list[str]:
+        """Return the command prefix that lets a command resolve the VPC's DNS names.
 
-    def _vpc(self) -> dict[str, Any]:
-        """The IDs of the VPC, its subnets and its route table. Empty until the local AWS has started."""
+        The list is empty if the playground has no name server.
+        """
+        return in_vpc.get_command_prefix(self.directory)
+
+    def _read_vpc_ids(self) -> dict[str, Any]:
+        """Return the IDs of the default VPC, its subnets and its route table.
+
+        The result is empty until the local AWS has started.
+        """
         return read_json(self.directory / f"cloud/network-{self.region}.json")
 
     @property
     def vpc_id(self) -> str:
-        """The ID of the default VPC."""
-        return str(self._vpc()["vpc"])
+        """Return the ID of the default VPC."""
+        return str(self._read_vpc_ids()["vpc"])
 
     @property
     def subnet_ids(self) -> list[str]:
-        """The IDs of the VPC's first three subnets: <network>.1.0/24, .2.0/24 and .3.0/24."""
-        return list(self._vpc()["subnets"])
+        """Return the IDs of the VPC's first three subnets: <network>.1.0/24, .2.0/24 and .3.0/24."""
+        return list(self._read_vpc_ids()["subnets"])
 
     @property
-    def route_table(self) -> str:
-        """The ID of these subnets' route table. It can have only one S3 endpoint, and has one from the start."""
-        return str(self._vpc()["route_table"])
+    def route_table_id(self) -> str:
+        """Return the ID of the route table of the default subnets.
+
+        A route table can have only one S3 endpoint, and this one has it from the start.
+        """
+        return str(self._read_vpc_ids()["route_table"])
 
     @functools.cached_property
-    def subnets_with_nat(self) -> list[str]:
-        """Three more subnets, with a NAT gateway: <network>.101.0/24 to .103.0/24. The first use creates them."""
+    def nat_subnet_ids(self) -> list[str]:
+        """Return the IDs of three additional subnets that are routed through a NAT gateway.
+
+        The first access creates the subnets, as <network>.101.0/24 to .103.0/24.
+        """
         ec2, zones = self.client("ec2"), ("a", "b", "c")
-        created = [
+        responses = [
             ec2.create_subnet(
                 VpcId=self.vpc_id,
                 CidrBlock=f"{self.network}.{number}.0/24",
@@ -260,69 +295,78 @@ class Account(Stacks):
             )
             for number, zone in enumerate(zones, 101)
         ]
-        subnets = [str(answer["Subnet"]["SubnetId"]) for answer in created]
-        address = ec2.allocate_address(Domain="vpc")["AllocationId"]
-        nat = ec2.create_nat_gateway(SubnetId=self.subnet_ids[0], AllocationId=address)["NatGateway"]
-        table = ec2.create_route_table(VpcId=self.vpc_id)["RouteTable"]["RouteTableId"]
+        subnets = [str(response["Subnet"]["SubnetId"]) for response in responses]
+        allocation_id = ec2.allocate_address(Domain="vpc")["AllocationId"]
+        nat = ec2.create_nat_gateway(SubnetId=self.subnet_ids[0], AllocationId=allocation_id)["NatGateway"]
+        route_table_id = ec2.create_route_table(VpcId=self.vpc_id)["RouteTable"]["RouteTableId"]
         ec2.create_route(
-            RouteTableId=table, DestinationCidrBlock="0.0.0.0/0", NatGatewayId=nat["NatGatewayId"]
+            RouteTableId=route_table_id, DestinationCidrBlock="0.0.0.0/0", NatGatewayId=nat["NatGatewayId"]
         )
         for subnet in subnets:
-            ec2.associate_route_table(RouteTableId=table, SubnetId=subnet)
+            ec2.associate_route_table(RouteTableId=route_table_id, SubnetId=subnet)
         return subnets
 
-    def remove_endpoint(self) -> None:
-        """Delete the VPC's S3 endpoint: a new account has none. The next stack with `parameters` creates one."""
-        for endpoint in self._endpoints():
+    def delete_s3_endpoint(self) -> None:
+        """Delete the VPC's S3 endpoint, so that the VPC resembles that of a new account.
+
+        The next stack that is deployed with `get_required_parameters` creates a new endpoint.
+        """
+        for endpoint in self._list_vpc_endpoints():
             self.client("ec2").delete_vpc_endpoints(VpcEndpointIds=[endpoint["VpcEndpointId"]])
 
-    def _endpoints(self) -> list[dict[str, Any]]:
-        own = [{"Name": "vpc-id", "Values": [self.vpc_id]}]
-        return list(self.client("ec2").describe_vpc_endpoints(Filters=own)["VpcEndpoints"])
+    def _list_vpc_endpoints(self) -> list[dict[str, Any]]:
+        filters = [{"Name": "vpc-id", "Values": [self.vpc_id]}]
+        return list(self.client("ec2").describe_vpc_endpoints(Filters=filters)["VpcEndpoints"])
 
-    def parameters(self) -> dict[str, str]:
-        """The parameters that every new stack of this project's template needs here."""
+    def get_required_parameters(self) -> dict[str, str]:
+        """Return the parameters that every new stack of this project's template needs in the playground."""
         values = {
             "VpcId": self.vpc_id,
             "SubnetIds": ",".join(self.subnet_ids),
             "ClientCidr": "127.0.0.0/8" if self.kind == "process" else f"{self.network}.0.0/16",
         }
-        if not self._endpoints():
-            values["RouteTableIds"] = self.route_table
+        if not self._list_vpc_endpoints():
+            values["RouteTableIds"] = self.route_table_id
         return values
 
     def client(self, service: str) -> Any:
-        """The boto3 client for a service of the playground. Threads may share the client."""
+        """Return the cached boto3 client for a service of the playground. Threads may share the client."""
         import boto3  # noqa: PLC0415 - `up` and `down` do without it, and it is slow to import
         from botocore.config import Config  # noqa: PLC0415 - the same
 
-        with self._making:  # boto3.client is not thread-safe
+        with self._clients_lock:  # boto3.client is not thread-safe
             if service not in self._clients:
                 self._clients[service] = boto3.client(
                     service,
                     region_name=self.region,
                     endpoint_url=self.endpoint,
-                    verify=str(self.certificate),
+                    verify=str(self.certificate_path),
                     aws_access_key_id="playground",
                     aws_secret_access_key="playground",  # noqa: S106 - there is nothing to protect
-                    config=Config(proxies={}, read_timeout=FUNCTION_SECONDS if service == "lambda" else 60),
+                    config=Config(
+                        proxies={}, read_timeout=INVOKE_TIMEOUT_SECONDS if service == "lambda" else 60
+                    ),
                 )
             return self._clients[service]
 
-    def let_go(self) -> None:
-        """Close the clients."""
+    def close_clients(self) -> None:
+        """Close all cached boto3 clients."""
         for client in self._clients.values():
             client.close()
         self._clients.clear()
 
     # ---- commands ----
 
-    def run(self, *command: str, timeout: float, check: bool = True) -> subprocess.CompletedProcess[str]:
-        """Run a command in the checkout, against the playground.
+    def run_command(
+        self, *command: str, timeout: float, check: bool = True
+    ) -> subprocess.CompletedProcess[str]:
+        """Run a command in the root of the checkout, with an environment that points at the playground.
 
-        If `check` is set and the command fails, this raises PlaygroundError.
+        Raise PlaygroundError if `check` is set and the command fails.
         """
-        environment = {name: value for name, value in os.environ.items() if name not in USERS_OWN}
+        environment = {
+            name: value for name, value in os.environ.items() if name not in REAL_ACCOUNT_VARIABLES
+        }
         program = shutil.which(command[0], path=self.environment["PATH"]) or command[0]
         with subprocess.Popen(
             [program, *command[1:]],
@@ -333,163 +377,208 @@ class Account(Stacks):
             stderr=subprocess.STDOUT,
             text=True,
         ) as process:
-            self._commands.add(process)
+            self._running_commands.add(process)
             try:
                 output, _ = process.communicate(timeout=timeout)
             except BaseException:
                 process.kill()
                 raise
             finally:
-                self._commands.discard(process)
+                self._running_commands.discard(process)
         if check and process.returncode:
-            line = " ".join(command)
-            raise PlaygroundError(f"`{line}` ended with status {process.returncode}:\n{output}")
+            command_line = " ".join(command)
+            raise PlaygroundError(f"`{command_line}` ended with status {process.returncode}:\n{output}")
         return subprocess.CompletedProcess(process.args, process.returncode, output)
 
-    def end_commands(self) -> None:
-        """End the commands that other threads run now."""
-        for process in list(self._commands):
+    def terminate_commands(self) -> None:
+        """Terminate the commands that other threads are currently running."""
+        for process in list(self._running_commands):
             process.terminate()
 
     @property
     def built_template(self) -> Path:
-        """The template that `deploy` uses: from `package` if that was called after `build`, otherwise from `build`."""
-        return self._packaged or self.directory / "build/template.yaml"
+        """Return the template that `deploy` uses by default.
+
+        This is the output of `package` if that was called after the last `build`, and otherwise the output of
+        `build`.
+        """
+        return self._packaged_template or self.directory / "build/template.yaml"
 
     def build(self, template: Path = tools.ROOT / "template.yaml") -> None:
-        """Run `sam build`, and prepare the build for `sam deploy`, as `make build` does."""
+        """Run `sam build`, and prepare its output for `sam deploy` in the same way as `make build`."""
         if not template.exists():
             raise PlaygroundError(f"There is no {template} to build.")
-        self._packaged = None
-        build = str(self.built_template.parent)
-        self.run(
-            "sam", "build", "--template-file", str(template), "--build-dir", build, timeout=COMMAND_SECONDS
+        self._packaged_template = None
+        build_dir = str(self.built_template.parent)
+        self.run_command(
+            "sam",
+            "build",
+            "--template-file",
+            str(template),
+            "--build-dir",
+            build_dir,
+            timeout=SAM_TIMEOUT_SECONDS,
         )
-        self.run(sys.executable, "-m", "scripts.prepack", str(self.built_template), timeout=COMMAND_SECONDS)
+        self.run_command(
+            sys.executable, "-m", "scripts.prepack", str(self.built_template), timeout=SAM_TIMEOUT_SECONDS
+        )
 
     def package(self) -> None:
-        """Run `sam package` on what was built. Then sam does not package it again for each new stack."""
+        """Run `sam package` on the built template, so that sam need not package it again for each new stack."""
         packaged = self.directory / "packaged.yaml"
-        self.client("s3").create_bucket(Bucket=PACKAGES)
-        command = ["sam", "package", "--template-file", str(self.built_template), "--s3-bucket", PACKAGES]
-        self.run(*command, "--output-template-file", str(packaged), timeout=COMMAND_SECONDS)
-        text = packaged.read_text(encoding="utf-8")  # sam accepts nested templates only from the real S3
+        self.client("s3").create_bucket(Bucket=PACKAGES_BUCKET)
+        command = [
+            "sam",
+            "package",
+            "--template-file",
+            str(self.built_template),
+            "--s3-bucket",
+            PACKAGES_BUCKET,
+        ]
+        self.run_command(*command, "--output-template-file", str(packaged), timeout=SAM_TIMEOUT_SECONDS)
+        # sam only accepts nested templates with a real S3 URL.
+        text = packaged.read_text(encoding="utf-8")
         packaged.write_text(
-            text.replace(f"{self.endpoint}/", f"https://s3.{REGION}.amazonaws.com/"), encoding="utf-8"
+            text.replace(f"{self.endpoint}/", f"https://s3.{DEFAULT_REGION}.amazonaws.com/"), encoding="utf-8"
         )
-        self.client("s3").put_object(Bucket=PACKAGES, Key=packaged.name, Body=packaged.read_bytes())
-        self._packaged = packaged
+        self.client("s3").put_object(Bucket=PACKAGES_BUCKET, Key=packaged.name, Body=packaged.read_bytes())
+        self._packaged_template = packaged
 
-    def packaged_url(self) -> str:
-        """The URL of the template from `package`, for CloudFormation. Raises PlaygroundError if there is none."""
-        if self._packaged is None:
+    def get_packaged_template_url(self) -> str:
+        """Return the URL from which CloudFormation can read the packaged template.
+
+        Raise PlaygroundError if `package` has not been called.
+        """
+        if self._packaged_template is None:
             raise PlaygroundError("Nothing is packaged yet.")
-        return f"{self.endpoint}/{PACKAGES}/{self._packaged.name}"
+        return f"{self.endpoint}/{PACKAGES_BUCKET}/{self._packaged_template.name}"
 
-    def deploy_command(self, stack: str, parameters: Mapping[str, str], template: Path) -> list[str]:
-        """The `sam deploy` that a user would type."""
+    def build_deploy_command(self, stack: str, parameters: Mapping[str, str], template: Path) -> list[str]:
+        """Return the `sam deploy` command line that a user would type."""
         return [
             *("sam", "deploy", "--template-file", str(template), "--stack-name", stack),
             *("--resolve-s3", "--no-confirm-changeset", "--no-fail-on-empty-changeset"),
             *("--capabilities", *CAPABILITIES),
-            *("--parameter-overrides", *(f"{name}={_value(value)}" for name, value in parameters.items())),
+            *(
+                "--parameter-overrides",
+                *(f"{name}={_quote_parameter_value(value)}" for name, value in parameters.items()),
+            ),
         ]
 
     def deploy(
         self, stack: str, parameters: Mapping[str, str], *, template: Path | None = None
-    ) -> Deployment:
-        """Run `sam deploy` with `built_template`, or with another template. A deploy that fails does not raise.
+    ) -> DeploymentResult:
+        """Run `sam deploy` with `built_template` or another template, and return the result even on failure.
 
-        Only the first deploy of a stack adds the parameters that every new stack needs: CloudFormation keeps them.
+        The required parameters are only added when the stack is new, because CloudFormation remembers them for
+        updates.
         """
-        is_new = self.status(stack) in {"", "REVIEW_IN_PROGRESS"}
-        typed = {**(self.parameters() if is_new else {}), **parameters}
-        command = self.deploy_command(stack, typed, template or self.built_template)
-        return self._operate(stack, [*command, "--no-progressbar"])
+        is_new = self.get_stack_status(stack) in {"", "REVIEW_IN_PROGRESS"}
+        all_parameters = {**(self.get_required_parameters() if is_new else {}), **parameters}
+        command = self.build_deploy_command(stack, all_parameters, template or self.built_template)
+        return self._run_stack_operation(stack, [*command, "--no-progressbar"])
 
-    def begin_update(self, stack: str, parameters: Mapping[str, str], **options: str) -> None:
-        """Start an update without sam, and do not wait. The template and all other parameters stay.
+    def start_update(self, stack: str, parameters: Mapping[str, str], **options: str) -> None:
+        """Start a stack update without sam, and return without waiting for it.
 
-        ``options``: for UpdateStack, such as ``RoleARN``.
+        The template and all other parameters keep their previous values. ``options`` are passed on to UpdateStack,
+        for example ``RoleARN``.
         """
-        unchanged = [name for name in self.given(stack) if name not in parameters]
+        unchanged = [name for name in self.get_stack_parameters(stack) if name not in parameters]
         self.client("cloudformation").update_stack(
             StackName=stack,
             UsePreviousTemplate=True,
             Capabilities=list(CAPABILITIES),
             Parameters=[
-                *as_parameters(parameters),
+                *to_api_parameters(parameters),
                 *({"ParameterKey": name, "UsePreviousValue": True} for name in unchanged),
             ],
             **options,
         )
 
-    def service_role(self, name: str) -> str:
-        """Create a role with which CloudFormation may do everything. Returns its ARN."""
-        trusted = {"Service": "cloudformation.amazonaws.com"}
-        statement = {"Effect": "Allow", "Principal": trusted, "Action": "sts:AssumeRole"}
-        policy = json.dumps({"Version": "2012-10-17", "Statement": statement})
-        role = self.client("iam").create_role(RoleName=name, AssumeRolePolicyDocument=policy)
+    def create_service_role(self, name: str) -> str:
+        """Create a service role that grants CloudFormation all permissions, and return its ARN."""
+        principal = {"Service": "cloudformation.amazonaws.com"}
+        statement = {"Effect": "Allow", "Principal": principal, "Action": "sts:AssumeRole"}
+        trust_policy = json.dumps({"Version": "2012-10-17", "Statement": statement})
+        role = self.client("iam").create_role(RoleName=name, AssumeRolePolicyDocument=trust_policy)
         permissions = json.dumps(
             {"Version": "2012-10-17", "Statement": {"Effect": "Allow", "Action": "*", "Resource": "*"}}
         )
         self.client("iam").put_role_policy(RoleName=name, PolicyName="everything", PolicyDocument=permissions)
         return str(role["Role"]["Arn"])
 
-    def rest(self, stack: str) -> str:
-        """Wait until no operation runs on a stack. Returns the stack's status."""
-        wait_until(lambda: not self.status(stack).endswith("_IN_PROGRESS"), f"{stack} rests", REST_SECONDS)
-        return self.status(stack)
+    def wait_for_stack(self, stack: str) -> str:
+        """Wait until no operation is in progress on a stack, and return the stack's status."""
+        wait_until(
+            lambda: not self.get_stack_status(stack).endswith("_IN_PROGRESS"),
+            f"{stack} rests",
+            STACK_OPERATION_TIMEOUT_SECONDS,
+        )
+        return self.get_stack_status(stack)
 
-    def delete(self, stack: str) -> Deployment:
-        """Run `sam delete --no-prompts`. A delete that fails does not raise."""
-        return self._operate(
+    def delete_stack(self, stack: str) -> DeploymentResult:
+        """Run `sam delete --no-prompts`, and return the result even on failure."""
+        return self._run_stack_operation(
             stack, ["sam", "delete", "--stack-name", stack, "--no-prompts", "--region", self.region]
         )
 
-    def _operate(self, stack: str, command: list[str]) -> Deployment:
-        identity = self.identity(stack)
-        before = self._last_event(stack)
-        begin = time.monotonic()
-        result = self.run(*command, timeout=COMMAND_SECONDS, check=False)
-        seconds = time.monotonic() - begin
-        name = stack if self.describe(stack) else identity
+    def _run_stack_operation(self, stack: str, command: list[str]) -> DeploymentResult:
+        """Run a sam command that changes a stack, and return its result with the reason for any failure."""
+        stack_id = self.get_stack_id(stack)
+        previous_event_id = self._get_latest_event_id(stack)
+        started_at = time.monotonic()
+        result = self.run_command(*command, timeout=SAM_TIMEOUT_SECONDS, check=False)
+        seconds = time.monotonic() - started_at
+        name_or_id = stack if self.describe_stack(stack) else stack_id
         ok = result.returncode == 0
-        reason = "" if ok else _sams_error(result.stdout)
-        if not ok and self._last_event(name) != before:
-            reason = self.reason(name) or reason
-        return Deployment(ok, self.status(name), reason, round(seconds, 2), result.stdout)
+        reason = "" if ok else _extract_sam_error(result.stdout)
+        if not ok and self._get_latest_event_id(name_or_id) != previous_event_id:
+            reason = self.get_failure_reason(name_or_id) or reason
+        return DeploymentResult(
+            ok, self.get_stack_status(name_or_id), reason, round(seconds, 2), result.stdout
+        )
 
     # ---- instances ----
 
-    def release(self, *instances: str) -> None:
-        """Turn off stop protection and termination protection, and wait up to a minute until EC2 shows this."""
-        from etcd_resize_cli.diagnosis.members import release  # noqa: PLC0415 - it imports boto3
+    def unprotect_instances(self, *instances: str) -> None:
+        """Disable stop and termination protection, and wait up to a minute for EC2 to confirm the change."""
+        from etcd_resize_cli.diagnosis.members import disable_instance_protection  # noqa: PLC0415 - it imports boto3
 
-        release(self.client("ec2"), instances)
-
-
-def region_of(address: str) -> str:
-    """The region of a machine with this address."""
-    place = int(address.split(".")[2])
-    return next((name for name, first in REGIONS.items() if first <= place < first + SUBNETS), REGION)
+        disable_instance_protection(self.client("ec2"), instances)
 
 
-def as_parameters(values: Mapping[str, str]) -> list[dict[str, str]]:
-    """Parameters in the form of CloudFormation's API."""
+def get_region_of_address(address: str) -> str:
+    """Return the region of the machine that has this IP address."""
+    third_octet = int(address.split(".")[2])
+    return next(
+        (
+            name
+            for name, first_subnet in FIRST_SUBNET_BY_REGION.items()
+            if first_subnet <= third_octet < first_subnet + DEFAULT_SUBNET_COUNT
+        ),
+        DEFAULT_REGION,
+    )
+
+
+def to_api_parameters(values: Mapping[str, str]) -> list[dict[str, str]]:
+    """Convert a mapping of parameter values to the list format of CloudFormation's API."""
     return [{"ParameterKey": name, "ParameterValue": value} for name, value in values.items()]
 
 
-def parameters_of(described: Mapping[str, Any]) -> dict[str, str]:
-    """The parameters in an answer of DescribeStacks. A stack in REVIEW_IN_PROGRESS has none yet."""
+def extract_parameters(description: Mapping[str, Any]) -> dict[str, str]:
+    """Return the parameter values from a stack's entry in DescribeStacks.
+
+    A stack in REVIEW_IN_PROGRESS has no parameters yet.
+    """
     return {
         parameter["ParameterKey"]: parameter["ParameterValue"]
-        for parameter in described.get("Parameters", [])
+        for parameter in description.get("Parameters", [])
     }
 
 
 def read_json(path: Path) -> dict[str, Any]:
-    """The object in a JSON file, or an empty one if the file does not exist."""
+    """Return the object in a JSON file, or an empty dictionary if the file does not exist."""
     try:
         content: dict[str, Any] = json.loads(path.read_text(encoding="utf-8"))
     except FileNotFoundError:
@@ -497,14 +586,14 @@ def read_json(path: Path) -> dict[str, Any]:
     return content
 
 
-def _sams_error(output: str) -> str:
-    """The last error that sam printed. This is the reason if sam started no stack operation."""
-    _, marker, sentence = output.rpartition("Error: ")
-    return " ".join(sentence.split()) if marker else ""
+def _extract_sam_error(output: str) -> str:
+    """Return the last error message in sam's output, which explains failures before any stack operation."""
+    _, marker, message = output.rpartition("Error: ")
+    return " ".join(message.split()) if marker else ""
 
 
-def _value(value: str) -> str:
-    """A parameter's value for sam's command line: in quotes if it is empty or has special characters."""
+def _quote_parameter_value(value: str) -> str:
+    """Quote a parameter value for sam's command line if it is empty or contains special characters."""
     return (
         value
         if re.fullmatch(r"[\w.,:/@+-]+", value)

@@ -1,6 +1,6 @@
-"""The common options of commands that start their own playground, and how these commands end.
+"""Provide the common options and the signal handling of commands that start their own playground.
 
-After Ctrl-C, SIGTERM or a PlaygroundError, they end everything that they started, and print one message.
+After Ctrl-C, SIGTERM or a PlaygroundError, these commands stop everything that they started and print one message.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from types import FrameType
 
 from rich.console import Console
 
-from playground.client.account import PORT, PlaygroundError
+from playground.client.account import DEFAULT_PORT, PlaygroundError
 from playground.host import tools
-from playground.host.addresses import port
+from playground.host.addresses import parse_port
 
-INTERRUPTED = 128 + signal.SIGINT
+INTERRUPTED_EXIT_STATUS = 128 + signal.SIGINT
 """The exit status after Ctrl-C."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class Options:
-    """The options that each of these commands has."""
+class CommonOptions:
+    """The options of every command that starts its own playground."""
 
     result: Path
     directory: Path = tools.ROOT / ".playground"
@@ -32,32 +32,43 @@ class Options:
     port: int = 0
 
 
-def parser(program: str, description: str, *, succeeds: str, default: Options) -> argparse.ArgumentParser:
-    """A parser with these options for ``program``. ``succeeds``: the help text that says when the exit status is 0."""
-    created = argparse.ArgumentParser(
+def build_parser(
+    program: str, description: str, *, success_condition: str, defaults: CommonOptions
+) -> argparse.ArgumentParser:
+    """Build an argument parser with the common options for the module ``program``.
+
+    ``success_condition`` completes the help text "Exit status: 0 if ...".
+    """
+    argument_parser = argparse.ArgumentParser(
         prog=f"python -m {program}",
         description=description,
-        epilog=f"Exit status: 0 if {succeeds}, 1 otherwise, {INTERRUPTED} after Ctrl-C.",
+        epilog=f"Exit status: 0 if {success_condition}, 1 otherwise, {INTERRUPTED_EXIT_STATUS} after Ctrl-C.",
         formatter_class=argparse.ArgumentDefaultsHelpFormatter,
     )
-    created.add_argument(
-        "--directory", type=Path, default=default.directory, help="where the playground lives"
+    argument_parser.add_argument(
+        "--directory", type=Path, default=defaults.directory, help="where the playground lives"
     )
-    created.add_argument("--result", type=Path, default=default.result, help="where the result goes, as JSON")
-    created.add_argument(
+    argument_parser.add_argument(
+        "--result", type=Path, default=defaults.result, help="where the result goes, as JSON"
+    )
+    argument_parser.add_argument(
         "--etcd", type=Path, help="the etcd to run instead of the one that make tools fetched"
     )
-    created.add_argument(
+    argument_parser.add_argument(
         "--port",
-        type=port,
-        default=default.port,
-        help=f"port of the local AWS; 0: a free one, from {PORT} on",
+        type=parse_port,
+        default=defaults.port,
+        help=f"port of the local AWS; 0: a free one, from {DEFAULT_PORT} on",
     )
-    return created
+    return argument_parser
 
 
-def conducted(run: Callable[[Console], int]) -> int:
-    """Call ``run``, and return the exit status. Ctrl-C and SIGTERM end everything that was started."""
+def run_with_error_handling(run: Callable[[Console], int]) -> int:
+    """Call a command's main function, and return its exit status.
+
+    Ctrl-C and SIGTERM raise KeyboardInterrupt, so that the command stops everything that it started. Interruptions
+    and expected errors are printed as one message instead of a traceback.
+    """
     console = Console()
     signal.signal(signal.SIGINT, interrupt_once)
     signal.signal(signal.SIGTERM, interrupt_once)
@@ -65,14 +76,14 @@ def conducted(run: Callable[[Console], int]) -> int:
         return run(console)
     except KeyboardInterrupt:
         console.print("Interrupted: everything that was started has been ended.")
-        return INTERRUPTED
+        return INTERRUPTED_EXIT_STATUS
     except (tools.ToolMissing, PlaygroundError) as error:
         console.print(str(error), style="red", markup=False, highlight=False)
         return 1
 
 
 def interrupt_once(_number: int, _frame: FrameType | None) -> None:
-    """Raise KeyboardInterrupt, and ignore further signals, because they would interrupt the clean-up."""
+    """Raise KeyboardInterrupt, and ignore further signals so that they cannot interrupt the cleanup."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     raise KeyboardInterrupt

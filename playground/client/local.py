@@ -1,6 +1,7 @@
-"""Start the playground, deploy to it with real sam, look at its machines, break them, and end everything.
+"""Start and stop the playground, inspect its machines, and inject faults into them.
 
-All files are in one directory. All processes are ended by their ID. What only uses the local AWS is in ``account``.
+The playground keeps all its files in one directory, and stops processes only by their ID. Operations that merely
+use the local AWS, such as deploying with sam, are in ``account``.
 """
 
 from __future__ import annotations
@@ -26,44 +27,48 @@ from types import TracebackType
 from typing import Any, Self
 
 from playground.client.account import (
-    HOST,
-    PORT,
-    REGION,
+    DEFAULT_PORT,
+    DEFAULT_REGION,
+    SERVER_HOST,
     Account,
     PlaygroundError,
+    get_region_of_address,
     read_json,
-    region_of,
 )
-from playground.host import addresses, records, tools
+from playground.host import addresses, json_files, tools
 from playground.host.journal import Journal
-from playground.host.processes import start_time
-from playground.machines import archives, containers, images, in_vpc, machines, network, tree
+from playground.host.processes import read_start_time
+from playground.machines import archives, containers, images, in_vpc, machines, network, rootfs
 from playground.machines.machines import Machine
 
-START_SECONDS = 60.0
-"""How long the local AWS may take to answer for the first time."""
-STOP_SECONDS = 10.0
-"""How long the local AWS may take to end after SIGTERM. Then it is killed."""
-MACHINE_SECONDS = 30.0
-"""How long a machine may take to end or to start."""
-POLL_SECONDS = 0.05
-CHOICES = 20
-"""How many ports, and how many ranges of addresses, the playground tries if the user chose none."""
-FUNCTIONS = Path(__file__).parent / "functions"
-"""The folder of ``sitecustomize.py``, which Python imports before a function starts."""
-KEPT_VARIABLES = ("PATH", "HOME", "LANG", "LC_ALL", "TZ", "LD_LIBRARY_PATH", "XDG_CACHE_HOME")
-"""The user's variables that the local AWS gets. AWS and Python settings are not among them."""
+SERVER_START_TIMEOUT_SECONDS = 60.0
+"""How long the local AWS may take to respond to its first request."""
+SERVER_STOP_TIMEOUT_SECONDS = 10.0
+"""How long the local AWS may take to exit after SIGTERM before it is killed."""
+MACHINE_TIMEOUT_SECONDS = 30.0
+"""How long a machine may take to stop or to start."""
+POLL_INTERVAL_SECONDS = 0.05
+CANDIDATE_COUNT = 20
+"""How many ports and how many address ranges the playground tries if the user did not specify one."""
+SITECUSTOMIZE_DIR = Path(__file__).parent / "functions"
+"""The directory of ``sitecustomize.py``, which Python imports before a Lambda function starts."""
+INHERITED_VARIABLES = ("PATH", "HOME", "LANG", "LC_ALL", "TZ", "LD_LIBRARY_PATH", "XDG_CACHE_HOME")
+"""The environment variables that the local AWS inherits from the user. AWS and Python settings are deliberately
+excluded."""
 
 
 class Playground(Account):
-    """A small AWS on one machine: a local CloudFormation, and machines that boot etcd.
+    """A small AWS on one computer, with a local CloudFormation and machines that boot etcd.
 
-    With the `kind` `process`, a machine is an etcd process. With `container`, it is a Debian system, which needs Linux
-    and root. `release` chooses the Debian release, and the first start builds it. With `by_image`, a machine with one
-    of Debian's images runs the release of that image. `etcd` is the program that new clusters run.
+    If `kind` is `process`, each machine is an etcd process. If it is `container`, each machine is a Debian system,
+    which requires Linux and root. `release` selects the Debian release, whose root file system is built on first
+    use. With `by_image`, a machine that has one of Debian's images runs the release of that image instead. `etcd`
+    is the binary that new clusters run.
 
-    `network` is the first half of the machines' addresses, and the VPC is <network>.0.0/16. Processes need loopback
-    addresses, and containers a private range. Without a `port` or a `network`, `start` chooses the first free one.
+    `network` is the first two octets of the machines' addresses, and the VPC is <network>.0.0/16. Processes need
+    loopback addresses, and containers need a private range. If `port` or `network` is omitted, `start` chooses the
+    first free one.
+
     Use the playground as a context manager, or call `start` and `stop`.
     """
 
@@ -75,24 +80,29 @@ class Playground(Account):
         network: str = "",
         port: int = 0,
         etcd: Path | None = None,
-        release: str = tree.DEFAULT,
+        release: str = rootfs.DEFAULT_RELEASE,
         by_image: bool = False,
     ) -> None:
         super().__init__(directory, kind=kind, network=network, port=port)
         self.journal = Journal(self.directory / "journal.jsonl")
         first, _, second = self.network.partition(".")
-        self._ports = [port] if port else range(PORT, PORT + CHOICES)
-        self._networks = [network] if network else [f"{first}.{int(second) + n}" for n in range(CHOICES)]
+        self._candidate_ports = [port] if port else range(DEFAULT_PORT, DEFAULT_PORT + CANDIDATE_COUNT)
+        self._candidate_networks = (
+            [network] if network else [f"{first}.{int(second) + n}" for n in range(CANDIDATE_COUNT)]
+        )
         self._etcd = etcd
         self._release = release
         self._by_image = by_image
-        self._cloud: subprocess.Popen[bytes] | None = None
+        self._server_process: subprocess.Popen[bytes] | None = None
 
     @classmethod
-    def running(cls, directory: Path) -> Playground:
-        """The playground that another process started in a directory. Raises PlaygroundError if none runs there."""
+    def attach(cls, directory: Path) -> Playground:
+        """Return the playground that another process has started in a directory.
+
+        Raise PlaygroundError if no playground is running there.
+        """
         state = read_state(directory)
-        if not state or start_time(state["cloud_pid"]) != state["cloud_started"]:
+        if not state or read_start_time(state["cloud_pid"]) != state["cloud_started"]:
             raise PlaygroundError(f"No playground runs in {directory}.")
         etcd = Path(state["etcd"])
         return cls(directory, kind=state["kind"], network=state["network"], port=state["port"], etcd=etcd)
@@ -109,336 +119,395 @@ class Playground(Account):
     # ---- start and stop ----
 
     def start(self) -> None:
-        """Start the local AWS and wait until it answers. Raises PlaygroundError or tools.ToolMissing."""
-        self._refuse_network()
-        self._refuse_second()
-        with ExitStack() as reserved:  # holds the port and the addresses until the local AWS has them
-            listener = reserved.enter_context(self._take_port())
-            source = self.provide()
-            end_machines(self.directory)
-            sockets = [listener, *(reserved.enter_context(address) for address in self._take_network())]
-            self._cloud = self._started(
+        """Start the local AWS, and wait until it responds.
+
+        Raise PlaygroundError or tools.ToolMissing if it cannot start.
+        """
+        self._validate_network()
+        self._check_not_running()
+        # Hold the port and the addresses until the server has inherited them.
+        with ExitStack() as reservations:
+            listener = reservations.enter_context(self._reserve_port())
+            source = self.prepare_boot_source()
+            destroy_machines(self.directory)
+            sockets = [
+                listener,
+                *(reservations.enter_context(reservation) for reservation in self._reserve_network()),
+            ]
+            self._server_process = self._spawn_server(
                 source, listener.fileno(), [inherited.fileno() for inherited in sockets]
             )
         try:
-            self._save_state(self._cloud.pid)
-            self._wait_until_ready(self._cloud)
-            self._save_state(self._cloud.pid)
+            self._save_state(self._server_process.pid)
+            self._wait_until_ready(self._server_process)
+            self._save_state(self._server_process.pid)
         except BaseException:
             self.stop()
             raise
 
-    def _started(self, source: Path, listener: int, inherited: Sequence[int]) -> subprocess.Popen[bytes]:
-        """Start the local AWS. It inherits the descriptors in ``inherited``, and listens with ``listener``."""
+    def _spawn_server(
+        self, source: Path, listener_fd: int, inherited_fds: Sequence[int]
+    ) -> subprocess.Popen[bytes]:
+        """Reset the playground's directory, and start the process of the local AWS.
+
+        The process inherits the file descriptors in ``inherited_fds``, and accepts connections on ``listener_fd``.
+        """
         for leftover in ("machines", "cloud", "logs", "control"):
             shutil.rmtree(self.directory / leftover, ignore_errors=True)
         for folder in ("machines", "cloud/tmp", "logs", "control"):
             (self.directory / folder).mkdir(parents=True)
-        (self.directory / in_vpc.NAME).unlink(missing_ok=True)
+        (self.directory / in_vpc.SCRIPT_NAME).unlink(missing_ok=True)
         self.journal.clear()
         if self.kind == "container":
-            self._make_certificate()
-        command = [str(tools.cloud_python()), "-m", "playground.server"]
+            self._create_certificate()
+        command = [str(tools.find_server_python()), "-m", "playground.server"]
         command += [str(self.directory), self.network, self.kind, str(source)]
-        command += [f"{name}={path}" for name, path in (self.etcds | self._by_images()).items()]
+        command += [
+            f"{name}={path}" for name, path in (self.etcd_binaries | self._prepare_image_sources()).items()
+        ]
         with (self.directory / "logs/cloudformation.log").open("wb") as log:
             return subprocess.Popen(
                 command,
-                env=self._cloud_environment() | {"LISTENER": str(listener)},
-                pass_fds=inherited,
+                env=self._build_server_environment() | {"LISTENER": str(listener_fd)},
+                pass_fds=inherited_fds,
                 cwd=tools.ROOT,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                start_new_session=True,  # Ctrl-C must reach only `up`, which then ends this process in order
+                # Ctrl-C must only reach `up`, which then stops the server gracefully.
+                start_new_session=True,
             )
 
-    def provide(self) -> Path:
-        """The etcd program, or the Debian tree for containers. If the tree is missing, this builds it in a few minutes.
+    def prepare_boot_source(self) -> Path:
+        """Return what machines boot by default: the etcd binary, or the root file system for containers.
 
-        `start` calls this, too. Raises PlaygroundError or tools.ToolMissing.
+        A missing root file system is built first, which takes a few minutes. `start` also calls this method. Raise
+        PlaygroundError or tools.ToolMissing if the source is unavailable.
         """
-        self._by_images()
-        return self._program() if self.kind == "process" else self._tree(self._release)
+        self._prepare_image_sources()
+        return self._find_etcd_binary() if self.kind == "process" else self._prepare_rootfs(self._release)
 
-    def _by_images(self) -> dict[str, Path]:
-        """The etcd program, or the Debian tree, for machines with one of Debian's images."""
-        programs: dict[str, Path] = {}
-        for debian in images.RELEASES:
+    def _prepare_image_sources(self) -> dict[str, Path]:
+        """Return the etcd binary or the root file system for each of Debian's images, keyed by image ID."""
+        sources: dict[str, Path] = {}
+        for debian in images.DEBIAN_RELEASES:
             if self.kind == "container" and self._by_image:
-                programs |= dict.fromkeys(debian.images, self._tree(debian.tree))
-            elif self.kind == "process" and debian.etcd in self.etcds:
-                programs |= dict.fromkeys(debian.images, self.etcds[debian.etcd])
-        return programs
+                sources |= dict.fromkeys(debian.images, self._prepare_rootfs(debian.codename))
+            elif self.kind == "process" and debian.etcd_version in self.etcd_binaries:
+                sources |= dict.fromkeys(debian.images, self.etcd_binaries[debian.etcd_version])
+        return sources
 
     # ---- etcd ----
 
     @functools.cached_property
-    def version(self) -> str:
-        """The version of etcd that new clusters run."""
-        return tools.etcd_version(self._program())
+    def default_etcd_version(self) -> str:
+        """Return the etcd version that new clusters run."""
+        return tools.query_etcd_version(self._find_etcd_binary())
 
     @functools.cached_property
-    def etcds(self) -> dict[str, Path]:
-        """The etcd programs that machines can install, by version."""
-        return tools.etcds() | {self.version: self._program()}
+    def etcd_binaries(self) -> dict[str, Path]:
+        """Return the etcd binaries that machines can install, keyed by version."""
+        return tools.find_installed_etcds() | {self.default_etcd_version: self._find_etcd_binary()}
 
-    def etcd_version(self, version: str) -> str:
-        """The value of EtcdVersion for a version. It has a sha256, because the archive here is not the official one."""
-        return archives.parameter(self.etcds[version], version)
+    def format_etcd_version(self, version: str) -> str:
+        """Return the value of the EtcdVersion parameter that installs this version.
 
-    def parameters(self) -> dict[str, str]:
-        """The parameters that every new stack of this project's template needs here."""
-        return {**super().parameters(), "EtcdVersion": self.etcd_version(self.version)}
+        The value includes a SHA-256 checksum, because the playground's archive differs from the official one.
+        """
+        return archives.format_version_parameter(self.etcd_binaries[version], version)
+
+    def get_required_parameters(self) -> dict[str, str]:
+        """Return the parameters that every new stack needs in the playground, including EtcdVersion."""
+        return {
+            **super().get_required_parameters(),
+            "EtcdVersion": self.format_etcd_version(self.default_etcd_version),
+        }
 
     def stop(self) -> None:
-        """End the local AWS, its functions and the machines, by process id."""
-        self.let_go()
-        if self._cloud is not None:
-            pid, started = self._cloud.pid, start_time(self._cloud.pid)
-            if self._cloud.returncode is None:  # nobody has waited for it, so no other process has its ID
-                end_cloud(pid, lambda: start_time(pid) != started)
-            self._cloud.wait()
-            self._cloud = None
-        end_machines(self.directory)
+        """Stop the local AWS, its Lambda functions and all machines by their process IDs."""
+        self.close_clients()
+        if self._server_process is not None:
+            pid, started = self._server_process.pid, read_start_time(self._server_process.pid)
+            # The process has not been reaped, so its ID cannot have been reused.
+            if self._server_process.returncode is None:
+                stop_server(pid, lambda: read_start_time(pid) != started)
+            self._server_process.wait()
+            self._server_process = None
+        destroy_machines(self.directory)
         (self.directory / "state.json").unlink(missing_ok=True)
 
     @property
-    def alive(self) -> bool:
-        """Whether the local AWS that this object started still runs."""
-        return self._cloud is not None and self._cloud.poll() is None
+    def is_running(self) -> bool:
+        """Return whether the local AWS that this object started is still running."""
+        return self._server_process is not None and self._server_process.poll() is None
 
-    def _refuse_network(self) -> None:
-        form = "127.77: the first half of loopback addresses"
+    def _validate_network(self) -> None:
+        """Raise PlaygroundError unless the network is loopback for processes, or private for containers."""
+        expected = "127.77: the first half of loopback addresses"
         if self.kind == "container":
-            form = "10.77: the first half of private addresses"
+            expected = "10.77: the first half of private addresses"
         try:
             address = ipaddress.ip_address(f"{self.network}.0.0")
-            fits = address.is_private and address.is_loopback == (self.kind == "process")
+            is_valid = address.is_private and address.is_loopback == (self.kind == "process")
         except ValueError:
-            fits = False
-        if not fits:
-            raise PlaygroundError(f"The network {self.network} is not like {form}.")
+            is_valid = False
+        if not is_valid:
+            raise PlaygroundError(f"The network {self.network} is not like {expected}.")
 
-    def _refuse_second(self) -> None:
+    def _check_not_running(self) -> None:
+        """Raise PlaygroundError if a playground is already running in the directory."""
         state = read_state(self.directory)
-        if state and start_time(state["cloud_pid"]) == state["cloud_started"]:
+        if state and read_start_time(state["cloud_pid"]) == state["cloud_started"]:
             raise PlaygroundError(
                 f"A playground runs in {self.directory} already: end it first, with `make down`."
             )
 
-    def _take_port(self) -> socket.socket:
-        """Listen at the chosen port, or at the first free one."""
+    def _reserve_port(self) -> socket.socket:
+        """Return a socket that listens on the requested port, or on the first free one."""
         try:
-            listener = addresses.listen(HOST, self._ports)
+            listener = addresses.listen_on_free_port(SERVER_HOST, self._candidate_ports)
         except OSError as error:
-            why = os.strerror(error.errno or 0).lower()
+            reason = os.strerror(error.errno or 0).lower()
             raise PlaygroundError(
-                f"Port {self._ports[0]} of {HOST} cannot be used ({why}): choose another one. Without PORT or --port,"
+                f"Port {self._candidate_ports[0]} of {SERVER_HOST} cannot be used ({reason}): choose another one. Without PORT or --port,"
                 " the playground finds one itself."
             ) from error
         self.port = listener.getsockname()[1]
         return listener
 
-    def _take_network(self) -> list[socket.socket]:
-        """Choose the first free range of addresses for the machines. The sockets reserve the range."""
-        if self.kind == "container":  # needs no socket: the bridge reserves the range
-            self.network = next(filter(network.is_free, self._networks), self._networks[0])
+    def _reserve_network(self) -> list[socket.socket]:
+        """Choose the first free address range for the machines, and return the sockets that reserve it."""
+        if self.kind == "container":  # The bridge reserves the range, so no socket is needed.
+            self.network = next(
+                filter(network.is_range_free, self._candidate_networks), self._candidate_networks[0]
+            )
             return []
-        for prefix in itertools.filterfalse(addresses.has_members, self._networks):
+        for prefix in itertools.filterfalse(addresses.has_running_members, self._candidate_networks):
             self.network = prefix
             with contextlib.suppress(OSError):
-                return [addresses.claim(prefix)]
-            if len(self._networks) == 1:
-                # A killed `up` leaves its local AWS, which keeps the claim. But no etcd uses the addresses.
+                return [addresses.reserve_range(prefix)]
+            if len(self._candidate_networks) == 1:
+                # If `up` was killed, its server still holds the reservation, but no etcd uses the addresses.
                 return []
         raise PlaygroundError(
-            f"The addresses {self._networks[0]}.x.y are taken: choose others with --network. If an etcd of yours"
-            f" listens at port {addresses.CLAIMED_PORT} of all addresses, end it."
+            f"The addresses {self._candidate_networks[0]}.x.y are taken: choose others with --network. If an etcd of yours"
+            f" listens at port {addresses.RESERVATION_PORT} of all addresses, end it."
         )
 
-    def _program(self) -> Path:
-        etcd = self._etcd or tools.etcd()
+    def _find_etcd_binary(self) -> Path:
+        """Return the etcd binary for new clusters, or raise PlaygroundError if it is not executable."""
+        etcd = self._etcd or tools.find_etcd()
         program = (etcd / "etcd" if etcd.is_dir() else etcd).resolve()
         if not os.access(program, os.X_OK):
             raise PlaygroundError(f"{program} is no program that can be run.")
         return program
 
-    def _tree(self, release: str) -> Path:
+    def _prepare_rootfs(self, release: str) -> Path:
+        """Return the root file system of a Debian release, after checking that the host can run containers.
+
+        Missing host packages are installed, and a missing root file system is built.
+        """
         try:
-            tree.install()
-            if lacking := tree.missing():
-                raise PlaygroundError(lacking)
-            root = tree.find(release)
+            rootfs.install_host_packages()
+            if problem := rootfs.describe_missing_requirement():
+                raise PlaygroundError(problem)
+            root = rootfs.ensure_rootfs(release)
             self.directory.mkdir(parents=True, exist_ok=True)
-            containers.probe(root, self.directory)
-        except (tree.TreeError, containers.ContainerError) as error:
+            containers.check_overlay_support(root, self.directory)
+        except (rootfs.RootfsError, containers.ContainerError) as error:
             raise PlaygroundError(str(error)) from error
         return root
 
-    def _make_certificate(self) -> None:
-        """Make one for both addresses of the local AWS and for github.com. ministack's own is only for loopback."""
-        self.certificate.parent.mkdir()
+    def _create_certificate(self) -> None:
+        """Create a TLS certificate for both addresses of the local AWS and for github.com.
+
+        The certificate that ministack generates is only valid for the loopback address.
+        """
+        self.certificate_path.parent.mkdir()
         command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "825"]
-        names = f"subjectAltName=IP:{HOST},IP:{self.gateway},DNS:{archives.HOST}"
+        names = f"subjectAltName=IP:{SERVER_HOST},IP:{self.gateway_address},DNS:{archives.GITHUB_HOST}"
         command += ["-subj", "/CN=playground", "-addext", names]
         command += ["-addext", "basicConstraints=critical,CA:FALSE", "-addext", "extendedKeyUsage=serverAuth"]
-        command += ["-keyout", str(self.certificate.with_suffix(".key")), "-out", str(self.certificate)]
+        command += [
+            "-keyout",
+            str(self.certificate_path.with_suffix(".key")),
+            "-out",
+            str(self.certificate_path),
+        ]
         openssl = subprocess.run(command, capture_output=True, text=True, check=False)
         if openssl.returncode:
             raise PlaygroundError(f"openssl made no certificate: {openssl.stderr}")
 
-    def _cloud_environment(self) -> dict[str, str]:
-        variables = {name: os.environ[name] for name in KEPT_VARIABLES if name in os.environ}
+    def _build_server_environment(self) -> dict[str, str]:
+        """Return the environment variables for the process of the local AWS."""
+        variables = {name: os.environ[name] for name in INHERITED_VARIABLES if name in os.environ}
         if self.kind == "container":
             variables |= {
-                "MINISTACK_SSL_CERT": str(self.certificate),
-                "MINISTACK_SSL_KEY": str(self.certificate.with_suffix(".key")),
-                # also for the functions: machines use the URLs that they presign
-                "AWS_ENDPOINT_URL_S3": f"https://{self.gateway}:{self.port}",
+                "MINISTACK_SSL_CERT": str(self.certificate_path),
+                "MINISTACK_SSL_KEY": str(self.certificate_path.with_suffix(".key")),
+                # The functions need this endpoint too, because machines use the URLs that they presign.
+                "AWS_ENDPOINT_URL_S3": f"https://{self.gateway_address}:{self.port}",
             }
         return variables | {
-            "ETCD_ARCHIVE": self.etcd_version(self.version),
-            "ANSWERS_ON_LOOPBACK": "1",  # otherwise, the functions answer only to the real S3
-            "INTERNET_ON_LOOPBACK": f"{HOST}:{self.port}",  # this machine may have no internet
-            "BIND_HOST": HOST,
-            "MINISTACK_HOST": HOST,
-            "MINISTACK_REGION": REGION,
+            "ETCD_ARCHIVE": self.format_etcd_version(self.default_etcd_version),
+            "ANSWERS_ON_LOOPBACK": "1",  # By default, functions only respond to the real S3.
+            "INTERNET_ON_LOOPBACK": f"{SERVER_HOST}:{self.port}",  # The host may have no internet access.
+            "BIND_HOST": SERVER_HOST,
+            "MINISTACK_HOST": SERVER_HOST,
+            "MINISTACK_REGION": DEFAULT_REGION,
             "GATEWAY_PORT": str(self.port),
             "USE_SSL": "1",
             "SFTP_ENABLED": "0",
             "IOT_MTLS_ENABLED": "0",
             "DOCKER_HOST": "unix:///nonexistent",
-            "RES_OPTIONS": "timeout:1 attempts:1",  # this machine's name server may not answer
+            "RES_OPTIONS": "timeout:1 attempts:1",  # The host's name server may not respond.
             "TMPDIR": str(self.directory / "cloud/tmp"),
-            "PYTHONPATH": os.pathsep.join([str(tools.ROOT), str(FUNCTIONS)]),
-            "COMPILED_MODULES": sysconfig.get_path("platlib"),  # this Python has the layers' packages, too
+            "PYTHONPATH": os.pathsep.join([str(tools.ROOT), str(SITECUSTOMIZE_DIR)]),
+            # This Python also has the layers' packages.
+            "COMPILED_MODULES": sysconfig.get_path("platlib"),
             "PYTHONUNBUFFERED": "1",
         }
 
-    def _wait_until_ready(self, cloud: subprocess.Popen[bytes]) -> None:
-        deadline = time.monotonic() + START_SECONDS
+    def _wait_until_ready(self, server: subprocess.Popen[bytes]) -> None:
+        """Wait until the local AWS responds, and raise PlaygroundError if it exits or times out."""
+        deadline = time.monotonic() + SERVER_START_TIMEOUT_SECONDS
         log = self.directory / "logs/cloudformation.log"
-        while not self._answers():
-            if cloud.poll() is not None:
-                last = (log.read_text(errors="replace").strip().splitlines() or [""])[-1]
-                raise PlaygroundError(f"The local AWS ended at once, see {log}: {last}")
+        while not self._is_server_ready():
+            if server.poll() is not None:
+                last_line = (log.read_text(errors="replace").strip().splitlines() or [""])[-1]
+                raise PlaygroundError(f"The local AWS ended at once, see {log}: {last_line}")
             if time.monotonic() > deadline:
                 raise PlaygroundError(
-                    f"The local AWS did not answer within {START_SECONDS:.0f} seconds, see {log}."
+                    f"The local AWS did not answer within {SERVER_START_TIMEOUT_SECONDS:.0f} seconds, see {log}."
                 )
-            time.sleep(POLL_SECONDS)
+            time.sleep(POLL_INTERVAL_SECONDS)
 
-    def _answers(self) -> bool:
-        if not (self.certificate.exists() and self._vpc()):
+    def _is_server_ready(self) -> bool:
+        """Return whether the local AWS has created the default VPC and responds to a health check."""
+        if not (self.certificate_path.exists() and self._read_vpc_ids()):
             return False
         with contextlib.suppress(OSError, urllib.error.URLError):
-            context = ssl.create_default_context(cafile=str(self.certificate))
-            direct = urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
-            with urllib.request.build_opener(*direct).open(f"{self.endpoint}/_ministack/health", timeout=5):
+            context = ssl.create_default_context(cafile=str(self.certificate_path))
+            handlers = urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
+            with urllib.request.build_opener(*handlers).open(f"{self.endpoint}/_ministack/health", timeout=5):
                 return True
         return False
 
-    def _save_state(self, cloud: int) -> None:
-        vpc = self._vpc()
+    def _save_state(self, server_pid: int) -> None:
+        """Write `state.json`, which lets other processes attach to this playground or stop it."""
+        vpc = self._read_vpc_ids()
         state = {
             "pid": os.getpid(),
-            "started": start_time(os.getpid()),
-            "cloud_pid": cloud,
-            "cloud_started": start_time(cloud),
+            "started": read_start_time(os.getpid()),
+            "cloud_pid": server_pid,
+            "cloud_started": read_start_time(server_pid),
             "port": self.port,
             "kind": self.kind,
-            "etcd": str(self.etcds[self.version]),
+            "etcd": str(self.etcd_binaries[self.default_etcd_version]),
             "network": self.network,
             "endpoint": self.endpoint,
             "vpc": vpc.get("vpc", ""),
             "subnets": vpc.get("subnets", []),
         }
-        records.write(self.directory / "state.json", state)
+        json_files.write_atomically(self.directory / "state.json", state)
 
     @property
-    def gateway(self) -> str:
-        """The address where containers reach the local AWS. The port and the certificate are the same."""
+    def gateway_address(self) -> str:
+        """Return the IP address at which containers reach the local AWS, with the usual port and certificate."""
         return f"{self.network}.0.3"
 
     # ---- machines ----
 
-    def machines(self) -> list[Machine]:
-        """The machines in this region, in the order of their addresses."""
+    def list_machines(self) -> list[Machine]:
+        """Return the machines in this region, sorted by address."""
         return [
             machine
             for machine in machines.read(self.directory / "machines")
-            if region_of(machine.address) == self.region
+            if get_region_of_address(machine.address) == self.region
         ]
 
     def kill(self, machine: Machine) -> None:
-        """Cut the power of a machine, which stays down until `restart`. Returns when the machine is down."""
+        """Kill a machine as a power failure would, and wait until it is down. It stays down until `restart`."""
         machines.kill(machine)
-        self._wait(machine, lambda now: now.pid is None and now.state == "stopped", "end")
+        self._wait_for_machine(
+            machine, lambda current: current.pid is None and current.state == "stopped", "end"
+        )
 
     def kill_member(self, name: str) -> None:
-        """Cut the power of the machine of a member."""
-        self.kill(next(machine for machine in self.machines() if machine.name == name))
+        """Kill the machine of the member with this name, as a power failure would."""
+        self.kill(next(machine for machine in self.list_machines() if machine.name == name))
 
     def pause(self, machine: Machine) -> None:
-        """Freeze a machine until `resume`."""
+        """Freeze a machine until `resume` is called."""
         machines.pause(machine)
 
     def resume(self, machine: Machine) -> None:
-        """Let a paused machine continue."""
+        """Resume a paused machine."""
         machines.resume(machine)
 
     def restart(self, machine: Machine) -> None:
-        """Start a machine again with its data, and stop it first if it runs. Returns when the machine runs again."""
+        """Restart a running or stopped machine with its data, and wait until it is running again."""
         machines.restart(machine)
-        self._wait(machine, lambda now: now.state == "running" and now.started != machine.started, "start")
+        self._wait_for_machine(
+            machine,
+            lambda current: current.state == "running" and current.started != machine.started,
+            "start",
+        )
 
     def cut_off(self, machine: Machine) -> None:
-        """Disconnect a machine from the network until `heal`. Only for containers."""
+        """Disconnect a container machine from the network until `heal` is called."""
         machines.cut_off(machine)
 
     def heal(self, machine: Machine) -> None:
-        """Connect a machine to the network again."""
+        """Reconnect a machine that `cut_off` has disconnected from the network."""
         machines.heal(machine)
 
-    def _wait(self, machine: Machine, reached: Callable[[Machine], bool], goal: str) -> None:
-        deadline = time.monotonic() + MACHINE_SECONDS
+    def _wait_for_machine(self, machine: Machine, condition: Callable[[Machine], bool], action: str) -> None:
+        """Poll a machine's state until it meets the condition, and raise PlaygroundError on timeout."""
+        deadline = time.monotonic() + MACHINE_TIMEOUT_SECONDS
         while time.monotonic() < deadline:
-            if any(now.instance == machine.instance and reached(now) for now in self.machines()):
+            if any(
+                current.instance == machine.instance and condition(current)
+                for current in self.list_machines()
+            ):
                 return
-            time.sleep(POLL_SECONDS)
+            time.sleep(POLL_INTERVAL_SECONDS)
         raise PlaygroundError(
-            f"{machine.name} ({machine.instance}) did not {goal} within {MACHINE_SECONDS:.0f} seconds."
+            f"{machine.name} ({machine.instance}) did not {action} within {MACHINE_TIMEOUT_SECONDS:.0f} seconds."
         )
 
 
-# ---- for any process, also without a Playground object ----
+# ---- functions that work without a Playground object ----
 
 
 def read_state(directory: Path) -> dict[str, Any]:
-    """The content of a playground's `state.json`. Empty if that file does not exist."""
+    """Return the content of a playground's `state.json`, or an empty dictionary if the file is missing."""
     return read_json(directory / "state.json")
 
 
-def end_machines(directory: Path) -> bool:
-    """End all machines of a playground, and their network. Returns whether a machine was still running."""
-    running = machines.end_all(directory / "machines")
-    network.sweep(network.name_of(directory))
+def destroy_machines(directory: Path) -> bool:
+    """Kill all machines of a playground, remove their network, and return whether any was still running."""
+    running = machines.kill_all(directory / "machines")
+    network.remove_network(network.derive_network_name(directory))
     return bool(running)
 
 
-def end_cloud(pid: int, has_ended: Callable[[], bool]) -> None:
-    """End a local AWS. Then kill what is left of its process group: functions that are busy, or itself."""
+def stop_server(pid: int, has_exited: Callable[[], bool]) -> None:
+    """Stop the local AWS with SIGTERM, and then kill whatever remains of its process group.
+
+    The remaining processes can be busy Lambda functions, or the server itself if it did not exit in time.
+    """
     with contextlib.suppress(ProcessLookupError):
         os.kill(pid, signal.SIGTERM)
-        for _ in _until(STOP_SECONDS):
-            if has_ended():
+        for _ in _poll_for(SERVER_STOP_TIMEOUT_SECONDS):
+            if has_exited():
                 break
         os.killpg(pid, signal.SIGKILL)
 
 
-def _until(seconds: float) -> Iterator[None]:
+def _poll_for(seconds: float) -> Iterator[None]:
+    """Yield once per poll interval until ``seconds`` have passed."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
         yield
-        time.sleep(POLL_SECONDS)
+        time.sleep(POLL_INTERVAL_SECONDS)

@@ -1,1 +1,1 @@
-"""The demo of a resize under continuous writes: `python -m playground.demo`."""
+"""Demonstrate a resize under continuous writes: `python -m playground.demo`."""

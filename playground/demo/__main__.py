@@ -1,8 +1,8 @@
-"""Resizes a real cluster under continuous writes, and shows it: ``python -m playground.demo``.
+"""Resize a real cluster under continuous writes and display the progress: ``python -m playground.demo``.
 
 The demo uses the real ``sam build``, ``sam deploy`` and etcd. After the first deployment, only ClusterSize changes:
-1, 3, 5, 3, 1. Then the demo deletes the stack. With ``--demo replace``, a machine dies, and its member is replaced.
-With ``--demo upgrade``, a whole cluster moves to another etcd.
+1, 3, 5, 3, 1. Then the demo deletes the stack. With ``--demo replace``, a machine dies and its member is replaced.
+With ``--demo upgrade``, the whole cluster moves to another etcd version.
 """
 
 from __future__ import annotations
@@ -17,23 +17,23 @@ from pathlib import Path
 from rich.console import Console
 
 from playground.client import commands
-from playground.client.account import KINDS, PlaygroundError
+from playground.client.account import DEFAULT_NETWORK_BY_KIND, PlaygroundError
 from playground.client.local import Playground
 from playground.demo import report
-from playground.demo.run import STACK, Demo
-from playground.demo.steps import LARGEST, SIZES, upgrade_path
-from playground.demo.view import choose, draw
+from playground.demo.progress import create_view, render_dashboard
+from playground.demo.runner import STACK_NAME, Demo
+from playground.demo.steps import DEFAULT_SIZES, MAX_CLUSTER_SIZE, find_upgrade_path
 from playground.host import tools
 from playground.load import client_bundle
 
 
 @dataclass(frozen=True, kw_only=True)
-class Options(commands.Options):
-    """The options of the command line."""
+class Options(commands.CommonOptions):
+    """The command-line options of the demo."""
 
     result: Path = tools.ROOT / "build/demo/result.json"
     demo: str = "resize"
-    sizes: tuple[int, ...] = SIZES["resize"]
+    sizes: tuple[int, ...] = DEFAULT_SIZES["resize"]
     machines: str = "process"
     network: str = ""
     leader_leaves: bool = False
@@ -42,30 +42,30 @@ class Options(commands.Options):
 
 
 def parse_sizes(text: str) -> tuple[int, ...]:
-    """The sizes in a text like ``1,3,5,3,1``."""
+    """Parse a comma-separated list of cluster sizes, such as ``1,3,5,3,1``."""
     try:
         sizes = tuple(int(part) for part in text.split(","))
     except ValueError:
         raise argparse.ArgumentTypeError(f"{text!r} is not a list of numbers like 1,3,5,3,1") from None
-    if not all(1 <= size <= LARGEST for size in sizes):
-        raise argparse.ArgumentTypeError(f"{text!r} has a size that is not between 1 and {LARGEST}")
+    if not all(1 <= size <= MAX_CLUSTER_SIZE for size in sizes):
+        raise argparse.ArgumentTypeError(f"{text!r} has a size that is not between 1 and {MAX_CLUSTER_SIZE}")
     return sizes
 
 
-def parse(arguments: Sequence[str] | None = None) -> Options:
-    """Read the command line."""
+def parse_arguments(arguments: Sequence[str] | None = None) -> Options:
+    """Parse the command-line arguments."""
     default = Options()
-    parser = commands.parser(
+    parser = commands.build_parser(
         "playground.demo",
         "Resize a real etcd cluster with real sam deploys while a writer never stops.",
-        succeeds="nothing failed and nothing was lost",
-        default=default,
+        success_condition="nothing failed and nothing was lost",
+        defaults=default,
     )
     add = parser.add_argument
     add("--plain", action="store_true", help="write lines, draw nothing")
     demos = "resize; replace: a machine dies, its member is replaced; upgrade: all are, by a newer etcd"
-    add("--demo", choices=SIZES, default=default.demo, help=demos)
-    sizes = ", ".join(f"{','.join(map(str, sizes))} for {demo}" for demo, sizes in SIZES.items())
+    add("--demo", choices=DEFAULT_SIZES, default=default.demo, help=demos)
+    sizes = ", ".join(f"{','.join(map(str, sizes))} for {demo}" for demo, sizes in DEFAULT_SIZES.items())
     steps = "cluster sizes in turn; at the last one a member is replaced, or all are upgraded"
     add(
         "--steps",
@@ -74,8 +74,13 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
         default=argparse.SUPPRESS,
         help=f"{steps} (default: {sizes})",
     )
-    add("--machines", choices=KINDS, default=default.machines, help="what a machine is; containers need root")
-    networks = ", ".join(f"{network} for {kind}" for kind, network in KINDS.items())
+    add(
+        "--machines",
+        choices=DEFAULT_NETWORK_BY_KIND,
+        default=default.machines,
+        help="what a machine is; containers need root",
+    )
+    networks = ", ".join(f"{network} for {kind}" for kind, network in DEFAULT_NETWORK_BY_KIND.items())
     network = f"first two numbers of the addresses: if none, {networks}"
     add("--network", default=default.network, help=network)
     add(
@@ -87,13 +92,16 @@ def parse(arguments: Sequence[str] | None = None) -> Options:
     options = vars(parser.parse_args(arguments))
     if options["demo"] == "upgrade" and options["etcd"]:
         parser.error("--etcd names one etcd, and an upgrade has several: those of make etcd-versions")
-    return Options(**{"sizes": SIZES[options["demo"]], **options})
+    return Options(**{"sizes": DEFAULT_SIZES[options["demo"]], **options})
 
 
-def upgrade(playground: Playground, console: Console) -> list[str]:
-    """The values of EtcdVersion in an upgrade, in order. Raises PlaygroundError if no upgrade is possible."""
-    available = ", ".join(sorted(playground.etcds))
-    path = upgrade_path(playground.etcds)
+def choose_upgrade_versions(playground: Playground, console: Console) -> list[str]:
+    """Print the upgrade path, and return its successive values of EtcdVersion.
+
+    Raise PlaygroundError if the installed versions allow no upgrade.
+    """
+    available = ", ".join(sorted(playground.etcd_binaries))
+    path = find_upgrade_path(playground.etcd_binaries)
     if len(path) == 1:
         raise PlaygroundError(
             "An upgrade needs two versions of etcd, of which one can be upgraded to the other. Installed are"
@@ -102,11 +110,11 @@ def upgrade(playground: Playground, console: Console) -> list[str]:
     console.print(
         f"The upgrade: etcd {' → '.join(path)}, the longest path through the installed versions ({available})."
     )
-    return [playground.etcd_version(version) for version in path]
+    return [playground.format_etcd_version(version) for version in path]
 
 
-def conduct(options: Options, console: Console) -> int:
-    """Run the demo on its own playground, show it, and write the report. Returns the exit status."""
+def run_demo(options: Options, console: Console) -> int:
+    """Run and display the demo in its own playground, write the report, and return the exit status."""
     playground = Playground(
         options.directory,
         kind=options.machines,
@@ -119,17 +127,19 @@ def conduct(options: Options, console: Console) -> int:
         options.sizes,
         kind=options.demo,
         leader_leaves=options.leader_leaves,
-        client_bundle=client_bundle.of_stack(playground, STACK) if options.tls == "on" else None,
-        etcds=upgrade(playground, console) if options.demo == "upgrade" else (),
+        client_bundle=client_bundle.create_bundle_loader(playground, STACK_NAME)
+        if options.tls == "on"
+        else None,
+        etcd_versions=choose_upgrade_versions(playground, console) if options.demo == "upgrade" else (),
     )
-    playground.provide()  # before the view starts, because this prints what it builds
-    with choose(demo.frame, console, plain=options.plain), playground:
+    playground.prepare_boot_source()  # This prints what it builds, so it must run before the view starts.
+    with create_view(demo.capture_frame, console, plain=options.plain), playground:
         result = demo.run()
-    report.write(result, options.result, draw(demo.frame()))
-    console.print(report.summary(result))
+    report.write_report_files(result, options.result, render_dashboard(demo.capture_frame()))
+    console.print(report.render_summary(result))
     console.print(
-        f"After the first step, the writer used only {', '.join(demo.names)}."
-        if demo.names
+        f"After the first step, the writer used only {', '.join(demo.dns_endpoints)}."
+        if demo.dns_endpoints
         else "The writer used addresses: names in DNS need port 53, and so root."
     )
     console.print(f"The report for a browser: {options.result.with_name('report.html')}")
@@ -137,9 +147,9 @@ def conduct(options: Options, console: Console) -> int:
     return 0 if result["ok"] else 1
 
 
-def main(arguments: Sequence[str] | None = None, *, run: Callable[[Options, Console], int] = conduct) -> int:
-    """Run the command. Ctrl-C and SIGTERM end everything that it started."""
-    return commands.conducted(partial(run, parse(arguments)))
+def main(arguments: Sequence[str] | None = None, *, run: Callable[[Options, Console], int] = run_demo) -> int:
+    """Run the demo command. Ctrl-C and SIGTERM stop everything that it has started."""
+    return commands.run_with_error_handling(partial(run, parse_arguments(arguments)))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""Reports the result of a demo: as a summary in the terminal, and as the files ``result.json`` and ``report.html``.
+"""Report the result of a demo as a summary in the terminal, and in the files ``result.json`` and ``report.html``.
 
-A result is made of the values that JSON has. Times of steps are in seconds, and times of writes in milliseconds. Other
-times are seconds since the run began, except ``started``, which is in seconds since the epoch.
+A result contains only JSON values. The durations of steps are in seconds, and those of writes in milliseconds.
+Timestamps are in seconds since the start of the run, except ``started``, which is in seconds since the epoch.
 """
 
 from __future__ import annotations
@@ -17,22 +17,22 @@ from rich.table import Table
 from rich.text import Text
 
 from etcd_resize.model.membership import ClusterView
-from playground.client.account import Deployment
+from playground.client.account import DeploymentResult
 from playground.demo import page
+from playground.demo.progress import format_members
 from playground.demo.steps import Step
-from playground.demo.timeline import member_name
-from playground.demo.view import members_text
-from playground.load.observer import in_order, is_whole
-from playground.load.writer import Figures
+from playground.demo.timeline import get_member_label
+from playground.load.observer import has_healthy_voters, sort_members
+from playground.load.writer import WriteStatistics
 
-WIDTH = 110
-"""Columns of the summary in a file."""
-LEFT_OUT = frozenset({"properties", "data", "image", "user_data_sha256"})
-"""Keys of a journal record that repeat the template. They do not go into the result."""
+SUMMARY_WIDTH_COLUMNS = 110
+"""The width of the summary when it is written to a file."""
+OMITTED_RECORD_KEYS = frozenset({"properties", "data", "image", "user_data_sha256"})
+"""The keys of a journal record that are left out of the result, because they only repeat the template."""
 
 
-def reason_of(deployment: Deployment) -> str:
-    """Why a deployment failed: the error message, or the last line of the output that has one."""
+def get_failure_reason(deployment: DeploymentResult) -> str:
+    """Return why a deployment failed: its error message, or else the last error line of its output."""
     if deployment.ok or deployment.reason:
         return deployment.reason
     lines = [line.strip() for line in deployment.output.splitlines() if line.strip()]
@@ -40,57 +40,64 @@ def reason_of(deployment: Deployment) -> str:
     return (errors or lines or ["no reason was given"])[-1]
 
 
-def figures_row(figures: Figures) -> dict[str, Any]:
-    """The figures of writes, rounded."""
+def serialize_statistics(statistics: WriteStatistics) -> dict[str, Any]:
+    """Convert write statistics to a dictionary with rounded values."""
     return {
         name: round(value, 3) if isinstance(value, float) else value
-        for name, value in asdict(figures).items()
+        for name, value in asdict(statistics).items()
     }
 
 
-def step_row(step: Step, deployment: Deployment, cluster: ClusterView, figures: Figures) -> dict[str, Any]:
-    """What the result says about a step. ``cluster``: the members after it. ``figures``: the writes during it."""
+def build_step_result(
+    step: Step, deployment: DeploymentResult, cluster: ClusterView, statistics: WriteStatistics
+) -> dict[str, Any]:
+    """Build the result entry of a step from the cluster after the step and the writes during it."""
     return {
         "what": step.title,
         "from": step.before,
         "to": step.after,
         "ok": deployment.ok,
-        "reason": reason_of(deployment),
+        "reason": get_failure_reason(deployment),
         "seconds": round(deployment.seconds, 3),
-        "members": [member.name for member in in_order(cluster)],
+        "members": [member.name for member in sort_members(cluster)],
         "leader": cluster.leader.name if cluster.leader else "",
         "etcd": cluster.version,
-        **figures_row(figures),
+        **serialize_statistics(statistics),
     }
 
 
-def step_line(row: Mapping[str, Any]) -> str:
-    """A finished step in one line."""
+def format_step_result(row: Mapping[str, Any]) -> str:
+    """Format the result of a finished step as one line."""
     if not row["ok"]:
         return f"{row['what']}: failed after {row['seconds']:.1f} s: {row['reason']}"
     writes = f", {row['acked']:,} writes, slowest {row['max_ms']:.0f} ms" if row["to"] else ""
     return f"{row['what']}: {row['seconds']:.1f} s{writes}"
 
 
-def step_problems(
-    step: Step, deployment: Deployment, cluster: ClusterView, figures: Figures
+def find_step_problems(
+    step: Step, deployment: DeploymentResult, cluster: ClusterView, statistics: WriteStatistics
 ) -> Iterator[str]:
-    """What went wrong in a step, one sentence each."""
+    """Yield a sentence that describes what went wrong in a step, if anything did."""
     if not deployment.ok:
-        yield f"The step '{step.title}' failed: {reason_of(deployment)}"
-    elif step.after and not is_whole(cluster, step.after):
+        yield f"The step '{step.title}' failed: {get_failure_reason(deployment)}"
+    elif step.after and not has_healthy_voters(cluster, step.after):
         yield (
             f"After the step '{step.title}' there should be {step.after} healthy voters, "
-            f"but the cluster was: {members_text(cluster) or 'no member'}."
+            f"but the cluster was: {format_members(cluster) or 'no member'}."
         )
-    elif step.after and not figures.acked:
+    elif step.after and not statistics.acked:
         yield f"No write was acknowledged during the step '{step.title}'."
     elif step.version and cluster.version != step.version:
         yield f"After the step '{step.title}' there is a member of etcd {cluster.version or 'unknown'}."
 
 
-def write_problems(writes: Mapping[str, Any], failures: list[str], lost: list[str] | None) -> Iterator[str]:
-    """What went wrong with the writes of the whole run. ``lost`` is None if the keys could not be read back."""
+def find_write_problems(
+    writes: Mapping[str, Any], failures: list[str], lost: list[str] | None
+) -> Iterator[str]:
+    """Yield one sentence for each problem with the writes of the whole run.
+
+    ``lost`` is None if the keys could not be read back.
+    """
     if writes["failed"]:
         yield f"{writes['failed']} writes were acknowledged by no endpoint in time, the first: {failures[0]}"
     if not writes["acked"]:
@@ -99,42 +106,45 @@ def write_problems(writes: Mapping[str, Any], failures: list[str], lost: list[st
         yield f"{len(lost)} acknowledged keys are lost, the first: {lost[0]}"
 
 
-def events(
+def select_events(
     records: Iterable[Mapping[str, Any]], started: float, labels: Mapping[str, str]
 ) -> list[dict[str, Any]]:
-    """The events of custom resources, their answers, and what machines did since ``started``, in order.
+    """Return the custom resource events, their responses and the machine events since ``started``, in order.
 
-    ``labels``: what the picture calls members, by address. An event has this as ``member`` if it is not the name.
+    ``labels`` maps addresses to the labels of members in the timeline. If a label differs from the member's name,
+    it is added to the event as ``member``.
     """
     selected = []
     for record in sorted(records, key=lambda record: float(record["at"])):
         if record.get("kind") in {"event", "answer", "machine"} and record["at"] >= started:
-            event = {key: value for key, value in record.items() if key not in LEFT_OUT}
+            event = {key: value for key, value in record.items() if key not in OMITTED_RECORD_KEYS}
             event["at"] = round(record["at"] - started, 3)
             address = str(event.get("address") or str(event.get("physical")).rpartition("@")[2])
-            if (label := labels.get(address, member_name(event))) != member_name(event):
+            if (label := labels.get(address, get_member_label(event))) != get_member_label(event):
                 event["member"] = label
             selected.append(event)
     return selected
 
 
-def summary(result: Mapping[str, Any]) -> RenderableType:
-    """The table of the steps, the figures of the writes, and the problems."""
-    table = Table(title=f"etcd {page.versions(result)}", title_justify="left")
-    rows = [page.step_cells(row) for row in result["steps"]]
+def render_summary(result: Mapping[str, Any]) -> RenderableType:
+    """Render the table of steps, the write statistics and the problems for a terminal."""
+    table = Table(title=f"etcd {page.format_etcd_versions(result)}", title_justify="left")
+    rows = [page.format_step_cells(row) for row in result["steps"]]
     for column in rows[0] if rows else ():
         table.add_column(column, justify="left" if column == "leader" else "right")
     for row in rows:
         table.add_row(*row.values())
     problems = [Text(problem, style="red") for problem in result["problems"]]
-    verdict = problems or [Text(page.GOOD, style="bold green")]
-    return Group(table, *map(Text, page.figures(result)), *verdict)
+    verdict = problems or [Text(page.SUCCESS_MESSAGE, style="bold green")]
+    return Group(table, *map(Text, page.format_write_statistics(result)), *verdict)
 
 
-def write(result: Mapping[str, Any], path: Path, picture: RenderableType = "") -> None:
-    """Write the result to ``path``. ``report.html`` and ``summary.txt`` are beside it."""
+def write_report_files(result: Mapping[str, Any], path: Path, dashboard: RenderableType = "") -> None:
+    """Write the result to ``path``, and write ``report.html`` and ``summary.txt`` next to it."""
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(json.dumps(result, indent=2) + "\n")
-    path.with_name("report.html").write_text(page.render(result))
+    path.with_name("report.html").write_text(page.render_page(result))
     with path.with_name("summary.txt").open("w") as file:
-        Console(file=file, width=WIDTH, color_system=None).print(picture, summary(result))
+        Console(file=file, width=SUMMARY_WIDTH_COLUMNS, color_system=None).print(
+            dashboard, render_summary(result)
+        )

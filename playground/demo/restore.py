@@ -1,7 +1,8 @@
-"""Kills a whole cluster, and restores every key from its last snapshot: ``python -m playground.demo.restore``.
+"""Kill a whole cluster and restore every key from its last snapshot: ``python -m playground.demo.restore``.
 
-A real ``sam deploy`` creates a cluster of five. The demo fills it, takes a snapshot as an operator would, and kills all
-machines. A second stack starts from the snapshot, and grows to five. Then the demo compares the keys of both clusters.
+A real ``sam deploy`` creates a cluster of five members. The demo fills it, takes a snapshot as an operator would,
+and kills all machines. A second stack starts from the snapshot and grows to five members. Finally, the demo
+compares the keys of both clusters.
 """
 
 from __future__ import annotations
@@ -24,105 +25,127 @@ from etcd_resize.model.membership import HEALTH_KEY
 from playground.client import commands
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
-from playground.demo.report import reason_of
-from playground.demo.run import SETTLE_SECONDS, STACK
+from playground.demo.report import get_failure_reason
+from playground.demo.runner import SETTLE_TIMEOUT_SECONDS, STACK_NAME
 from playground.host import tools
 from playground.load import client_bundle
-from playground.load.bulk import Contents, Load, contents, everything
-from playground.load.connections import Connections, NoAnswerError, first_answer
-from playground.load.observer import Observer, is_whole, running_urls
-from playground.load.writer import Keys, held_by
+from playground.load.bulk import BulkWriter, ContentSummary, read_all_keys, summarize_contents
+from playground.load.connections import Connections, NoResponseError, call_with_failover
+from playground.load.observer import Observer, find_running_client_urls, has_healthy_voters
+from playground.load.writer import KeySequence, count_keys_per_member
 
-RESTORED = "etcd-2"
-"""The stack that starts from the snapshot of ``STACK``. Both clusters have the default name."""
-SIZE = 5
-LATE = 1000
+RESTORED_STACK_NAME = "etcd-2"
+"""The stack that starts from the snapshot of the first stack. Both clusters have the default cluster name."""
+CLUSTER_SIZE = 5
+LATE_KEY_COUNT = 1000
 """How many keys are written after the snapshot. The restored cluster must not have them."""
-ANSWER_SECONDS = 30.0
+COUNT_TIMEOUT_SECONDS = 30.0
 """How long an endpoint may take to count keys."""
 
 _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, kw_only=True)
-class Options(commands.Options):
-    """The options of the command line."""
+class Options(commands.CommonOptions):
+    """The command-line options of the restore demo."""
 
     result: Path = tools.ROOT / "build/restore-demo/result.json"
     keys: int = 1_000_000
 
 
-class Cluster:
-    """The cluster of a stack. All its connections end with ``ending``."""
+class DemoCluster:
+    """The cluster of one stack. Its connections are closed when the exit stack ``cleanup`` exits."""
 
-    def __init__(self, playground: Playground, stack: str, ending: ExitStack) -> None:
-        self._playground, self._stack, begin = playground, stack, time.time()
-        bundle = client_bundle.of_stack(playground, stack, STACK)
-        records = playground.journal.records
+    def __init__(self, playground: Playground, stack: str, cleanup: ExitStack) -> None:
+        self._playground, self._stack, started_at = playground, stack, time.time()
+        bundle = client_bundle.create_bundle_loader(playground, stack, STACK_NAME)
+        records = playground.journal.read_records
         self.observer = Observer(
-            lambda: running_urls((record for record in records() if record["at"] >= begin), tls=True), bundle
+            lambda: find_running_client_urls(
+                (record for record in records() if record["at"] >= started_at), tls=True
+            ),
+            bundle,
         )
         self.connections = Connections(bundle)
-        ending.callback(self.connections.close)
-        ending.callback(self.observer.stop)
+        cleanup.callback(self.connections.close)
+        cleanup.callback(self.observer.stop)
         self.observer.start()
 
     def deploy(self, size: int, **parameters: str) -> None:
-        """Run ``sam deploy``, and wait for ``size`` healthy voters. Raises PlaygroundError if they do not come."""
+        """Run ``sam deploy``, and wait for ``size`` healthy voters.
+
+        Raise PlaygroundError if the deployment fails or the voters do not become healthy in time.
+        """
         deployment = self._playground.deploy(self._stack, {"ClusterSize": str(size), **parameters})
         if not deployment.ok:
-            raise PlaygroundError(reason_of(deployment))
-        if not is_whole(self.observer.wait(partial(is_whole, size=size), SETTLE_SECONDS), size):
+            raise PlaygroundError(get_failure_reason(deployment))
+        if not has_healthy_voters(
+            self.observer.wait_for_view(partial(has_healthy_voters, size=size), SETTLE_TIMEOUT_SECONDS), size
+        ):
             raise PlaygroundError(f"The stack {self._stack} does not have {size} healthy voters.")
 
-    def write(self, load: Load, count: int) -> None:
-        """Write that many keys."""
-        load.write(self.connections, self.observer.endpoints(), range(count))
+    def write_keys(self, writer: BulkWriter, count: int) -> None:
+        """Write ``count`` keys to the cluster."""
+        writer.write_keys(self.connections, self.observer.get_write_endpoints(), range(count))
 
-    def contents(self) -> Contents:
-        """All keys and values, without the key that the health report overwrites every minute."""
-        pairs = everything(self.connections, self.observer.endpoints(), but=[HEALTH_KEY.encode()])
-        return contents(pairs)
+    def read_content_summary(self) -> ContentSummary:
+        """Summarize all keys and values, except the key that the health report overwrites every minute."""
+        pairs = read_all_keys(
+            self.connections, self.observer.get_write_endpoints(), exclude=[HEALTH_KEY.encode()]
+        )
+        return summarize_contents(pairs)
 
-    def revision(self) -> int:
-        """The current revision."""
-        read = self.connections.revision
-        return first_answer(self.observer.endpoints(), lambda url: read(url, ANSWER_SECONDS))
+    def read_revision(self) -> int:
+        """Return the cluster's current revision."""
+        read = self.connections.read_revision
+        return call_with_failover(
+            self.observer.get_write_endpoints(), lambda url: read(url, COUNT_TIMEOUT_SECONDS)
+        )
 
 
-def run(playground: Playground, count: int, console: Console) -> dict[str, Any]:
-    """Restore ``count`` keys, and return what was measured. Raises PlaygroundError or NoAnswerError."""
+def run_restore(playground: Playground, count: int, console: Console) -> dict[str, Any]:
+    """Write ``count`` keys, kill the cluster, restore it in a new stack, and return the measurements.
+
+    Raise PlaygroundError or NoResponseError if a step fails.
+    """
     seconds: dict[str, float] = {}
 
-    def step(title: str, work: Callable[[], _T]) -> _T:
-        begin = time.monotonic()
+    def run_timed_step(title: str, work: Callable[[], _T]) -> _T:
+        started_at = time.monotonic()
         result = work()
-        seconds[title] = round(time.monotonic() - begin, 1)
+        seconds[title] = round(time.monotonic() - started_at, 1)
         console.print(f"{title}: {seconds[title]:.1f} s")
         return result
 
-    def kill() -> None:
-        for machine in playground.machines():
+    def kill_all_machines() -> None:
+        for machine in playground.list_machines():
             playground.kill(machine)
 
-    keys, late_keys = Keys(name := uuid.uuid4().hex[:8]), Keys(f"{name}-late")
-    with ExitStack() as ending:
-        step("build with sam build", playground.build)
-        first = Cluster(playground, STACK, ending)
-        step(f"create a cluster of {SIZE}", partial(first.deploy, SIZE))
-        step(f"write {count:,} keys", partial(first.write, Load(keys), count))
-        before = step("read them all", first.contents)
-        maintenance = partial(playground.invoke, STACK, "Watch/ClusterMaintenance", {"action": "snapshot"})
-        snapshot = str(step("take a snapshot", maintenance)["Snapshot"])
-        step(f"write {LATE:,} keys after the snapshot", partial(first.write, Load(late_keys), LATE))
-        revision = first.revision()
-        step("kill all machines", kill)
+    keys, late_keys = KeySequence(name := uuid.uuid4().hex[:8]), KeySequence(f"{name}-late")
+    with ExitStack() as cleanup:
+        run_timed_step("build with sam build", playground.build)
+        first = DemoCluster(playground, STACK_NAME, cleanup)
+        run_timed_step(f"create a cluster of {CLUSTER_SIZE}", partial(first.deploy, CLUSTER_SIZE))
+        run_timed_step(f"write {count:,} keys", partial(first.write_keys, BulkWriter(keys), count))
+        before = run_timed_step("read them all", first.read_content_summary)
+        maintenance = partial(
+            playground.invoke_function, STACK_NAME, "Watch/ClusterMaintenance", {"action": "snapshot"}
+        )
+        snapshot = str(run_timed_step("take a snapshot", maintenance)["Snapshot"])
+        run_timed_step(
+            f"write {LATE_KEY_COUNT:,} keys after the snapshot",
+            partial(first.write_keys, BulkWriter(late_keys), LATE_KEY_COUNT),
+        )
+        revision = first.read_revision()
+        run_timed_step("kill all machines", kill_all_machines)
         first.observer.stop()
-        second = Cluster(playground, RESTORED, ending)
-        step("create a stack from the snapshot", partial(second.deploy, 1, RestoreFrom=snapshot))
-        step(f"grow it to {SIZE}", partial(second.deploy, SIZE))
-        after = step("read them all again", second.contents)
-        held = held_by(second.connections, second.observer.endpoints(), keys, timeout=ANSWER_SECONDS)
+        second = DemoCluster(playground, RESTORED_STACK_NAME, cleanup)
+        run_timed_step("create a stack from the snapshot", partial(second.deploy, 1, RestoreFrom=snapshot))
+        run_timed_step(f"grow it to {CLUSTER_SIZE}", partial(second.deploy, CLUSTER_SIZE))
+        after = run_timed_step("read them all again", second.read_content_summary)
+        key_counts = count_keys_per_member(
+            second.connections, second.observer.get_write_endpoints(), keys, timeout=COUNT_TIMEOUT_SECONDS
+        )
         return {
             "etcd": second.observer.latest.version,
             "keys": count,
@@ -130,13 +153,13 @@ def run(playground: Playground, count: int, console: Console) -> dict[str, Any]:
             "snapshot": snapshot,
             "before": asdict(before),
             "after": asdict(after),
-            "revisions": [revision, second.revision()],
-            "held": held,
+            "revisions": [revision, second.read_revision()],
+            "held": key_counts,
         }
 
 
-def differences(result: Mapping[str, Any]) -> Iterator[str]:
-    """How the restored cluster differs from the first one, one sentence each."""
+def find_differences(result: Mapping[str, Any]) -> Iterator[str]:
+    """Yield one sentence for each way in which the restored cluster does not match the original."""
     if result["before"] != result["after"]:
         yield f"The keys before and after differ: {result['before']} and {result['after']}."
     for url, count in result["held"].items():
@@ -150,35 +173,35 @@ def differences(result: Mapping[str, Any]) -> Iterator[str]:
         )
 
 
-def parse(arguments: Sequence[str] | None = None) -> Options:
-    """Read the command line."""
+def parse_arguments(arguments: Sequence[str] | None = None) -> Options:
+    """Parse the command-line arguments."""
     default = Options()
-    parser = commands.parser(
+    parser = commands.build_parser(
         "playground.demo.restore",
         "Fill a cluster, kill it, and start a new stack from its last snapshot.",
-        succeeds="every key is there again",
-        default=default,
+        success_condition="every key is there again",
+        defaults=default,
     )
-    parser.add_argument("--keys", type=parse_amount, default=default.keys, help="how many keys")
+    parser.add_argument("--keys", type=parse_key_count, default=default.keys, help="how many keys")
     return Options(**vars(parser.parse_args(arguments)))
 
 
-def parse_amount(text: str) -> int:
-    """A number of keys like 1000000 or 1,000,000."""
+def parse_key_count(text: str) -> int:
+    """Parse a positive number of keys, such as 1000000 or 1,000,000."""
     number = text.replace(",", "").replace("_", "")
     if not number.isdecimal() or not int(number):
         raise argparse.ArgumentTypeError(f"{text!r} is not a number of keys like 1,000,000")
     return int(number)
 
 
-def conduct(options: Options, console: Console) -> int:
-    """Run the demo on its own playground, and write the result. Returns the exit status."""
+def run_demo(options: Options, console: Console) -> int:
+    """Run the demo in its own playground, write the result, and return the exit status."""
     try:
         with Playground(options.directory, port=options.port, etcd=options.etcd) as playground:
-            result = run(playground, options.keys, console)
-    except NoAnswerError as error:
+            result = run_restore(playground, options.keys, console)
+    except NoResponseError as error:
         raise PlaygroundError(f"The cluster does not answer: {error}") from error
-    problems = [*differences(result)]
+    problems = [*find_differences(result)]
     options.result.parent.mkdir(parents=True, exist_ok=True)
     options.result.write_text(json.dumps({"problems": problems, **result}, indent=2) + "\n")
     for problem in problems:
@@ -190,4 +213,4 @@ def conduct(options: Options, console: Console) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(commands.conducted(partial(conduct, parse())))
+    sys.exit(commands.run_with_error_handling(partial(run_demo, parse_arguments())))

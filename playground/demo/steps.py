@@ -1,4 +1,4 @@
-"""The steps of each demo, as data. A step is a deployment with the parameters that the user changes."""
+"""Define the steps of each demo as data. A step is a deployment with the parameters that a user would change."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from itertools import cycle, pairwise
 
 from etcd_resize.etcd import releases
 
-LARGEST = 7
-SIZES = {"resize": (1, 3, 5, 3, 1), "replace": (3,), "upgrade": (3,)}
-"""The default cluster sizes of each demo, by the name that users type as DEMO."""
+MAX_CLUSTER_SIZE = 7
+DEFAULT_SIZES = {"resize": (1, 3, 5, 3, 1), "replace": (3,), "upgrade": (3,)}
+"""The default cluster sizes of each demo, by the name that users pass as DEMO."""
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A deployment that changes the cluster from ``before`` to ``after`` members. 0 means that there is no stack."""
+    """A deployment that changes the cluster from ``before`` to ``after`` members. A size of 0 means no stack."""
 
     before: int
     after: int
@@ -24,12 +24,12 @@ class Step:
     """The parameters of the deployment."""
     version: str = ""
     """The etcd version of all members after an upgrade."""
-    kills: str = ""
+    member_to_kill: str = ""
     """The member whose machine is killed before the deployment."""
 
 
-def resize(before: int, after: int) -> Step:
-    """The step that changes only the size, creates the stack, or deletes it."""
+def build_resize_step(before: int, after: int) -> Step:
+    """Build the step that changes only the cluster size, or that creates or deletes the stack."""
     if after == 0:
         return Step(before, after, "delete the stack")
     title = f"{'grow' if after > before else 'shrink' if after < before else 'keep'} {before} → {after}"
@@ -37,33 +37,41 @@ def resize(before: int, after: int) -> Step:
     return Step(before, after, title, {"ClusterSize": str(after)})
 
 
-def steps(demo: str, sizes: Sequence[int], etcds: Sequence[str] = ()) -> list[Step]:
-    """The steps through all ``sizes``, with the replacement or the upgrades at the last size, and the deletion.
+def plan_steps(demo: str, sizes: Sequence[int], etcd_versions: Sequence[str] = ()) -> list[Step]:
+    """Plan a demo: the resizes through ``sizes``, any replacement or upgrades at the last size, and the deletion.
 
-    ``etcds``: the values of EtcdVersion in an upgrade, in order. Each can end with the sha256 of its archive.
+    ``etcd_versions`` holds the successive values of EtcdVersion for an upgrade. Each value may end with the SHA-256
+    checksum of its archive.
     """
-    planned = [resize(before, after) for before, after in pairwise([0, *sizes])]
+    planned = [build_resize_step(before, after) for before, after in pairwise([0, *sizes])]
     size = sizes[-1]
-    same_size = resize(size, size)
+    same_size = build_resize_step(size, size)
     if demo == "replace":
         parameters = {**same_size.parameters, "Replace1": "green"}
-        planned.append(Step(size, size, "etcd-1 dies, replace it", parameters, kills="etcd-1"))
+        planned.append(Step(size, size, "etcd-1 dies, replace it", parameters, member_to_kill="etcd-1"))
     if demo == "upgrade":
-        planned[0] = replace(planned[0], parameters={**planned[0].parameters, "EtcdVersion": etcds[0]})
-        for etcd, marker in zip(etcds[1:], cycle(("green", "blue")), strict=False):
+        planned[0] = replace(
+            planned[0], parameters={**planned[0].parameters, "EtcdVersion": etcd_versions[0]}
+        )
+        for etcd, marker in zip(etcd_versions[1:], cycle(("green", "blue")), strict=False):
             version = etcd.partition("#")[0]
             parameters = {**same_size.parameters, "EtcdVersion": etcd, "Members": marker}
             planned.append(Step(size, size, f"etcd {version}: replace all {size}", parameters, version))
-    return [*planned, resize(size, 0)]
+    return [*planned, build_resize_step(size, 0)]
 
 
-def upgrade_path(available: Iterable[str]) -> list[str]:
-    """The longest upgrade through these versions. Each step goes to the newest version that may join the cluster.
+def find_upgrade_path(available: Iterable[str]) -> list[str]:
+    """Return the longest upgrade path through the available etcd versions.
 
-    So no step can be left out. Of two paths with the same length, the one with the newer first version is returned.
+    Each step goes to the newest version that may join the cluster, so no step can be skipped. If two paths have the
+    same length, the one that starts at the newer version is returned.
     """
     paths: list[list[str]] = []
-    for version in sorted(available, key=lambda version: releases.parse(version) or (0, 0, 0), reverse=True):
-        onward = next((path for path in paths if not releases.obstacle(path[0], [version])), [])
-        paths.append([version, *onward])
+    for version in sorted(
+        available, key=lambda version: releases.parse_version(version) or (0, 0, 0), reverse=True
+    ):
+        remaining_path = next(
+            (path for path in paths if not releases.find_version_conflict(path[0], [version])), []
+        )
+        paths.append([version, *remaining_path])
     return max(paths, key=len)

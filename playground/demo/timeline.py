@@ -1,6 +1,7 @@
-"""Calculates what a picture of the run shows: names of members, and when each was booting, learner, voter or leader.
+"""Compute the timeline of a run: the members' labels, and when each was booting, learner, voter or leader.
 
-These are pure functions. Two members can have the same name while one replaces the other, so addresses identify them.
+This module does no I/O. It identifies members by address, because two members have the same name while one replaces
+the other.
 """
 
 from __future__ import annotations
@@ -8,17 +9,17 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from etcd_resize.model.membership import ClusterView, Member, host_of
-from playground.load.observer import role
+from etcd_resize.model.membership import ClusterView, Member, parse_host
+from playground.load.observer import get_member_role
 
 
-def address_of(member: Member) -> str:
-    """The address of a member's instance."""
-    return host_of(member.peer_urls[0])
+def get_member_address(member: Member) -> str:
+    """Return the address of a member's instance."""
+    return parse_host(member.peer_urls[0])
 
 
-def instances(records: Iterable[Mapping[str, Any]]) -> dict[str, str]:
-    """The names of the running instances, by address. If one replaces another, the names say which one is old."""
+def label_running_instances(records: Iterable[Mapping[str, Any]]) -> dict[str, str]:
+    """Map the address of each running instance to its name, marked as old or new during a replacement."""
     running: dict[str, tuple[str, str]] = {}
     for record in records:
         if record.get("kind") == "machine" and record.get("what") == "start":
@@ -28,46 +29,51 @@ def instances(records: Iterable[Mapping[str, Any]]) -> dict[str, str]:
     names = [name for name, _ in running.values()]
     labels = {}
     for index, (name, address) in enumerate(running.values()):
-        mark = " (old)" if name in names[index + 1 :] else " (new)" if name in names[:index] else ""
-        labels[address] = f"{name}{mark}"
+        suffix = " (old)" if name in names[index + 1 :] else " (new)" if name in names[:index] else ""
+        labels[address] = f"{name}{suffix}"
     return labels
 
 
-def labels_of(views: Iterable[ClusterView]) -> dict[str, str]:
-    """The labels of members, by address: the name, or ``NAME (2)`` beside a member of the same name."""
+def label_members(views: Iterable[ClusterView]) -> dict[str, str]:
+    """Map each member's address to its name, with ``(2)`` appended if it joined beside a member of the same name."""
     labels: dict[str, str] = {}
     for view in views:
         for member in view.members:
-            if member.name and address_of(member) not in labels:
-                neighbours = {labels.get(address_of(other)) for other in view.members if other != member}
-                mark = " (2)" if member.name in neighbours else ""
-                labels[address_of(member)] = f"{member.name}{mark}"
+            if member.name and get_member_address(member) not in labels:
+                other_labels = {
+                    labels.get(get_member_address(other)) for other in view.members if other != member
+                }
+                suffix = " (2)" if member.name in other_labels else ""
+                labels[get_member_address(member)] = f"{member.name}{suffix}"
     return labels
 
 
-def roles(view: ClusterView, labels: Mapping[str, str]) -> dict[str, str]:
-    """The healthy members, each as ``learner``, ``voter`` or ``leader``."""
+def get_roles_by_label(view: ClusterView, labels: Mapping[str, str]) -> dict[str, str]:
+    """Map the label of each healthy member to ``learner``, ``voter`` or ``leader``."""
     return {
-        labels[address_of(member)]: "leader" if member == view.leader else role(member)
+        labels[get_member_address(member)]: "leader" if member == view.leader else get_member_role(member)
         for member in view.members
         if member.health.serving and member.name
     }
 
 
-def member_name(event: Mapping[str, Any]) -> str:
-    """What the picture calls the member of an event. The physical ID is like ``etcd/etcd-2@10.0.0.2``."""
+def get_member_label(event: Mapping[str, Any]) -> str:
+    """Return the timeline label of the member that an event refers to.
+
+    If the event has no name, take it from the physical ID, which looks like ``etcd/etcd-2@10.0.0.2``.
+    """
     if name := event.get("member") or event.get("name"):
         return str(name)
     return str(event.get("physical") or event.get("logical") or "").rpartition("/")[2].partition("@")[0]
 
 
-def spans(
+def build_member_bars(
     history: Sequence[tuple[float, Mapping[str, str]]], events: Iterable[Mapping[str, Any]], end: float
 ) -> list[dict[str, Any]]:
-    """The bars of the members, in the order of their begin: ``name``, ``role``, ``begin`` and ``end``.
+    """Build the bars of the timeline, sorted by start time. Each has ``name``, ``role``, ``begin`` and ``end``.
 
-    ``history``: times with the ``roles`` from then on. An instance is ``booting`` from its start until its member is
-    healthy, or until the instance stops.
+    ``history`` pairs each time with the members' roles from then on. An instance counts as ``booting`` from its
+    start until its member is healthy or the instance stops.
     """
     bars: list[dict[str, Any]] = []
     ends = [*(time for time, _ in history), end][1:]
@@ -79,7 +85,9 @@ def spans(
             else:
                 bars.append({"name": name, "role": role_now, "begin": begin, "end": until})
     machines = [
-        (event["what"], member_name(event), event["at"]) for event in events if event["kind"] == "machine"
+        (event["what"], get_member_label(event), event["at"])
+        for event in events
+        if event["kind"] == "machine"
     ]
     for name, start in [(name, time) for change, name, time in machines if change == "start"]:
         boot_ends = [end, *(bar["begin"] for bar in bars if bar["name"] == name and bar["role"] != "booting")]

@@ -1,13 +1,13 @@
-"""The faults that a resize must survive. `make faults` causes each of them for real.
+"""Inject the faults that a resize must survive. `make faults` causes each of them for real.
 
-    table.py    the list of all faults
-    rows/       the faults by subject: how each is caused, and what must hold afterwards
-    cloud.py    a playground whose functions and machines read orders from files
-    world.py    one stack in it, and the orders that break it
-    checks.py   what must hold after every fault
-    run.py      runs the faults, two at the same time
-    report.py   the table in the terminal, and result.json
-    inside/     Python loads this into the function's process: it kills the function, and breaks its calls to AWS
+    registry.py          lists all faults
+    rows/                defines the faults by subject: how each is caused, and what must hold afterwards
+    fault_playground.py  provides a playground whose functions and machines read control files
+    world.py             drives one stack in that playground, and writes the control files that break it
+    invariants.py        checks what must hold after every fault
+    runner.py            runs the faults, two at a time
+    report.py            prints the results and writes result.json
+    inside/              is loaded into the function's process, to kill it and to break its calls to AWS
 
-None of this ships, and nothing in `functions/` knows of it.
+None of this code is shipped, and nothing in `functions/` depends on it.
 """

@@ -1,4 +1,4 @@
-"""Cause the faults, and report which of them the cluster survives: ``python -m playground.faults``."""
+"""Inject the faults, and report which of them the cluster survives: ``python -m playground.faults``."""
 
 from __future__ import annotations
 
@@ -11,24 +11,24 @@ from functools import partial
 from rich.console import Console
 
 from playground.client import commands
-from playground.faults import report, table
-from playground.faults.cloud import Cloud
-from playground.faults.mailbox import Mailbox
-from playground.faults.run import Runner
+from playground.faults import registry, report
+from playground.faults.fault_playground import FaultPlayground
+from playground.faults.mailbox import ResponseMailbox
+from playground.faults.runner import FaultRunner
 from playground.host import tools
 
-DEFAULT = commands.Options(
+DEFAULT_OPTIONS = commands.CommonOptions(
     result=tools.ROOT / "build/faults/result.json", directory=tools.ROOT / ".playground/faults", port=4591
 )
 
 
-def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
-    """Read the command line."""
-    parser = commands.parser(
+def parse_arguments(arguments: Sequence[str] | None = None) -> argparse.Namespace:
+    """Parse the command-line arguments."""
+    parser = commands.build_parser(
         "playground.faults",
         "Break an etcd cluster in every way of the table while it is resized, and see what holds.",
-        succeeds="every fault that was tried held",
-        default=DEFAULT,
+        success_condition="every fault that was tried held",
+        defaults=DEFAULT_OPTIONS,
     )
     parser.add_argument(
         "--only", nargs="+", default=[], metavar="NAME", help="names, or what they begin with, or groups"
@@ -41,59 +41,59 @@ def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     return parser.parse_args(arguments)
 
 
-def conduct(chosen: argparse.Namespace, console: Console) -> int:
-    """Run the chosen faults in a new playground. Returns the exit status."""
-    faults = table.named(chosen.only)
+def run_selected_faults(options: argparse.Namespace, console: Console) -> int:
+    """Run the selected faults in a new playground, and return the exit status."""
+    faults = registry.select_faults(options.only)
     if not faults:
-        console.print(f"No fault is called like that: {', '.join(chosen.only)}. See --list.", style="red")
+        console.print(f"No fault is called like that: {', '.join(options.only)}. See --list.", style="red")
         return 1
-    begun = time.monotonic()
-    etcd = chosen.etcd or tools.etcd()
-    finished: list[report.Row] = []
+    started_at = time.monotonic()
+    etcd = options.etcd or tools.find_etcd()
+    finished: list[report.FaultResult] = []
 
-    def tell(row: report.Row) -> None:
+    def report_result(row: report.FaultResult) -> None:
         finished.append(row)
-        write(finished)  # so that an interrupted run leaves its results
+        save_results(finished)  # Save after every fault, so that an interrupted run keeps its results.
         style = {True: "", False: "bold red", None: "yellow"}[row.held]
         console.print(
-            report.line(row, len(finished), len(faults)),
+            report.format_progress_line(row, len(finished), len(faults)),
             style=style,
             markup=False,
             highlight=False,
             soft_wrap=True,
         )
 
-    def write(rows: Sequence[report.Row]) -> None:
-        seconds = time.monotonic() - begun
-        report.write(rows, chosen.result, version=tools.etcd_version(etcd), seconds=seconds)
+    def save_results(rows: Sequence[report.FaultResult]) -> None:
+        seconds = time.monotonic() - started_at
+        report.write_results(rows, options.result, version=tools.query_etcd_version(etcd), seconds=seconds)
 
-    with Cloud(chosen.directory, network=chosen.network, port=chosen.port, etcd=etcd) as cloud:
+    with FaultPlayground(options.directory, network=options.network, port=options.port, etcd=etcd) as cloud:
         console.print("Building with sam.")
         cloud.build()
         cloud.package()
-        with Mailbox(cloud.certificate) as mailbox:
-            rows = Runner(cloud, mailbox, tell).run(faults, chosen.side_by_side)
-    seconds = time.monotonic() - begun
-    write(rows)
-    console.print(report.table(rows))
-    console.print(report.summary(rows, seconds))
-    console.print(f"Written: {chosen.result}")
-    return report.exit_status(rows)
+        with ResponseMailbox(cloud.certificate_path) as mailbox:
+            rows = FaultRunner(cloud, mailbox, report_result).run_faults(faults, options.side_by_side)
+    seconds = time.monotonic() - started_at
+    save_results(rows)
+    console.print(report.render_table(rows))
+    console.print(report.format_summary(rows, seconds))
+    console.print(f"Written: {options.result}")
+    return report.compute_exit_status(rows)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command. Ctrl-C and SIGTERM end all that it has started."""
-    chosen = options(arguments)
-    if chosen.list:
+    """Run or list the faults. Ctrl-C and SIGTERM stop everything that the command has started."""
+    parsed_options = parse_arguments(arguments)
+    if parsed_options.list:
         console = Console()
-        for fault in table.named(chosen.only):
+        for fault in registry.select_faults(parsed_options.only):
             console.print(
                 f"{fault.group:<9} {fault.name}\n{'':10}{fault.cause}: {fault.after}",
                 markup=False,
                 highlight=False,
             )
         return 0
-    return commands.conducted(partial(conduct, chosen))
+    return commands.run_with_error_handling(partial(run_selected_faults, parsed_options))
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
-"""Makes the clock of one etcd wrong: `clock.py PID SECONDS`, while the process PID is about to become etcd.
+"""Skew the wall clock of one etcd. Run `clock.py PID SECONDS` while the process PID is about to execute etcd.
 
-libfaketime cannot do this, because a Go program asks no library for the time. A time namespace cannot change the wall
-clock. But Go calls a function of the kernel in the vDSO, a page of code in the memory of etcd. This module overwrites
-that function. The new one makes the system call, and adds the seconds only to the wall clock (CLOCK_REALTIME). It works
-on x86-64, and needs the right to trace etcd.
+libfaketime cannot do this, because a Go program does not call a library to get the time. A time namespace cannot
+change the wall clock either. However, Go calls a kernel function in the vDSO, which is a page of code in etcd's
+memory. This module overwrites that function with one that makes the system call, and adds the offset only to the
+wall clock (CLOCK_REALTIME). This works on x86-64, and requires permission to trace etcd.
 """
 
 from __future__ import annotations
@@ -17,58 +17,67 @@ import sys
 import time
 from pathlib import Path
 
-PATIENCE_SECONDS = 10.0
-LOOK_SECONDS = 0.001
-FUNCTION = b"__vdso_clock_gettime"
-CLOCK_GETTIME = 228  # the number of the system call
-DYNAMIC, FUNCTION_TYPE = 2, 2
-STRING_TABLE, SYMBOL_TABLE, HASH_TABLE = 5, 6, 4
+PATCH_TIMEOUT_SECONDS = 10.0
+POLL_INTERVAL_SECONDS = 0.001
+VDSO_SYMBOL = b"__vdso_clock_gettime"
+SYS_CLOCK_GETTIME = 228  # This is the system call number on x86-64.
+PT_DYNAMIC, STT_FUNC = 2, 2
+DT_STRTAB, DT_SYMTAB, DT_HASH = 5, 6, 4
 
 
 class ClockError(Exception):
-    """The clock cannot be changed. The message says why."""
+    """The clock cannot be changed. The message gives the reason."""
 
 
-def code(seconds: int) -> bytes:
-    """The machine code of clock_gettime(edi: clock, rsi: result). It adds ``seconds`` to CLOCK_REALTIME, which is 0."""
+def build_machine_code(seconds: int) -> bytes:
+    """Build the machine code of a clock_gettime that adds ``seconds`` to CLOCK_REALTIME.
+
+    The register edi holds the clock ID, which is 0 for CLOCK_REALTIME, and rsi points to the result.
+    """
     return (
-        b"\xb8" + struct.pack("<I", CLOCK_GETTIME) + b"\x0f\x05"  # mov eax, 228; syscall
+        b"\xb8" + struct.pack("<I", SYS_CLOCK_GETTIME) + b"\x0f\x05"  # mov eax, 228; syscall
         b"\x85\xff\x75\x07"  # test edi, edi; jne over the next
         b"\x48\x81\x06" + struct.pack("<i", seconds) +  # add qword [rsi], seconds
         b"\xc3"
     )  # fmt: skip
 
 
-def place(image: bytes) -> tuple[int, int]:
-    """The function's offset and length in the vDSO, from its dynamic symbols, see elf(5). Raises ClockError."""
+def locate_clock_function(image: bytes) -> tuple[int, int]:
+    """Return the offset and length of clock_gettime in a vDSO image, from its dynamic symbols (see elf(5)).
+
+    Raise ClockError if the symbol is missing.
+    """
     begin, size, count = struct.unpack_from("<Q", image, 32)[0], *struct.unpack_from("<HH", image, 54)
     headers = [struct.unpack_from("<IIQQQQQQ", image, begin + number * size) for number in range(count)]
     tables: dict[int, int] = {}
     for kind, _flags, offset, _address, _physical, length, *_ in headers:
-        if kind == DYNAMIC:
+        if kind == PT_DYNAMIC:
             tables = dict(struct.iter_unpack("<QQ", image[offset : offset + length]))
-    (symbols,) = struct.unpack_from("<I", image, tables[HASH_TABLE] + 4)
+    (symbols,) = struct.unpack_from("<I", image, tables[DT_HASH] + 4)
     for number in range(symbols):
         name, info, _other, _section, value, length = struct.unpack_from(
-            "<IBBHQQ", image, tables[SYMBOL_TABLE] + number * 24
+            "<IBBHQQ", image, tables[DT_SYMTAB] + number * 24
         )
-        text = image[tables[STRING_TABLE] + name :].partition(b"\0")[0]
-        if text == FUNCTION and info & 15 == FUNCTION_TYPE:
+        text = image[tables[DT_STRTAB] + name :].partition(b"\0")[0]
+        if text == VDSO_SYMBOL and info & 15 == STT_FUNC:
             return value, length
-    raise ClockError(f"this kernel's vDSO has no {FUNCTION.decode()}")
+    raise ClockError(f"this kernel's vDSO has no {VDSO_SYMBOL.decode()}")
 
 
-def set_off(pid: int, seconds: int, program: str = "etcd") -> None:
-    """Wait until ``pid`` runs the program, then change its wall clock by ``seconds``. Raises ClockError."""
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not _runs(pid, program) or not _replaced(pid, seconds):
+def skew_clock(pid: int, seconds: int, program: str = "etcd") -> None:
+    """Wait until the process runs ``program``, and then shift its wall clock by ``seconds``.
+
+    Raise ClockError if the process cannot be patched in time.
+    """
+    deadline = time.monotonic() + PATCH_TIMEOUT_SECONDS
+    while not _is_running_program(pid, program) or not _try_patch_vdso(pid, seconds):
         if time.monotonic() > deadline:
             raise ClockError(f"process {pid} was never {program}, or always in the midst of reading the time")
-        time.sleep(LOOK_SECONDS)
+        time.sleep(POLL_INTERVAL_SECONDS)
 
 
-def impossible() -> str:
-    """Why no clock can be changed here; empty if it can."""
+def get_unsupported_reason() -> str:
+    """Return why clocks cannot be skewed on this host, or an empty string if they can."""
     if platform.machine() != "x86_64":
         return f"the code that is written into etcd's vDSO is for x86_64, and this is {platform.machine()}"
     scope = Path("/proc/sys/kernel/yama/ptrace_scope")
@@ -77,33 +86,36 @@ def impossible() -> str:
     return ""
 
 
-def _runs(pid: int, program: str) -> bool:
+def _is_running_program(pid: int, program: str) -> bool:
     with contextlib.suppress(OSError):
         return Path(f"/proc/{pid}/exe").readlink().name == program
     return False
 
 
-def _replaced(pid: int, seconds: int) -> bool:
-    """Stop all threads and replace the function. False if one of them is in the vDSO."""
-    begin, end = _mapping(pid)
+def _try_patch_vdso(pid: int, seconds: int) -> bool:
+    """Pause all threads of the process, overwrite its clock function, and resume the threads.
+
+    Return False without changing anything if a thread is executing inside the vDSO.
+    """
+    begin, end = _find_vdso_range(pid)
     os.kill(pid, signal.SIGSTOP)
     try:
         threads = list(Path(f"/proc/{pid}/task").iterdir())
-        if any(begin <= _instruction(thread) < end for thread in threads):
+        if any(begin <= _read_instruction_pointer(thread) < end for thread in threads):
             return False
         with Path(f"/proc/{pid}/mem").open("r+b", buffering=0) as memory:
             memory.seek(begin)
-            offset, length = place(memory.read(end - begin))
-            if length < len(code(seconds)):
-                raise ClockError(f"this kernel's {FUNCTION.decode()} has only {length} bytes")
+            offset, length = locate_clock_function(memory.read(end - begin))
+            if length < len(build_machine_code(seconds)):
+                raise ClockError(f"this kernel's {VDSO_SYMBOL.decode()} has only {length} bytes")
             memory.seek(begin + offset)
-            memory.write(code(seconds))
+            memory.write(build_machine_code(seconds))
     finally:
         os.kill(pid, signal.SIGCONT)
     return True
 
 
-def _mapping(pid: int) -> tuple[int, int]:
+def _find_vdso_range(pid: int) -> tuple[int, int]:
     for line in Path(f"/proc/{pid}/maps").read_text(encoding="utf-8").splitlines():
         if line.endswith("[vdso]"):
             begin, end = line.split()[0].split("-")
@@ -111,17 +123,17 @@ def _mapping(pid: int) -> tuple[int, int]:
     raise ClockError(f"process {pid} has no vDSO")
 
 
-def _instruction(thread: Path) -> int:
-    """Wait until a thread has stopped. Returns the address of its next instruction, see proc_pid_syscall(5)."""
+def _read_instruction_pointer(thread: Path) -> int:
+    """Wait until a thread has stopped, and return the address of its next instruction (see proc_pid_syscall(5))."""
     while True:
         try:
-            words = (thread / "syscall").read_text(encoding="ascii").split()
+            fields = (thread / "syscall").read_text(encoding="ascii").split()
         except FileNotFoundError:
-            return 0  # the thread has ended
-        if words[0] != "running":
-            return int(words[-1], 16)
-        time.sleep(LOOK_SECONDS)
+            return 0  # The thread has exited.
+        if fields[0] != "running":
+            return int(fields[-1], 16)
+        time.sleep(POLL_INTERVAL_SECONDS)
 
 
 if __name__ == "__main__":
-    set_off(int(sys.argv[1]), int(sys.argv[2]))
+    skew_clock(int(sys.argv[1]), int(sys.argv[2]))

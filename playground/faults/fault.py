@@ -1,24 +1,32 @@
-"""One row of the table of faults."""
+"""Define the record that describes one fault scenario."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from playground.faults.mailbox import Mailbox
-from playground.faults.world import Breakable
+from playground.faults.mailbox import ResponseMailbox
+from playground.faults.world import FaultWorld
 
 
 @dataclass(frozen=True)
 class Fault:
-    """One fault: how it is caused, and what must hold afterwards. `checks.py` has what must hold after every fault.
+    """One fault scenario: how it is caused, and what must hold afterwards.
 
-    ``size``: how many members there are before. ``next_size``: the size of the next resize, when nothing is broken any
-    more. It must succeed. ``outage``: etcd refuses writes for a while, so writes may fail, but none may be lost.
-    ``skip``: why the fault cannot run here; empty if it can. ``ends_deleted``: the fault deletes the stack.
-    ``pauses``: the function is dead or paused for a while, so a learner may be unstarted for as long.
-    ``alone``: the fault needs a new stack. ``tls``: "off" for a cluster without TLS.
-    ``etcd``: the version of a new stack, if it is not that of the run. No other fault uses this stack.
+    `invariants.py` checks what must hold after every fault.
+
+    - ``cause`` describes the fault, and ``after`` describes the expected outcome.
+    - ``size`` is the number of members before the fault.
+    - ``next_size`` is the size of the follow-up resize, which must succeed once nothing is broken.
+    - ``outage`` means that etcd rejects writes for a while. Writes may then fail, but none may be lost.
+    - ``ends_deleted`` means that the fault deletes the stack.
+    - ``pauses`` means that the function is dead or paused for a while. A learner may stay
+      unstarted for that long.
+    - ``alone`` means that the fault cannot reuse the stack of an earlier fault.
+    - ``tls`` is "off" for a cluster without TLS.
+    - ``etcd`` is the etcd version of a new stack, if it differs from that of the run. No other fault
+      reuses such a stack.
+    - ``skip`` returns why the fault cannot run on this host, or an empty string if it can.
     """
 
     name: str
@@ -27,7 +35,7 @@ class Fault:
     after: str
     size: int
     next_size: int
-    run: Callable[[Breakable, Mailbox], None]
+    run: Callable[[FaultWorld, ResponseMailbox], None]
     outage: bool = False
     ends_deleted: bool = False
     pauses: bool = False

@@ -1,6 +1,7 @@
-"""A small HTTPS server on the loopback interface. It gets the function's answers to events that a fault sends itself.
+"""Receive the function's responses to the events that a fault sends directly.
 
-It has the certificate of the local AWS, which the function trusts. It only stores the answers.
+This is a small HTTPS server on the loopback interface that only stores the responses. It uses the certificate of
+the local AWS, which the function trusts.
 """
 
 from __future__ import annotations
@@ -17,20 +18,20 @@ from typing import Any, Self
 HOST = "127.0.0.1"
 
 
-class Mailbox:
-    """Stores the answers. Use it as a context manager."""
+class ResponseMailbox:
+    """An HTTPS server that stores custom resource responses. Use it as a context manager."""
 
     def __init__(self, certificate: Path) -> None:
-        """The key of ``certificate`` must be in the same folder, as ``server.key``."""
+        """Create the server. The key of ``certificate`` must be in the same folder, in ``server.key``."""
         answers: dict[str, dict[str, Any]] = {}
         came = threading.Condition()
-        self._answers, self._came = answers, came
+        self._responses, self._response_arrived = answers, came
 
         class Handler(BaseHTTPRequestHandler):
-            """Each PUT has one answer."""
+            """A handler that receives one response in each PUT request."""
 
             def do_PUT(self) -> None:
-                """Store the answer."""
+                """Store the response, and wake up the threads that wait for one."""
                 body = self.rfile.read(int(self.headers["Content-Length"]))
                 with came:
                     answers[self.path.partition("?")[0]] = json.loads(body)
@@ -40,7 +41,7 @@ class Mailbox:
                 self.end_headers()
 
             def log_message(self, *_: object) -> None:
-                """Print nothing."""
+                """Suppress the request log."""
 
         self._server = ThreadingHTTPServer((HOST, 0), Handler)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -57,13 +58,16 @@ class Mailbox:
         self._server.server_close()
         self._thread.join()
 
-    def address(self) -> tuple[str, Callable[[float], dict[str, Any]]]:
-        """A new URL, and a function that waits some seconds for its answer. It returns {} if none comes."""
+    def create_response_url(self) -> tuple[str, Callable[[float], dict[str, Any]]]:
+        """Return a new response URL, and a function that waits for the response that is sent to it.
+
+        The function takes a timeout in seconds, and returns an empty dictionary if no response arrives.
+        """
         path = f"/{uuid.uuid4()}"
 
-        def answered(seconds: float) -> dict[str, Any]:
-            with self._came:
-                self._came.wait_for(lambda: path in self._answers, seconds)
-                return self._answers.get(path, {})
+        def wait_for_response(seconds: float) -> dict[str, Any]:
+            with self._response_arrived:
+                self._response_arrived.wait_for(lambda: path in self._responses, seconds)
+                return self._responses.get(path, {})
 
-        return f"https://{HOST}:{self._server.server_address[1]}{path}?Signature=none", answered
+        return f"https://{HOST}:{self._server.server_address[1]}{path}?Signature=none", wait_for_response

@@ -1,7 +1,7 @@
-"""Write the promises and their figures into ``docs/promises.md``: ``python -m playground.faults.promises``.
+"""Write the promises and their test results into ``docs/promises.md``: ``python -m playground.faults.promises``.
 
-Give it the results of one or more runs. For each etcd version, they must have all faults. It replaces the text between
-the two marks on that page, so nobody needs to type a figure.
+Pass the results of one or more runs, which together must cover all faults for each etcd version. The program
+replaces the text between the two markers on that page, so that no number is typed by hand.
 """
 
 from __future__ import annotations
@@ -14,19 +14,19 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from playground.faults import table
+from playground.faults import registry
 from playground.host import tools
 
-PAGE = tools.ROOT / "docs/promises.md"
-BEGIN, END = "<!-- figures: written by make promises -->", "<!-- end of the figures -->"
+PAGE_PATH = tools.ROOT / "docs/promises.md"
+BEGIN_MARKER, END_MARKER = "<!-- figures: written by make promises -->", "<!-- end of the figures -->"
 
 
 @dataclass(frozen=True)
 class Promise:
-    """A promise to the user, and the faults that test it: their names, or how these begin."""
+    """A promise to the user, with the names or name prefixes of the faults that test it."""
 
     sentence: str
-    faults: tuple[str, ...]
+    fault_prefixes: tuple[str, ...]
 
 
 PROMISES = (
@@ -81,30 +81,30 @@ PROMISES = (
 )
 
 
-def of(promise: Promise, names: Sequence[str]) -> list[str]:
-    """Those of the faults' ``names`` that test the promise."""
-    return [name for name in names if name.startswith(promise.faults)]
+def select_fault_names(promise: Promise, names: Sequence[str]) -> list[str]:
+    """Return those of the fault ``names`` that test the promise."""
+    return [name for name in names if name.startswith(promise.fault_prefixes)]
 
 
-def lines(results: Sequence[dict[str, Any]]) -> list[str]:
-    """The text between the marks: one line for each etcd version, then the table."""
-    text = [BEGIN, ""]
+def render_section(results: Sequence[dict[str, Any]]) -> list[str]:
+    """Render the generated section with its markers: one line for each etcd version, and then the table."""
+    text = [BEGIN_MARKER, ""]
     text += [
         f"- etcd {run['version']}: {len(run['faults'])} faults in {run['seconds']:.0f} s, {run['held']} held"
-        f"{_repeated(run)}, {run['not_held']} did not, {run['skipped']} skipped; {run['acked']:,} writes acknowledged,"
+        f"{_describe_flaky_faults(run)}, {run['not_held']} did not, {run['skipped']} skipped; {run['acked']:,} writes acknowledged,"
         f" {run['lost']} lost, {run['failed']} failed."
         for run in results
     ]
     text += ["", f"| promise | {' | '.join('held, etcd ' + run['version'] for run in results)} |"]
     text += ["|---|" + "---|" * len(results)]
     for promise in PROMISES:
-        figures = " | ".join(_figures(promise, run["faults"]) for run in results)
+        figures = " | ".join(_format_promise_cell(promise, run["faults"]) for run in results)
         text.append(f"| {promise.sentence} | {figures} |")
-    return [*text, "", END]
+    return [*text, "", END_MARKER]
 
 
-def together(results: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """One result for each etcd version. If a fault ran twice, its later row counts."""
+def merge_results_by_version(results: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Merge the runs into one result for each etcd version. If a fault ran twice, its later result counts."""
     by_version: dict[str, dict[str, Any]] = {}
     for run in results:
         before = by_version.get(run["version"], {"faults": [], "seconds": 0.0, "once_failed": set()})
@@ -124,7 +124,8 @@ def together(results: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     return list(by_version.values())
 
 
-def _repeated(run: dict[str, Any]) -> str:
+def _describe_flaky_faults(run: dict[str, Any]) -> str:
+    """Return a note that names the faults that held only when repeated, or an empty string if there are none."""
     names = [
         f"`{row['name']}`"
         for row in run["faults"]
@@ -133,30 +134,33 @@ def _repeated(run: dict[str, Any]) -> str:
     return f" ({len(names)} only when repeated: {', '.join(names)})" if names else ""
 
 
-def _figures(promise: Promise, rows: Sequence[dict[str, Any]]) -> str:
-    rows_of_promise = [row for row in rows if row["name"] in of(promise, [row["name"] for row in rows])]
-    tried = [row for row in rows_of_promise if row["held"] is not None]
-    if not tried:
+def _format_promise_cell(promise: Promise, rows: Sequence[dict[str, Any]]) -> str:
+    """Format how many of a promise's faults held, and how many writes were lost or failed."""
+    rows_of_promise = [
+        row for row in rows if row["name"] in select_fault_names(promise, [row["name"] for row in rows])
+    ]
+    executed = [row for row in rows_of_promise if row["held"] is not None]
+    if not executed:
         return "skipped"
-    held = sum(row["held"] for row in tried)
-    writes = {key: sum(row[key] for row in tried) for key in ("lost", "failed")}
-    without = "".join(f", {count} writes {key}" for key, count in writes.items() if count)
-    return f"{held}/{len(rows_of_promise)}{without}"
+    held = sum(row["held"] for row in executed)
+    writes = {key: sum(row[key] for row in executed) for key in ("lost", "failed")}
+    write_problems = "".join(f", {count} writes {key}" for key, count in writes.items() if count)
+    return f"{held}/{len(rows_of_promise)}{write_problems}"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Write the table. Refuses results that lack some of the faults."""
+    """Update the page, or fail if the results do not cover all faults."""
     parser = argparse.ArgumentParser(prog="python -m playground.faults.promises", description=__doc__)
     parser.add_argument("results", nargs="+", type=Path, help="result.json of each run")
     files = parser.parse_args(arguments).results
-    results = together([json.loads(file.read_text(encoding="utf-8")) for file in files])
-    names = {fault.name for fault in table.FAULTS}
+    results = merge_results_by_version([json.loads(file.read_text(encoding="utf-8")) for file in files])
+    names = {fault.name for fault in registry.FAULTS}
     if any({row["name"] for row in run["faults"]} != names for run in results):
         print("Not a result of the whole table: run make faults.", file=sys.stderr)
         return 1
-    before, _, rest = PAGE.read_text(encoding="utf-8").partition(BEGIN)
-    _, _, after = rest.partition(END)
-    PAGE.write_text(before + "\n".join(lines(results)) + after, encoding="utf-8")
+    before, _, rest = PAGE_PATH.read_text(encoding="utf-8").partition(BEGIN_MARKER)
+    _, _, after = rest.partition(END_MARKER)
+    PAGE_PATH.write_text(before + "\n".join(render_section(results)) + after, encoding="utf-8")
     return 0
 
 

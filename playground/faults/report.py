@@ -1,4 +1,4 @@
-"""The results: a line when a fault ends, a table for people, `result.json` for programs, and the exit status."""
+"""Report the results of a fault run as progress lines, a table, `result.json` and an exit status."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from rich.text import Text
 
 
 @dataclass(frozen=True)
-class Row:
-    """How one fault ended. ``held`` is None if it was skipped, and ``sentence`` then says why."""
+class FaultResult:
+    """The result of one fault. If the fault was skipped, ``held`` is None and ``sentence`` gives the reason."""
 
     name: str
     group: str
@@ -32,67 +32,69 @@ class Row:
 
     @property
     def verdict(self) -> str:
-        """held, NOT HELD or skipped."""
+        """Return "held", "NOT HELD" or "skipped"."""
         return "skipped" if self.held is None else "held" if self.held else "NOT HELD"
 
 
-def line(row: Row, number: int, of: int) -> str:
-    """What the terminal shows when a fault has ended: one line, and one more for each problem."""
-    summary = f"[{number:>2}/{of}] {row.verdict:<8} {row.seconds:5.1f} s  {row.name}"
+def format_progress_line(row: FaultResult, number: int, total: int) -> str:
+    """Format a finished fault for the terminal: one summary line, and one more line for each problem."""
+    summary = f"[{number:>2}/{total}] {row.verdict:<8} {row.seconds:5.1f} s  {row.name}"
     if row.held is None:
         return f"{summary}: {row.sentence}"
     return "\n".join((summary, *(f"           {problem}" for problem in row.problems)))
 
 
-def as_json(rows: Sequence[Row], *, version: str, seconds: float) -> dict[str, Any]:
-    """The content of `result.json`."""
-    tried = [row for row in rows if row.held is not None]
+def serialize_results(rows: Sequence[FaultResult], *, version: str, seconds: float) -> dict[str, Any]:
+    """Build the content of `result.json`."""
+    executed = [row for row in rows if row.held is not None]
     return {
         "version": version,
         "seconds": round(seconds, 1),
         "held": sum(row.held is True for row in rows),
         "not_held": sum(row.held is False for row in rows),
         "skipped": sum(row.held is None for row in rows),
-        "acked": sum(row.acked for row in tried),
-        "lost": sum(row.lost for row in tried),
-        "failed": sum(row.failed for row in tried),
+        "acked": sum(row.acked for row in executed),
+        "lost": sum(row.lost for row in executed),
+        "failed": sum(row.failed for row in executed),
         "faults": [asdict(row) for row in rows],
     }
 
 
-def write(rows: Sequence[Row], file: Path, *, version: str, seconds: float) -> None:
-    """Write `result.json`."""
+def write_results(rows: Sequence[FaultResult], file: Path, *, version: str, seconds: float) -> None:
+    """Write the results to a JSON file."""
     file.parent.mkdir(parents=True, exist_ok=True)
-    text = json.dumps(as_json(rows, version=version, seconds=seconds), indent=1, ensure_ascii=False)
+    text = json.dumps(serialize_results(rows, version=version, seconds=seconds), indent=1, ensure_ascii=False)
     file.write_text(f"{text}\n", encoding="utf-8")
 
 
-def table(rows: Sequence[Row]) -> Table:
-    """The rows as a table for the terminal."""
-    drawn = Table(title="Faults", expand=True)
+def render_table(rows: Sequence[FaultResult]) -> Table:
+    """Render the results as a table for the terminal."""
+    results_table = Table(title="Faults", expand=True)
     for name in ("fault", "", "s", "acked", "lost", "failed", "end state"):
-        drawn.add_column(name, justify="right" if name in {"s", "acked", "lost", "failed"} else "left")
+        results_table.add_column(
+            name, justify="right" if name in {"s", "acked", "lost", "failed"} else "left"
+        )
     styles = {"held": "green", "NOT HELD": "bold red", "skipped": "yellow"}
     for row in rows:
         figures = (f"{row.seconds:.1f}", str(row.acked), str(row.lost), str(row.failed))
-        drawn.add_row(
+        results_table.add_row(
             Text("\n".join((row.name, *row.problems))),
             Text(row.verdict, style=styles[row.verdict]),
             *(figures if row.held is not None else ("",) * 4),
             Text(row.end_state),
         )
-    return drawn
+    return results_table
 
 
-def summary(rows: Sequence[Row], seconds: float) -> str:
-    """One sentence about all faults."""
-    result = as_json(rows, version="", seconds=seconds)
+def format_summary(rows: Sequence[FaultResult], seconds: float) -> str:
+    """Summarize the results of all faults in one sentence."""
+    result = serialize_results(rows, version="", seconds=seconds)
     return (
         f"{result['held']} faults held, {result['not_held']} did not, {result['skipped']} were skipped, in"
         f" {seconds:.0f} s: {result['acked']} writes acknowledged, {result['lost']} lost, {result['failed']} failed."
     )
 
 
-def exit_status(rows: Sequence[Row]) -> int:
-    """0 if at least one fault was tried, and all that were tried held."""
+def compute_exit_status(rows: Sequence[FaultResult]) -> int:
+    """Return 0 if at least one fault ran and every fault that ran held, and 1 otherwise."""
     return 0 if any(row.held for row in rows) and all(row.held is not False for row in rows) else 1

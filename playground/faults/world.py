@@ -1,6 +1,6 @@
-"""One stack in the playground, with its cluster: what a user does to it, and the orders that break it.
+"""Drive one stack in the playground, and inject faults into its functions and machines.
 
-`checks.py` has what must hold after every fault.
+`invariants.py` checks what must hold after every fault.
 """
 
 from __future__ import annotations
@@ -17,226 +17,239 @@ from etcd_resize.errors import EtcdResizeError
 from etcd_resize.model.membership import Member
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
-from playground.faults.cloud import TIMEOUT_SECONDS
-from playground.faults.mailbox import Mailbox
+from playground.faults.fault_playground import STACK_TIMEOUT_SECONDS
+from playground.faults.mailbox import ResponseMailbox
 from playground.host import tools
 from playground.host.waiting import wait_until
 from playground.load import client_bundle
-from playground.load.observer import Seen
-from playground.load.world import QUICK, Record, World
+from playground.load.observer import Observation
+from playground.load.world import SHORT_TIMEOUT_PARAMETERS, Record, World
 from playground.machines import machines, network
 from playground.machines.machines import Machine
 
-RETRIES = "1", "2"
-"""If the function dies, Lambda runs its event again after these seconds. On AWS, after one and two minutes."""
+RETRY_DELAYS_SECONDS = "1", "2"
+"""The delays after which Lambda retries the event of a function that died. On AWS, they are one and two minutes."""
 
 
-class Breakable(World):
-    """A stack whose cluster can be broken by orders."""
+class FaultWorld(World):
+    """A stack driver that can inject faults through control files, and that collects failed expectations."""
 
     def __init__(self, playground: Playground, stack: str) -> None:
         super().__init__(playground, stack)
-        self.orders = playground.control / stack
+        self.control_directory = playground.control_dir / stack
         self.problems: list[str] = []
-        """What did not hold, one sentence each."""
+        """One sentence for each expectation that failed."""
         self.seeds: tuple[str, ...] = ()
-        """Client URLs of the members of an existing cluster that the stack joins."""
-        self.seen: Sequence[Seen] = ()
-        """What the cluster looked like during the fault. Each entry has one look, or several with the same result."""
-        self.orders.mkdir(parents=True, exist_ok=True)
-        self.lift_all()
+        """The client URLs of the existing cluster that the stack joins, if any."""
+        self.observations: Sequence[Observation] = ()
+        """The views of the cluster during the fault. Consecutive polls with the same result share one entry."""
+        self.control_directory.mkdir(parents=True, exist_ok=True)
+        self.reset_control_files()
 
     @property
-    def patience(self) -> Mapping[str, str]:
-        """See ``World``."""
-        return QUICK | {"TimeoutSeconds": str(TIMEOUT_SECONDS)}
+    def timeout_parameters(self) -> Mapping[str, str]:
+        """Return the stack parameters that limit how long a resize may wait, with the timeout for fault runs."""
+        return SHORT_TIMEOUT_PARAMETERS | {"TimeoutSeconds": str(STACK_TIMEOUT_SECONDS)}
 
-    # ---- what a user does ----
+    # ---- User actions ----
 
     @contextlib.contextmanager
-    def resizing(self, size: int, **parameters: str) -> Iterator[None]:
-        """Resize the cluster while the block runs. At the end of the block, wait until the resize has ended."""
-        self.begin(size, **parameters)
+    def resize_in_background(self, size: int, **parameters: str) -> Iterator[None]:
+        """Resize the cluster while the block runs, then resume a paused function and wait for the resize to end."""
+        self.start_deploy(size, **parameters)
         try:
             yield
         finally:
-            self.order("go-on")
-            self.rest()
+            self.write_control_file("go-on")
+            self.wait_until_idle()
 
-    def cancelled_at(self, point: str, size: int, **parameters: str) -> None:
-        """Cancel a resize while its function waits at a point. The function goes on when the rollback has ended."""
-        self.order("points", f"{point} pause")
-        self.begin(size, **parameters)
-        self.reached(point)
-        self.cancel()
-        self.rest()
-        self.order("points", "over note")
-        self.order("go-on")
-        self.reached("over")
+    def cancel_resize_at(self, point: str, size: int, **parameters: str) -> None:
+        """Start a resize, and cancel it while the function is paused at the given injection point.
 
-    def cancel(self) -> None:
-        """Cancel the current update."""
+        The function resumes only after the rollback has finished.
+        """
+        self.write_control_file("points", f"{point} pause")
+        self.start_deploy(size, **parameters)
+        self.wait_for_point(point)
+        self.cancel_update()
+        self.wait_until_idle()
+        self.write_control_file("points", "over note")
+        self.write_control_file("go-on")
+        self.wait_for_point("over")
+
+    def cancel_update(self) -> None:
+        """Cancel the stack update that is in progress."""
         self._cloudformation.cancel_update_stack(StackName=self.stack)
 
-    # ---- what can be seen ----
+    # ---- Inspection ----
 
     @property
     def size(self) -> int:
-        """The parameter ClusterSize in CloudFormation."""
-        return int(self.parameter("ClusterSize"))
+        """Return the value of the stack parameter ClusterSize."""
+        return int(self.get_parameter("ClusterSize"))
 
-    def parameter(self, name: str) -> str:
-        """The value of a parameter in CloudFormation."""
-        return self.playground.given(self.id)[name]
+    def get_parameter(self, name: str) -> str:
+        """Return the current value of a stack parameter."""
+        return self.playground.get_stack_parameters(self.id)[name]
 
-    def flipped(self, *numbers: int) -> dict[str, str]:
-        """The parameters that replace these members, by giving each the other colour."""
+    def build_replacement_parameters(self, *numbers: int) -> dict[str, str]:
+        """Return the parameters that replace these members, by switching each marker between blue and green."""
         names = [f"Replace{number}" for number in numbers]
-        return {name: "green" if self.parameter(name) == "blue" else "blue" for name in names}
+        return {name: "green" if self.get_parameter(name) == "blue" else "blue" for name in names}
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The client URLs of the running machines, and of the existing cluster that the stack joins."""
+        """Return the client URLs of the running machines, and of the existing cluster that the stack joins."""
         return (*self.seeds, *super().endpoints)
 
     def has_quorum(self) -> bool:
-        """Whether the cluster answers a linearizable read."""
+        """Return whether the cluster can serve a linearizable read."""
         with contextlib.suppress(EtcdResizeError):
-            return self.view().has_quorum
+            return self.read_view().has_quorum
         return False
 
-    def member(self, number: int) -> Member:
-        """A member by its number."""
-        member = self.view().named(f"{self.stack}-{number}")
+    def get_member(self, number: int) -> Member:
+        """Return the member with this number, and raise PlaygroundError if there is none."""
+        member = self.read_view().find_member_by_name(f"{self.stack}-{number}")
         if member is None:
             raise PlaygroundError(f"{self.stack}-{number} is no member")
         return member
 
-    def lead(self, number: int) -> None:
-        """Make a member the leader."""
-        with self.gateway() as gateway:
-            view = gateway.view()
-            successor = view.named(f"{self.stack}-{number}")
+    def make_leader(self, number: int) -> None:
+        """Transfer the leadership to the member with this number, and wait until that member is the leader."""
+        with self.connect() as client:
+            view = client.observe_cluster()
+            successor = view.find_member_by_name(f"{self.stack}-{number}")
             if successor and view.leader and view.leader != successor:
-                gateway.move_leader(view.leader, successor)
-        wait_until(lambda: self._leads(number), f"{self.stack}-{number} leads")
+                client.move_leader(view.leader, successor)
+        wait_until(lambda: self._is_leader(number), f"{self.stack}-{number} leads")
 
-    def _leads(self, number: int) -> bool:
-        leader = self.view().leader
+    def _is_leader(self, number: int) -> bool:
+        leader = self.read_view().leader
         return leader is not None and leader.name == f"{self.stack}-{number}"
 
-    def leader(self) -> int:
-        """The number of the member that leads."""
-        wait_until(lambda: self.view().leader, f"{self.stack} has a leader")
-        leader = self.view().leader
+    def get_leader_number(self) -> int:
+        """Wait until the cluster has a leader, and return the leader's member number."""
+        wait_until(lambda: self.read_view().leader, f"{self.stack} has a leader")
+        leader = self.read_view().leader
         return int(leader.name.rpartition("-")[2]) if leader else 0
 
-    # ---- the playground's journal ----
+    # ---- The playground's journal ----
 
-    def happened(self, kind: str, **fields: str) -> bool:
-        """Whether the journal has such a record."""
+    def has_record(self, kind: str, **fields: str) -> bool:
+        """Return whether the journal has a record of this kind with these field values."""
         return any(
             record["kind"] == kind and all(record.get(name) == value for name, value in fields.items())
-            for record in self.records
+            for record in self.journal_records
         )
 
-    def wait_for(self, kind: str, **fields: str) -> None:
-        """Wait until the journal has such a record."""
-        wait_until(lambda: self.happened(kind, **fields), f"{self.stack}: {kind} {fields}")
+    def wait_for_record(self, kind: str, **fields: str) -> None:
+        """Wait until the journal has a record of this kind with these field values."""
+        wait_until(lambda: self.has_record(kind, **fields), f"{self.stack}: {kind} {fields}")
 
-    # ---- orders ----
+    # ---- Control files ----
 
-    def order(self, name: str, *lines: str) -> None:
-        """Write an order for this stack."""
-        draft = self.orders / f".{name}"
-        draft.write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
-        draft.replace(self.orders / name)
+    def write_control_file(self, name: str, *lines: str) -> None:
+        """Atomically write a control file with fault injection rules for this stack."""
+        temporary_file = self.control_directory / f".{name}"
+        temporary_file.write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
+        temporary_file.replace(self.control_directory / name)
 
-    def lift(self, *names: str) -> None:
-        """Delete orders."""
+    def remove_control_files(self, *names: str) -> None:
+        """Remove the control files with these names, if they exist."""
         for name in names:
-            (self.orders / name).unlink(missing_ok=True)
+            (self.control_directory / name).unlink(missing_ok=True)
 
-    def lift_all(self) -> None:
-        """Delete all orders, then write those that are always there: `retries`, and an empty `machines`."""
-        for file in self.orders.iterdir():
+    def reset_control_files(self) -> None:
+        """Remove all control files, and then write the two defaults: `retries` and an empty `machines`."""
+        for file in self.control_directory.iterdir():
             file.unlink(missing_ok=True)
-        self.order("machines")
-        self.order("retries", *RETRIES)
+        self.write_control_file("machines")
+        self.write_control_file("retries", *RETRY_DELAYS_SECONDS)
 
-    def lines(self, name: str) -> list[str]:
-        """The lines of an order, or of a file that the function writes, such as `reached`."""
+    def read_control_file(self, name: str) -> list[str]:
+        """Return the lines of a control file, or of a file that the function writes, such as `reached`."""
         with contextlib.suppress(FileNotFoundError):
-            return (self.orders / name).read_text(encoding="utf-8").splitlines()
+            return (self.control_directory / name).read_text(encoding="utf-8").splitlines()
         return []
 
-    def reached(self, point: str) -> None:
-        """Wait until the function has reached a point."""
-        wait_until(lambda: point in self.lines("reached"), f"{self.stack}: the function at {point}", 60)
-
-    @contextlib.contextmanager
-    def stopped_at(self, point: str, size: int, **parameters: str) -> Iterator[None]:
-        """Resize the cluster, and run the block while the function waits at a point. Then let the resize end."""
-        self.order("points", f"{point} pause")
-        with self.resizing(size, **parameters):
-            self.reached(point)
-            yield
-
-    def give_up(self) -> None:
-        """Let the current event time out, as if its ServiceTimeout had passed."""
-        self.order("time-out")
+    def wait_for_point(self, point: str) -> None:
+        """Wait until the function has reached the given injection point."""
         wait_until(
-            lambda: not (self.orders / "time-out").exists(), f"{self.stack}: an event was given up", 60
+            lambda: point in self.read_control_file("reached"), f"{self.stack}: the function at {point}", 60
         )
 
-    def call(self, match: str, do: str, seconds: float = 0) -> str:
-        """A line of the order `calls`."""
-        return json.dumps({"match": match, "do": do, "seconds": seconds})
+    @contextlib.contextmanager
+    def pause_resize_at(self, point: str, size: int, **parameters: str) -> Iterator[None]:
+        """Start a resize, and run the block while the function is paused at the given injection point.
 
-    # ---- breaking and repairing by hand ----
+        After the block, resume the function and wait for the resize to end.
+        """
+        self.write_control_file("points", f"{point} pause")
+        with self.resize_in_background(size, **parameters):
+            self.wait_for_point(point)
+            yield
+
+    def time_out_event(self) -> None:
+        """Make the current custom resource event time out, as if its ServiceTimeout had passed."""
+        self.write_control_file("time-out")
+        wait_until(
+            lambda: not (self.control_directory / "time-out").exists(),
+            f"{self.stack}: an event was given up",
+            60,
+        )
+
+    def build_call_rule(self, match: str, action: str, seconds: float = 0) -> str:
+        """Build a line for the control file `calls`, which applies an action to the matching AWS calls."""
+        return json.dumps({"match": match, "do": action, "seconds": seconds})
+
+    # ---- Breaking and repairing machines by hand ----
 
     def kill(self, *numbers: int) -> None:
-        """Turn off the power of some members' machines."""
+        """Power off the machines of the members with these numbers."""
         for number in numbers:
-            self.power_off(self.machine(number))
+            self.power_off(self.get_machine(number))
 
     def restart(self, *numbers: int) -> None:
-        """Start some members' machines again."""
+        """Start the machines of the members with these numbers again."""
         for number in numbers:
-            self.power_on(self.machine(number))
+            self.power_on(self.get_machine(number))
 
     def power_off(self, machine: Machine) -> None:
-        """Turn off the power of a machine, whether its etcd has started or not."""
+        """Power off a machine, whether or not its etcd has started."""
         if machine.state == "booting":
             machines.kill(machine)
         else:
             self.playground.kill(machine)
 
     def power_on(self, machine: Machine) -> None:
-        """Start a machine again, whether its etcd had started or not."""
+        """Start a machine again, whether or not its etcd had started."""
         if machine.state == "booting":
-            machines.order(machine.folder, running=True)
+            machines.write_run_request(machine.folder, running=True)
         else:
             self.playground.restart(machine)
 
     @contextlib.contextmanager
-    def cut_off(self, *machines: Machine) -> Iterator[None]:
-        """While the block runs, these machines are isolated, also from each other. Needs root."""
-        with contextlib.ExitStack() as healing:
+    def isolate_machines(self, *machines: Machine) -> Iterator[None]:
+        """Cut these machines off from the network and from each other while the block runs. This requires root."""
+        with contextlib.ExitStack() as cleanup:
             for machine in machines:
                 route = ("blackhole", f"{machine.address}/32", "table", "local")
-                network.ip("route", "replace", *route)
-                healing.callback(network.ip, "route", "delete", *route)
+                network.run_ip("route", "replace", *route)
+                cleanup.callback(network.run_ip, "route", "delete", *route)
             yield
 
-    def etcdctl(self, *words: str, endpoint: str = "") -> str:
-        """Run etcdctl with all endpoints, or only with this one. Raises PlaygroundError."""
-        control = tools.etcd().parent / "etcdctl"
+    def run_etcdctl(self, *arguments: str, endpoint: str = "") -> str:
+        """Run etcdctl against all endpoints, or only against ``endpoint``, and return its output.
+
+        Raise PlaygroundError if etcdctl fails.
+        """
+        etcdctl_path = tools.find_etcd().parent / "etcdctl"
         process = subprocess.run(
-            [str(control), *words],
+            [str(etcdctl_path), *arguments],
             env={
                 "PATH": os.defpath,
-                **self._etcdctl_settings(),
+                **self._build_etcdctl_environment(),
                 **({"ETCDCTL_ENDPOINTS": endpoint} if endpoint else {}),
             },
             capture_output=True,
@@ -245,30 +258,30 @@ class Breakable(World):
             check=False,
         )
         if process.returncode:
-            raise PlaygroundError(f"etcdctl {' '.join(words)}: {process.stderr.strip()[-300:]}")
+            raise PlaygroundError(f"etcdctl {' '.join(arguments)}: {process.stderr.strip()[-300:]}")
         return process.stdout
 
-    def context(self) -> ssl.SSLContext | None:
-        """The certificates with which a program talks HTTPS to a member; None without TLS."""
-        settings = self._etcdctl_settings()
-        if "ETCDCTL_CACERT" not in settings:
+    def create_ssl_context(self) -> ssl.SSLContext | None:
+        """Return an SSL context for HTTPS requests to a member, or None if the cluster does not use TLS."""
+        environment = self._build_etcdctl_environment()
+        if "ETCDCTL_CACERT" not in environment:
             return None
-        context = ssl.create_default_context(cafile=settings["ETCDCTL_CACERT"])
-        context.load_cert_chain(settings["ETCDCTL_CERT"], settings["ETCDCTL_KEY"])
+        context = ssl.create_default_context(cafile=environment["ETCDCTL_CACERT"])
+        context.load_cert_chain(environment["ETCDCTL_CERT"], environment["ETCDCTL_KEY"])
         return context
 
-    def _etcdctl_settings(self) -> dict[str, str]:
-        settings = {"ETCDCTL_ENDPOINTS": ",".join(self.endpoints)}
-        shown = self.client_bundle() if self.tls else None
-        if shown:
-            settings |= client_bundle.as_files(
-                shown, self.playground.directory / "client_bundle" / self.stack
+    def _build_etcdctl_environment(self) -> dict[str, str]:
+        environment = {"ETCDCTL_ENDPOINTS": ",".join(self.endpoints)}
+        credentials = self.client_bundle() if self.tls else None
+        if credentials:
+            environment |= client_bundle.write_bundle_files(
+                credentials, self.playground.directory / "client_bundle" / self.stack
             )
-        return settings
+        return environment
 
-    def terminate(self, instance: str) -> None:
-        """Terminate an instance and delete its network interface, as an operator does if they are left over."""
-        self.playground.release(instance)
+    def terminate_instance(self, instance: str) -> None:
+        """Terminate an instance and delete its network interfaces, as an operator does with a leftover instance."""
+        self.playground.unprotect_instances(instance)
         ec2 = self.playground.client("ec2")
         interfaces = [
             interface["NetworkInterfaceId"]
@@ -279,51 +292,56 @@ class Breakable(World):
         for interface in interfaces:
             ec2.delete_network_interface(NetworkInterfaceId=interface)
 
-    # ---- events that a fault sends itself ----
+    # ---- Events that a fault sends directly ----
 
     @property
-    def function(self) -> str:
-        """The name of the function."""
+    def function_name(self) -> str:
+        """Return the name of the stack's provider function."""
         return f"{self.stack}-etcd-resize"
 
-    def invoke(self, mailbox: Mailbox, event: Mapping[str, Any]) -> Record:
-        """Send an event to the function. Returns its answer, or {} if there is none within 30 seconds."""
-        url, answered = mailbox.address()
-        payload = json.dumps({**event, "ResponseURL": url}).encode()
-        self.playground.client("lambda").invoke(FunctionName=self.function, Payload=payload)
-        return answered(30.0)
+    def send_event(self, mailbox: ResponseMailbox, event: Mapping[str, Any]) -> Record:
+        """Send a custom resource event to the function, and return its response.
 
-    def repeat(self, event: Mapping[str, Any]) -> None:
-        """Send an earlier event again, unchanged, and wait until the function has ended."""
+        Return an empty dictionary if no response arrives within 30 seconds.
+        """
+        url, wait_for_response = mailbox.create_response_url()
+        payload = json.dumps({**event, "ResponseURL": url}).encode()
+        self.playground.client("lambda").invoke(FunctionName=self.function_name, Payload=payload)
+        return wait_for_response(30.0)
+
+    def replay_event(self, event: Mapping[str, Any]) -> None:
+        """Send an earlier event again, unchanged, and wait until the function has returned."""
         self.playground.client("lambda").invoke(
-            FunctionName=self.function, Payload=json.dumps(event).encode()
+            FunctionName=self.function_name, Payload=json.dumps(event).encode()
         )
 
-    def renew(self) -> None:
-        """Renew the certificates, as the function's schedule does every hour."""
-        with contextlib.suppress(PlaygroundError):  # an order may kill the function
-            self.playground.invoke(self.stack, "Provider", {"renew": True})
+    def renew_certificates(self) -> None:
+        """Invoke the certificate renewal, as the function's hourly schedule does."""
+        with contextlib.suppress(PlaygroundError):  # An injected fault may kill the function.
+            self.playground.invoke_function(self.stack, "Provider", {"renew": True})
 
-    # ---- what must hold ----
+    # ---- Expectations ----
 
-    def expect(self, holds: object, sentence: str) -> None:
-        """Note the sentence as a problem if this does not hold."""
-        if not holds:
-            self.problems.append(sentence)
+    def expect(self, condition: object, message: str) -> None:
+        """Record ``message`` as a problem if the condition is false."""
+        if not condition:
+            self.problems.append(message)
 
-    def expect_untouched(self) -> None:
-        """Note a problem if the members have changed at any time during this fault."""
+    def expect_unchanged_membership(self) -> None:
+        """Record a problem if the set of members changed at any time during this fault."""
         memberships = {
-            frozenset(member.id for member in view.members) for _, view, _ in self.seen if view.members
+            frozenset(member.id for member in view.members)
+            for _, view, _ in self.observations
+            if view.members
         }
         self.expect(len(memberships) == 1, f"the members were changed {len(memberships) - 1} times")
 
     def expect_status(self, expected: str) -> None:
-        """Note a problem unless the stack has this status."""
+        """Record a problem unless the stack has the expected status."""
         status = self.status
-        self.expect(status == expected, f"the stack is in {status}, not in {expected}: {self.reason}")
+        self.expect(status == expected, f"the stack is in {status}, not in {expected}: {self.failure_reason}")
 
-    def expect_sentence(self, part: str) -> None:
-        """Note a problem unless the stack's error message contains this part."""
-        reason = self.reason
-        self.expect(part in reason, f"the stack did not say {part!r} but {reason!r}")
+    def expect_error_message(self, text: str) -> None:
+        """Record a problem unless the stack's error message contains the given text."""
+        reason = self.failure_reason
+        self.expect(text in reason, f"the stack did not say {text!r} but {reason!r}")

@@ -1,1 +1,1 @@
-"""What the playground needs of this machine: programs, addresses, processes, threads and shared files."""
+"""Provide access to the host's programs, addresses, processes, threads and shared files."""

@@ -1,4 +1,4 @@
-"""Find free ports and free ranges of loopback addresses on this machine, and reserve them."""
+"""Find and reserve free ports and free ranges of loopback addresses on the host."""
 
 from __future__ import annotations
 
@@ -8,25 +8,27 @@ import struct
 from collections.abc import Iterable
 from pathlib import Path
 
-REGIONS = {"us-east-1": 1, "eu-west-1": 51}
-"""The regions with a default VPC, and the third byte of the addresses in its first subnet. All have the same range."""
-HIGHEST_PORT = 65535
-LISTENS = "0A"
+FIRST_SUBNET_BY_REGION = {"us-east-1": 1, "eu-west-1": 51}
+"""The third octet of the first subnet, for each region that has a default VPC. All these VPCs use the same address
+range."""
+MAX_PORT = 65535
+TCP_LISTEN_STATE = "0A"
 """The state of a listening socket in /proc/net/tcp."""
-CLAIMED_PORT = 2379
-"""A socket at etcd's client port reserves a range. This fails, too, if an etcd listens at all addresses."""
+RESERVATION_PORT = 2379
+"""The port that is bound to reserve an address range. It is etcd's client port, so the reservation also fails if an
+etcd listens on all addresses."""
 
 
-def port(text: str) -> int:
-    """The port that a user typed, as a number. Raises ValueError."""
+def parse_port(text: str) -> int:
+    """Parse a port number from the command line, and raise ValueError if it is invalid."""
     number = int(text)
-    if not 0 <= number <= HIGHEST_PORT:
+    if not 0 <= number <= MAX_PORT:
         raise ValueError
     return number
 
 
-def listen(host: str, ports: Iterable[int]) -> socket.socket:
-    """Listen at the first free port of these. Raises OSError if none is free."""
+def listen_on_free_port(host: str, ports: Iterable[int]) -> socket.socket:
+    """Return a socket that listens on the first free port in ``ports``, or raise OSError if none is free."""
     for number in ports:
         try:
             return socket.create_server((host, number))
@@ -36,26 +38,32 @@ def listen(host: str, ports: Iterable[int]) -> socket.socket:
     raise OSError(errno.EADDRINUSE, "it is taken")
 
 
-def has_members(prefix: str) -> bool:
-    """Whether an etcd listens at an address <prefix>.x.y. Members can still run after their playground was killed."""
-    return any(address.startswith(f"{prefix}.") for address in _listening(CLAIMED_PORT))
+def has_running_members(prefix: str) -> bool:
+    """Return whether an etcd listens on an address in the range <prefix>.x.y.
+
+    Members can keep running after their playground was killed.
+    """
+    return any(address.startswith(f"{prefix}.") for address in _find_listening_addresses(RESERVATION_PORT))
 
 
-def claim(prefix: str) -> socket.socket:
-    """Reserve the addresses <prefix>.x.y, as long as a process has this socket. Raises OSError if they are reserved."""
+def reserve_range(prefix: str) -> socket.socket:
+    """Reserve the addresses <prefix>.x.y for as long as any process keeps the returned socket open.
+
+    Raise OSError if the range is already reserved.
+    """
     reservation = socket.socket()
     try:
-        reservation.bind((f"{prefix}.0.1", CLAIMED_PORT))
+        reservation.bind((f"{prefix}.0.1", RESERVATION_PORT))
     except OSError:
         reservation.close()
         raise
     return reservation
 
 
-def _listening(port: int) -> Iterable[str]:
-    """The addresses where a process listens at this port."""
+def _find_listening_addresses(port: int) -> Iterable[str]:
+    """Yield the local IPv4 addresses on which a process listens on this port."""
     for row in Path("/proc/net/tcp").read_text(encoding="utf-8").splitlines()[1:]:
         _, local, _, state, *_ = row.split()
-        address, _, number = local.partition(":")
-        if state == LISTENS and int(number, 16) == port:
+        address, _, hex_port = local.partition(":")
+        if state == TCP_LISTEN_STATE and int(hex_port, 16) == port:
             yield socket.inet_ntoa(struct.pack("=I", int(address, 16)))

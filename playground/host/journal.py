@@ -1,6 +1,6 @@
-"""The journal: what happened in the playground, in order, with one JSON object per line.
+"""Read and write the journal, a chronological log of the playground with one JSON object per line.
 
-The local AWS writes the journal, without secrets. The tests and the demo read it.
+The local AWS writes the journal and masks all secrets. The tests and the demo read it.
 """
 
 from __future__ import annotations
@@ -12,63 +12,66 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-MASK = "****"
-"""What CloudFormation shows in place of a secret."""
-FOLLOW_SECONDS = 0.1
-"""How often `follow` looks for new lines."""
+SECRET_MASK = "****"
+"""The text that CloudFormation shows in place of a secret."""
+POLL_INTERVAL_SECONDS = 0.1
+"""How often `Journal.follow` polls the file for new lines."""
 
 
 class Journal:
-    """A journal in a file, such as `journal.jsonl` of a playground."""
+    """An append-only log in a JSON Lines file, such as a playground's `journal.jsonl`."""
 
     def __init__(self, path: Path, clock: Callable[[], float] = time.time) -> None:
         self.path = path
         self._clock = clock
         self._lock = threading.Lock()
         self._secrets: set[str] = set()
-        self._read: list[dict[str, Any]] = []
+        self._cached_records: list[dict[str, Any]] = []
         self._position = 0
 
     def clear(self) -> None:
         """Delete all records."""
         with self._lock:
             self.path.write_text("", encoding="utf-8")
-            self._read, self._position = [], 0
+            self._cached_records, self._position = [], 0
 
-    def hide(self, secrets: Iterable[str]) -> None:
-        """From now on, write MASK in place of these texts."""
+    def mask_secrets(self, secrets: Iterable[str]) -> None:
+        """Replace these secrets with SECRET_MASK in all records that are written from now on."""
         with self._lock:
             self._secrets.update(filter(None, secrets))
 
     def write(self, kind: str, **fields: object) -> None:
-        """Append one record: `at` (seconds since the epoch), `kind`, then the fields."""
+        """Append a record that consists of `at` (seconds since the epoch), `kind` and the given fields."""
         with self._lock, self.path.open("a", encoding="utf-8") as file:
             record = {"at": round(self._clock(), 4), "kind": kind, **fields}
             line = json.dumps(record, default=str)
             for secret in self._secrets:
-                line = line.replace(json.dumps(secret)[1:-1], MASK)
+                line = line.replace(json.dumps(secret)[1:-1], SECRET_MASK)
             file.write(f"{line}\n")
 
-    def records(self) -> list[dict[str, Any]]:
-        """All records, the oldest first. This reads only new lines, because some callers ask ten times a second."""
-        with self._lock:
-            new, self._position = self._since(self._position)
-            self._read += new
-            return list(self._read)
+    def read_records(self) -> list[dict[str, Any]]:
+        """Return all records, oldest first.
 
-    def follow(self, *, over: Callable[[], bool] = lambda: False) -> Iterator[dict[str, Any]]:
-        """Yield all records so far, and then each new one, until `over` returns True."""
+        Only new lines are read from the file, because some callers poll ten times a second.
+        """
+        with self._lock:
+            new_records, self._position = self._read_from_offset(self._position)
+            self._cached_records += new_records
+            return list(self._cached_records)
+
+    def follow(self, *, should_stop: Callable[[], bool] = lambda: False) -> Iterator[dict[str, Any]]:
+        """Yield all existing records and then each new record, until `should_stop` returns True."""
         position = 0
         while True:
-            last = over()
-            records, position = self._since(position)
+            is_last_poll = should_stop()
+            records, position = self._read_from_offset(position)
             yield from records
-            if last:
+            if is_last_poll:
                 return
-            time.sleep(FOLLOW_SECONDS)
+            time.sleep(POLL_INTERVAL_SECONDS)
 
-    def _since(self, position: int) -> tuple[list[dict[str, Any]], int]:
-        """The records after the first `position` bytes, and the position where they end."""
+    def _read_from_offset(self, position: int) -> tuple[list[dict[str, Any]], int]:
+        """Return the complete records after the byte offset `position`, and the offset at which they end."""
         if not self.path.exists():
             return [], position
         with self.path.open("rb") as file:

@@ -1,12 +1,12 @@
-"""Identify a process by its ID and its start time: the kernel gives the ID of an old process to a new one."""
+"""Identify a process by its ID and its start time, because the kernel reuses process IDs."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 
-def start_time(pid: int) -> str | None:
-    """When a process started, in clock ticks since the boot. None if it has ended."""
+def read_start_time(pid: int) -> str | None:
+    """Return the start time of a process in clock ticks since boot, or None if the process has exited."""
     try:
         state, *fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
     except OSError:
@@ -15,7 +15,7 @@ def start_time(pid: int) -> str | None:
 
 
 def is_stopped(pid: int) -> bool:
-    """Whether a signal has paused all threads of a process, so that it can continue."""
+    """Return whether all threads of a process are suspended by a signal such as SIGSTOP."""
     threads = Path(f"/proc/{pid}/task").glob("*/stat")
     try:
         states = {thread.read_text(encoding="utf-8").rpartition(")")[2].split()[0] for thread in threads}

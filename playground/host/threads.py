@@ -1,4 +1,4 @@
-"""A thread that runs until it is told to stop."""
+"""Provide a background thread that can be asked to stop."""
 
 from __future__ import annotations
 
@@ -7,27 +7,33 @@ from collections.abc import Callable
 
 
 class StoppableThread:
-    """Runs ``work`` after ``start``. As soon as ``stopped`` is true, ``work`` must return."""
+    """A daemon thread that runs ``worker``, which must return as soon as ``is_stop_requested`` is true."""
 
-    def __init__(self, work: Callable[[], object], name: str) -> None:
-        self._stop = threading.Event()
-        self._thread = threading.Thread(target=work, name=name, daemon=True)
+    def __init__(self, worker: Callable[[], object], name: str) -> None:
+        self._stop_event = threading.Event()
+        self._thread = threading.Thread(target=worker, name=name, daemon=True)
 
     def start(self) -> None:
         """Start the thread."""
         self._thread.start()
 
-    def stop(self, patience: float | None = None) -> None:
-        """Tell the thread to stop, and wait for its end, at most ``patience`` seconds. It need not be started."""
-        self._stop.set()
+    def stop(self, timeout: float | None = None) -> None:
+        """Ask the thread to stop, and wait up to ``timeout`` seconds for it to finish.
+
+        It is safe to call this method on a thread that was never started.
+        """
+        self._stop_event.set()
         if self._thread.is_alive():
-            self._thread.join(patience)
+            self._thread.join(timeout)
 
     @property
-    def stopped(self) -> bool:
-        """Whether ``stop`` was called."""
-        return self._stop.is_set()
+    def is_stop_requested(self) -> bool:
+        """Return whether ``stop`` has been called."""
+        return self._stop_event.is_set()
 
-    def rest(self, seconds: float) -> bool:
-        """``work`` calls this to sleep. It returns True as soon as ``stop`` is called, otherwise False at the end."""
-        return self._stop.wait(seconds)
+    def wait_for_stop(self, seconds: float) -> bool:
+        """Sleep until ``stop`` is called or ``seconds`` have passed, and return whether ``stop`` was called.
+
+        The worker function should use this method instead of ``time.sleep``.
+        """
+        return self._stop_event.wait(seconds)

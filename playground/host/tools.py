@@ -1,6 +1,6 @@
-"""The paths of the programs that `make tools`, `make etcd-versions` and `make judges` fetch.
+"""Locate the programs that `make tools`, `make etcd-versions` and `make judges` download.
 
-This module fetches nothing, and starts a program only to ask for its version.
+This module downloads nothing, and runs a program only to query its version.
 """
 
 from __future__ import annotations
@@ -10,91 +10,101 @@ import subprocess
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-"""The checkout."""
+"""The root directory of the checkout."""
 
-TOOLS = ROOT / ".tools"
+TOOLS_DIR = ROOT / ".tools"
 
-CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "etcd-resize"
-"""The files that all checkouts of this user share."""
+CACHE_DIR = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "etcd-resize"
+"""The cache directory that all checkouts of this user share."""
 
-ETCD = "3.6.17"
+DEFAULT_ETCD_VERSION = "3.6.17"
 """The etcd version of new clusters."""
-SUPPORTED = ("3.5.36", ETCD, "3.7.4")
+SUPPORTED_ETCD_VERSIONS = ("3.5.36", DEFAULT_ETCD_VERSION, "3.7.4")
 """The newest release of each supported minor version."""
-PATRONI = "4.1.5"
-"""The Patroni in .tools/clients."""
-PATRONIS = ("3.0.2", "4.0.6", PATRONI)
-"""The Patronis that the tests run. The first is that of Debian 12."""
+DEFAULT_PATRONI_VERSION = "4.1.5"
+"""The Patroni version that is installed in .tools/clients."""
+TESTED_PATRONI_VERSIONS = ("3.0.2", "4.0.6", DEFAULT_PATRONI_VERSION)
+"""The Patroni versions that the tests run. The first one is the version in Debian 12."""
 
 
 class ToolMissing(Exception):
-    """A program is missing. The message says which command fetches it."""
+    """A required program is not installed. The message names the command that downloads it."""
 
 
-def sam() -> Path:
-    """Return the path of AWS SAM's command line."""
-    return _tool(TOOLS / "sam/bin/sam")
+def find_sam() -> Path:
+    """Return the path of the AWS SAM CLI."""
+    return _require_tool(TOOLS_DIR / "sam/bin/sam")
 
 
-def aws() -> Path:
-    """Return the path of the AWS command line."""
-    return _tool(TOOLS / "aws/bin/aws")
+def find_aws_cli() -> Path:
+    """Return the path of the AWS CLI."""
+    return _require_tool(TOOLS_DIR / "aws/bin/aws")
 
 
-def uv() -> Path:
-    """Return the path of uv, which the build of the layers calls."""
-    return _tool(TOOLS / "uv/bin/uv")
+def find_uv() -> Path:
+    """Return the path of uv, which is needed to build the Lambda layers."""
+    return _require_tool(TOOLS_DIR / "uv/bin/uv")
 
 
-def cloud_python() -> Path:
-    """Return the Python that has the local CloudFormation's packages."""
-    return _tool(TOOLS / "cloud/bin/python")
+def find_server_python() -> Path:
+    """Return the path of the Python interpreter that has the dependencies of the local AWS."""
+    return _require_tool(TOOLS_DIR / "cloud/bin/python")
 
 
-def etcd(version: str = "default") -> Path:
-    """Return the path of etcd. etcdctl is in the same folder.
+def find_etcd(version: str = "default") -> Path:
+    """Return the path of an etcd binary. etcdctl is in the same directory.
 
-    `default` is the version in the environment variable ETCD_VERSION, or that of new clusters.
+    The version `default` stands for the environment variable ETCD_VERSION or, if that is unset, for
+    DEFAULT_ETCD_VERSION.
     """
     if version == "default":
-        version = os.environ.get("ETCD_VERSION") or ETCD
-    return _tool(TOOLS / "etcd" / version / "etcd", "make tools" if version == ETCD else "make etcd-versions")
+        version = os.environ.get("ETCD_VERSION") or DEFAULT_ETCD_VERSION
+    return _require_tool(
+        TOOLS_DIR / "etcd" / version / "etcd",
+        "make tools" if version == DEFAULT_ETCD_VERSION else "make etcd-versions",
+    )
 
 
-def etcds() -> dict[str, Path]:
-    """The installed etcd programs by version."""
-    return {path.parent.name: path for path in sorted((TOOLS / "etcd").glob("[0-9]*/etcd"))}
+def find_installed_etcds() -> dict[str, Path]:
+    """Return the paths of all installed etcd binaries, keyed by version."""
+    return {path.parent.name: path for path in sorted((TOOLS_DIR / "etcd").glob("[0-9]*/etcd"))}
 
 
-def etcd_version(program: Path) -> str:
-    """The version that an etcd prints, such as ``3.5.16``. ``program`` is the etcd or its folder."""
+def query_etcd_version(program: Path) -> str:
+    """Return the version that an etcd binary reports, such as ``3.5.16``.
+
+    ``program`` is either the binary or the directory that contains it.
+    """
     program = program / "etcd" if program.is_dir() else program
     output = subprocess.run([program, "--version"], capture_output=True, text=True, check=True).stdout
     return output.partition("\n")[0].removeprefix("etcd Version: ")
 
 
-def runtime() -> Path:
-    """Return the folder with the packages of Lambda's Python 3.13 runtime, built for this machine."""
-    return _tool(TOOLS / "runtime/packages/awslambdaric/__main__.py", "make judges", os.R_OK).parent.parent
+def find_lambda_runtime() -> Path:
+    """Return the directory with the packages of Lambda's Python 3.13 runtime, built for the host."""
+    return _require_tool(
+        TOOLS_DIR / "runtime/packages/awslambdaric/__main__.py", "make judges", os.R_OK
+    ).parent.parent
 
 
-def ignition(program: str) -> Path:
-    """Return the path of a program in Ignition's package."""
-    return _tool(TOOLS / "ignition/root" / program, "make judges")
+def find_ignition_program(program: str) -> Path:
+    """Return the path of a program from the Ignition package."""
+    return _require_tool(TOOLS_DIR / "ignition/root" / program, "make judges")
 
 
-def podman(program: str) -> Path:
-    """Return the path of a program from podman's packages, in a tree of Debian 13's packages."""
-    return _tool(TOOLS / "podman/root" / program, "make judges")
+def find_podman_program(program: str) -> Path:
+    """Return the path of a program from the unpacked podman packages of Debian 13."""
+    return _require_tool(TOOLS_DIR / "podman/root" / program, "make judges")
 
 
-def client(program: str, patroni: str = PATRONI) -> Path:
-    """Return the path of a program that uses etcd, such as Patroni, or of the Python that has its packages."""
-    folder = "clients" if patroni == PATRONI else f"patroni-{patroni}"
-    return _tool(TOOLS / folder / "bin" / program, "make judges")
+def find_client_program(program: str, patroni_version: str = DEFAULT_PATRONI_VERSION) -> Path:
+    """Return the path of an etcd client program such as Patroni, or of the Python that has its packages."""
+    folder = "clients" if patroni_version == DEFAULT_PATRONI_VERSION else f"patroni-{patroni_version}"
+    return _require_tool(TOOLS_DIR / folder / "bin" / program, "make judges")
 
 
-def _tool(path: Path, command: str = "make tools", mode: int = os.X_OK) -> Path:
+def _require_tool(path: Path, install_command: str = "make tools", mode: int = os.X_OK) -> Path:
+    """Return the path if it is accessible in this mode, or raise ToolMissing with the command to install it."""
     if not os.access(path, mode):
-        raise ToolMissing(f"{path.relative_to(ROOT)} is missing: run {command}")
+        raise ToolMissing(f"{path.relative_to(ROOT)} is missing: run {install_command}")
     return path

@@ -1,17 +1,20 @@
-"""Wait for a state, never for a duration."""
+"""Wait for a condition instead of sleeping for a fixed time."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable
 
-LOOK_SECONDS = 0.05
+POLL_INTERVAL_SECONDS = 0.05
 
 
-def wait_until(holds: Callable[[], object], goal: str, patience: float = 60.0) -> None:
-    """Wait until ``holds`` returns a true value. Raises TimeoutError with ``goal`` after ``patience`` seconds."""
-    deadline = time.monotonic() + patience
-    while not holds():
+def wait_until(condition: Callable[[], object], description: str, timeout: float = 60.0) -> None:
+    """Poll ``condition`` until it returns a true value.
+
+    After ``timeout`` seconds, raise TimeoutError with ``description`` in its message.
+    """
+    deadline = time.monotonic() + timeout
+    while not condition():
         if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {patience:.0f} s in vain: {goal}")
-        time.sleep(LOOK_SECONDS)
+            raise TimeoutError(f"waited {timeout:.0f} s in vain: {description}")
+        time.sleep(POLL_INTERVAL_SECONDS)

@@ -1,1 +1,1 @@
-"""A stack, and clients of its cluster. They write all the time, read everything back, and observe the members."""
+"""Drive a stack and put load on its cluster: write continuously, read the keys back, and observe the members."""

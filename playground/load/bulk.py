@@ -1,6 +1,6 @@
-"""Write many keys in parallel transactions, and read all keys of a cluster back as one sha256.
+"""Write many keys in parallel transactions, and compute one SHA-256 checksum over all keys of a cluster.
 
-Any thread can ask for the progress. The caller gives the endpoints.
+Any thread may read the progress. The caller chooses the endpoints.
 """
 
 from __future__ import annotations
@@ -14,113 +14,140 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
 from typing import Protocol
 
-from playground.load.connections import first_answer
-from playground.load.writer import Keys
+from playground.load.connections import call_with_failover
+from playground.load.writer import KeySequence
 
-TRANSACTION = 100
-"""Keys in one transaction. etcd's limit is 128 (https://etcd.io/docs/v3.5/op-guide/configuration/, ``max-txn-ops``)."""
-WRITERS = 10
+KEYS_PER_TRANSACTION = 100
+"""The size of a transaction. etcd's limit is 128 (``max-txn-ops``,
+https://etcd.io/docs/v3.5/op-guide/configuration/)."""
+CONCURRENT_TRANSACTIONS = 10
 """How many transactions run at the same time."""
-PAGE = 10_000
-"""Keys in one answer. With the short values of ``Keys``, an answer is below gRPC's limit of 4 MiB. Small pages of a
-large store take minutes, because etcd counts all following keys for each page."""
-PATIENCE_SECONDS = 30.0
-"""How long one endpoint may take for one answer."""
-ALL = b"\0"
-"""As the first key and as the end of a range, this means all keys in etcd."""
+KEYS_PER_PAGE = 10_000
+"""The number of keys in one response.
+
+With the short values of ``KeySequence``, a response stays below gRPC's limit of 4 MiB. Reading a large store in
+small pages takes minutes, because etcd counts all following keys for each page.
+"""
+REQUEST_TIMEOUT_SECONDS = 30.0
+"""How long one endpoint may take to respond to one request."""
+ALL_KEYS = b"\0"
+"""The value that selects all keys in etcd when it is both the start and the end of a range."""
 
 
-class Stores(Protocol):
-    """What this module needs of a connection. Without an answer in ``timeout`` seconds, it raises ``NoAnswerError``."""
+class BulkConnections(Protocol):
+    """The connection methods that this module needs.
+
+    Each method raises ``NoResponseError`` if there is no response within ``timeout`` seconds.
+    """
 
     def put_all(self, url: str, pairs: Iterable[tuple[bytes, bytes]], timeout: float) -> None:
-        """Write all these keys, or none."""
+        """Write all the given keys in one atomic transaction."""
 
     def read(self, url: str, first: bytes, end: bytes, timeout: float, limit: int = 0) -> dict[bytes, bytes]:
-        """The first ``limit`` keys from ``first`` up to ``end`` (exclusive), in order."""
+        """Return the first ``limit`` keys from ``first`` up to ``end`` (exclusive), in order."""
 
 
-class Load:
-    """Writes many keys. Any thread may read ``written`` (keys) and ``slowest_ms`` (of a transaction) meanwhile."""
+class BulkWriter:
+    """A writer that stores many keys in parallel transactions.
 
-    def __init__(self, keys: Keys) -> None:
+    While it runs, any thread may read ``written``, the number of keys so far, and ``slowest_ms``, the duration of
+    the slowest transaction.
+    """
+
+    def __init__(self, keys: KeySequence) -> None:
         self.written = 0
         self.slowest_ms = 0.0
         self._keys = keys
         self._lock = threading.Lock()
 
-    def write(self, stores: Stores, urls: Sequence[str], numbers: range) -> None:
-        """Write the keys with these numbers, through all ``urls`` in turn.
+    def write_keys(self, connections: BulkConnections, urls: Sequence[str], numbers: range) -> None:
+        """Write the keys with these numbers, spreading the transactions over ``urls`` round-robin.
 
-        Raises NoAnswerError if no endpoint accepts a transaction.
+        Raise NoResponseError if no endpoint accepts a transaction.
         """
-        queue = deque(batches(numbers))
-        with ThreadPoolExecutor(WRITERS, thread_name_prefix="load") as pool:
+        queue = deque(split_into_batches(numbers))
+        with ThreadPoolExecutor(CONCURRENT_TRANSACTIONS, thread_name_prefix="load") as pool:
             try:
-                ended = [pool.submit(self._work, stores, urls, queue) for _ in range(WRITERS)]
-                for worker in as_completed(ended):
+                futures = [
+                    pool.submit(self._write_queued_batches, connections, urls, queue)
+                    for _ in range(CONCURRENT_TRANSACTIONS)
+                ]
+                for worker in as_completed(futures):
                     worker.result()
-            finally:  # if one worker fails, the others get no more work
+            finally:  # If one worker fails, the others get no more work.
                 queue.clear()
 
-    def _work(self, stores: Stores, urls: Sequence[str], queue: deque[range]) -> None:
+    def _write_queued_batches(
+        self, connections: BulkConnections, urls: Sequence[str], queue: deque[range]
+    ) -> None:
         while True:
             try:
                 numbers = queue.popleft()
             except IndexError:
                 return
-            self._put(stores, urls, numbers)
+            self._write_batch(connections, urls, numbers)
 
-    def _put(self, stores: Stores, urls: Sequence[str], numbers: range) -> None:
-        pairs = [(self._keys.key(number), self._keys.value(number)) for number in numbers]
-        turn = numbers.start // TRANSACTION % len(urls)
-        begun = time.monotonic()
-        first_answer([*urls[turn:], *urls[:turn]], lambda url: stores.put_all(url, pairs, PATIENCE_SECONDS))
-        took = (time.monotonic() - begun) * 1000
+    def _write_batch(self, connections: BulkConnections, urls: Sequence[str], numbers: range) -> None:
+        pairs = [(self._keys.build_key(number), self._keys.build_value(number)) for number in numbers]
+        first_index = numbers.start // KEYS_PER_TRANSACTION % len(urls)
+        started_at = time.monotonic()
+        call_with_failover(
+            [*urls[first_index:], *urls[:first_index]],
+            lambda url: connections.put_all(url, pairs, REQUEST_TIMEOUT_SECONDS),
+        )
+        duration_ms = (time.monotonic() - started_at) * 1000
         with self._lock:
             self.written += len(pairs)
-            self.slowest_ms = max(self.slowest_ms, took)
+            self.slowest_ms = max(self.slowest_ms, duration_ms)
 
 
-def batches(numbers: range) -> list[range]:
-    """The numbers in several ranges, one for each transaction."""
-    return [numbers[first : first + TRANSACTION] for first in range(0, len(numbers), TRANSACTION)]
+def split_into_batches(numbers: range) -> list[range]:
+    """Split the key numbers into one range for each transaction."""
+    return [
+        numbers[first : first + KEYS_PER_TRANSACTION]
+        for first in range(0, len(numbers), KEYS_PER_TRANSACTION)
+    ]
 
 
 @dataclass(frozen=True, slots=True)
-class Contents:
-    """What a cluster contains: the number of keys, the size of keys and values in bytes, and one sha256 of them all."""
+class ContentSummary:
+    """A summary of a cluster's data: the number of keys, the bytes of all keys and values, and their SHA-256."""
 
     keys: int
     bytes: int
     sha256: str
 
 
-def contents(pairs: Iterable[tuple[bytes, bytes]]) -> Contents:
-    """The contents of a cluster with these pairs. Different keys or values have a different sha256. PURE."""
+def summarize_contents(pairs: Iterable[tuple[bytes, bytes]]) -> ContentSummary:
+    """Count and hash the given key-value pairs, so that any different key or value changes the checksum.
+
+    This function does no I/O of its own.
+    """
     digest, keys, size = hashlib.sha256(), 0, 0
     for key, value in pairs:
-        # with their lengths, so that the sha256 also changes if a byte moves from a key to its value
+        # Include the lengths, so that the checksum also changes if a byte moves from a key to its value.
         digest.update(b"%d:%d:%b%b" % (len(key), len(value), key, value))
         keys, size = keys + 1, size + len(key) + len(value)
-    return Contents(keys, size, digest.hexdigest())
+    return ContentSummary(keys, size, digest.hexdigest())
 
 
-def everything(
-    stores: Stores,
+def read_all_keys(
+    connections: BulkConnections,
     urls: Sequence[str],
     *,
-    but: Iterable[bytes] = (),
+    exclude: Iterable[bytes] = (),
 ) -> Iterator[tuple[bytes, bytes]]:
-    """All keys with their values, in order, without the keys in ``but``. They are read page by page.
+    """Yield all keys with their values in order, page by page, except the keys in ``exclude``.
 
-    Raises NoAnswerError if no endpoint answers.
+    Raise NoResponseError if no endpoint responds.
     """
-    left_out, first = frozenset(but), ALL
-    while page := _page(stores, urls, first):
-        yield from ((key, value) for key, value in page.items() if key not in left_out)
+    excluded_keys, first = frozenset(exclude), ALL_KEYS
+    while page := _read_page(connections, urls, first):
+        yield from ((key, value) for key, value in page.items() if key not in excluded_keys)
         first = max(page) + b"\0"
 
 
-def _page(stores: Stores, urls: Sequence[str], first: bytes) -> dict[bytes, bytes]:
-    return first_answer(urls, lambda url: stores.read(url, first, ALL, PATIENCE_SECONDS, PAGE))
+def _read_page(connections: BulkConnections, urls: Sequence[str], first: bytes) -> dict[bytes, bytes]:
+    return call_with_failover(
+        urls, lambda url: connections.read(url, first, ALL_KEYS, REQUEST_TIMEOUT_SECONDS, KEYS_PER_PAGE)
+    )

@@ -1,4 +1,4 @@
-"""The client bundle: the certificates that a user gets with the command in the stack's output ClientBundleCommand."""
+"""Load a stack's client bundle: the certificates that the command in the output ClientBundleCommand downloads."""
 
 from __future__ import annotations
 
@@ -9,60 +9,60 @@ from typing import TypeAlias
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.certificates.authority import CLIENT, CLIENT_FILES
+from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES, CLIENT_BUNDLE_PREFIX
 from etcd_resize.model.membership import Credentials
 from playground.client.local import Playground
 
-ClientBundle: TypeAlias = Callable[[], Credentials | None]
-"""Called before a connection with TLS. It returns None while the stack has no client bundle."""
+ClientBundleLoader: TypeAlias = Callable[[], Credentials | None]
+"""A function that is called before each TLS connection. It returns None while the stack has no client bundle."""
 
 
-def none() -> Credentials | None:
-    """No client bundle, for clusters without TLS."""
+def load_no_bundle() -> Credentials | None:
+    """Return None, as the loader for a cluster without TLS."""
     return None
 
 
-def of_stack(playground: Playground, stack: str, cluster: str = "") -> ClientBundle:
-    """The client bundle of a stack's cluster. Without ``cluster``, the cluster has the stack's name.
+def create_bundle_loader(playground: Playground, stack: str, cluster: str = "") -> ClientBundleLoader:
+    """Return a function that loads the client bundle of a stack's cluster.
 
-    The client bundle is read once, as soon as it exists.
+    The function caches the bundle as soon as it exists. ``cluster`` defaults to the stack's name.
     """
     bundles: list[Credentials] = []
 
-    def client_bundle() -> Credentials | None:
+    def load_bundle() -> Credentials | None:
         if not bundles:
             with contextlib.suppress(ClientError, BotoCoreError):
-                bundles.append(_read(playground, stack, cluster or stack))
+                bundles.append(_download_bundle(playground, stack, cluster or stack))
         return bundles[0] if bundles else None
 
-    return client_bundle
+    return load_bundle
 
 
-def as_files(credentials: Credentials, folder: Path) -> dict[str, str]:
-    """Write the client bundle into a folder. Returns the variables with which ``etcdctl`` uses it."""
+def write_bundle_files(credentials: Credentials, folder: Path) -> dict[str, str]:
+    """Write the client bundle into a folder, and return the environment variables that point ``etcdctl`` to it."""
     folder.mkdir(parents=True, exist_ok=True)
     texts = (credentials.authority, credentials.certificate, credentials.key)
-    settings = {}
-    for name, file, text in zip(("CACERT", "CERT", "KEY"), CLIENT_FILES, texts, strict=True):
+    environment = {}
+    for name, file, text in zip(("CACERT", "CERT", "KEY"), CLIENT_BUNDLE_FILES, texts, strict=True):
         path = folder / file
         path.touch(mode=0o600)
         path.write_text(text, encoding="utf-8")
-        settings[f"ETCDCTL_{name}"] = str(path)
-    return settings
+        environment[f"ETCDCTL_{name}"] = str(path)
+    return environment
 
 
-def bucket(playground: Playground, stack: str) -> str:
-    """The name of the stack's bucket ``Snapshots``. Raises ClientError while there is none."""
+def get_bucket_name(playground: Playground, stack: str) -> str:
+    """Return the name of the stack's bucket ``Snapshots``, and raise ClientError if it does not exist yet."""
     resource = playground.client("cloudformation").describe_stack_resource(
         StackName=stack, LogicalResourceId="Snapshots"
     )
     return str(resource["StackResourceDetail"]["PhysicalResourceId"])
 
 
-def _read(playground: Playground, stack: str, cluster: str) -> Credentials:
-    s3, name = playground.client("s3"), bucket(playground, stack)
+def _download_bundle(playground: Playground, stack: str, cluster: str) -> Credentials:
+    s3, name = playground.client("s3"), get_bucket_name(playground, stack)
     texts = [
-        s3.get_object(Bucket=name, Key=f"{cluster}/{CLIENT}/{file}")["Body"].read().decode()
-        for file in CLIENT_FILES
+        s3.get_object(Bucket=name, Key=f"{cluster}/{CLIENT_BUNDLE_PREFIX}/{file}")["Body"].read().decode()
+        for file in CLIENT_BUNDLE_FILES
     ]
     return Credentials(*texts)

@@ -1,7 +1,7 @@
-"""Observe the cluster: its members, its leader, and which members are healthy.
+"""Poll the cluster for its members, their health and its leader.
 
-The live page and the demo show this, and the writer gets its endpoints from it. It changes nothing in the cluster.
-While no member answers, it shows the last known members as not healthy.
+The live page and the demo display the result, and the writer takes its endpoints from it. The observer never
+changes the cluster. While no member responds, it reports the last known members as unhealthy.
 """
 
 from __future__ import annotations
@@ -14,58 +14,60 @@ from typing import Any, Literal, NamedTuple
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import ClusterView, Health, Member, client_url, is_tls
+from etcd_resize.model.membership import ClusterView, Health, Member, build_client_url, is_tls
 from playground.host.threads import StoppableThread
-from playground.load.client_bundle import ClientBundle, none
+from playground.load.client_bundle import ClientBundleLoader, load_no_bundle
 
-PERIOD = 0.5
-"""Seconds between two looks."""
+POLL_INTERVAL_SECONDS = 0.5
+"""The default pause between two polls of the cluster."""
 
-NOTHING = ClusterView(cluster_id=0, members=(), has_quorum=False)
-"""The view before the first member answers."""
+EMPTY_VIEW = ClusterView(cluster_id=0, members=(), has_quorum=False)
+"""The view of the cluster before any member has responded."""
 
 Role = Literal["voter", "learner", "unstarted"]
 
 
-def role(member: Member) -> Role:
-    """Whether a member votes, is a learner, or has not started yet."""
+def get_member_role(member: Member) -> Role:
+    """Return whether a member is a voter, is a learner, or has not started yet."""
     if not member.started:
         return "unstarted"
     return "learner" if member.is_learner else "voter"
 
 
-def endpoints(view: ClusterView) -> tuple[str, ...]:
-    """The client URLs for writes: of the healthy voters, or of all started voters while none is healthy.
+def select_write_endpoints(view: ClusterView) -> tuple[str, ...]:
+    """Return the client URLs of the healthy voters, or of all started voters if none is healthy.
 
-    A learner is left out, because it refuses writes.
+    Learners are left out because they reject writes.
     """
     started = [voter for voter in view.voters if voter.client_urls]
     serving = [voter for voter in started if voter.health.serving]
     return tuple(voter.client_urls[0] for voter in serving or started)
 
 
-def is_whole(view: ClusterView, size: int) -> bool:
-    """Whether there are exactly ``size`` members, all of them healthy voters, and a leader."""
+def has_healthy_voters(view: ClusterView, size: int) -> bool:
+    """Return whether the cluster has a leader and exactly ``size`` members, all of them healthy voters."""
     serving = [voter for voter in view.voters if voter.health.serving]
     return len(view.members) == len(serving) == size and view.leader is not None
 
 
-def in_order(view: ClusterView) -> list[Member]:
-    """The members by name, those without a name last."""
+def sort_members(view: ClusterView) -> list[Member]:
+    """Return the members sorted by name, with the unstarted members last."""
     return sorted(view.members, key=lambda member: (not member.started, member.name))
 
 
-def _shape(view: ClusterView) -> tuple[object, ...]:
+def _build_comparison_key(view: ClusterView) -> tuple[object, ...]:
+    """Return the parts of a view that count as a change: the leader, and each member's identity, role and health."""
     leader = view.leader.id if view.leader else 0
     return leader, *sorted(
-        (member.id, member.name, role(member), member.health.serving) for member in view.members
+        (member.id, member.name, get_member_role(member), member.health.serving) for member in view.members
     )
 
 
-class Seen(NamedTuple):
-    """The result of one or more looks at the cluster. Times are in seconds since the epoch.
+class Observation(NamedTuple):
+    """A view of the cluster that one or more consecutive polls returned.
 
-    ``at``: the end of the first look. ``until``: the begin of the last answered look, 0 if no member has answered.
+    ``at`` is when the first poll ended. ``until`` is when the last successful poll began, or 0 if no member
+    responded. Both are in seconds since the epoch.
     """
 
     at: float
@@ -74,96 +76,100 @@ class Seen(NamedTuple):
 
 
 class Observer:
-    """Looks at the cluster again and again in its own thread, and keeps the latest view.
+    """A background thread that polls the cluster and keeps the latest view.
 
-    ``seeds`` gives the first client URLs, and more whenever no known member answers. ``client_bundle`` gives the
-    certificates for members with TLS.
+    ``seeds`` returns the initial client URLs, and is called again whenever no known member responds.
+    ``client_bundle`` returns the certificates for members that use TLS.
     """
 
     def __init__(
         self,
         seeds: Callable[[], Iterable[str]],
-        client_bundle: ClientBundle = none,
+        client_bundle: ClientBundleLoader = load_no_bundle,
         *,
-        period: float = PERIOD,
+        poll_interval: float = POLL_INTERVAL_SECONDS,
     ) -> None:
         self._seeds = seeds
-        self._papers = client_bundle
-        self._period = period
-        self._gateway: EtcdClient | None = None
-        self._looking = threading.Lock()
-        self._thread = StoppableThread(self._run, "observer")
-        self.latest = NOTHING
-        self.history: list[Seen] = []
-        """A view is added only if the leader, a member, or the health of a member has changed."""
+        self._client_bundle = client_bundle
+        self._poll_interval = poll_interval
+        self._client: EtcdClient | None = None
+        self._poll_lock = threading.Lock()
+        self._thread = StoppableThread(self._poll_until_stopped, "observer")
+        self.latest = EMPTY_VIEW
+        self.history: list[Observation] = []
+        """The past observations. One is added only when the leader, a member or a member's health changes."""
 
     def start(self) -> None:
-        """Start the thread."""
+        """Start polling in the background."""
         self._thread.start()
 
     def stop(self) -> None:
-        """End the thread and close the connections."""
+        """Stop polling and close the connections."""
         self._thread.stop()
-        self._let_go()
+        self._close_client()
 
-    def endpoints(self) -> tuple[str, ...]:
-        """The client URLs for writes, by the latest view."""
-        return endpoints(self.latest)
+    def get_write_endpoints(self) -> tuple[str, ...]:
+        """Return the client URLs that accept writes, according to the latest view."""
+        return select_write_endpoints(self.latest)
 
-    def look(self) -> ClusterView:
-        """Look once, now, and return the view."""
-        with self._looking:
-            begun = time.time()
+    def poll(self) -> ClusterView:
+        """Poll the cluster once, and return the new view."""
+        with self._poll_lock:
+            started_at = time.time()
             try:
-                self.latest = self._connected().view()
+                self.latest = self._get_or_create_client().observe_cluster()
             except (Retryable, Refused):
-                self._let_go()
-                begun = 0.0
-                silent = Health(serving=False)
-                members = tuple(replace(member, health=silent) for member in self.latest.members)
+                self._close_client()
+                started_at = 0.0
+                unhealthy = Health(serving=False)
+                members = tuple(replace(member, health=unhealthy) for member in self.latest.members)
                 self.latest = replace(self.latest, members=members, has_quorum=False)
-            self._remember(begun)
+            self._update_history(started_at)
             return self.latest
 
-    def wait(self, holds: Callable[[ClusterView], bool], patience: float) -> ClusterView:
-        """Look until ``holds`` returns True, at most ``patience`` seconds. Returns the last view."""
-        deadline = time.monotonic() + patience
-        while not holds(view := self.look()) and time.monotonic() < deadline:
-            time.sleep(self._period)
+    def wait_for_view(self, condition: Callable[[ClusterView], bool], timeout: float) -> ClusterView:
+        """Poll until ``condition`` is true or ``timeout`` seconds have passed, and return the last view."""
+        deadline = time.monotonic() + timeout
+        while not condition(view := self.poll()) and time.monotonic() < deadline:
+            time.sleep(self._poll_interval)
         return view
 
-    def _remember(self, begun: float) -> None:
-        before = self.history[-1].view if self.history else NOTHING
-        if _shape(before) != _shape(self.latest):
-            self.history.append(Seen(time.time(), self.latest, begun))
-        elif self.history and begun:
-            self.history[-1] = self.history[-1]._replace(until=begun)
+    def _update_history(self, started_at: float) -> None:
+        """Append the latest view to the history if it has changed, or else extend the last observation.
 
-    def _connected(self) -> EtcdClient:
-        if self._gateway is None:
+        ``started_at`` is when the poll began, or 0 if no member responded.
+        """
+        previous_view = self.history[-1].view if self.history else EMPTY_VIEW
+        if _build_comparison_key(previous_view) != _build_comparison_key(self.latest):
+            self.history.append(Observation(time.time(), self.latest, started_at))
+        elif self.history and started_at:
+            self.history[-1] = self.history[-1]._replace(until=started_at)
+
+    def _get_or_create_client(self) -> EtcdClient:
+        if self._client is None:
             urls_of_members = [url for member in self.latest.members for url in member.client_urls]
             urls = tuple(dict.fromkeys((*urls_of_members, *self._seeds())))
-            self._gateway = EtcdClient(urls, self._papers() if any(map(is_tls, urls)) else None)
-        return self._gateway
+            self._client = EtcdClient(urls, self._client_bundle() if any(map(is_tls, urls)) else None)
+        return self._client
 
-    def _let_go(self) -> None:
-        if self._gateway is not None:
-            self._gateway.close()
-            self._gateway = None
+    def _close_client(self) -> None:
+        if self._client is not None:
+            self._client.close()
+            self._client = None
 
-    def _run(self) -> None:
-        while not self._thread.stopped:
-            self.look()
-            self._thread.rest(self._period)
+    def _poll_until_stopped(self) -> None:
+        while not self._thread.is_stop_requested:
+            self.poll()
+            self._thread.wait_for_stop(self._poll_interval)
 
 
-def running_urls(records: Iterable[Mapping[str, Any]], *, tls: bool) -> list[str]:
-    """The client URLs of the machines that were started and not stopped, by the journal's records."""
+def find_running_client_urls(records: Iterable[Mapping[str, Any]], *, tls: bool) -> list[str]:
+    """Return the client URLs of the machines that the journal records show as started and not stopped."""
     running: dict[str, str] = {}
     for record in records:
         if record.get("kind") == "machine" and record.get("address"):
             if record.get("what") == "start":
-                running[record["instance"]] = client_url(record["address"], tls=tls)
+                running[record["instance"]] = build_client_url(record["address"], tls=tls)
             elif record.get("what") == "stop":
                 running.pop(record["instance"], None)
     return list(running.values())

@@ -1,7 +1,7 @@
-"""One stack with its cluster, for tests and measurements: what a user does, and what can be seen.
+"""Deploy, change and inspect one stack and its cluster, for tests and benchmarks.
 
-It deploys through CloudFormation's API, with the template that sam built and packaged. ``sam deploy`` would take ten
-seconds more each time.
+This module calls CloudFormation's API directly, with the template that sam built and packaged, because ``sam
+deploy`` would add ten seconds to every deployment.
 """
 
 from __future__ import annotations
@@ -17,256 +17,292 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import ClusterView, client_url
-from playground.client.account import CAPABILITIES, Deployment, PlaygroundError, as_parameters
+from etcd_resize.model.membership import ClusterView, build_client_url
+from playground.client.account import CAPABILITIES, DeploymentResult, PlaygroundError, to_api_parameters
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load import client_bundle
-from playground.load.observer import is_whole
-from playground.load.stream import Stream
+from playground.load.observer import has_healthy_voters
+from playground.load.write_stream import WriteStream
 from playground.machines.machines import Machine
 
 Record = dict[str, Any]
 
-QUICK = {"StabilizationSeconds": "0", "TimeoutSeconds": "20"}
-"""Here, a new member need not be healthy for long, and a failing resize need not wait the default ten minutes."""
-BOOTING = {"TimeoutSeconds": "120"}
-"""A container boots a whole Debian system, which takes longer."""
+SHORT_TIMEOUT_PARAMETERS = {"StabilizationSeconds": "0", "TimeoutSeconds": "20"}
+"""Stack parameters that skip the stabilization period, and let a failing resize time out sooner than the default
+ten minutes."""
+CONTAINER_TIMEOUT_PARAMETERS = {"TimeoutSeconds": "120"}
+"""A longer timeout for container machines, which boot a whole Debian system."""
 
-OF_CLUSTER = {"Settings", "Member", "Cluster", "Voter"}
-"""The custom resources that belong to the cluster, without the prefix of their type. The others set up the network."""
-STORY_OF_MACHINES = {"start", "stop", "reboot", "never-booted", "refused"}
-"""The records about machines that ``story`` includes."""
+CLUSTER_RESOURCE_KINDS = {"Settings", "Member", "Cluster", "Voter"}
+"""The types of the cluster's custom resources, without their prefix. The other custom resources set up the network."""
+SUMMARIZED_MACHINE_EVENTS = {"start", "stop", "reboot", "never-booted", "refused"}
+"""The kinds of machine events that ``event_summaries`` includes."""
 
 
 class World:
-    """One stack. Its cluster has the same name."""
+    """A driver for one stack and its cluster, which has the same name as the stack."""
 
     def __init__(self, playground: Playground, stack: str) -> None:
         self.playground, self.stack = playground, stack
         self.id = stack
-        """The stack's ID, which is also valid after the deletion. Its name until the ID is known."""
+        """The stack's ID, which stays valid after the deletion. It is the stack's name until the ID is known."""
         self.tls = True
-        self.client_bundle = client_bundle.of_stack(playground, stack)
+        self.client_bundle = client_bundle.create_bundle_loader(playground, stack)
         self._cloudformation = playground.client("cloudformation")
-        self.mark()
+        self.skip_past_records()
 
     @property
-    def patience(self) -> Mapping[str, str]:
-        """The parameters that say how long a resize may wait."""
-        return QUICK | BOOTING if self.playground.kind == "container" else QUICK
+    def timeout_parameters(self) -> Mapping[str, str]:
+        """Return the stack parameters that limit how long a resize may wait."""
+        return (
+            SHORT_TIMEOUT_PARAMETERS | CONTAINER_TIMEOUT_PARAMETERS
+            if self.playground.kind == "container"
+            else SHORT_TIMEOUT_PARAMETERS
+        )
 
-    # ---- what a user does ----
+    # ---- User actions ----
 
-    def deploy(self, size: int | str, **parameters: str) -> Deployment:
-        """Create the stack, or update these parameters. Returns how that ended."""
-        begin = time.monotonic()
+    def deploy(self, size: int | str, **parameters: str) -> DeploymentResult:
+        """Create the stack or update the given parameters, wait for the end, and return the outcome."""
+        started_at = time.monotonic()
         try:
-            self.begin(size, **parameters)
-        except ClientError as refused:
-            nothing = "No updates are to be performed" in str(refused)
-            return Deployment(nothing, self.status, str(refused), 0, str(refused))
-        status = self.rest()
+            self.start_deploy(size, **parameters)
+        except ClientError as error:
+            is_unchanged = "No updates are to be performed" in str(error)
+            return DeploymentResult(is_unchanged, self.status, str(error), 0, str(error))
+        status = self.wait_until_idle()
         ok = status in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
-        reason = "" if ok else self.reason
-        return Deployment(ok, status, reason, round(time.monotonic() - begin, 2), reason)
+        reason = "" if ok else self.failure_reason
+        return DeploymentResult(ok, status, reason, round(time.monotonic() - started_at, 2), reason)
 
-    def resize(self, size: int, **parameters: str) -> Deployment:
-        """Deploy. Raises PlaygroundError if that fails."""
+    def resize(self, size: int, **parameters: str) -> DeploymentResult:
+        """Deploy the stack with the given size, and raise PlaygroundError if the deployment fails."""
         deployment = self.deploy(size, **parameters)
         if not deployment.ok:
             raise PlaygroundError(f"{self.stack} is in {deployment.status}: {deployment.reason}")
         return deployment
 
-    def begin(self, size: int | str, **parameters: str) -> None:
-        """Start a deploy, and do not wait. Raises ClientError if CloudFormation refuses it at once."""
-        typed = {"ClusterSize": str(size), **parameters}
-        self.tls = typed.get("Tls", "on" if self.tls else "off") == "on"
+    def start_deploy(self, size: int | str, **parameters: str) -> None:
+        """Start to create or update the stack, without waiting for the result.
+
+        Raise ClientError if CloudFormation rejects the request immediately.
+        """
+        stack_parameters = {"ClusterSize": str(size), **parameters}
+        self.tls = stack_parameters.get("Tls", "on" if self.tls else "off") == "on"
         if self.exists:
-            self.playground.begin_update(self.stack, typed)
+            self.playground.start_update(self.stack, stack_parameters)
             return
-        typed = {"ClusterName": self.stack, **self.playground.parameters(), **self.patience, **typed}
+        stack_parameters = {
+            "ClusterName": self.stack,
+            **self.playground.get_required_parameters(),
+            **self.timeout_parameters,
+            **stack_parameters,
+        }
         self.id = self._cloudformation.create_stack(
             StackName=self.stack,
-            TemplateURL=self.playground.packaged_url(),  # TemplateBody may have at most 51,200 bytes
+            TemplateURL=self.playground.get_packaged_template_url(),  # TemplateBody is limited to 51,200 bytes.
             Capabilities=list(CAPABILITIES),
-            Parameters=as_parameters(typed),
+            Parameters=to_api_parameters(stack_parameters),
         )["StackId"]
 
-    def take_role(self, **parameters: str) -> None:
-        """Update the stack as ``sam deploy --role-arn`` does. From now on, the stack has a service role."""
-        role = self.playground.service_role(f"{self.stack}-deployer")
-        self.playground.begin_update(self.stack, parameters, RoleARN=role)
-        self.rest()
+    def attach_service_role(self, **parameters: str) -> None:
+        """Update the stack as ``sam deploy --role-arn`` does, so that it has a service role from now on."""
+        role = self.playground.create_service_role(f"{self.stack}-deployer")
+        self.playground.start_update(self.stack, parameters, RoleARN=role)
+        self.wait_until_idle()
 
     def delete(self) -> None:
-        """Delete the stack. Raises PlaygroundError if that fails."""
+        """Delete the stack, and raise PlaygroundError if the deletion fails."""
         if (status := self.try_delete()) != "DELETE_COMPLETE":
-            raise PlaygroundError(f"{self.stack} is in {status}: {self.reason}")
+            raise PlaygroundError(f"{self.stack} is in {status}: {self.failure_reason}")
 
     def try_delete(self, mode: Literal["STANDARD", "FORCE_DELETE_STACK"] = "STANDARD") -> str:
-        """Delete the stack, and return its last status."""
-        self.id = self.playground.identity(self.stack) if self.exists else self.id
+        """Try to delete the stack, and return its final status."""
+        self.id = self.playground.get_stack_id(self.stack) if self.exists else self.id
         self._cloudformation.delete_stack(StackName=self.stack, DeletionMode=mode)
-        return self.rest()
+        return self.wait_until_idle()
 
-    def end(self) -> None:
-        """Delete the stack if it exists, even if EC2 protects its instances."""
+    def tear_down(self) -> None:
+        """Delete the stack if it exists, even if its instances have termination protection."""
         if self.exists:
-            self.playground.release(*(machine.instance for machine in self.machines))
+            self.playground.unprotect_instances(*(machine.instance for machine in self.machines))
             self.try_delete()
 
-    def rest(self) -> str:
-        """Wait until no operation runs on the stack. Returns the stack's status."""
-        return self.playground.rest(self.id)
+    def wait_until_idle(self) -> str:
+        """Wait until no operation is in progress on the stack, and return the stack's status."""
+        return self.playground.wait_for_stack(self.id)
 
     def kill(self, number: int) -> None:
-        """Cut the power of a member's machine."""
-        self.playground.kill(self.machine(number))
+        """Power off the machine of the member with this number."""
+        self.playground.kill(self.get_machine(number))
 
     def restart(self, number: int) -> None:
-        """Start a member's machine again."""
-        self.playground.restart(self.machine(number))
+        """Start the machine of the member with this number again."""
+        self.playground.restart(self.get_machine(number))
 
-    # ---- what can be seen ----
+    # ---- Inspection ----
 
     @property
     def exists(self) -> bool:
-        """Whether the stack exists."""
-        return self.playground.describe(self.stack) is not None
+        """Return whether the stack exists."""
+        return self.playground.describe_stack(self.stack) is not None
 
     @property
     def status(self) -> str:
-        """The stack's status."""
-        return self.playground.status(self.id)
+        """Return the stack's CloudFormation status."""
+        return self.playground.get_stack_status(self.id)
 
     @property
-    def reason(self) -> str:
-        """Why the last operation failed. Empty if it did not fail."""
-        return self.playground.reason(self.id)
+    def failure_reason(self) -> str:
+        """Return why the last stack operation failed, or an empty string if it did not fail."""
+        return self.playground.get_failure_reason(self.id)
 
     @property
-    def records(self) -> list[Record]:
-        """The journal's records since `mark` about this stack, its members' nested stacks and its machines."""
-        stacks = re.compile(rf"{self.stack}(-Member\d-\w+)?")
+    def journal_records(self) -> list[Record]:
+        """Return the journal records about this stack, its members' nested stacks and its machines.
+
+        Records from before the last call of ``skip_past_records`` are left out.
+        """
+        stack_pattern = re.compile(rf"{self.stack}(-Member\d-\w+)?")
         return [
             record
-            for record in self.playground.journal.records()[self._marked :]
-            if stacks.fullmatch(record.get("stack", ""))
+            for record in self.playground.journal.read_records()[self._journal_offset :]
+            if stack_pattern.fullmatch(record.get("stack", ""))
             or record.get("name", "").startswith(f"{self.stack}-")
         ]
 
-    def mark(self) -> None:
-        """Leave out all earlier records of the journal."""
-        self._marked = len(self.playground.journal.records())
+    def skip_past_records(self) -> None:
+        """Exclude all records written so far from ``journal_records``."""
+        self._journal_offset = len(self.playground.journal.read_records())
 
     @property
     def machines(self) -> list[Machine]:
-        """The machines of this stack's members, by name. A machine can also have exactly the stack's name."""
+        """Return the machines of this stack's members, sorted by name.
+
+        This includes a machine that has exactly the stack's name.
+        """
         members = [
             machine
-            for machine in self.playground.machines()
+            for machine in self.playground.list_machines()
             if f"{machine.name}-".startswith(f"{self.stack}-")
         ]
         return sorted(members, key=lambda machine: machine.name)
 
-    def machine(self, number: int) -> Machine:
-        """The machine of a member."""
+    def get_machine(self, number: int) -> Machine:
+        """Return the machine of the member with this number."""
         return next(machine for machine in self.machines if machine.name == f"{self.stack}-{number}")
 
-    def replaced(self, old: Machine) -> bool:
-        """Whether the member of this machine now has another instance."""
-        return any(machine.name == old.name and machine.instance != old.instance for machine in self.machines)
+    def is_replaced(self, old_machine: Machine) -> bool:
+        """Return whether the member that ran on the given machine now has another instance."""
+        return any(
+            machine.name == old_machine.name and machine.instance != old_machine.instance
+            for machine in self.machines
+        )
 
-    def protected(self) -> list[str]:
-        """The members whose instances EC2 refuses to terminate."""
+    def list_protected_members(self) -> list[str]:
+        """Return the names of the members whose instances have termination protection."""
         return [machine.name for machine in self.machines if machine.protected]
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The client URLs of the running machines."""
+        """Return the client URLs of the running machines."""
         running = [machine for machine in self.machines if machine.state == "running"]
-        return tuple(client_url(machine.address, tls=self.tls) for machine in running)
+        return tuple(build_client_url(machine.address, tls=self.tls) for machine in running)
 
     @contextmanager
-    def gateway(self, endpoints: Sequence[str] = ()) -> Iterator[EtcdClient]:
-        """A connection to the cluster, with the same code as in the Lambda function."""
-        gateway = EtcdClient(endpoints or self.endpoints, self.client_bundle() if self.tls else None)
+    def connect(self, endpoints: Sequence[str] = ()) -> Iterator[EtcdClient]:
+        """Open a connection to the cluster with the same client that the Lambda function uses."""
+        client = EtcdClient(endpoints or self.endpoints, self.client_bundle() if self.tls else None)
         try:
-            yield gateway
+            yield client
         finally:
-            gateway.close()
+            client.close()
 
-    def view(self, endpoints: Sequence[str] = ()) -> ClusterView:
-        """The current state of the cluster. Raises EtcdResizeError if no member answers."""
-        with self.gateway(endpoints) as gateway:
-            return gateway.view()
+    def read_view(self, endpoints: Sequence[str] = ()) -> ClusterView:
+        """Read the current state of the cluster, and raise EtcdResizeError if no member responds."""
+        with self.connect(endpoints) as client:
+            return client.observe_cluster()
 
-    def is_whole(self, size: int) -> bool:
-        """Whether the cluster has exactly ``size`` members, all of them healthy voters."""
+    def has_healthy_voters(self, size: int) -> bool:
+        """Return whether the cluster has a leader and exactly ``size`` members, all of them healthy voters."""
         with suppress(EtcdResizeError):
-            return is_whole(self.view(), size)
+            return has_healthy_voters(self.read_view(), size)
         return False
 
-    def wait_whole(self, size: int) -> ClusterView:
-        """Wait until the cluster has exactly ``size`` members, all of them healthy voters."""
-        wait_until(lambda: self.is_whole(size), f"{self.stack}: {size} healthy voters")
-        return self.view()
+    def wait_for_healthy_voters(self, size: int) -> ClusterView:
+        """Wait until the cluster has exactly ``size`` members, all of them healthy voters, and return its view."""
+        wait_until(lambda: self.has_healthy_voters(size), f"{self.stack}: {size} healthy voters")
+        return self.read_view()
 
-    def names(self, endpoints: Sequence[str] = ()) -> list[str]:
-        """The members' names, sorted. A member without a name has its peer URL there."""
-        return sorted(member.name or member.peer_urls[0] for member in self.view(endpoints).members)
+    def list_member_names(self, endpoints: Sequence[str] = ()) -> list[str]:
+        """Return the sorted member names, using the peer URL for a member that has no name yet."""
+        return sorted(member.name or member.peer_urls[0] for member in self.read_view(endpoints).members)
 
-    def identities(self) -> dict[str, str]:
-        """The peer URL of each member by its ID, with the word learner if it is one."""
+    def describe_members_by_id(self) -> dict[str, str]:
+        """Map each member ID to the member's peer URL, followed by the word "learner" for a learner."""
         return {
             f"{member.id:x}": f"{member.peer_urls[0]}{' learner' if member.is_learner else ''}"
-            for member in self.view().members
+            for member in self.read_view().members
         }
 
-    def membership(self) -> list[str]:
-        """Every change of the membership in the etcd log of the first machine."""
+    def read_membership_changes(self) -> list[str]:
+        """Return every membership change in the etcd log of the first machine."""
         log = (self.machines[0].folder / "etcd.log").read_text(encoding="utf-8")
         return re.findall(r'"msg":"((?:added|removed|promoted?) [a-z ]*member[a-z ]*)"', log)
 
-    def frozen(self) -> dict[str, tuple[str, str, int | None]]:
-        """What a resize must not change: the UserData, the image and the process of each machine."""
+    def fingerprint_machines(self) -> dict[str, tuple[str, str, int | None]]:
+        """Return the UserData checksum, the image and the process ID of each machine.
+
+        A resize must not change any of these.
+        """
         return {
             machine.name: (hashlib.sha256(machine.user_data).hexdigest(), machine.image, machine.pid)
             for machine in self.machines
         }
 
     @property
-    def story(self) -> list[str]:
-        """The events of ``OF_CLUSTER`` and the machines' starts and stops, in order, a few words each."""
-        return [text for record in self.records if (text := self._tell(record))]
+    def event_summaries(self) -> list[str]:
+        """Return a short summary of each custom resource event and machine event of the cluster, in order."""
+        return [text for record in self.journal_records if (text := self._summarize_record(record))]
 
-    def _tell(self, record: Record) -> str:
+    def _summarize_record(self, record: Record) -> str:
+        """Summarize a journal record in a few words, or return an empty string if it is not relevant."""
         if record["kind"] == "event" and not record["logical"].startswith("UserData"):
             number = re.match(rf"{self.stack}-Member(\d)-", record["stack"])
             kind = record["resource"].removeprefix("Custom::Etcd")
-            return f"{record['request']} {kind}{number[1] if number else ''}" if kind in OF_CLUSTER else ""
-        if record["kind"] == "machine" and record["what"] in STORY_OF_MACHINES:
+            return (
+                f"{record['request']} {kind}{number[1] if number else ''}"
+                if kind in CLUSTER_RESOURCE_KINDS
+                else ""
+            )
+        if record["kind"] == "machine" and record["what"] in SUMMARIZED_MACHINE_EVENTS:
             return f"{record['what']} {record['name'].removeprefix(f'{self.stack}-')}"
         return ""
 
-    # ---- while something else happens ----
+    # ---- Background load and fault injection ----
 
     @contextmanager
-    def written_to(self, seeds: Sequence[str] = ()) -> Iterator[Stream]:
-        """Write to the cluster during the block. At the end, raises PlaygroundError if a write failed or is lost."""
-        with closing(Stream(lambda: seeds or self.endpoints, self.client_bundle, self.stack)) as stream:
+    def write_in_background(self, seeds: Sequence[str] = ()) -> Iterator[WriteStream]:
+        """Write to the cluster continuously while the block runs.
+
+        Raise PlaygroundError at the end of the block if a write failed or was lost.
+        """
+        with closing(WriteStream(lambda: seeds or self.endpoints, self.client_bundle, self.stack)) as stream:
             stream.start()
             yield stream
-            if problems := stream.lost() or stream.ledger.failures:
+            if problems := stream.stop_and_find_lost_writes() or stream.ledger.failures:
                 raise PlaygroundError(f"lost or failed writes to {self.stack}: {problems[:5]}")
 
     @contextmanager
-    def ordered(self, name: str, text: str = "") -> Iterator[None]:
-        """Give the local AWS an order during the block: one of ``playground.server.orders``, or of ``Machines``."""
-        order = self.playground.control / name
-        order.write_text(f"{text}\n", encoding="utf-8")
+    def inject_fault(self, name: str, text: str = "") -> Iterator[None]:
+        """Create a control file for the local AWS while the block runs.
+
+        The possible names are those of ``playground.server.control_files`` and of ``Machines``.
+        """
+        control_file = self.playground.control_dir / name
+        control_file.write_text(f"{text}\n", encoding="utf-8")
         try:
             yield
         finally:
-            order.unlink(missing_ok=True)
+            control_file.unlink(missing_ok=True)

@@ -1,7 +1,7 @@
-"""Write keys all the time while the cluster changes, and record every answer.
+"""Write keys continuously while the cluster changes, and record the outcome of every write.
 
-These records decide whether a demo has succeeded. So a write counts as acknowledged only after etcd's answer, and every
-acknowledged key can be read back. The writer does not know why its endpoints change.
+These records decide whether a demo has succeeded. A write therefore counts as acknowledged only after etcd has
+responded, and every acknowledged key can be read back. The writer does not know why its endpoints change.
 """
 
 from __future__ import annotations
@@ -17,68 +17,68 @@ from itertools import count, pairwise
 from typing import Protocol
 
 from playground.host.threads import StoppableThread
-from playground.load.connections import NoAnswerError, first_answer
+from playground.load.connections import NoResponseError, call_with_failover
 
-BATCH = 1000
-"""How many keys `read_back` reads at once. The answer is far below gRPC's limit of 4 MiB."""
+READ_BATCH_SIZE = 1000
+"""How many keys ``find_lost_writes`` reads at once. The response stays far below gRPC's limit of 4 MiB."""
 
 
 @dataclass(frozen=True, slots=True)
-class Timing:
-    """The pauses and time limits of the writer, in seconds.
+class WriterTiming:
+    """The pauses and timeouts of the writer, in seconds.
 
-    ``pause`` is between two writes. One endpoint may take ``attempt`` to answer, and all attempts of a write together
-    ``patience``. After a failure, an endpoint is tried last for ``rest``. When all endpoints have failed, the writer
-    waits ``breath``.
+    ``pause`` separates two writes. ``attempt_timeout`` limits one request to one endpoint, and ``total_timeout``
+    limits all attempts of a write together. An endpoint that has failed is tried last for the duration of
+    ``cooldown``. When all endpoints have failed, the writer waits for ``retry_delay``.
     """
 
     pause: float = 0.002
-    attempt: float = 1.0
-    patience: float = 5.0
-    rest: float = 1.0
-    breath: float = 0.05
+    attempt_timeout: float = 1.0
+    total_timeout: float = 5.0
+    cooldown: float = 1.0
+    retry_delay: float = 0.05
 
 
-class Puts(Protocol):
-    """What the writer needs of a connection. A write without an acknowledgement raises ``NoAnswerError``."""
+class WriteConnections(Protocol):
+    """The connection method that the writer needs. It raises ``NoResponseError`` if a write is not acknowledged."""
 
     def put(self, url: str, key: bytes, value: bytes, timeout: float | None) -> None:
         """Write one key through one endpoint."""
 
 
-class Reads(Protocol):
-    """What reading back needs of a connection."""
+class ReadConnections(Protocol):
+    """The connection methods that are needed to read the written keys back."""
 
     def read(self, url: str, first: bytes, end: bytes, timeout: float) -> dict[bytes, bytes]:
-        """The keys from ``first`` up to ``end`` (exclusive)."""
+        """Return the keys from ``first`` up to ``end`` (exclusive), with their values."""
 
     def count(self, url: str, first: bytes, end: bytes, timeout: float) -> int:
-        """How many keys there are from ``first`` up to ``end`` (exclusive)."""
+        """Count the keys from ``first`` up to ``end`` (exclusive)."""
 
 
 @dataclass(frozen=True, slots=True)
-class Keys:
-    """The keys of one run, by number. Each value is computed from its key, so the writer need not keep it."""
+class KeySequence:
+    """The numbered keys of one run. Each value is derived from its key, so the writer does not have to store it."""
 
     run: str
 
-    def key(self, number: int) -> bytes:
-        """The key with this number. Keys have the same order as their numbers."""
+    def build_key(self, number: int) -> bytes:
+        """Return the key with this number. Keys sort in the same order as their numbers."""
         return f"/demo/{self.run}/{number:09d}".encode()
 
-    def value(self, number: int) -> bytes:
-        """The value of the key with this number: 32 characters, different for each key."""
-        return hashlib.sha256(self.key(number)).hexdigest()[:32].encode()
+    def build_value(self, number: int) -> bytes:
+        """Return the value for the key with this number: 32 characters that are different for each key."""
+        return hashlib.sha256(self.build_key(number)).hexdigest()[:32].encode()
 
     @property
-    def range(self) -> tuple[bytes, bytes]:
-        """The first key, and the exclusive end after the last key."""
-        return self.key(0), f"/demo/{self.run}0".encode()  # "0" is the character after "/"
+    def key_range(self) -> tuple[bytes, bytes]:
+        """Return the start and the exclusive end of the range that contains all keys of the run."""
+        return self.build_key(0), f"/demo/{self.run}0".encode()  # "0" is the character after "/".
 
 
 @dataclass(frozen=True, slots=True)
-class Figures:
-    """The results of the writes in a period. Times are in milliseconds, and 0 if there was no write."""
+class WriteStatistics:
+    """The statistics of the writes in a period. Durations are in milliseconds, and are 0 if there was no write."""
 
     acked: int = 0
     failed: int = 0
@@ -89,17 +89,17 @@ class Figures:
     longest_gap_ms: float = 0.0
 
 
-def percentile(ordered: Sequence[float], share: float) -> float:
-    """The smallest value for which at least ``share`` (0 to 1) of the ``ordered`` values are not larger."""
-    if not ordered:
+def compute_percentile(sorted_values: Sequence[float], fraction: float) -> float:
+    """Return the smallest value that is greater than or equal to ``fraction`` (0 to 1) of the sorted values."""
+    if not sorted_values:
         return 0.0
-    rank = -int(-share * len(ordered) // 1)  # rounded up
-    return ordered[min(max(rank, 1), len(ordered)) - 1]
+    rank = -int(-fraction * len(sorted_values) // 1)  # Round up.
+    return sorted_values[min(max(rank, 1), len(sorted_values)) - 1]
 
 
 @dataclass(frozen=True, slots=True)
-class Mark:
-    """A position in a ledger, where a period begins or ends."""
+class LedgerPosition:
+    """A position in a ledger that marks the start or the end of a period."""
 
     acked: int = 0
     failed: int = 0
@@ -107,204 +107,228 @@ class Mark:
 
 
 @dataclass(slots=True)
-class Ledger:
-    """All answers so far. One thread writes them, and any thread may read them.
+class WriteLedger:
+    """The outcomes of all writes so far. One thread records them, and any thread may read them.
 
-    ``numbers`` are the acknowledged keys. ``errors`` counts the error messages of each endpoint.
+    ``acked_numbers`` holds the numbers of the acknowledged keys. ``errors`` counts the error messages of each
+    endpoint.
     """
 
-    numbers: list[int] = field(default_factory=list)
+    acked_numbers: list[int] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
     errors: Counter[str] = field(default_factory=Counter)
     retried: int = 0
     slowest_ms: float = 0.0
-    _seconds: list[float] = field(default_factory=list)
-    _moments: list[float] = field(default_factory=list)
+    _durations: list[float] = field(default_factory=list)
+    _ack_times: list[float] = field(default_factory=list)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
-    def acknowledge(self, number: int, begun: float, ended: float, *, retried: bool) -> None:
-        """Record an acknowledged write from ``begun`` to ``ended``, in seconds of a monotonic clock."""
+    def record_success(self, number: int, started_at: float, ended_at: float, *, retried: bool) -> None:
+        """Record an acknowledged write. Its start and end are in seconds of a monotonic clock."""
         with self._lock:
-            self.numbers.append(number)
-            self._seconds.append(ended - begun)
-            self._moments.append(ended)
+            self.acked_numbers.append(number)
+            self._durations.append(ended_at - started_at)
+            self._ack_times.append(ended_at)
             self.retried += retried
-            self.slowest_ms = max(self.slowest_ms, (ended - begun) * 1000)
+            self.slowest_ms = max(self.slowest_ms, (ended_at - started_at) * 1000)
 
-    def refuse(self, url: str, reason: str) -> None:
+    def record_failed_attempt(self, url: str, reason: str) -> None:
         """Record an attempt that an endpoint did not acknowledge."""
         with self._lock:
             self.errors[f"{url}: {reason}"] += 1
 
-    def fail(self, key: bytes, reason: str) -> None:
+    def record_failed_write(self, key: bytes, reason: str) -> None:
         """Record a write that no endpoint acknowledged in time."""
         with self._lock:
             self.failures.append(f"{key.decode()}: {reason}")
 
-    def mark(self) -> Mark:
-        """The current position."""
+    def get_position(self) -> LedgerPosition:
+        """Return the current position in the ledger."""
         with self._lock:
-            return Mark(len(self.numbers), len(self.failures), self.retried)
+            return LedgerPosition(len(self.acked_numbers), len(self.failures), self.retried)
 
-    def figures(self, since: Mark = Mark(), until: Mark | None = None) -> Figures:
-        """The results from ``since`` (or the beginning) until ``until`` (or now)."""
-        until = until or self.mark()
+    def compute_statistics(
+        self, since: LedgerPosition = LedgerPosition(), until: LedgerPosition | None = None
+    ) -> WriteStatistics:
+        """Compute the statistics of the writes between two positions, by default from the start until now."""
+        until = until or self.get_position()
         with self._lock:
-            seconds = sorted(self._seconds[since.acked : until.acked])
-            # The gap before the first write belongs to the period, so this takes one moment more.
-            moments = self._moments[max(since.acked - 1, 0) : until.acked]
-        return Figures(
-            acked=len(seconds),
+            durations = sorted(self._durations[since.acked : until.acked])
+            # The gap before the first write belongs to the period, so include the previous acknowledgement.
+            ack_times = self._ack_times[max(since.acked - 1, 0) : until.acked]
+        return WriteStatistics(
+            acked=len(durations),
             failed=until.failed - since.failed,
             retried=until.retried - since.retried,
-            p50_ms=percentile(seconds, 0.50) * 1000,
-            p99_ms=percentile(seconds, 0.99) * 1000,
-            max_ms=(seconds[-1] if seconds else 0.0) * 1000,
-            longest_gap_ms=max((later - earlier for earlier, later in pairwise(moments)), default=0.0) * 1000,
+            p50_ms=compute_percentile(durations, 0.50) * 1000,
+            p99_ms=compute_percentile(durations, 0.99) * 1000,
+            max_ms=(durations[-1] if durations else 0.0) * 1000,
+            longest_gap_ms=max((later - earlier for earlier, later in pairwise(ack_times)), default=0.0)
+            * 1000,
         )
 
-    def slowest(self, since: float, width: float) -> list[tuple[float, float]]:
-        """The slowest write in each period of ``width`` seconds.
+    def find_slowest_per_interval(self, since: float, interval_seconds: float) -> list[tuple[float, float]]:
+        """Return the slowest write in each interval of ``interval_seconds``.
 
-        Each write has the time of its acknowledgement, in seconds after ``since`` (of the monotonic clock), and its
-        duration in milliseconds.
+        Each result has the time of the acknowledgement, in seconds after the monotonic time ``since``, and the
+        duration of the write in milliseconds.
         """
         with self._lock:
             slowest: dict[int, tuple[float, float]] = {}
-            for moment, seconds in zip(self._moments, self._seconds, strict=True):
-                stretch, here = int((moment - since) // width), (moment - since, seconds * 1000)
-                slowest[stretch] = max(slowest.get(stretch, here), here, key=lambda write: write[1])
-        return [slowest[stretch] for stretch in sorted(slowest)]
+            for ack_time, seconds in zip(self._ack_times, self._durations, strict=True):
+                interval, sample = (
+                    int((ack_time - since) // interval_seconds),
+                    (ack_time - since, seconds * 1000),
+                )
+                slowest[interval] = max(slowest.get(interval, sample), sample, key=lambda write: write[1])
+        return [slowest[interval] for interval in sorted(slowest)]
 
 
 class Writer:
-    """Writes one key after the other in its own thread, through all ``endpoints`` in turn.
+    """A background thread that writes one key after another, using the endpoints round-robin.
 
-    A write without an answer is tried again with the same key and the same value. So it does no harm if etcd has
-    already applied the write.
+    A write that gets no response is retried with the same key and value, which is harmless if etcd has already
+    applied it.
     """
 
     def __init__(
         self,
-        puts: Puts,
+        connections: WriteConnections,
         endpoints: Callable[[], Sequence[str]],
-        keys: Keys,
+        keys: KeySequence,
         *,
-        timing: Timing = Timing(),
+        timing: WriterTiming = WriterTiming(),
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self.ledger = Ledger()
+        self.ledger = WriteLedger()
         self.keys = keys
-        self._puts = puts
+        self._connections = connections
         self._endpoints = endpoints
         self._timing = timing
         self._clock = clock
-        self._turn = 0
-        self._resting: dict[str, float] = {}
-        self._thread = StoppableThread(self._run, "writer")
+        self._rotation = 0
+        self._cooldown_until: dict[str, float] = {}
+        self._thread = StoppableThread(self._write_until_stopped, "writer")
 
     def start(self) -> None:
-        """Start the thread, which writes as soon as there is an endpoint."""
+        """Start the background thread, which begins to write as soon as there is an endpoint."""
         self._thread.start()
 
     def stop(self) -> None:
         """Stop writing after the current write."""
         self._thread.stop()
 
-    def write(self, number: int) -> None:
-        """Write one key, with as many attempts as needed, and record the result."""
-        key, value = self.keys.key(number), self.keys.value(number)
-        begun = self._clock()
-        deadline = begun + self._timing.patience
-        last = "there is no endpoint"
-        for attempt, url in enumerate(self._candidates(deadline)):
+    def write_key(self, number: int) -> None:
+        """Write one key, retrying until the total timeout, and record the outcome."""
+        key, value = self.keys.build_key(number), self.keys.build_value(number)
+        started_at = self._clock()
+        deadline = started_at + self._timing.total_timeout
+        last_error = "there is no endpoint"
+        for attempt, url in enumerate(self._iterate_endpoints(deadline)):
             try:
-                self._puts.put(url, key, value, min(self._timing.attempt, deadline - self._clock()))
-            except NoAnswerError as error:
-                last = f"{url}: {error}"
-                self.ledger.refuse(url, str(error))
-                self._resting[url] = self._clock() + self._timing.rest
+                self._connections.put(
+                    url, key, value, min(self._timing.attempt_timeout, deadline - self._clock())
+                )
+            except NoResponseError as error:
+                last_error = f"{url}: {error}"
+                self.ledger.record_failed_attempt(url, str(error))
+                self._cooldown_until[url] = self._clock() + self._timing.cooldown
             else:
-                self.ledger.acknowledge(number, begun, self._clock(), retried=attempt > 0)
+                self.ledger.record_success(number, started_at, self._clock(), retried=attempt > 0)
                 return
-        self.ledger.fail(key, last)
+        self.ledger.record_failed_write(key, last_error)
 
-    def _candidates(self, deadline: float) -> Iterator[str]:
-        """The endpoints to try until the deadline: the next in turn first, and those that failed recently last."""
-        self._turn += 1
+    def _iterate_endpoints(self, deadline: float) -> Iterator[str]:
+        """Yield the endpoints to try until the deadline, in round-robin order with recent failures last."""
+        self._rotation += 1
         while self._clock() < deadline:
             tried: set[str] = set()
-            while url := next((url for url in self._in_turn() if url not in tried), None):
+            while url := next((url for url in self._order_endpoints() if url not in tried), None):
                 if self._clock() >= deadline:
                     return
                 tried.add(url)
                 yield url
-            time.sleep(self._timing.breath)
+            time.sleep(self._timing.retry_delay)
 
-    def _in_turn(self) -> list[str]:
+    def _order_endpoints(self) -> list[str]:
+        """Return the endpoints in round-robin order, with those that failed recently at the end."""
         urls = list(self._endpoints())
-        first = self._turn % len(urls) if urls else 0
+        first = self._rotation % len(urls) if urls else 0
         now = self._clock()
-        return sorted(urls[first:] + urls[:first], key=lambda url: self._resting.get(url, 0.0) > now)
+        return sorted(urls[first:] + urls[:first], key=lambda url: self._cooldown_until.get(url, 0.0) > now)
 
-    def _run(self) -> None:
+    def _write_until_stopped(self) -> None:
         while not self._endpoints():
-            if self._thread.rest(self._timing.breath):
+            if self._thread.wait_for_stop(self._timing.retry_delay):
                 return
         for number in count():
-            if self._thread.stopped:
+            if self._thread.is_stop_requested:
                 return
             try:
-                self.write(number)
+                self.write_key(number)
             except Exception as error:
-                # Without this record, a writer that crashed would look like one without failures.
-                self.ledger.fail(self.keys.key(number), f"the writer itself ended: {error!r}")
+                # Without this record, a crashed writer would look like a writer that had no failures.
+                self.ledger.record_failed_write(
+                    self.keys.build_key(number), f"the writer itself ended: {error!r}"
+                )
                 raise
-            self._thread.rest(self._timing.pause)
+            self._thread.wait_for_stop(self._timing.pause)
 
 
-class PlainClient(Writer):
-    """A simple client, as many users have: it tries each write once, through one endpoint, without a deadline.
+class NonRetryingWriter(Writer):
+    """A writer that behaves like many simple clients: it tries each write once, on one endpoint, without a timeout.
 
-    While the leadership moves, etcd can lose a write. Then this client waits until etcd gives up.
+    etcd can drop a write during a leadership transfer. This writer then waits until etcd gives up on the request.
     """
 
     def stop(self) -> None:
-        """Stop writing. The last write may never end, so this waits at most ``patience`` seconds for it."""
-        self._thread.stop(self._timing.patience)
+        """Stop writing, and wait at most the total timeout for the last write, which may never return."""
+        self._thread.stop(self._timing.total_timeout)
 
-    def write(self, number: int) -> None:
-        """Write one key, and record the result."""
-        key, begun = self.keys.key(number), self._clock()
+    def write_key(self, number: int) -> None:
+        """Write one key in a single attempt, and record the outcome."""
+        key, started_at = self.keys.build_key(number), self._clock()
         urls = self._endpoints()
         url = urls[number % len(urls)]
         try:
-            self._puts.put(url, key, self.keys.value(number), None)
-        except NoAnswerError as error:
-            self.ledger.fail(key, f"{url}: {error}")
+            self._connections.put(url, key, self.keys.build_value(number), None)
+        except NoResponseError as error:
+            self.ledger.record_failed_write(key, f"{url}: {error}")
         else:
-            self.ledger.acknowledge(number, begun, self._clock(), retried=False)
+            self.ledger.record_success(number, started_at, self._clock(), retried=False)
 
 
-def read_back(
-    reads: Reads, urls: Sequence[str], keys: Keys, numbers: Iterable[int], *, timeout: float = 5.0
+def find_lost_writes(
+    connections: ReadConnections,
+    urls: Sequence[str],
+    keys: KeySequence,
+    numbers: Iterable[int],
+    *,
+    timeout: float = 5.0,
 ) -> list[int]:
-    """The acknowledged ``numbers`` that are lost: the key is missing, or has another value.
+    """Return those of the acknowledged ``numbers`` whose key is missing or has the wrong value.
 
-    Each batch is a linearizable read from the first endpoint that answers within ``timeout`` seconds. Raises
-    ``NoAnswerError`` if no endpoint answers.
+    Each batch is a linearizable read from the first endpoint that responds within ``timeout`` seconds. Raise
+    ``NoResponseError`` if no endpoint responds.
     """
     batches: dict[int, list[int]] = {}
     for number in numbers:
-        batches.setdefault(number // BATCH, []).append(number)
+        batches.setdefault(number // READ_BATCH_SIZE, []).append(number)
     lost: list[int] = []
     for batch, expected in batches.items():
-        first, end = keys.key(batch * BATCH), keys.key((batch + 1) * BATCH)
-        pairs = first_answer(urls, partial(reads.read, first=first, end=end, timeout=timeout))
-        lost += [number for number in expected if pairs.get(keys.key(number)) != keys.value(number)]
+        first, end = keys.build_key(batch * READ_BATCH_SIZE), keys.build_key((batch + 1) * READ_BATCH_SIZE)
+        pairs = call_with_failover(urls, partial(connections.read, first=first, end=end, timeout=timeout))
+        lost += [
+            number for number in expected if pairs.get(keys.build_key(number)) != keys.build_value(number)
+        ]
     return lost
 
 
-def held_by(reads: Reads, urls: Sequence[str], keys: Keys, *, timeout: float = 5.0) -> dict[str, int]:
-    """How many of the keys each member's own store has. Raises ``NoAnswerError`` if a member does not answer."""
-    return {url: reads.count(url, *keys.range, timeout) for url in urls}
+def count_keys_per_member(
+    connections: ReadConnections, urls: Sequence[str], keys: KeySequence, *, timeout: float = 5.0
+) -> dict[str, int]:
+    """Count the run's keys in each member's own store, and return the counts by client URL.
+
+    Raise ``NoResponseError`` if a member does not respond.
+    """
+    return {url: connections.count(url, *keys.key_range, timeout) for url in urls}

@@ -1,1 +1,4 @@
-"""The machines that run etcd, with their images, UserData and network. This package knows nothing of stacks."""
+"""Run the machines that boot etcd, with their images, UserData and network.
+
+This package does not depend on stacks.
+"""

@@ -1,7 +1,8 @@
-"""Makes archives like those of etcd's releases from the programs on this machine, and serves them at GitHub's URLs.
+"""Build etcd release archives from the binaries on the host, and serve them at GitHub's URLs.
 
-As on AWS, a machine installs etcd from https://github.com/etcd-io/etcd/releases/download/… and checks the archive's
-sha256. The archives from here have other sums than the official ones, so the stack gets the sum with its EtcdVersion.
+As on AWS, a machine downloads etcd from https://github.com/etcd-io/etcd/releases/download/… and verifies the
+archive's SHA-256 checksum. These archives have different checksums than the official ones, so the stack receives
+the checksum as part of its EtcdVersion parameter.
 """
 
 from __future__ import annotations
@@ -28,42 +29,49 @@ from typing import IO, Any
 
 from playground.host import tools
 
-HOST = "github.com"
-PORT = 443
-PROGRAMS = ("etcd", "etcdctl", "etcdutl")
+GITHUB_HOST = "github.com"
+HTTPS_PORT = 443
+ARCHIVED_PROGRAMS = ("etcd", "etcdctl", "etcdutl")
 ARCHITECTURE = {"x86_64": "amd64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
-"""As in the names of the archives."""
-RELEASES = "/etcd-io/etcd/releases/download/"
-PATH = re.compile(
-    rf"{RELEASES}v(?P<version>[\d.]+)/(?:(?P<sums>SHA256SUMS)|etcd-v(?P=version)-linux-{ARCHITECTURE}\.tar\.gz)"
+"""The host's CPU architecture, spelled as in the names of the archives."""
+DOWNLOAD_PATH_PREFIX = "/etcd-io/etcd/releases/download/"
+DOWNLOAD_PATH_PATTERN = re.compile(
+    rf"{DOWNLOAD_PATH_PREFIX}v(?P<version>[\d.]+)/(?:(?P<sums>SHA256SUMS)|etcd-v(?P=version)-linux-{ARCHITECTURE}\.tar\.gz)"
 )
 
 
 @functools.cache
-def parameter(program: Path, version: str) -> str:
-    """The value of EtcdVersion for an etcd on this machine: its version, and the sha256 of its archive."""
-    return f"{version}#sha256={hashlib.sha256(pack(program, version).read_bytes()).hexdigest()}"
+def format_version_parameter(program: Path, version: str) -> str:
+    """Return the EtcdVersion value for an etcd binary on the host: its version and its archive's checksum."""
+    return f"{version}#sha256={hashlib.sha256(build_archive(program, version).read_bytes()).hexdigest()}"
 
 
 @functools.cache
-def pack(program: Path, version: str) -> Path:
-    """The archive of an etcd and the programs beside it. It is made once for all checkouts, and kept."""
-    found = {name: path.read_bytes() for name in PROGRAMS if (path := program.with_name(name)).exists()}
-    digest = hashlib.sha256(b"".join(found.values())).hexdigest()
-    kept = tools.CACHE / f"archives/{version}-{ARCHITECTURE}-{digest[:16]}.tar.gz"
-    if not kept.exists():
-        kept.parent.mkdir(parents=True, exist_ok=True)
-        with tempfile.NamedTemporaryFile(dir=kept.parent) as draft:
-            _write(draft, found, version)
-            draft.flush()
-            with contextlib.suppress(FileExistsError):  # keep the first one: a stack may know its sum
-                os.link(draft.name, kept)
-    return kept
+def build_archive(program: Path, version: str) -> Path:
+    """Return the path of an archive with an etcd binary and the tools next to it.
+
+    The archive is built only once, and cached for all checkouts.
+    """
+    binaries = {
+        name: path.read_bytes() for name in ARCHIVED_PROGRAMS if (path := program.with_name(name)).exists()
+    }
+    digest = hashlib.sha256(b"".join(binaries.values())).hexdigest()
+    cached_archive = tools.CACHE_DIR / f"archives/{version}-{ARCHITECTURE}-{digest[:16]}.tar.gz"
+    if not cached_archive.exists():
+        cached_archive.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.NamedTemporaryFile(dir=cached_archive.parent) as temporary_file:
+            _write_archive(temporary_file, binaries, version)
+            temporary_file.flush()
+            # Keep the first archive: a stack may use its checksum.
+            with contextlib.suppress(FileExistsError):
+                os.link(temporary_file.name, cached_archive)
+    return cached_archive
 
 
-def _write(into: IO[bytes], programs: Mapping[str, bytes], version: str) -> None:
+def _write_archive(output: IO[bytes], programs: Mapping[str, bytes], version: str) -> None:
+    """Write the programs as a reproducible tar.gz archive with the layout of an etcd release."""
     with (
-        gzip.GzipFile(filename="", mode="wb", compresslevel=1, fileobj=into, mtime=0) as file,
+        gzip.GzipFile(filename="", mode="wb", compresslevel=1, fileobj=output, mtime=0) as file,
         tarfile.open(fileobj=file, mode="w") as archive,
     ):
         for name, content in programs.items():
@@ -72,53 +80,64 @@ def _write(into: IO[bytes], programs: Mapping[str, bytes], version: str) -> None
             archive.addfile(entry, io.BytesIO(content))
 
 
-def content(path: str, programs: Mapping[str, Path]) -> bytes | None:
-    """What GitHub has at this path: the archive of a release, or its list of sums; None if there is nothing."""
-    named = PATH.fullmatch(path)
-    if named is None or named["version"] not in programs:
+def get_release_file(path: str, programs: Mapping[str, Path]) -> bytes | None:
+    """Return the release archive or the checksum list that GitHub would serve at this path, or None."""
+    match = DOWNLOAD_PATH_PATTERN.fullmatch(path)
+    if match is None or match["version"] not in programs:
         return None
-    version = named["version"]
-    if named["sums"]:
-        checksum = parameter(programs[version], version).partition("=")[2]
+    version = match["version"]
+    if match["sums"]:
+        checksum = format_version_parameter(programs[version], version).partition("=")[2]
         return f"{checksum}  etcd-v{version}-linux-{ARCHITECTURE}.tar.gz\n".encode()
-    return pack(programs[version], version).read_bytes()
+    return build_archive(programs[version], version).read_bytes()
 
 
-class Archives:
-    """An ASGI application that answers GitHub's URLs of these versions, and hands all other requests on.
+class ArchiveMiddleware:
+    """ASGI middleware that serves GitHub's download URLs for these etcd versions.
 
-    It is for the functions, which ask the local AWS instead of the internet (INTERNET_ON_LOOPBACK). ``order``: a file
-    with another version, and the one whose programs its archive has.
+    It serves the Lambda functions, which send their requests to the local AWS instead of the internet
+    (INTERNET_ON_LOOPBACK). The optional ``control_file`` names an additional version to publish, and the installed
+    version whose binaries go into its archive.
     """
 
     def __init__(
-        self, app: Callable[..., Awaitable[None]], programs: Mapping[str, Path], order: Path
+        self, app: Callable[..., Awaitable[None]], programs: Mapping[str, Path], control_file: Path
     ) -> None:
-        self._app, self._programs, self._order = app, programs, order
+        self._app, self._programs, self._control_file = app, programs, control_file
 
-    def _content(self, path: str) -> bytes | None:
-        newer, same = self._order.read_text().split() if self._order.exists() else ("", "")
-        return content(path, {**self._programs, newer: self._programs[same]} if newer else self._programs)
+    def _get_release_file(self, path: str) -> bytes | None:
+        """Return the release file at this path, including the version that the control file publishes."""
+        extra_version, installed_version = (
+            self._control_file.read_text().split() if self._control_file.exists() else ("", "")
+        )
+        return get_release_file(
+            path,
+            {**self._programs, extra_version: self._programs[installed_version]}
+            if extra_version
+            else self._programs,
+        )
 
     async def __call__(self, scope: dict[str, Any], receive: Any, send: Any) -> None:
-        """Answer one request."""
+        """Serve a request for a release file, and pass any other request to the wrapped application."""
         path = scope.get("path", "")
-        if not path.startswith(RELEASES):
+        if not path.startswith(DOWNLOAD_PATH_PREFIX):
             await self._app(scope, receive, send)
             return
-        body = await asyncio.to_thread(self._content, path)
+        body = await asyncio.to_thread(self._get_release_file, path)
         status = HTTPStatus.NOT_FOUND if body is None else HTTPStatus.OK
         length = (b"content-length", str(len(body or b"")).encode())
         await send({"type": "http.response.start", "status": status, "headers": [length]})
         await send({"type": "http.response.body", "body": body or b""})
 
 
-def serve(listener: socket.socket, programs: Mapping[str, Path], certificate: str, key: str) -> None:
-    """Answer GitHub's URLs of these versions for machines, on a thread that runs as long as this process."""
+def start_download_server(
+    listener: socket.socket, programs: Mapping[str, Path], certificate: str, key: str
+) -> None:
+    """Serve GitHub's download URLs to machines, in a thread that runs until this process exits."""
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            if (body := content(self.path, programs)) is None:
+            if (body := get_release_file(self.path, programs)) is None:
                 self.send_error(HTTPStatus.NOT_FOUND)
                 return
             self.send_response(HTTPStatus.OK)
@@ -129,6 +148,7 @@ def serve(listener: socket.socket, programs: Mapping[str, Path], certificate: st
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, key)
     server = http.server.ThreadingHTTPServer(listener.getsockname(), Handler, bind_and_activate=False)
-    server.socket.close()  # it was made in the host's network, which is the wrong one
+    # This socket belongs to the host's network namespace, not to the machines'.
+    server.socket.close()
     server.socket = context.wrap_socket(listener, server_side=True, do_handshake_on_connect=False)
     threading.Thread(target=server.serve_forever, daemon=True, name="archives").start()

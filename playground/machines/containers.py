@@ -1,18 +1,19 @@
-"""Containers: systemd-nspawn boots a Debian tree with its own systemd, and its cloud-init reads a UserData.
+"""Run Debian containers with systemd-nspawn, each with its own systemd and cloud-init.
 
-A container is an overlay on a tree (`tree`). It has its own network namespace, address (`network`) and control group.
-`boot` is for tests:
+A container is an overlay on a root file system (see `rootfs`). It has its own network namespace, address (see
+`network`) and control group. Tests can use `boot_container`:
 
-    with boot(user_data, folder=tmp_path) as container:
+    with boot_container(user_data, folder=tmp_path) as container:
         container.run("cloud-init", "status", "--wait")
-        container.until("systemctl", "is-active", "etcd")
+        container.run_until_success("systemctl", "is-active", "etcd")
         assert "hello" in container.run("cat", "/etc/hello")
-        print(container.console.read_text())
+        print(container.console_log.read_text())
 
-Containers in the same network reach each other:
+Containers in the same network can reach each other:
 
-    with network.scratch(tmp_path) as net:
-        with boot(one, folder=tmp_path / "1", within=net, host=11) as first, boot(...) as second:
+    with network.create_temporary_network(tmp_path) as net:
+        with boot_container(user_data, folder=tmp_path / "1", machine_network=net, host=11) as first:
+            ...
 """
 
 from __future__ import annotations
@@ -29,52 +30,54 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from playground.host import control_groups
-from playground.machines import network, tree
+from playground.machines import network, rootfs
 from playground.machines.network import Network
 
-STOP_SECONDS = 20.0
+STOP_TIMEOUT_SECONDS = 20.0
 """How long a machine may take to shut down before it is killed."""
-REBOOT_SECONDS = 100.0
-"""The same for a reboot, where nothing kills the machine: its systemd kills units that do not stop within 90 s."""
-UP_SECONDS = 10.0
-"""How long a machine's init may take to start."""
-POLL_SECONDS = 0.05
-REBOOTS = 133
-"""systemd-nspawn ends with this status (EXIT_FORCE_RESTART) if the machine reboots, and must be started again."""
-SEED = "var/lib/cloud/seed/nocloud"
-"""Where cloud-init looks for the UserData (datasource NoCloud)."""
-TRUSTED = "etc/ssl/certs/ca-certificates.crt"
-FOLDERS = ("upper", "work", "root")
-"""What an overlay needs beside the tree: a folder for changed files, one for the kernel, and the mount point."""
-LAUNCH = """
+REBOOT_TIMEOUT_SECONDS = 100.0
+"""How long a machine may take to shut down for a reboot. The machine is not killed in this case, but its systemd
+kills units that do not stop within 90 seconds."""
+INIT_TIMEOUT_SECONDS = 10.0
+"""How long a machine's init process may take to start."""
+POLL_INTERVAL_SECONDS = 0.05
+REBOOT_EXIT_STATUS = 133
+"""The exit status of systemd-nspawn (EXIT_FORCE_RESTART) when the machine reboots and must be started again."""
+CLOUD_INIT_SEED_DIR = "var/lib/cloud/seed/nocloud"
+"""The directory in which cloud-init's NoCloud datasource looks for the UserData."""
+CA_BUNDLE_PATH = "etc/ssl/certs/ca-certificates.crt"
+OVERLAY_DIRS = ("upper", "work", "root")
+"""The directories of an overlay: one for changed files, the kernel's work directory, and the mount point."""
+LAUNCH_SCRIPT = """
 set -e
 echo $$ > "$1"
 mount -t overlay overlay -o "lowerdir=$2,upperdir=upper,workdir=work" root
 shift 2
 exec "$@"
 """
-"""Moves this shell into the container's control group and mounts the overlay. Then the shell becomes systemd-nspawn.
+"""A shell script that joins the container's control group, mounts the overlay, and executes systemd-nspawn.
 
-No other process sees the mount, and it ends with systemd-nspawn.
+The mount is invisible to other processes, and disappears when systemd-nspawn exits.
 """
-VARIABLES = (
+COMMAND_ENVIRONMENT = (
     "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     "LC_ALL=C.UTF-8",
     "TERM=linux",
 )
-"""The environment of a command in a container."""
-FOLDERS_DEEP = 3
-"""`prepare` finds the tree's folders down to this level."""
+"""The environment variables of a command that runs in a container."""
+COPIED_DIRECTORY_DEPTH = 3
+"""How many levels of the root file system's directories already exist when the `prepare` callback runs."""
 
 
 class ContainerError(Exception):
-    """A container does not do what was asked. The message says why."""
+    """An operation on a container failed."""
 
 
 class Container:
-    """One container. `start` boots it, also after `stop`. `remove` ends it, and frees its address.
+    """A systemd-nspawn container, which can be started and stopped repeatedly until it is removed.
 
-    Its `folder` has `user-data`, `console.log` and `upper`: the files that differ from the tree, so all its data.
+    Its `folder` contains `user-data`, `console.log` and `upper`. `upper` holds the files that differ from the root
+    file system, and therefore all of the container's data.
     """
 
     def __init__(
@@ -83,38 +86,39 @@ class Container:
         user_data: bytes,
         *,
         base: Path,
-        within: Network,
+        machine_network: Network,
         address: str,
         instance: str = "i-0playground",
         prepare: Callable[[Path], None] | None = None,
         unreachable: Iterable[str] = (),
     ) -> None:
-        """`base` is the tree. `prepare` can put files into a folder that the machine sees as its /.
+        """Create the container's overlay on the root file system `base`, and attach it to the network.
 
-        The machine cannot reach the addresses in `unreachable`.
+        `prepare` can add files to a directory that the machine sees as /. The machine cannot reach the addresses in
+        `unreachable`.
         """
         self.folder = folder.resolve()
         self.address = address
-        self.console = self.folder / "console.log"
-        self.upper = self.folder / "upper"
+        self.console_log = self.folder / "console.log"
+        self.upper_dir = self.folder / "upper"
         self.process: subprocess.Popen[bytes] | None = None
         self._base = base
-        self._network = within
+        self._network = machine_network
         self._instance = instance
-        for name in FOLDERS:
+        for name in OVERLAY_DIRS:
             (self.folder / name).mkdir(parents=True)
-        _copy_folders(base, self.upper)
-        self.give(user_data)
+        _copy_directory_skeleton(base, self.upper_dir)
+        self.set_user_data(user_data)
         if prepare:
-            prepare(self.upper)
-        self.namespace, self.port = within.attach(address, unreachable)
-        self.control_group = within.control_group / self.namespace
+            prepare(self.upper_dir)
+        self.namespace, self.port = machine_network.attach_machine(address, unreachable)
+        self.control_group = machine_network.control_group / self.namespace
 
-    # ---- on and off ----
+    # ---- lifecycle ----
 
-    def give(self, user_data: bytes) -> None:
-        """Write the unchanged UserData, and the instance's metadata, to the place where cloud-init looks for them."""
-        seed = self.upper / SEED
+    def set_user_data(self, user_data: bytes) -> None:
+        """Write the unmodified UserData and the instance metadata to cloud-init's seed directory."""
+        seed = self.upper_dir / CLOUD_INIT_SEED_DIR
         seed.mkdir(parents=True, exist_ok=True)
         metadata = {
             "instance-id": self._instance,
@@ -126,8 +130,8 @@ class Container:
         (seed / "meta-data").write_text(json.dumps(metadata), encoding="utf-8")
 
     def start(self) -> subprocess.Popen[bytes]:
-        """Start the machine. Return the process of systemd-nspawn, which runs as long as the machine."""
-        control_groups.end(self.control_group)
+        """Start the machine, and return the systemd-nspawn process, which runs as long as the machine does."""
+        control_groups.destroy_group(self.control_group)
         self.control_group.mkdir()
         options = [
             *("--quiet", "--boot", "--directory=root", f"--machine={self.namespace}"),
@@ -135,255 +139,293 @@ class Container:
             *("--resolv-conf=off", "--timezone=off", "--link-journal=no", "--console=read-only"),
             f"--network-namespace-path=/run/netns/{self.namespace}",
         ]
-        with self.console.open("ab") as console:
+        with self.console_log.open("ab") as console:
             self.process = subprocess.Popen(
-                _launch(self.control_group / "cgroup.procs", self._base, "systemd-nspawn", *options),
+                _build_launch_command(
+                    self.control_group / "cgroup.procs", self._base, "systemd-nspawn", *options
+                ),
                 env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"},
                 cwd=self.folder,
                 stdin=subprocess.DEVNULL,
                 stdout=console,
                 stderr=console,
-                start_new_session=True,  # Ctrl-C in the terminal must not end the machines
+                start_new_session=True,  # Ctrl-C in the terminal must not stop the machines.
             )
         return self.process
 
     def stop(self) -> None:
-        """Shut the machine down. After STOP_SECONDS, kill it."""
+        """Shut the machine down, and kill it if it takes longer than STOP_TIMEOUT_SECONDS."""
         if self.process is None:
             return
         self.resume()
         with contextlib.suppress(ProcessLookupError):
             self.process.send_signal(signal.SIGTERM)
         try:
-            self.process.wait(STOP_SECONDS)
+            self.process.wait(STOP_TIMEOUT_SECONDS)
         except subprocess.TimeoutExpired:
             self.process.kill()
-        self.ended()
+        self.reap_processes()
 
     def kill(self) -> None:
-        """Kill the machine, as a power cut does."""
+        """Kill the machine as a power failure would."""
         if self.process is not None:
             self.process.kill()
-            self.ended()
+            self.reap_processes()
 
-    def ended(self) -> None:
-        """Wait until systemd-nspawn has ended, and kill the processes that it left."""
+    def reap_processes(self) -> None:
+        """Wait for systemd-nspawn to exit, and kill any processes that it left behind."""
         if self.process is not None:
             self.process.wait()
             self.process = None
-        control_groups.end(self.control_group)
+        control_groups.destroy_group(self.control_group)
 
     def remove(self) -> None:
-        """Kill the machine, and free its address. Its folder stays."""
+        """Kill the machine and release its address, but keep its folder."""
         self.kill()
-        self._network.detach(self.namespace)
+        self._network.detach_machine(self.namespace)
 
     def reboot(self) -> None:
-        """Let the machine's systemd reboot it. It keeps its data."""
+        """Reboot the machine through its systemd, and keep its data."""
         if self.process is None:
             raise ContainerError("The machine is off.")
         self.run("systemctl", "reboot", check=False)
         try:
-            self.process.wait(REBOOT_SECONDS / 2)
-        except subprocess.TimeoutExpired:  # systemd can refuse, for instance while it starts units
+            self.process.wait(REBOOT_TIMEOUT_SECONDS / 2)
+        except subprocess.TimeoutExpired:  # systemd can refuse, for example while it starts units.
             self.run("systemctl", "reboot", check=False)
         try:
-            status = self.process.wait(REBOOT_SECONDS)
+            status = self.process.wait(REBOOT_TIMEOUT_SECONDS)
         except subprocess.TimeoutExpired:
-            raise ContainerError(f"The machine did not shut down, see {self.console}.") from None
-        if status != REBOOTS:
-            raise ContainerError(f"The machine went off instead of rebooting, see {self.console}.")
+            raise ContainerError(f"The machine did not shut down, see {self.console_log}.") from None
+        if status != REBOOT_EXIT_STATUS:
+            raise ContainerError(f"The machine went off instead of rebooting, see {self.console_log}.")
         self.start()
 
     def pause(self) -> None:
-        """Freeze the machine: connections stay open, but nothing answers."""
-        control_groups.freeze(self.control_group, frozen=True)
+        """Freeze the machine, so that its connections stay open but receive no response."""
+        control_groups.set_frozen(self.control_group, frozen=True)
 
     def resume(self) -> None:
-        """Let the machine continue after `pause`."""
-        control_groups.freeze(self.control_group, frozen=False)
+        """Resume the machine after `pause`."""
+        control_groups.set_frozen(self.control_group, frozen=False)
 
     def cut_off(self) -> None:
         """Disconnect the machine from the network."""
-        network.switch(self.port, on=False)
+        network.set_port_state(self.port, on=False)
 
     def heal(self) -> None:
-        """Connect the machine to the network again."""
-        network.switch(self.port, on=True)
+        """Reconnect the machine to the network after `cut_off`."""
+        network.set_port_state(self.port, on=True)
 
     # ---- commands in the container ----
 
-    def leader(self) -> int | None:
-        """The process ID of the container's init on the host; None while there is none."""
-        return leader(self.process.pid) if self.process else None
+    def find_init_pid(self) -> int | None:
+        """Return the host's process ID of the container's init, or None if it is not running."""
+        return find_init_pid(self.process.pid) if self.process else None
 
-    def run(self, *command: str, check: bool = True, patience: float = 60.0) -> str:
-        """Run a command in the container as root, see the function `run`. Waits until the init has started."""
+    def run(self, *command: str, check: bool = True, timeout: float = 60.0) -> str:
+        """Wait for the container's init, and run a command as root with `run_in_container`."""
         if self.process is None:
             raise ContainerError("The machine is off.")
-        _wait(lambda: self.leader() is not None, UP_SECONDS, "come up", self)
-        return run(self.process.pid, *command, check=check, patience=patience)
+        _wait_until(lambda: self.find_init_pid() is not None, INIT_TIMEOUT_SECONDS, "come up", self)
+        return run_in_container(self.process.pid, *command, check=check, timeout_seconds=timeout)
 
-    def until(self, *command: str, patience: float = 30.0) -> str:
-        """Repeat a command until it succeeds, and return its output. Raises ContainerError after `patience` seconds."""
-        deadline = time.monotonic() + patience
+    def run_until_success(self, *command: str, timeout: float = 30.0) -> str:
+        """Retry a command until it succeeds, and return its output.
+
+        Raise ContainerError if it still fails after `timeout` seconds.
+        """
+        deadline = time.monotonic() + timeout
         while True:
             with contextlib.suppress(ContainerError):
                 return self.run(*command)
             if time.monotonic() > deadline:
                 return self.run(*command)
-            time.sleep(POLL_SECONDS)
+            time.sleep(POLL_INTERVAL_SECONDS)
 
 
 @contextlib.contextmanager
-def boot(
+def boot_container(
     user_data: bytes,
     *,
     folder: Path,
-    release: str = tree.DEFAULT,
-    within: Network | None = None,
+    release: str = rootfs.DEFAULT_RELEASE,
+    machine_network: Network | None = None,
     host: int = 11,
     prepare: Callable[[Path], None] | None = None,
 ) -> Iterator[Container]:
-    """A container that boots from a UserData. Without `within`, it gets its own network. Afterwards it is removed.
+    """Boot a container from a UserData, and remove the container when the context exits.
 
-    Its address is <prefix>.1.<host>. Before the boot, `prepare` gets a folder that the machine sees as its /. It has
-    the tree's upper folders, but none of its files. Raises TreeError if this machine has no tree and cannot build one.
+    Without `machine_network`, the container gets a network of its own. Its address is <prefix>.1.<host>. Before the
+    boot, `prepare` receives a directory that the machine sees as /. This directory contains the top-level
+    directories of the root file system, but none of its files.
+
+    Raise RootfsError if the root file system is missing and the host cannot build it.
     """
-    base = tree.find(release)
-    with contextlib.ExitStack() as ending:
-        net = within or ending.enter_context(network.scratch(folder))
+    base = rootfs.ensure_rootfs(release)
+    with contextlib.ExitStack() as cleanup:
+        net = machine_network or cleanup.enter_context(network.create_temporary_network(folder))
         container = Container(
             folder / "machine",
             user_data,
             base=base,
-            within=net,
+            machine_network=net,
             address=f"{net.prefix}.1.{host}",
             prepare=prepare,
         )
-        ending.callback(shutil.rmtree, container.folder / "work", ignore_errors=True)
-        ending.callback(container.remove)
+        cleanup.callback(shutil.rmtree, container.folder / "work", ignore_errors=True)
+        cleanup.callback(container.remove)
         container.start()
         yield container
 
 
-def probe(base: Path, folder: Path) -> None:
-    """Raise ContainerError if no overlay can be mounted in a folder: some file systems do not support it."""
+def check_overlay_support(base: Path, folder: Path) -> None:
+    """Raise ContainerError if the file system of `folder` does not support overlay mounts."""
     with tempfile.TemporaryDirectory(dir=folder) as scratch:
-        for name in FOLDERS:
+        for name in OVERLAY_DIRS:
             (Path(scratch) / name).mkdir()
-        tried = subprocess.run(
-            _launch(Path("/dev/null"), base, "true"), cwd=scratch, capture_output=True, text=True, check=False
+        result = subprocess.run(
+            _build_launch_command(Path("/dev/null"), base, "true"),
+            cwd=scratch,
+            capture_output=True,
+            text=True,
+            check=False,
         )
-    if tried.returncode:
+    if result.returncode:
         raise ContainerError(
-            f"{folder} cannot hold container machines, choose another: {tried.stderr.strip()}"
+            f"{folder} cannot hold container machines, choose another: {result.stderr.strip()}"
         )
 
 
-def leader(pid: int) -> int | None:
-    """The process ID of the init that a systemd-nspawn process has started; None while there is none.
+def find_init_pid(pid: int) -> int | None:
+    """Return the process ID of the init that a systemd-nspawn process has started, or None if there is none.
 
-    This process first runs systemd-nspawn, too. It does not count until it has changed its root and runs the init.
+    The child process starts as a fork of systemd-nspawn. It only counts as the init after it has changed its root
+    and executed the init program.
     """
     try:
         launcher = Path(f"/proc/{pid}/exe").readlink()
         children = Path(f"/proc/{pid}/task/{pid}/children").read_text(encoding="utf-8").split()
         for child in children:
             status = Path(f"/proc/{child}/status").read_text(encoding="utf-8")
-            numbers = next(line for line in status.splitlines() if line.startswith("NSpid:")).split()
-            inside = len(numbers) > len(_own_numbers()) and numbers[-1] == "1"
-            if inside and Path(f"/proc/{child}/exe").readlink() != launcher:
+            namespace_pids = next(line for line in status.splitlines() if line.startswith("NSpid:")).split()
+            is_container_pid_1 = (
+                len(namespace_pids) > len(_read_own_nspid_fields()) and namespace_pids[-1] == "1"
+            )
+            if is_container_pid_1 and Path(f"/proc/{child}/exe").readlink() != launcher:
                 return int(child)
-    except OSError:  # it has just ended
+    except OSError:  # The process has just exited.
         return None
     return None
 
 
-def enter(pid: int, *command: str) -> list[str]:
-    """The words that run a command as root in the container of a systemd-nspawn process. Raises ContainerError."""
-    init = leader(pid)
-    if init is None:
+def build_nsenter_command(pid: int, *command: str) -> list[str]:
+    """Return the command line that runs a command as root in the container of a systemd-nspawn process.
+
+    Raise ContainerError if the container is not running.
+    """
+    init_pid = find_init_pid(pid)
+    if init_pid is None:
         raise ContainerError("The machine is off.")
-    spaces = ["--mount", "--uts", "--ipc", "--net", "--pid", "--cgroup"]
+    namespace_options = ["--mount", "--uts", "--ipc", "--net", "--pid", "--cgroup"]
     return [
         "nsenter",
-        f"--target={init}",
-        *spaces,
+        f"--target={init_pid}",
+        *namespace_options,
         "--root",
         "--wd=/",
         "--",
         "env",
         "-i",
-        *VARIABLES,
+        *COMMAND_ENVIRONMENT,
         *command,
     ]
 
 
-def run(pid: int, *command: str, check: bool = True, patience: float = 60.0) -> str:
-    """Run a command in the container of a systemd-nspawn process, and return its output.
+def run_in_container(pid: int, *command: str, check: bool = True, timeout_seconds: float = 60.0) -> str:
+    """Run a command in the container of a systemd-nspawn process, and return its standard output.
 
-    It may take `patience` seconds. Raises ContainerError if the container is off. With `check`, it also does so if the
-    command fails.
+    The command may take up to `timeout_seconds`. Raise ContainerError if the container is not running, or if
+    `check` is set and the command fails.
     """
-    done = subprocess.run(
-        enter(pid, *command),
+    result = subprocess.run(
+        build_nsenter_command(pid, *command),
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=patience,
+        timeout=timeout_seconds,
         check=False,
     )
-    if check and done.returncode:
-        said = f"{done.stdout}{done.stderr}".strip()
-        raise ContainerError(f"`{' '.join(command)}` ended with status {done.returncode}: {said}")
-    return done.stdout
+    if check and result.returncode:
+        output = f"{result.stdout}{result.stderr}".strip()
+        raise ContainerError(f"`{' '.join(command)}` ended with status {result.returncode}: {output}")
+    return result.stdout
 
 
-def trust(base: Path, certificate: Path, root: Path) -> None:
-    """Add a certificate to those that a machine trusts. It stays there after update-ca-certificates."""
+def install_ca_certificate(base: Path, certificate: Path, root: Path) -> None:
+    """Add a certificate to a machine's trust store, in a way that survives update-ca-certificates."""
     pem = certificate.read_text(encoding="utf-8")
-    local = root / "usr/local/share/ca-certificates"
-    local.mkdir(parents=True, exist_ok=True)
-    (local / "playground.crt").write_text(pem, encoding="utf-8")
-    (root / TRUSTED).write_text((base / TRUSTED).read_text(encoding="utf-8") + pem, encoding="utf-8")
+    local_certificates_dir = root / "usr/local/share/ca-certificates"
+    local_certificates_dir.mkdir(parents=True, exist_ok=True)
+    (local_certificates_dir / "playground.crt").write_text(pem, encoding="utf-8")
+    (root / CA_BUNDLE_PATH).write_text(
+        (base / CA_BUNDLE_PATH).read_text(encoding="utf-8") + pem, encoding="utf-8"
+    )
 
 
-def resolve(server: str, root: Path) -> None:
-    """Tell a machine its name server, and write its /etc/hosts, which not every tree has."""
-    (root / "etc/resolv.conf").write_text(f"nameserver {server}\n", encoding="utf-8")
+def configure_dns(name_server: str, root: Path) -> None:
+    """Set a machine's name server, and write its /etc/hosts, which some root file systems lack."""
+    (root / "etc/resolv.conf").write_text(f"nameserver {name_server}\n", encoding="utf-8")
     (root / "etc/hosts").write_text("127.0.0.1\tlocalhost\n::1\tlocalhost\n", encoding="utf-8")
 
 
-def _launch(processes: Path, base: Path, *command: str) -> list[str]:
-    """The words that run a command with LAUNCH. Run them in the container's folder: `root` is the overlay there."""
-    return ["unshare", "--mount", "sh", "-c", LAUNCH, "launch", str(processes), str(base), *command]
+def _build_launch_command(cgroup_procs_file: Path, base: Path, *command: str) -> list[str]:
+    """Return the command line that runs a command through LAUNCH_SCRIPT.
+
+    It must be run in the container's folder, because it mounts the overlay at the relative path `root`.
+    """
+    return [
+        "unshare",
+        "--mount",
+        "sh",
+        "-c",
+        LAUNCH_SCRIPT,
+        "launch",
+        str(cgroup_procs_file),
+        str(base),
+        *command,
+    ]
 
 
-def _own_numbers() -> list[str]:
+def _read_own_nspid_fields() -> list[str]:
+    """Return the fields of this process's NSpid line, which has one process ID for each PID namespace."""
     status = Path("/proc/self/status").read_text(encoding="utf-8")
     return next(line for line in status.splitlines() if line.startswith("NSpid:")).split()
 
 
-def _copy_folders(base: Path, upper: Path) -> None:
-    """Copy the tree's upper folders with owner, mode and time. So a file that is put there changes nothing else."""
-    found = []
+def _copy_directory_skeleton(base: Path, upper: Path) -> None:
+    """Copy the top levels of the root file system's directories, with their owner, mode and timestamps.
+
+    Files can then be added to the overlay without changing the attributes of their parent directories.
+    """
+    directories = []
     for parent, folders, _ in os.walk(base):
         folders[:] = [name for name in folders if not (Path(parent) / name).is_symlink()]
-        found += [(Path(parent) / name).relative_to(base) for name in folders]
-        if len(Path(parent).relative_to(base).parts) == FOLDERS_DEEP - 1:
+        directories += [(Path(parent) / name).relative_to(base) for name in folders]
+        if len(Path(parent).relative_to(base).parts) == COPIED_DIRECTORY_DEPTH - 1:
             folders.clear()
-    for path in found:
+    for path in directories:
         (upper / path).mkdir()
-    for path in reversed(found):  # only now, because a new folder changes its parent's time
+    for path in reversed(directories):  # Copy attributes last: a new directory changes its parent's time.
         status = (base / path).stat()
         os.chown(upper / path, status.st_uid, status.st_gid)
         shutil.copystat(base / path, upper / path)
 
 
-def _wait(condition: Callable[[], bool], seconds: float, what: str, container: Container) -> None:
-    deadline = time.monotonic() + seconds
+def _wait_until(condition: Callable[[], bool], timeout: float, action: str, container: Container) -> None:
+    """Poll a condition, and raise ContainerError if it is still false after `timeout` seconds."""
+    deadline = time.monotonic() + timeout
     while not condition():
         if time.monotonic() > deadline:
-            raise ContainerError(f"The machine did not {what}, see {container.console}.")
-        time.sleep(POLL_SECONDS)
+            raise ContainerError(f"The machine did not {action}, see {container.console_log}.")
+        time.sleep(POLL_INTERVAL_SECONDS)

@@ -1,7 +1,7 @@
-"""The images that the local AWS knows, and what machines with these images run.
+"""Define the machine images of the local AWS, and what machines with these images run.
 
-A stack names an image by a public SSM parameter of Debian (https://wiki.debian.org/Cloud/AmazonEC2Image). The local AWS
-answers with a made-up ID.
+A stack refers to an image through one of Debian's public SSM parameters
+(https://wiki.debian.org/Cloud/AmazonEC2Image). The local AWS resolves the parameter to a fake image ID.
 """
 
 from __future__ import annotations
@@ -11,60 +11,66 @@ import platform
 from dataclasses import dataclass
 
 ARCHITECTURES = ("arm64", "amd64")
-ARCHITECTURE = {"aarch64": "arm64"}.get(platform.machine(), platform.machine())
-"""The architecture of every image in the local EC2: that of this computer."""
+HOST_ARCHITECTURE = {"aarch64": "arm64"}.get(platform.machine(), platform.machine())
+"""The host's CPU architecture, which the local EC2 reports for every image."""
 
 
 @dataclass(frozen=True)
-class Debian:
-    """A release of Debian: its number, the tree that containers boot, and the version of its etcd package."""
+class DebianRelease:
+    """A Debian release, with its number, its codename and the version of its etcd package."""
 
     number: int
-    tree: str
-    etcd: str
+    codename: str
+    etcd_version: str
 
-    def parameter(self, architecture: str = ARCHITECTURES[0]) -> str:
-        """The value for ImageId."""
+    def get_ssm_parameter(self, architecture: str = ARCHITECTURES[0]) -> str:
+        """Return the name of the SSM parameter for this release, for use as the stack's ImageId."""
         return f"/aws/service/debian/release/{self.number}/latest/{architecture}"
 
     @property
     def images(self) -> tuple[str, ...]:
-        """The IDs of its images, unless a test gives the parameters other ones."""
-        return tuple(made_up(self.parameter(architecture)) for architecture in ARCHITECTURES)
+        """Return the default image IDs of this release. A test can point the SSM parameters at other IDs."""
+        return tuple(derive_image_id(self.get_ssm_parameter(architecture)) for architecture in ARCHITECTURES)
 
 
-BOOKWORM, TRIXIE = Debian(12, "bookworm", "3.4.23"), Debian(13, "trixie", "3.5.16")
-RELEASES = (BOOKWORM, TRIXIE)
+BOOKWORM, TRIXIE = DebianRelease(12, "bookworm", "3.4.23"), DebianRelease(13, "trixie", "3.5.16")
+DEBIAN_RELEASES = (BOOKWORM, TRIXIE)
 
 
-UBUNTU = "/aws/service/canonical/ubuntu/server/24.04/stable/current/arm64/hvm/ebs-gp3/ami-id"
-"""A machine with this image runs Debian, too. Its root device has another name."""
+UBUNTU_SSM_PARAMETER = "/aws/service/canonical/ubuntu/server/24.04/stable/current/arm64/hvm/ebs-gp3/ami-id"
+"""The SSM parameter of an Ubuntu image. A machine with this image still runs Debian, but its root device has a
+different name."""
 
 
 def root_device(image: str) -> str:
-    """The name of the image's root device."""
-    return "/dev/sda1" if image == made_up(UBUNTU) else "/dev/xvda"
+    """Return the name of the image's root device."""
+    return "/dev/sda1" if image == derive_image_id(UBUNTU_SSM_PARAMETER) else "/dev/xvda"
 
 
-def owner(image: str) -> str:
-    """The AWS account that publishes the image, if it is one of Debian or Ubuntu; empty for any other."""
-    if image == made_up(UBUNTU):
+def get_owner_account(image: str) -> str:
+    """Return the AWS account that publishes a Debian or Ubuntu image, or an empty string for other images."""
+    if image == derive_image_id(UBUNTU_SSM_PARAMETER):
         return "099720109477"
-    return "136693071363" if image in {made_up(one) for one in PARAMETERS} else ""
+    return (
+        "136693071363" if image in {derive_image_id(parameter) for parameter in PUBLIC_SSM_PARAMETERS} else ""
+    )
 
 
-def made_up(parameter: str) -> str:
-    """The image ID that the local AWS gives for a parameter."""
+def derive_image_id(parameter: str) -> str:
+    """Return the fake image ID to which the local AWS resolves an SSM parameter."""
     return "ami-" + hashlib.sha256(parameter.encode()).hexdigest()[:17]
 
 
-def made_at(image: str) -> str:
-    """When the image was made. A test's own images are newer than the others, and their last digit gives the day."""
-    day = "01-01" if owner(image) else f"02-{int(image[-1], 16) + 1:02}"
+def get_creation_date(image: str) -> str:
+    """Return the creation date of an image.
+
+    Images that a test defines are newer than the public ones, and the last digit of their ID determines the day.
+    """
+    day = "01-01" if get_owner_account(image) else f"02-{int(image[-1], 16) + 1:02}"
     return f"2024-{day}T00:00:00.000Z"
 
 
-PARAMETERS = (
-    *(debian.parameter(architecture) for debian in RELEASES for architecture in ARCHITECTURES),
-    UBUNTU,
+PUBLIC_SSM_PARAMETERS = (
+    *(debian.get_ssm_parameter(architecture) for debian in DEBIAN_RELEASES for architecture in ARCHITECTURES),
+    UBUNTU_SSM_PARAMETER,
 )

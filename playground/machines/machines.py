@@ -1,10 +1,10 @@
-"""Machines that boot etcd from a UserData. Each machine has a folder with its state.
+"""Manage the machines that boot etcd from a UserData. Each machine keeps its state in a folder.
 
-The local CloudFormation starts and stops machines (`Machines`). Any other process can read their state (`read`) and
-cause faults: `kill`, `pause`, `resume`, `restart`, `cut_off`, `heal`. These find a machine by its process ID and the
-start time of that process. So they never signal another process that got the same ID later.
+The local CloudFormation starts and stops machines through `MachineManager`. Any other process can read their state
+with `read`, and inject faults with `kill`, `pause`, `resume`, `restart`, `cut_off` and `heal`. These functions
+identify a machine by its process ID and start time, so they never signal an unrelated process that reuses the ID.
 
-A machine is a process (`process_machine`) or a container (`booting`).
+A machine is either a process (see `process_machine`) or a container (see `supervisor`).
 """
 
 from __future__ import annotations
@@ -21,197 +21,202 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, Protocol
 
-from playground.host import control_groups, records
+from playground.host import control_groups, json_files
 from playground.host.journal import Journal
-from playground.host.processes import is_stopped, start_time
+from playground.host.processes import is_stopped, read_start_time
 from playground.machines import network
 
-PAUSE_SECONDS = 1.0
-"""How long a machine may take to stop after the order to pause. Its threads can run on for some milliseconds."""
+PAUSE_TIMEOUT_SECONDS = 1.0
+"""How long a machine may take to freeze. Its threads can keep running for a few milliseconds."""
 
 
 @dataclasses.dataclass(frozen=True)
 class Machine:
-    """The state of a machine at one moment."""
+    """A snapshot of a machine's state."""
 
     instance: str
     address: str
     name: str
-    """The instance's tag Name, which is the name of its member; empty if there is none."""
+    """The instance's Name tag, which is also the name of its member, or an empty string if there is no such tag."""
     pid: int | None
-    """The process ID of etcd, or of a container's systemd-nspawn. None if the machine does not run."""
+    """The process ID of etcd or of a container's systemd-nspawn, or None if the machine is not running."""
     state: str
-    """booting, running, stopped, never-booted or exited."""
+    """One of booting, running, stopped, never-booted and exited."""
     protected: bool
-    """Whether EC2 refuses to terminate it."""
+    """Whether EC2 refuses to terminate the instance."""
     user_data: bytes
     image: str
     started: str = ""
-    """When that process started, as the kernel counts time: the kernel can give a process ID to another process."""
+    """The start time of the process in kernel clock ticks. It is needed because the kernel reuses process IDs."""
     folder: Path = Path()
     kind: str = "process"
-    """process or container."""
+    """Either process or container."""
     control_group: str = ""
-    """The control group with all processes of a container; empty for a process machine."""
+    """The control group that contains all processes of a container, or an empty string for a process machine."""
     port: str = ""
-    """The container's port on the playground's bridge, for `network.switch`."""
+    """The container's port on the playground's bridge, for `network.set_port_state`."""
 
 
 @dataclasses.dataclass(frozen=True)
-class Ways:
-    """What a subnet can reach outside its VPC."""
+class Reachability:
+    """The destinations outside its VPC that a subnet can reach."""
 
     s3: bool = True
     internet: bool = True
 
 
 @dataclasses.dataclass(frozen=True)
-class Launch:
-    """What EC2 knows about a machine when it starts it."""
+class LaunchSpec:
+    """The properties with which EC2 launches a machine."""
 
     instance: str
     address: str
     image: str
     user_data: bytes
     name: str
-    """The tag Name."""
-    ways: Ways = Ways()
+    """The instance's Name tag."""
+    reachability: Reachability = Reachability()
 
 
 @dataclasses.dataclass(frozen=True)
-class Conditions:
-    """Faults and delays for the first boot of a machine. Containers ignore all but `starts`."""
+class BootConditions:
+    """The faults and delays to inject into a machine's first boot. Containers only honor `can_boot`."""
 
-    starts: bool = True
+    can_boot: bool = True
     """Whether the image boots."""
-    seconds: float = 0.0
+    install_seconds: float = 0.0
     """How long the installation of etcd takes."""
-    fails: str = ""
-    """The error message of the installation of etcd; empty if the installation succeeds."""
+    install_error: str = ""
+    """The error message with which the installation of etcd fails, or an empty string if it succeeds."""
 
 
 class MachineError(Exception):
-    """A machine cannot do what was asked. The message says why."""
+    """An operation on a machine failed."""
 
 
-class Bootable(Protocol):
-    """What `Machines` needs of a machine, whether it is a process or a container."""
+class BootableMachine(Protocol):
+    """The interface that `MachineManager` needs from both process machines and container machines."""
 
-    facts: dict[str, Any]
-    """The content of machine.json: the fields of `Machine`, except `user_data` and `folder`."""
+    record: dict[str, Any]
+    """The content of machine.json, which has all fields of `Machine` except `user_data` and `folder`."""
     user_data: bytes
 
-    def boot(self, conditions: Conditions) -> bool:
-        """Boot for the first time. Return False if that fails: the machine is then never-booted."""
+    def boot(self, conditions: BootConditions) -> bool:
+        """Boot the machine for the first time. On failure, return False and stay in the state never-booted."""
 
-    def give(self, user_data: bytes) -> None:
-        """Replace the UserData, see `Machines.give`."""
+    def set_user_data(self, user_data: bytes) -> None:
+        """Replace the machine's UserData, as described in `MachineManager.set_user_data`."""
 
     def reboot(self) -> None:
-        """Stop and start."""
+        """Stop the machine, and start it again."""
 
     def terminate(self) -> None:
-        """End the machine. It cannot start again."""
+        """Shut the machine down permanently."""
 
-    def save(self, **changed: object) -> None:
-        """Change some of the facts, and write machine.json."""
+    def update_record(self, **changes: object) -> None:
+        """Update fields of the machine's record, and write the record to machine.json."""
 
 
-# ---- for any process: read the state of machines, and cause faults ----
+# ---- reading the state and injecting faults, from any process ----
 
 
 def read(root: Path) -> list[Machine]:
-    """The machines in a folder, sorted by address, without terminated ones."""
-    found = [_read(folder) for folder in root.glob("i-*")] if root.exists() else []
-    machines = [machine for machine in found if machine is not None and machine.state != "terminated"]
+    """Return the machines in a folder, sorted by address, and omit the terminated ones."""
+    candidates = [_read_machine(folder) for folder in root.glob("i-*")] if root.exists() else []
+    machines = [machine for machine in candidates if machine is not None and machine.state != "terminated"]
     return sorted(machines, key=lambda machine: [int(part) for part in machine.address.split(".")])
 
 
-def by_name(machines: Iterable[Machine]) -> list[Machine]:
-    """The machines in the order of their members' names, those without a name last."""
+def sort_by_name(machines: Iterable[Machine]) -> list[Machine]:
+    """Sort machines by the names of their members, with unnamed machines last."""
     return sorted(machines, key=lambda machine: (not machine.name, machine.name))
 
 
 def kill(machine: Machine) -> None:
-    """Kill the machine, as a power cut does. It stays down until somebody starts it again."""
-    order(machine.folder, running=False)
-    send(machine, signal.SIGKILL)
+    """Kill a machine as a power failure would. The machine stays down until it is started again."""
+    write_run_request(machine.folder, running=False)
+    send_signal(machine, signal.SIGKILL)
 
 
 def pause(machine: Machine) -> None:
-    """Freeze the machine: it does not answer, and does not end."""
+    """Freeze a machine, so that it stops responding without exiting."""
     if machine.control_group:
-        control_groups.freeze(Path(machine.control_group), frozen=True)
+        control_groups.set_frozen(Path(machine.control_group), frozen=True)
     else:
-        send(machine, signal.SIGSTOP)
-    deadline = time.monotonic() + PAUSE_SECONDS
+        send_signal(machine, signal.SIGSTOP)
+    deadline = time.monotonic() + PAUSE_TIMEOUT_SECONDS
     while not is_paused(machine) and time.monotonic() < deadline:
         time.sleep(0.001)
 
 
 def resume(machine: Machine) -> None:
-    """Let a paused machine continue."""
+    """Resume a paused machine."""
     if machine.control_group:
-        control_groups.freeze(Path(machine.control_group), frozen=False)
+        control_groups.set_frozen(Path(machine.control_group), frozen=False)
     else:
-        send(machine, signal.SIGCONT)
+        send_signal(machine, signal.SIGCONT)
 
 
 def is_paused(machine: Machine) -> bool:
-    """Whether the machine is paused."""
+    """Return whether a machine is paused."""
     if machine.control_group:
         return control_groups.is_frozen(Path(machine.control_group))
     return machine.pid is not None and is_stopped(machine.pid)
 
 
 def restart(machine: Machine) -> None:
-    """Start a machine again with its data. If it runs, shut it down first."""
-    order(machine.folder, running=True)
-    send(machine, signal.SIGTERM)
-    resume(machine)  # a paused machine does not react to SIGTERM
+    """Start a machine again with its data, and shut it down first if it is running."""
+    write_run_request(machine.folder, running=True)
+    send_signal(machine, signal.SIGTERM)
+    resume(machine)  # A paused machine does not react to SIGTERM.
 
 
 def cut_off(machine: Machine) -> None:
-    """Disconnect a container from the network. Raises MachineError for a process machine."""
-    network.switch(_port(machine), on=False)
+    """Disconnect a container from the network. Raise MachineError for a process machine."""
+    network.set_port_state(_require_bridge_port(machine), on=False)
 
 
 def heal(machine: Machine) -> None:
-    """Connect a machine to the network again, after `cut_off`."""
-    network.switch(_port(machine), on=True)
+    """Reconnect a machine to the network after `cut_off`."""
+    network.set_port_state(_require_bridge_port(machine), on=True)
 
 
-def end_all(root: Path) -> list[Machine]:
-    """Kill every machine in a folder, even if another process started it. Return those that still ran."""
-    left = [machine for machine in read(root) if machine.pid is not None]
-    for machine in left:
-        order(machine.folder, running=False)
-        send(machine, signal.SIGKILL)
-    return left
+def kill_all(root: Path) -> list[Machine]:
+    """Kill all machines in a folder, whichever process started them, and return those that were running."""
+    running_machines = [machine for machine in read(root) if machine.pid is not None]
+    for machine in running_machines:
+        write_run_request(machine.folder, running=False)
+        send_signal(machine, signal.SIGKILL)
+    return running_machines
 
 
-def send(machine: Machine, number: signal.Signals) -> None:
-    """Send a signal to the machine's process, if it still runs."""
-    if machine.pid is not None and start_time(machine.pid) == machine.started:
-        with contextlib.suppress(ProcessLookupError):  # it has just ended
-            os.kill(machine.pid, number)
+def send_signal(machine: Machine, signal_number: signal.Signals) -> None:
+    """Send a signal to a machine's process, if that process is still running."""
+    if machine.pid is not None and read_start_time(machine.pid) == machine.started:
+        with contextlib.suppress(ProcessLookupError):  # The process has just exited.
+            os.kill(machine.pid, signal_number)
 
 
-def _read(folder: Path) -> Machine | None:
+def _read_machine(folder: Path) -> Machine | None:
+    """Read a machine's state from its folder, or return None if the folder is still incomplete.
+
+    If the recorded process no longer exists, the machine is reported as not running.
+    """
     try:
-        facts = json.loads((folder / "machine.json").read_text(encoding="utf-8"))
+        record = json.loads((folder / "machine.json").read_text(encoding="utf-8"))
         user_data = (folder / "user-data").read_bytes()
     except OSError:
-        return None  # the folder is not complete yet
-    machine = Machine(**facts, user_data=user_data, folder=folder)
-    if machine.pid is not None and start_time(machine.pid) != machine.started:
+        return None  # The folder is still being created.
+    machine = Machine(**record, user_data=user_data, folder=folder)
+    if machine.pid is not None and read_start_time(machine.pid) != machine.started:
         return dataclasses.replace(
             machine, pid=None, state="exited" if machine.state == "running" else machine.state
         )
     return machine
 
 
-def _port(machine: Machine) -> str:
+def _require_bridge_port(machine: Machine) -> str:
+    """Return a container's port on the bridge, or raise MachineError for a process machine."""
     if not machine.port:
         raise MachineError(
             f"{machine.name} is a process of this machine's own network: only a container is cut off."
@@ -219,138 +224,149 @@ def _port(machine: Machine) -> str:
     return machine.port
 
 
-def order(folder: Path, *, running: bool) -> None:
-    """Order whether the machine must run. Its supervisor starts it once for each order to run."""
-    records.write(folder / "orders.json", {"running": running, "number": orders(folder)["number"] + 1})
+def write_run_request(folder: Path, *, running: bool) -> None:
+    """Request that a machine runs or stays down. Its supervisor starts it once for each request to run."""
+    json_files.write_atomically(
+        folder / "orders.json", {"running": running, "number": read_run_request(folder)["number"] + 1}
+    )
 
 
-def orders(folder: Path) -> dict[str, Any]:
-    """The last order: whether the machine must run, and the order's number."""
+def read_run_request(folder: Path) -> dict[str, Any]:
+    """Return the latest run request, which has a sequence number and says whether the machine must run."""
     try:
-        wanted: dict[str, Any] = json.loads((folder / "orders.json").read_text(encoding="utf-8"))
+        request: dict[str, Any] = json.loads((folder / "orders.json").read_text(encoding="utf-8"))
     except OSError:
         return {"running": True, "number": 0}
-    return wanted
+    return request
 
 
-# ---- for the local CloudFormation: start and stop machines ----
+# ---- starting and stopping machines, from the local CloudFormation ----
 
 
-class Machines:
-    """All machines of a playground. Writes into the journal what happens to them."""
+class MachineManager:
+    """The manager that starts and stops all machines of a playground, and records this in the journal."""
 
     def __init__(
         self,
         root: Path,
-        make: Callable[[Path, Launch], Bootable],
-        control: Path,
+        factory: Callable[[Path, LaunchSpec], BootableMachine],
+        control_dir: Path,
         journal: Journal,
     ) -> None:
-        """`make` creates a machine in the folder that it gets.
+        """Initialize the manager with a factory that creates a machine in a given folder.
 
-        Files in `control` say how machines boot. While there is a `never-boot`, none boots. `boot-seconds` says how
-        long the installation of etcd takes. `install-fails` has a member's name, and the error message of its
-        installation. Files in `control/<cluster>` count only for that cluster, and come first.
+        These files in `control_dir` inject faults into the first boot:
+
+        - `never-boot`: no machine boots while this file exists.
+        - `boot-seconds`: how long the installation of etcd takes.
+        - `install-fails`: a member's name, followed by the error message of its installation.
+
+        Files in the subdirectory `<cluster>` apply only to that cluster, and take precedence.
         """
         self._root = root
-        self._make = make
-        self._control = control
+        self._factory = factory
+        self._control_dir = control_dir
         self._journal = journal
-        self._machines: dict[str, Bootable] = {}
+        self._machines: dict[str, BootableMachine] = {}
 
-    def start(self, launch: Launch) -> None:
-        """Boot a new machine. If a process machine cannot read its UserData, its log says why."""
-        machine = self._make(self._root / launch.instance, launch)
+    def launch(self, launch: LaunchSpec) -> None:
+        """Create and boot a new machine. If a process machine cannot read its UserData, it logs the reason."""
+        machine = self._factory(self._root / launch.instance, launch)
         self._machines[launch.instance] = machine
-        booted = machine.boot(self._conditions(launch.name))
-        self._note("start" if booted else "never-booted", machine)
+        booted = machine.boot(self._read_boot_conditions(launch.name))
+        self._write_journal_record("start" if booted else "never-booted", machine)
 
-    def _conditions(self, name: str) -> Conditions:
-        def told(file: str) -> str | None:
-            for folder in (self._control / name.rpartition("-")[0], self._control):
+    def _read_boot_conditions(self, name: str) -> BootConditions:
+        """Return the faults and delays that the control files specify for the member with this name."""
+
+        def read_control_file(file: str) -> str | None:
+            for folder in (self._control_dir / name.rpartition("-")[0], self._control_dir):
                 if (folder / file).is_file():
                     return (folder / file).read_text(encoding="utf-8").strip()
             return None
 
-        failing, _, words = (told("install-fails") or "").partition(" ")
-        return Conditions(
-            starts=told("never-boot") is None,
-            seconds=float(told("boot-seconds") or 0),
-            fails=words if failing == name else "",
+        failing_member, _, error_message = (read_control_file("install-fails") or "").partition(" ")
+        return BootConditions(
+            can_boot=read_control_file("never-boot") is None,
+            install_seconds=float(read_control_file("boot-seconds") or 0),
+            install_error=error_message if failing_member == name else "",
         )
 
-    def stop(self, instance: str) -> None:
+    def terminate(self, instance: str) -> None:
         """Terminate a machine, if it still exists."""
         machine = self._machines.pop(instance, None)
         if machine:
             machine.terminate()
-            self._note("stop", machine)
+            self._write_journal_record("stop", machine)
 
-    def stop_all(self) -> None:
-        """Terminate all machines at the same time."""
+    def terminate_all(self) -> None:
+        """Terminate all machines in parallel."""
         threads = [threading.Thread(target=machine.terminate) for machine in self._machines.values()]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
 
-    def give(self, instance: str, user_data: bytes) -> None:
-        """Replace the UserData of a machine. As with cloud-init on EC2, only the first boot writes files."""
-        self._machines[instance].give(user_data)
+    def set_user_data(self, instance: str, user_data: bytes) -> None:
+        """Replace a machine's UserData. As with cloud-init on EC2, only the first boot writes files from it."""
+        self._machines[instance].set_user_data(user_data)
 
     def reboot(self, instance: str) -> None:
-        """Stop and start a machine whose UserData changed."""
+        """Stop and start a machine whose UserData has changed."""
         machine = self._machines[instance]
         machine.reboot()
-        self._note("reboot", machine)
+        self._write_journal_record("reboot", machine)
 
-    def power(self, instance: str, *, on: bool) -> None:
-        """Start a machine with its data, if it is down or shutting down. With `on=False`, shut it down."""
+    def set_power(self, instance: str, *, on: bool) -> None:
+        """Start a machine that is down or shutting down, or shut a machine down if `on` is false.
+
+        The machine keeps its data.
+        """
         folder = self._root / instance
-        machine = _read(folder)
+        machine = _read_machine(folder)
         if instance not in self._machines or machine is None:
             return
         if not on:
-            order(folder, running=False)
-            send(machine, signal.SIGTERM)
-        elif machine.pid is None or not orders(folder)["running"]:
-            order(folder, running=True)
+            write_run_request(folder, running=False)
+            send_signal(machine, signal.SIGTERM)
+        elif machine.pid is None or not read_run_request(folder)["running"]:
+            write_run_request(folder, running=True)
 
     def restart(self, instance: str) -> None:
-        """Start a machine again with its data, whether it runs or not."""
-        if machine := _read(self._root / instance):
+        """Start a machine again with its data, whether or not it is running."""
+        if machine := _read_machine(self._root / instance):
             restart(machine)
 
-    def protect(self, instance: str, *, protected: bool) -> None:
+    def record_protection(self, instance: str, *, protected: bool) -> None:
         """Record whether EC2 refuses to terminate the machine."""
         machine = self._machines.get(instance)
-        if machine and machine.facts["protected"] != protected:
-            machine.save(protected=protected)
-            self._note("protect" if protected else "unprotect", machine)
+        if machine and machine.record["protected"] != protected:
+            machine.update_record(protected=protected)
+            self._write_journal_record("protect" if protected else "unprotect", machine)
 
-    def refuse(self, instance: str) -> None:
+    def record_refused_termination(self, instance: str) -> None:
         """Record that EC2 refused to terminate a protected machine."""
         if machine := self._machines.get(instance):
-            self._note("refused", machine)
+            self._write_journal_record("refused", machine)
 
-    def console(self, instance: str) -> bytes:
-        """The last 64 KiB of the machine's console; empty if there is no console."""
+    def read_console(self, instance: str) -> bytes:
+        """Return the last 64 KiB of a machine's console output, which is empty if there is no console log."""
         console = self._root / instance / "console.log"
         return console.read_bytes()[-65536:] if console.exists() else b""
 
-    def state(self, instance: str) -> str:
-        """The machine's state, as in `Machine`; empty if there is no such machine."""
+    def get_state(self, instance: str) -> str:
+        """Return a machine's state as in `Machine.state`, or an empty string if there is no such machine."""
         machine = self._machines.get(instance)
-        return str(machine.facts["state"]) if machine else ""
+        return str(machine.record["state"]) if machine else ""
 
-    def _note(self, what: str, machine: Bootable) -> None:
-        facts = machine.facts
+    def _write_journal_record(self, event: str, machine: BootableMachine) -> None:
+        record = machine.record
         self._journal.write(
             "machine",
-            what=what,
-            instance=facts["instance"],
-            address=facts["address"],
-            name=facts["name"],
-            image=facts["image"],
+            what=event,
+            instance=record["instance"],
+            address=record["address"],
+            name=record["name"],
+            image=record["image"],
             user_data_sha256=hashlib.sha256(machine.user_data).hexdigest(),
         )

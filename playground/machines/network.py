@@ -1,11 +1,13 @@
-"""The network of container machines: a bridge in its own network namespace, with one interface on the host, the leg.
+"""Create the network of container machines: a bridge in its own namespace, linked to the host.
 
-    host ── leg ══ [ bridge ] ══ eth0 of machine 1
-                       ╚════════ eth0 of machine 2 …
+    host ── veth ══ [ bridge ] ══ eth0 of machine 1
+                        ╚════════ eth0 of machine 2 …
 
-The host and its machines reach each other at their own addresses. Packets between machines do not pass the host's
-firewall, and no machine reaches anything outside. The namespaces, the leg and the control group have the network's name
-in theirs. So `sweep` can remove a whole network, even if the process that made it was killed.
+The host and its machines reach each other at their own addresses. Packets between machines bypass the host's
+firewall, and no machine can reach anything outside.
+
+The names of the namespaces, the host's interface and the control group all contain the network's name. This lets
+`remove_network` remove a whole network even if the process that created it was killed.
 """
 
 from __future__ import annotations
@@ -26,218 +28,242 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from playground.host import control_groups, records
-from playground.host.processes import start_time
+from playground.host import control_groups, json_files
+from playground.host.processes import read_start_time
 
 T = TypeVar("T")
 
-RECORDS = Path("/run/etcd-resize")
-"""One file for each network, with the process that made it. If this was killed, the next one removes the network."""
-HARDWARE = "02:00:00:00:00:02"
-"""The bridge's MAC address. Otherwise the bridge would have the address of a machine.
+OWNER_RECORDS_DIR = Path("/run/etcd-resize")
+"""The directory with one file per network that identifies the process that owns it. If an owner was killed, the
+next process that creates a network removes the abandoned one."""
+BRIDGE_MAC_ADDRESS = "02:00:00:00:00:02"
+"""The fixed MAC address of the bridge.
 
-When that machine ends, the bridge would get another address, and nobody would find it for a while.
+By default, a bridge borrows the address of one of its ports. The address would change when that machine is removed,
+and the bridge would be unreachable for a while.
 """
-NSPAWN = Path("/run/systemd/nspawn")
-"""Here, systemd-nspawn leaves empty folders for a machine that was killed."""
-SCRATCH = (*(f"10.{second}" for second in range(200, 250)), *(f"172.{second}" for second in range(16, 32)))
-"""The first two numbers of the networks that `scratch` tries."""
+NSPAWN_RUNTIME_DIR = Path("/run/systemd/nspawn")
+"""The directory in which systemd-nspawn leaves empty directories behind when a machine is killed."""
+TEMPORARY_NETWORK_PREFIXES = (
+    *(f"10.{second}" for second in range(200, 250)),
+    *(f"172.{second}" for second in range(16, 32)),
+)
+"""The first two octets of the networks that `create_temporary_network` tries."""
 
 
 class NetworkError(Exception):
-    """The network cannot be created. The message says why, and what to do."""
+    """The network cannot be set up. The message gives the reason and the remedy."""
 
 
 class Network:
-    """The network <prefix>.0.0/16. Use it as a context manager, or call `up` and `down`.
+    """The network <prefix>.0.0/16. Use it as a context manager, or call `create` and `remove`.
 
-    Its name is made from the path of `folder`, so a folder has one network.
+    The network's name is derived from the path of `folder`, so each folder has one network.
     """
 
     def __init__(self, prefix: str, folder: Path) -> None:
         self.prefix = prefix
-        self.name = name_of(folder)
-        self.gateway = f"{prefix}.0.1"
-        """The host's address."""
-        self.bridge = f"{prefix}.0.2"
-        """The address of the bridge, and of the VPC's name server."""
-        self.s3 = f"{prefix}.0.3"
-        """Another address of the host, where machines reach S3 in the local AWS."""
-        self.internet = f"{prefix}.0.4"
-        """Another address of the bridge, for the sockets of `listen`."""
-        self.control_group = control_groups.own() / self.name
+        self.name = derive_network_name(folder)
+        self.gateway_address = f"{prefix}.0.1"
+        """The host's address in this network."""
+        self.bridge_address = f"{prefix}.0.2"
+        """The address of the bridge, which is also that of the VPC's name server."""
+        self.s3_address = f"{prefix}.0.3"
+        """A second address of the host, at which machines reach S3 in the local AWS."""
+        self.internet_address = f"{prefix}.0.4"
+        """A second address of the bridge, which stands in for the internet. `listen` binds its sockets to this
+        address."""
+        self.control_group = control_groups.find_current_group() / self.name
 
     def __enter__(self) -> Self:
-        self.up()
+        self.create()
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.down()
+        self.remove()
 
-    def up(self) -> None:
-        """Create the network. First remove all networks whose owner was killed. Raises NetworkError."""
-        with _locked():
-            _sweep_abandoned()
-            sweep(self.name)
-            if taken := _taken(self.prefix):
-                raise NetworkError(f"The network {self.prefix}.0.0/16 is taken by {taken}: choose another.")
-            _record(self.name, self.control_group)
+    def create(self) -> None:
+        """Create the network, after removing all networks whose owner was killed.
+
+        Raise NetworkError if the range is in use, or if the host cannot create the network.
+        """
+        with _lock_networks():
+            _remove_abandoned_networks()
+            remove_network(self.name)
+            if conflicting_device := _find_conflicting_device(self.prefix):
+                raise NetworkError(
+                    f"The network {self.prefix}.0.0/16 is taken by {conflicting_device}: choose another."
+                )
+            _write_owner_record(self.name, self.control_group)
             try:
                 self.control_group.mkdir()
-                ip("netns", "add", self.name)
-                ip("-n", self.name, "link", "add", "bridge", "address", HARDWARE, "type", "bridge")
-                for address in (self.bridge, self.internet):
-                    ip("-n", self.name, "address", "add", f"{address}/16", "dev", "bridge")
-                ip("-n", self.name, "link", "set", "bridge", "up")
-                ip("link", "add", self.name, "type", "veth", "peer", "name", "host", "netns", self.name)
-                ip("-n", self.name, "link", "set", "host", "master", "bridge", "up")
-                for address in (self.gateway, self.s3):
-                    ip("address", "add", f"{address}/16", "dev", self.name)
-                ip("link", "set", self.name, "up")
+                run_ip("netns", "add", self.name)
+                run_ip(
+                    "-n", self.name, "link", "add", "bridge", "address", BRIDGE_MAC_ADDRESS, "type", "bridge"
+                )
+                for address in (self.bridge_address, self.internet_address):
+                    run_ip("-n", self.name, "address", "add", f"{address}/16", "dev", "bridge")
+                run_ip("-n", self.name, "link", "set", "bridge", "up")
+                run_ip("link", "add", self.name, "type", "veth", "peer", "name", "host", "netns", self.name)
+                run_ip("-n", self.name, "link", "set", "host", "master", "bridge", "up")
+                for address in (self.gateway_address, self.s3_address):
+                    run_ip("address", "add", f"{address}/16", "dev", self.name)
+                run_ip("link", "set", self.name, "up")
             except (OSError, NetworkError) as error:
-                sweep(self.name)
+                remove_network(self.name)
                 raise NetworkError(f"This machine cannot have the network: {error}") from error
 
-    def down(self) -> None:
+    def remove(self) -> None:
         """Remove the network, and kill all processes in it."""
-        sweep(self.name)
+        remove_network(self.name)
 
-    def attach(self, address: str, unreachable: Iterable[str] = ()) -> tuple[str, str]:
-        """Create a network namespace with that address. Return its name, and its port on the bridge for `switch`."""
-        short = "-".join(address.split(".")[2:])
-        namespace, port = f"{self.name}-{short}", f"p{short}"
+    def attach_machine(self, address: str, unreachable: Iterable[str] = ()) -> tuple[str, str]:
+        """Create a machine's network namespace with this address, and connect it to the bridge.
+
+        Return the name of the namespace, and its bridge port for `set_port_state`.
+        """
+        suffix = "-".join(address.split(".")[2:])
+        namespace, port = f"{self.name}-{suffix}", f"p{suffix}"
         mac = ":".join(f"{part:02x}" for part in (2, 0, *ipaddress.ip_address(address).packed))
-        ip("netns", "add", namespace)
-        ip("-n", self.name, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", namespace)
-        ip("-n", self.name, "link", "set", port, "master", "bridge", "up")
-        ip("-n", namespace, "link", "set", "lo", "up")
-        ip("-n", namespace, "link", "set", "eth0", "address", mac, "up")
-        ip("-n", namespace, "address", "add", f"{address}/16", "dev", "eth0")
-        for one in unreachable:
-            ip("-n", namespace, "route", "add", "unreachable", one)
+        run_ip("netns", "add", namespace)
+        run_ip(
+            "-n", self.name, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", namespace
+        )
+        run_ip("-n", self.name, "link", "set", port, "master", "bridge", "up")
+        run_ip("-n", namespace, "link", "set", "lo", "up")
+        run_ip("-n", namespace, "link", "set", "eth0", "address", mac, "up")
+        run_ip("-n", namespace, "address", "add", f"{address}/16", "dev", "eth0")
+        for blocked_address in unreachable:
+            run_ip("-n", namespace, "route", "add", "unreachable", blocked_address)
         return namespace, f"{self.name} {port}"
 
     def listen(self, port: int) -> socket.socket:
-        """A socket that only this network reaches. A server on the host can use the same port."""
-        return self.inside(lambda: socket.create_server((self.internet, port)))
+        """Return a listening socket that is only reachable from this network.
 
-    def inside(self, make: Callable[[], T]) -> T:
-        """Call a function that opens its sockets in this network, and return its result."""
+        A server on the host can use the same port at the same time.
+        """
+        return self.call_in_namespace(lambda: socket.create_server((self.internet_address, port)))
 
-        def made() -> T:
+    def call_in_namespace(self, function: Callable[[], T]) -> T:
+        """Call a function in this network's namespace, so that it opens its sockets there, and return its result."""
+
+        def enter_and_call() -> T:
             with Path("/run/netns", self.name).open("rb") as namespace:
                 if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
                     raise OSError(ctypes.get_errno(), "setns failed")
-            return make()
+            return function()
 
-        with ThreadPoolExecutor(1) as thread:  # only this thread changes its network namespace
-            return thread.submit(made).result()
+        with ThreadPoolExecutor(1) as executor:  # Only this thread changes its network namespace.
+            return executor.submit(enter_and_call).result()
 
-    def detach(self, namespace: str) -> None:
-        """Remove a machine's namespace, and its port on the bridge."""
-        _forget(namespace)
+    def detach_machine(self, namespace: str) -> None:
+        """Remove a machine's network namespace and its port on the bridge."""
+        _remove_namespace(namespace)
 
 
-def name_of(folder: Path) -> str:
-    """The name of a folder's network."""
+def derive_network_name(folder: Path) -> str:
+    """Return the name of the network that belongs to a folder."""
     return "etcd-" + hashlib.sha256(str(folder.resolve()).encode()).hexdigest()[:8]
 
 
 @contextlib.contextmanager
-def scratch(folder: Path) -> Iterator[Network]:
-    """A temporary network, in a range that is free on this machine."""
-    for prefix in SCRATCH:
-        if is_free(prefix):
-            with contextlib.suppress(NetworkError):  # another process has just taken this range
+def create_temporary_network(folder: Path) -> Iterator[Network]:
+    """Create a network in a free address range, and remove it when the context exits."""
+    for prefix in TEMPORARY_NETWORK_PREFIXES:
+        if is_range_free(prefix):
+            with contextlib.suppress(NetworkError):  # Another process has just taken this range.
                 network = Network(prefix, folder)
-                network.up()
+                network.create()
                 break
     else:
         raise NetworkError("No private network is free on this machine.")
     try:
         yield network
     finally:
-        network.down()
+        network.remove()
 
 
-def is_free(prefix: str) -> bool:
-    """Whether no route of this machine overlaps the network <prefix>.0.0/16."""
-    return not _taken(prefix)
+def is_range_free(prefix: str) -> bool:
+    """Return whether the network <prefix>.0.0/16 overlaps none of the host's routes."""
+    return not _find_conflicting_device(prefix)
 
 
-def switch(port: str, *, on: bool) -> None:
-    """Connect a machine's port to the bridge, or disconnect it."""
+def set_port_state(port: str, *, on: bool) -> None:
+    """Bring a machine's port on the bridge up or down."""
     network, device = port.split(" ")
-    ip("-n", network, "link", "set", device, "up" if on else "down")
+    run_ip("-n", network, "link", "set", device, "up" if on else "down")
 
 
-def sweep(name: str) -> None:
-    """Remove a network if it exists: its processes, namespaces, devices and control groups."""
-    record = RECORDS / f"{name}.json"
-    if not record.exists():  # then this needs no root
+def remove_network(name: str) -> None:
+    """Remove a network with its processes, namespaces, devices and control groups, if it exists."""
+    record = OWNER_RECORDS_DIR / f"{name}.json"
+    if not record.exists():  # Returning early means that this case does not need root.
         return
-    control_groups.end(Path(json.loads(record.read_text(encoding="utf-8"))["control_group"]))
-    for namespace in _namespaces():
+    control_groups.destroy_group(Path(json.loads(record.read_text(encoding="utf-8"))["control_group"]))
+    for namespace in _list_namespaces():
         if namespace.startswith(f"{name}-"):
-            _forget(namespace)
-    subprocess.run(["ip", "link", "delete", name], capture_output=True, check=False)  # it may be gone already
-    if name in _namespaces():
-        ip("netns", "delete", name)
+            _remove_namespace(namespace)
+    # It may be gone already.
+    subprocess.run(["ip", "link", "delete", name], capture_output=True, check=False)
+    if name in _list_namespaces():
+        run_ip("netns", "delete", name)
     record.unlink(missing_ok=True)
 
 
-def ip(*arguments: str) -> str:
-    """Run `ip`, and return its output. Raises NetworkError with its error message."""
-    done = subprocess.run(["ip", *arguments], capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise NetworkError(f"ip {' '.join(arguments)}: {done.stderr.strip()}")
-    return done.stdout
+def run_ip(*arguments: str) -> str:
+    """Run the `ip` command and return its output, or raise NetworkError with its error message."""
+    result = subprocess.run(["ip", *arguments], capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise NetworkError(f"ip {' '.join(arguments)}: {result.stderr.strip()}")
+    return result.stdout
 
 
-def _forget(namespace: str) -> None:
-    """Remove a machine's namespace, and the folders that systemd-nspawn left."""
+def _remove_namespace(namespace: str) -> None:
+    """Remove a machine's network namespace, and the directories that systemd-nspawn left behind."""
     for kind in ("propagate", "unix-export"):
-        shutil.rmtree(NSPAWN / kind / namespace, ignore_errors=True)
-    if namespace in _namespaces():
-        ip("netns", "delete", namespace)
+        shutil.rmtree(NSPAWN_RUNTIME_DIR / kind / namespace, ignore_errors=True)
+    if namespace in _list_namespaces():
+        run_ip("netns", "delete", namespace)
 
 
-def _namespaces() -> list[str]:
-    return [line.split()[0] for line in ip("netns", "list").splitlines() if line]
+def _list_namespaces() -> list[str]:
+    return [line.split()[0] for line in run_ip("netns", "list").splitlines() if line]
 
 
-def _taken(prefix: str) -> str:
-    """The interface with a route that overlaps a range; empty if the range is free."""
-    wanted = ipaddress.ip_network(f"{prefix}.0.0/16")
-    for route in json.loads(ip("-json", "-4", "route", "show", "table", "all") or "[]"):
-        if route["dst"] != "default" and ipaddress.ip_network(route["dst"]).overlaps(wanted):
+def _find_conflicting_device(prefix: str) -> str:
+    """Return the interface whose route overlaps <prefix>.0.0/16, or an empty string if the range is free."""
+    requested_range = ipaddress.ip_network(f"{prefix}.0.0/16")
+    for route in json.loads(run_ip("-json", "-4", "route", "show", "table", "all") or "[]"):
+        if route["dst"] != "default" and ipaddress.ip_network(route["dst"]).overlaps(requested_range):
             return str(route.get("dev", "a route"))
     return ""
 
 
-def _record(name: str, control_group: Path) -> None:
+def _write_owner_record(name: str, control_group: Path) -> None:
+    """Record this process as the owner of a network, so that the network can be removed if it is killed."""
     record = {
         "pid": os.getpid(),
-        "started": start_time(os.getpid()),
+        "started": read_start_time(os.getpid()),
         "control_group": str(control_group),
     }
-    records.write(RECORDS / f"{name}.json", record)
+    json_files.write_atomically(OWNER_RECORDS_DIR / f"{name}.json", record)
 
 
-def _sweep_abandoned() -> None:
-    for record in RECORDS.glob("*.json"):
+def _remove_abandoned_networks() -> None:
+    """Remove all networks whose owner process no longer exists."""
+    for record in OWNER_RECORDS_DIR.glob("*.json"):
         owner: dict[str, Any] = json.loads(record.read_text(encoding="utf-8"))
-        if start_time(owner["pid"]) != owner["started"]:
-            sweep(record.stem)
+        if read_start_time(owner["pid"]) != owner["started"]:
+            remove_network(record.stem)
 
 
 @contextlib.contextmanager
-def _locked() -> Iterator[None]:
-    """Only one process at a time looks for a free range and takes it."""
-    RECORDS.mkdir(parents=True, exist_ok=True)
-    RECORDS.chmod(0o711)  # other users call `sweep`, too
-    with (RECORDS / "lock").open("w") as lock:
+def _lock_networks() -> Iterator[None]:
+    """Hold a host-wide lock, so that only one process at a time checks and reserves an address range."""
+    OWNER_RECORDS_DIR.mkdir(parents=True, exist_ok=True)
+    OWNER_RECORDS_DIR.chmod(0o711)  # Other users call `remove_network` too.
+    with (OWNER_RECORDS_DIR / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield

@@ -1,7 +1,7 @@
-"""A machine of the kind `process`: etcd on a loopback address, and the part of systemd that the UserData needs.
+"""Run a machine as an etcd process on a loopback address, with a minimal emulation of systemd.
 
-It runs the stack's part of the UserData, with all programs in it. Their paths are moved into the machine's folder. Only
-`systemctl`, `journalctl`, `id` and the installation of etcd are fakes.
+The machine runs the stack's part of the UserData, including all of its programs, with their paths relocated into
+the machine's folder. Only `systemctl`, `journalctl`, `id` and the installation of etcd are faked.
 """
 
 from __future__ import annotations
@@ -25,39 +25,49 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from playground.machines import machines, userdata
-from playground.machines.booting import POLL_SECONDS, Supervised
-from playground.machines.machines import Conditions, Launch, Ways
-from playground.machines.systemd import Unit, assignments
+from playground.machines.machines import BootConditions, LaunchSpec, Reachability
+from playground.machines.supervisor import POLL_INTERVAL_SECONDS, SupervisedMachine
+from playground.machines.systemd import Unit, parse_assignments
 from playground.machines.userdata import InvalidUserData
 
-RESTART_SECONDS = 1.0
-"""How long systemd waits before it starts etcd again (RestartSec)."""
-FETCH_SECONDS = 10.0
-"""How long the local S3 may take to send a UserData that was too large for the answer to CloudFormation."""
-STOP_SECONDS = 5.0
-"""How long etcd may take to end after SIGTERM before it is killed."""
-FOLDER = "etc/etcd-resize"
-HOST = "127.0.0.1"
-"""Where a machine of this kind finds the local S3."""
-UNREACHABLE = "<urlopen error timed out>"
-PANIC = "Kernel panic - not syncing: VFS: Unable to mount root fs"
+RESTART_DELAY_SECONDS = 1.0
+"""How long systemd waits before it restarts etcd (RestartSec)."""
+DOWNLOAD_TIMEOUT_SECONDS = 10.0
+"""How long the local S3 may take to send a UserData that was too large for the response to CloudFormation."""
+STOP_TIMEOUT_SECONDS = 5.0
+"""How long etcd may take to exit after SIGTERM before it is killed."""
+CONFIG_DIR = "etc/etcd-resize"
+S3_HOST = "127.0.0.1"
+"""The address at which a process machine reaches the local S3."""
+TIMEOUT_MESSAGE = "<urlopen error timed out>"
+KERNEL_PANIC_MESSAGE = "Kernel panic - not syncing: VFS: Unable to mount root fs"
 """The console output of a machine that does not boot."""
-CLEAN = {0, *(-number for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGPIPE))}
-"""The exit statuses after which Restart=on-failure does not start etcd again (systemd.service(5))."""
-MOVED = re.compile(r"(?<![\w./*])/(?:etc|var|run|data|mnt|srv|usr/lib|usr/local|usr/bin/etcd)(?![\w-])")
-"""The paths that are in the machine's folder. All others are those of this computer."""
-SAFE = re.compile(r"[A-Za-z0-9/._+-]+")
-"""A path that scripts and units may have without quotes."""
-ETCDS = ("usr/bin/etcd", "usr/local/bin/etcd", "usr/lib/etcd-resize/etcd", "usr/lib/flatcar/etcd-wrapper")
-"""Where etcd is, however it is installed."""
-PACKAGED = {
+CLEAN_EXIT_STATUSES = {
+    0,
+    *(-number for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGPIPE)),
+}
+"""The exit statuses after which Restart=on-failure does not restart etcd (see systemd.service(5))."""
+RELOCATED_PATH_PATTERN = re.compile(
+    r"(?<![\w./*])/(?:etc|var|run|data|mnt|srv|usr/lib|usr/local|usr/bin/etcd)(?![\w-])"
+)
+"""The paths that are relocated into the machine's folder. All other paths refer to the host."""
+SHELL_SAFE_PATH_PATTERN = re.compile(r"[A-Za-z0-9/._+-]+")
+"""A path that scripts and units can use without quoting."""
+ETCD_BINARY_PATHS = (
+    "usr/bin/etcd",
+    "usr/local/bin/etcd",
+    "usr/lib/etcd-resize/etcd",
+    "usr/lib/flatcar/etcd-wrapper",
+)
+"""The locations of the etcd binary for all installation methods."""
+PACKAGED_UNITS = {
     "etcd.service": "[Service]\nExecStart=/usr/bin/etcd $DAEMON_ARGS\n",
     "etcd-member.service": "[Service]\nExecStart=/usr/lib/flatcar/etcd-wrapper $ETCD_OPTS\n",
 }
-"""The units of Debian's package and of Flatcar."""
-BOOT = "/var/lib/cloud/boot"
-PLAYED = {
-    # the machine reads the command in the pipe `systemctl`, and answers in the pipe `answer.PID`
+"""The etcd units that Debian's package and Flatcar provide."""
+BOOT_SCRIPT_PATH = "/var/lib/cloud/boot"
+FAKE_PROGRAMS = {
+    # The machine reads the command from the pipe `systemctl`, and responds through the pipe `answer.PID`.
     "systemctl": """answer=$MACHINE/answer.$$
 mkfifo "$answer" && exec 3<>"$answer" && echo "$$ $*" >"$MACHINE/systemctl" || exit 1
 while IFS= read -r line <&3; do
@@ -67,322 +77,363 @@ done
 """,
     "systemd-run": 'while case $1 in -*) ;; *) false ;; esac; do shift; done\nexec "$@"\n',
     "journalctl": "grep -sv '^systemd: ' \"$MACHINE/etcd.log\" | tail -n 300\n",
-    # etcd's own tool of this computer, in place of that in the image: in-image run OPTIONS IMAGE ARGUMENTS
+    # Run the host's etcd tool instead of the one in the image. Usage: in-image run OPTIONS IMAGE ARGUMENTS
     "in-image": """shift
 while case $1 in --entrypoint=*) program=${1#*=} ;; -*) ;; *) false ;; esac; do shift; done
 shift
 exec "$program" "$@"
 """,
-    # there is no user etcd: all files belong to the user of the playground
+    # There is no user etcd, because all files belong to the user who runs the playground.
     "id": "exit 1\n",
-    # only single files: the whole computer has more to write
+    # Only sync individual files, because a global sync would flush the whole host.
     "sync": '[ $# = 0 ] || command -p sync "$@"\n',
 }
 
 
 @dataclasses.dataclass
-class State:
-    """The state of etcd's unit. The playground cannot see a difference between its sub-states."""
+class EtcdUnitState:
+    """The state of etcd's systemd unit. The playground does not distinguish between sub-states."""
 
-    active: str = "inactive"
+    active_state: str = "inactive"
     pid: int = 0
     restarts: int = 0
-    """The automatic restarts since the last other start."""
+    """The number of automatic restarts since the last explicit start."""
     starts: int = 0
-    """All starts since the machine booted."""
-    failures: int = 0
-    """The newest of these starts that has ended by itself."""
+    """The total number of starts since the machine booted."""
+    last_failed_start: int = 0
+    """The sequence number of the latest start after which etcd exited by itself."""
 
 
-class ProcessMachine(Supervised):
-    """See above. Its state is `booting` until its etcd is told which cluster to join."""
+class ProcessMachine(SupervisedMachine):
+    """A machine of the kind `process`, which is in the state `booting` until etcd is told to join a cluster."""
 
     kind = "process"
-    stop_seconds = STOP_SECONDS
+    stop_timeout_seconds = STOP_TIMEOUT_SECONDS
 
-    def __init__(self, folder: Path, launch: Launch, *, etcd: Callable[[str], Path], trusted: Path) -> None:
-        """`trusted` is the certificate of the local AWS, from which the machine downloads.
+    def __init__(
+        self, folder: Path, launch: LaunchSpec, *, find_etcd: Callable[[str], Path], ca_certificate: Path
+    ) -> None:
+        """Create the machine, which trusts `ca_certificate` when it downloads from the local AWS.
 
-        `etcd` gives the program of a version, or that of the image's package if the version is empty.
+        `find_etcd` returns the binary for an etcd version, or the binary of the image's package if the version is
+        empty.
         """
         super().__init__(folder, launch, launch.name)
-        self._etcds = etcd
-        self._trusted = trusted
-        self._place = folder if SAFE.fullmatch(str(folder)) else _alias(folder)
-        """The folder, as the machine's programs name it."""
-        self._root = self._place / "root"
-        self._ways = launch.ways
-        self._server: socket.socket | None = None
-        self._programs: set[subprocess.Popen[Any]] = set()
-        self._after: list[subprocess.Popen[bytes]] = []
-        self._state = State()
-        self._stopped = -1
-        """The number of the order with which `systemctl stop` stopped etcd. The machine itself still runs."""
+        self._find_etcd = find_etcd
+        self._ca_certificate = ca_certificate
+        self._safe_folder = (
+            folder if SHELL_SAFE_PATH_PATTERN.fullmatch(str(folder)) else _create_safe_alias(folder)
+        )
+        """The path by which the machine's programs refer to its folder. It needs no quoting."""
+        self._root = self._safe_folder / "root"
+        self._reachability = launch.reachability
+        self._agent_listener: socket.socket | None = None
+        self._child_processes: set[subprocess.Popen[Any]] = set()
+        self._post_start_processes: list[subprocess.Popen[bytes]] = []
+        self._state = EtcdUnitState()
+        self._stop_request_number = -1
+        """The number of the run request with which `systemctl stop` stopped etcd. The machine itself keeps running."""
         self._unit: Unit
-        self._notified = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
-        self._notified.bind("")  # Linux chooses a free name
-        self._orders = folder / "systemctl"
-        os.mkfifo(self._orders)
+        self._notify_socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self._notify_socket.bind("")  # Linux chooses a free abstract address.
+        self._systemctl_pipe = folder / "systemctl"
+        os.mkfifo(self._systemctl_pipe)
 
-    def boot(self, conditions: Conditions) -> bool:
-        """Do what cloud-init does at the first boot. Return False if the image or the UserData does not work."""
+    def boot(self, conditions: BootConditions) -> bool:
+        """Emulate cloud-init's first boot, and return False if the image or the UserData does not work."""
         if not self._install(conditions):
             return False
-        self.save(state="booting")
+        self.update_record(state="booting")
         self._supervisor.start()
         return True
 
     def terminate(self) -> None:
-        """Close the port for the function, then end all programs."""
-        if self._server:
+        """Close the agent's port, and then stop all programs of the machine."""
+        if self._agent_listener:
             with contextlib.suppress(OSError):
-                self._server.shutdown(socket.SHUT_RDWR)
-            self._server.close()
+                self._agent_listener.shutdown(socket.SHUT_RDWR)
+            self._agent_listener.close()
         super().terminate()
-        for program in [*self._programs]:
+        for program in [*self._child_processes]:
             program.kill()
-        _send(self._orders, "\n")
-        for answer in self.folder.glob("answer.*"):  # a program may have called `systemctl` just now
-            _send(answer, "exit 1\n")
+        _write_to_pipe(self._systemctl_pipe, "\n")
+        for response_pipe in self.folder.glob("answer.*"):  # A program may be waiting for `systemctl`.
+            _write_to_pipe(response_pipe, "exit 1\n")
         with contextlib.suppress(OSError):
-            self._notified.shutdown(socket.SHUT_RDWR)
-        self._notified.close()
+            self._notify_socket.shutdown(socket.SHUT_RDWR)
+        self._notify_socket.close()
 
-    def _install(self, conditions: Conditions) -> bool:
+    def _install(self, conditions: BootConditions) -> bool:
+        """Write the UserData's files and the fake programs, run the boot script, and return whether it succeeded."""
         try:
-            files, script = userdata.read(self._real_user_data())
+            files, script = userdata.parse_user_data(self._resolve_user_data())
         except (InvalidUserData, OSError) as error:
             self._log(f"cloud-init: {error}")
             return False
-        if not conditions.starts:
-            (self.folder / "console.log").write_text(f"{PANIC}\n", encoding="utf-8")
+        if not conditions.can_boot:
+            (self.folder / "console.log").write_text(f"{KERNEL_PANIC_MESSAGE}\n", encoding="utf-8")
             return False
         self._conditions = conditions
         texts = "\n".join((script, *files.values()))
-        settings = assignments("\n".join(re.findall("^(?:UNIT|DATA|VERSION)=.*", texts, re.MULTILINE)))
-        self._name = settings["UNIT"]
-        self._etcd = self._etcds(settings["VERSION"])
-        for path in ETCDS:
+        settings = parse_assignments("\n".join(re.findall("^(?:UNIT|DATA|VERSION)=.*", texts, re.MULTILINE)))
+        self._unit_name = settings["UNIT"]
+        self._etcd_binary = self._find_etcd(settings["VERSION"])
+        for path in ETCD_BINARY_PATHS:
             (self._root / path).parent.mkdir(parents=True, exist_ok=True)
-            (self._root / path).symlink_to(self._etcd)
-        Path(self._moved(settings["DATA"])).mkdir(mode=0o700, parents=True)
+            (self._root / path).symlink_to(self._etcd_binary)
+        Path(self._relocate_paths(settings["DATA"])).mkdir(mode=0o700, parents=True)
         (self._root / "etc/ssl").mkdir(parents=True)
-        (self._root / "etc/ssl/certs").symlink_to(self._root / FOLDER)  # as in the containers of Ignition
-        packaged = {f"/usr/lib/systemd/system/{name}": text for name, text in PACKAGED.items()}
-        cloud_init = {BOOT: script, "/var/lib/cloud/data/instance-id": self.facts["instance"]}
+        # This matches Ignition's containers.
+        (self._root / "etc/ssl/certs").symlink_to(self._root / CONFIG_DIR)
+        packaged = {f"/usr/lib/systemd/system/{name}": text for name, text in PACKAGED_UNITS.items()}
+        cloud_init = {BOOT_SCRIPT_PATH: script, "/var/lib/cloud/data/instance-id": self.record["instance"]}
         for path, text in {**packaged, **files, **cloud_init}.items():
-            self._write(self._root / path.lstrip("/"), self._moved(text))
-        for name, text in PLAYED.items():
-            self._write(self.folder / "bin" / name, f"#!/bin/sh\n{text}")
-        self._beside(self._obey)
-        self._beside(self._hear)
-        return self._run_logged(["sh", self._moved(BOOT)], {"INSTANCE_ID": self.facts["instance"]})
+            self._write_file(self._root / path.lstrip("/"), self._relocate_paths(text))
+        for name, text in FAKE_PROGRAMS.items():
+            self._write_file(self.folder / "bin" / name, f"#!/bin/sh\n{text}")
+        self._start_thread(self._serve_systemctl_calls)
+        self._start_thread(self._receive_notifications)
+        return self._run_logged(
+            ["sh", self._relocate_paths(BOOT_SCRIPT_PATH)], {"INSTANCE_ID": self.record["instance"]}
+        )
 
-    def _write(self, path: Path, text: str) -> None:
+    def _write_file(self, path: Path, text: str) -> None:
+        """Write a file and its parent directories, and make the file executable if it starts with a shebang."""
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")
         path.chmod(0o755 if text.startswith("#!") else 0o644)
 
-    def _beside(self, target: Callable[..., object], *arguments: object) -> None:
-        threading.Thread(target=target, args=arguments, daemon=True, name=self.facts["instance"]).start()
+    def _start_thread(self, target: Callable[..., object], *arguments: object) -> None:
+        threading.Thread(target=target, args=arguments, daemon=True, name=self.record["instance"]).start()
 
-    def _real_user_data(self) -> bytes:
-        """The UserData, or the one that it tells the machine to fetch."""
-        order = userdata.fetches(self.user_data)
-        if order is None:
+    def _resolve_user_data(self) -> bytes:
+        """Return the UserData, or download and verify the full document if the UserData only refers to it."""
+        reference = userdata.parse_download_reference(self.user_data)
+        if reference is None:
             return self.user_data
-        url, sha256 = order
-        if not self._ways.s3:
-            raise OSError(f"{url.partition('?')[0]}: {UNREACHABLE}")
+        url, sha256 = reference
+        if not self._reachability.s3:
+            raise OSError(f"{url.partition('?')[0]}: {TIMEOUT_MESSAGE}")
         if not url.startswith("https://"):
             raise InvalidUserData(f"it fetches from {url}, and not by https")
-        context = ssl.create_default_context(cafile=str(self._trusted))
-        with urllib.request.urlopen(url, timeout=FETCH_SECONDS, context=context) as answer:  # noqa: S310 - it is https, as was just checked
-            document: bytes = answer.read()
+        context = ssl.create_default_context(cafile=str(self._ca_certificate))
+        with urllib.request.urlopen(url, timeout=DOWNLOAD_TIMEOUT_SECONDS, context=context) as response:  # noqa: S310 - it is https, as was just checked
+            document: bytes = response.read()
         if hashlib.sha256(document).hexdigest() != sha256:
             raise InvalidUserData(f"what it fetches from {url.partition('?')[0]} has another sha256")
         return document
 
     # ---- etcd ----
 
-    def _may_start(self) -> bool:
-        return machines.orders(self.folder)["number"] != self._stopped and self._met()
+    def _can_start(self) -> bool:
+        return (
+            machines.read_run_request(self.folder)["number"] != self._stop_request_number
+            and self._are_unit_conditions_met()
+        )
 
-    def _met(self) -> bool:
-        """Whether the conditions of etcd's unit hold."""
+    def _are_unit_conditions_met(self) -> bool:
+        """Return whether all paths in the ConditionPathExists settings of etcd's unit exist."""
         return all(Path(path).exists() for path in self._unit.settings["ConditionPathExists"])
 
-    def _serve(self, number: int) -> None:
-        self._state.restarts = -1  # systemd sets the counter to 0 at each start that is no automatic restart
-        super()._serve(number)
-        self._state.active, self._state.pid = "inactive", 0
+    def _run_with_restarts(self, request_number: int) -> None:
+        self._state.restarts = -1  # systemd resets the counter to 0 at each explicit start.
+        super()._run_with_restarts(request_number)
+        self._state.active_state, self._state.pid = "inactive", 0
 
     def _start(self) -> subprocess.Popen[bytes]:
+        """Run the ExecStartPre, ExecStart and ExecStartPost commands of etcd's unit, and return the main process."""
         state, unit = self._state, self._unit
-        state.active, state.restarts, state.starts = "activating", state.restarts + 1, state.starts + 1
+        state.active_state, state.restarts, state.starts = "activating", state.restarts + 1, state.starts + 1
         try:
-            environment = unit.environment()
+            environment = unit.load_environment()
         except (
             FileNotFoundError
-        ) as missing:  # an order replaces the file just now. systemd repeats such a start
+        ) as missing:  # The agent is replacing the file right now. systemd retries such a start.
             self._log(f"systemd: {missing}")
             return self._start_logged(["false"], None)
-        environment["NOTIFY_SOCKET"] = f"@{self._notified.getsockname()[1:].decode()}"
-        ready = all(self._run_logged(one, environment) for one in unit.commands("ExecStartPre", environment))
-        *_, command = unit.commands("ExecStart", environment)
-        for over, source in unit.binds().items():
-            if over == command[0]:
+        environment["NOTIFY_SOCKET"] = f"@{self._notify_socket.getsockname()[1:].decode()}"
+        pre_start_succeeded = all(
+            self._run_logged(hook_command, environment)
+            for hook_command in unit.expand_commands("ExecStartPre", environment)
+        )
+        *_, command = unit.expand_commands("ExecStart", environment)
+        for mount_point, source in unit.get_bind_mounts().items():
+            if mount_point == command[0]:
                 command[0] = source
-            elif not Path(over).exists():  # the other way to put a program there
-                Path(over).symlink_to(source)
-        started = self._start_logged(command if ready else ["false"], environment)
-        state.pid = started.pid
-        environment["MAINPID"] = str(started.pid)
-        self._after = [
-            self._start_logged(one, environment) for one in unit.commands("ExecStartPost", environment)
+            elif not Path(mount_point).exists():  # Emulate the bind mount with a symbolic link.
+                Path(mount_point).symlink_to(source)
+        process = self._start_logged(command if pre_start_succeeded else ["false"], environment)
+        state.pid = process.pid
+        environment["MAINPID"] = str(process.pid)
+        self._post_start_processes = [
+            self._start_logged(hook_command, environment)
+            for hook_command in unit.expand_commands("ExecStartPost", environment)
         ]
-        return started
+        return process
 
-    def _ended(self) -> None:
-        for program in self._after:
+    def _clean_up_after_exit(self) -> None:
+        for program in self._post_start_processes:
             program.kill()
             program.wait()
 
-    def _again(self, status: int, _attempt: int) -> float | None:
-        """As etcd's unit says: Restart=on-failure."""
+    def _get_restart_delay(self, status: int, _attempt: int) -> float | None:
+        """Record that etcd has exited, and return the restart delay according to Restart=on-failure."""
         self._log(f"systemd: etcd ended with status {status}")
-        self._state.active, self._state.pid, self._state.failures = "activating", 0, self._state.starts
-        return RESTART_SECONDS if status not in CLEAN and self._may_start() else None
+        self._state.active_state, self._state.pid, self._state.last_failed_start = (
+            "activating",
+            0,
+            self._state.starts,
+        )
+        return RESTART_DELAY_SECONDS if status not in CLEAN_EXIT_STATUSES and self._can_start() else None
 
-    def _hear(self) -> None:
-        """Wait until etcd says that it serves. Its unit has Type=notify."""
-        with contextlib.suppress(OSError):  # until the machine is terminated
-            while said := self._notified.recv(4096):
-                if b"READY=1" in said.splitlines():
-                    self._state.active = "active"
+    def _receive_notifications(self) -> None:
+        """Mark the unit as active whenever etcd reports that it is ready, as systemd does for Type=notify."""
+        with contextlib.suppress(OSError):  # Terminating the machine closes the socket.
+            while message := self._notify_socket.recv(4096):
+                if b"READY=1" in message.splitlines():
+                    self._state.active_state = "active"
 
-    # ---- what else systemd does ----
+    # ---- systemd emulation ----
 
-    def _obey(self) -> None:
-        """Answer each `systemctl`, until the machine is terminated."""
-        with open(os.open(self._orders, os.O_RDWR), encoding="utf-8") as orders:  # noqa: PTH123 - it is never at its end
-            for order in orders:
-                if self._over.is_set():
+    def _serve_systemctl_calls(self) -> None:
+        """Handle each call of the fake `systemctl` in a new thread, until the machine is terminated."""
+        with open(os.open(self._systemctl_pipe, os.O_RDWR), encoding="utf-8") as pipe:  # noqa: PTH123 - it is never at its end
+            for line in pipe:
+                if self._terminated.is_set():
                     return
-                self._beside(self._answer, *order.split())
+                self._start_thread(self._handle_systemctl_call, *line.split())
 
-    def _answer(self, caller: str, *words: str) -> None:
+    def _handle_systemctl_call(self, caller_pid: str, *arguments: str) -> None:
+        """Execute one `systemctl` call, and send its output and exit status to the caller's response pipe."""
         try:
-            status, text = self._systemctl(words)
-        except OSError as error:  # its address is in use, for instance
-            status, text = 1, ""
-            self._log(f"systemd: {' '.join(words)}: {error}")
-        _send(self.folder / f"answer.{caller}", f"{text}exit {status}\n")
+            status, output = self._emulate_systemctl(arguments)
+        except OSError as error:  # For example, the agent's address is in use.
+            status, output = 1, ""
+            self._log(f"systemd: {' '.join(arguments)}: {error}")
+        _write_to_pipe(self.folder / f"answer.{caller_pid}", f"{output}exit {status}\n")
 
-    def _systemctl(self, words: Sequence[str]) -> tuple[int, str]:
-        """Do what `systemctl` was called for. Return its exit status and what it prints."""
-        verb, *rest = (word for word in words if not word.startswith("-"))
+    def _emulate_systemctl(self, arguments: Sequence[str]) -> tuple[int, str]:
+        """Emulate a `systemctl` command, and return its exit status and its output."""
+        verb, *operands = (argument for argument in arguments if not argument.startswith("-"))
         state = self._state
         if verb == "show":  # -p NAME UNIT
-            running = {"ActiveState": state.active, "MainPID": state.pid, "NRestarts": max(state.restarts, 0)}
-            name = "" if "--value" in words else f"{rest[0]}="
-            return 0, f"{name}{(self._unit.properties() | running).get(rest[0], '')}\n"
+            running = {
+                "ActiveState": state.active_state,
+                "MainPID": state.pid,
+                "NRestarts": max(state.restarts, 0),
+            }
+            name = "" if "--value" in arguments else f"{operands[0]}="
+            return 0, f"{name}{(self._unit.get_properties() | running).get(operands[0], '')}\n"
         if verb == "is-active":
-            return 0 if state.active == "active" else 3, f"{state.active}\n"
+            return 0 if state.active_state == "active" else 3, f"{state.active_state}\n"
         if verb in {"daemon-reload", "enable", "add-wants"}:
-            self._unit = Unit.read(self._root, self._name)
-            if "etcd-talk.socket" in rest:
-                self._listen()
-            if "etcd-prepare.service" in rest:
-                self._beside(self._prepare)
+            self._unit = Unit.read(self._root, self._unit_name)
+            if "etcd-talk.socket" in operands:
+                self._start_agent_listener()
+            if "etcd-prepare.service" in operands:
+                self._start_thread(self._run_install_unit)
             return 0, ""
         if verb == "kill":  # --signal=KILL
-            machines.send(self._machine(), signal.SIGKILL)
+            machines.send_signal(self._get_machine_state(), signal.SIGKILL)
             return 0, ""
         if verb in {"restart", "stop"}:
-            return self._restart(running=verb == "restart", wait="--no-block" not in words), ""
-        self._log(f"systemd: nobody knows how to {' '.join(words)}")
+            return self._restart_or_stop_etcd(
+                running=verb == "restart", wait="--no-block" not in arguments
+            ), ""
+        self._log(f"systemd: nobody knows how to {' '.join(arguments)}")
         return 1, ""
 
-    def _restart(self, *, running: bool, wait: bool) -> int:
-        """Restart or stop etcd. Return the exit status of `systemctl`."""
-        if not machines.orders(self.folder)["running"]:  # its programs go on after a power cut
+    def _restart_or_stop_etcd(self, *, running: bool, wait: bool) -> int:
+        """Restart etcd, or stop it if `running` is false, and return the exit status for `systemctl`."""
+        # The machine's scripts keep running after a power failure.
+        if not machines.read_run_request(self.folder)["running"]:
             return 1
-        before, has_ended = self._state.starts, self._state.active == "inactive"
-        starts = running and self._met()
-        if not starts:  # systemd looks at a condition only when it is told to start the unit
-            self._stopped = machines.orders(self.folder)["number"] + 1
-        machines.order(self.folder, running=True)
-        if not has_ended:  # else the signal could hit the etcd that this order starts
-            machines.send(self._machine(), signal.SIGTERM)
+        previous_starts, is_inactive = self._state.starts, self._state.active_state == "inactive"
+        will_start = running and self._are_unit_conditions_met()
+        if not will_start:  # systemd only evaluates conditions when it is asked to start the unit.
+            self._stop_request_number = machines.read_run_request(self.folder)["number"] + 1
+        machines.write_run_request(self.folder, running=True)
+        if not is_inactive:  # Otherwise, the signal could hit the etcd that this request starts.
+            machines.send_signal(self._get_machine_state(), signal.SIGTERM)
         if not wait:
             return 0
-        if not starts:  # an unmet condition is no failure
-            self._wait_for_end(before)
+        if not will_start:  # An unmet condition is not a failure.
+            self._wait_for_etcd_exit(previous_starts)
             return 0
-        while not self._over.is_set():  # TimeoutStartSec=infinity
-            if self._state.failures > before:
+        while not self._terminated.is_set():  # TimeoutStartSec=infinity
+            if self._state.last_failed_start > previous_starts:
                 return 1
-            if self._state.starts > before and self._state.active == "active":
+            if self._state.starts > previous_starts and self._state.active_state == "active":
                 return 0
-            time.sleep(POLL_SECONDS)
+            time.sleep(POLL_INTERVAL_SECONDS)
         return 1
 
-    def _wait_for_end(self, starts: int) -> None:
-        """Wait until etcd has ended, which takes seven seconds while a client watches, or has started again."""
-        while self._state.starts == starts and not self._over.is_set():
-            if self._state.active == "inactive":
-                self.save(state="exited", pid=None)
-                return
-            time.sleep(POLL_SECONDS)
+    def _wait_for_etcd_exit(self, previous_starts: int) -> None:
+        """Wait until etcd has exited or has been started again.
 
-    def _listen(self) -> None:
-        """While the machine is up, start a program for each connection from the function."""
+        etcd takes seven seconds to exit while a client has a watch open.
+        """
+        while self._state.starts == previous_starts and not self._terminated.is_set():
+            if self._state.active_state == "inactive":
+                self.update_record(state="exited", pid=None)
+                return
+            time.sleep(POLL_INTERVAL_SECONDS)
+
+    def _start_agent_listener(self) -> None:
+        """Open the agent's port, and accept the function's connections in the background."""
         (stream,) = Unit.read(self._root, "etcd-talk.socket").settings["ListenStream"]
         host, _, port = stream.partition(":")
-        self._server = socket.create_server((host, int(port)), backlog=16)
-        self._beside(self._accept, self._server)
+        self._agent_listener = socket.create_server((host, int(port)), backlog=16)
+        self._start_thread(self._accept_agent_connections, self._agent_listener)
 
-    def _accept(self, server: socket.socket) -> None:
-        (command,) = Unit.read(self._root, "etcd-talk@.service").commands("ExecStart", {})
-        with contextlib.suppress(OSError):  # until the machine is terminated
+    def _accept_agent_connections(self, server: socket.socket) -> None:
+        """Start the agent for each incoming connection, or close the connection if the machine is powered off."""
+        (command,) = Unit.read(self._root, "etcd-talk@.service").expand_commands("ExecStart", {})
+        with contextlib.suppress(OSError):  # Terminating the machine closes the socket.
             while True:
                 connection, _ = server.accept()
-                if machines.orders(self.folder)["running"]:
-                    self._beside(self._talk, connection, command)
+                if machines.read_run_request(self.folder)["running"]:
+                    self._start_thread(self._run_agent, connection, command)
                 else:
                     connection.close()
 
-    def _talk(self, connection: socket.socket, command: Sequence[str]) -> None:
-        while machines.is_paused(self._machine()):
-            time.sleep(POLL_SECONDS)
+    def _run_agent(self, connection: socket.socket, command: Sequence[str]) -> None:
+        """Run the agent with the connection as its input and output, as soon as the machine is not paused."""
+        while machines.is_paused(self._get_machine_state()):
+            time.sleep(POLL_INTERVAL_SECONDS)
         with connection, (self.folder / "talk.log").open("ab") as log:
-            self._attend(self._popen(command, stdin=connection, stdout=connection, stderr=log))
+            self._wait_for_child(self._spawn(command, stdin=connection, stdout=connection, stderr=log))
 
-    def _prepare(self) -> None:
-        """Run the unit that installs etcd. The installation itself takes some time, or fails, and does nothing."""
+    def _run_install_unit(self) -> None:
+        """Run the unit that installs etcd.
+
+        The installation itself is faked: it only takes the configured time, and then succeeds or fails.
+        """
         unit = Unit.read(self._root, "etcd-prepare.service")
-        (command,) = unit.commands("ExecStart", {})
-        problem = self._conditions.fails or unreachable(command, self._ways)
-        fails = f"echo {shlex.quote(problem)} >&2; exit 1\n" if problem else ""
-        pulls = f'[ "$1" != run ] || exec {self._place}/bin/in-image "$@"\nsleep {self._conditions.seconds}\n{fails}'
-        self._write(self.folder / "bin/podman", f"#!/bin/sh\n{pulls}")
-        if self._name == "etcd.service":  # only with Ignition, the command does more, and calls podman itself
+        (command,) = unit.expand_commands("ExecStart", {})
+        problem = self._conditions.install_error or get_download_error(command, self._reachability)
+        failure_script = f"echo {shlex.quote(problem)} >&2; exit 1\n" if problem else ""
+        podman_script = f'[ "$1" != run ] || exec {self._safe_folder}/bin/in-image "$@"\nsleep {self._conditions.install_seconds}\n{failure_script}'
+        self._write_file(self.folder / "bin/podman", f"#!/bin/sh\n{podman_script}")
+        # With Ignition, the command does more and calls podman itself.
+        if self._unit_name == "etcd.service":
             command[2:] = ["podman"]
-        for each in (*unit.commands("ExecStartPre", {}), command):
-            self._run_logged(each)
+        for unit_command in (*unit.expand_commands("ExecStartPre", {}), command):
+            self._run_logged(unit_command)
 
     # ---- programs ----
 
     def run(self, *command: str) -> tuple[int, str]:
-        """Run a command as a program of the machine. Return its exit status and its output."""
-        program = self._popen([self._moved(word) for word in command], stdout=subprocess.PIPE, text=True)
-        said, _ = program.communicate()
-        return program.returncode, said
+        """Run a command on the machine, and return its exit status and its output."""
+        program = self._spawn(
+            [self._relocate_paths(word) for word in command], stdout=subprocess.PIPE, text=True
+        )
+        output, _ = program.communicate()
+        return program.returncode, output
 
     def _run_logged(self, command: Sequence[str], variables: Mapping[str, str] | None = None) -> bool:
-        """Run a command to its end. Return whether it succeeded."""
-        status = self._attend(self._start_logged(command, variables))
+        """Run a command to completion with its output in the log, and return whether it succeeded."""
+        status = self._wait_for_child(self._start_logged(command, variables))
         if status:
             self._log(f"systemd: {' '.join(command)[:200]} ended with status {status}")
         return status == 0
@@ -390,48 +441,66 @@ class ProcessMachine(Supervised):
     def _start_logged(
         self, command: Sequence[str], variables: Mapping[str, str] | None
     ) -> subprocess.Popen[bytes]:
+        """Start a command whose output is appended to the machine's etcd.log."""
         with (self.folder / "etcd.log").open("ab") as log:
-            return self._popen(command, variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            return self._spawn(command, variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
-    def _popen(
+    def _spawn(
         self, command: Sequence[str], variables: Mapping[str, str] | None = None, **streams: Any
     ) -> subprocess.Popen[Any]:
-        path = [str(self._place / "bin"), str(self._etcd.parent), os.environ.get("PATH", os.defpath)]
-        own = {"PATH": ":".join(path), "MACHINE": str(self._place), "SSL_CERT_FILE": str(self._trusted)}
-        return subprocess.Popen(command, env={**(variables or {}), **own}, cwd=self.folder, **streams)
+        """Start a command in the machine's folder, with the fake programs first on its PATH."""
+        path = [
+            str(self._safe_folder / "bin"),
+            str(self._etcd_binary.parent),
+            os.environ.get("PATH", os.defpath),
+        ]
+        machine_variables = {
+            "PATH": ":".join(path),
+            "MACHINE": str(self._safe_folder),
+            "SSL_CERT_FILE": str(self._ca_certificate),
+        }
+        return subprocess.Popen(
+            command, env={**(variables or {}), **machine_variables}, cwd=self.folder, **streams
+        )
 
-    def _attend(self, program: subprocess.Popen[Any]) -> int:
-        """Wait until a program has ended. It does not outlive the machine."""
-        self._programs.add(program)
+    def _wait_for_child(self, program: subprocess.Popen[Any]) -> int:
+        """Wait for a process and return its exit status. The process is killed if the machine is terminated."""
+        self._child_processes.add(program)
         status = program.wait()
-        self._programs.discard(program)
+        self._child_processes.discard(program)
         return status
 
-    def _moved(self, text: str) -> str:
-        """A text of the UserData, with its paths moved into the machine's folder."""
-        return MOVED.sub(lambda found: f"{self._root}{found[0]}", text)
+    def _relocate_paths(self, text: str) -> str:
+        """Rewrite the system paths in a text from the UserData, so that they point into the machine's folder."""
+        return RELOCATED_PATH_PATTERN.sub(lambda match: f"{self._root}{match[0]}", text)
 
     def _log(self, line: str) -> None:
         with (self.folder / "etcd.log").open("a", encoding="utf-8") as log:
             log.write(line + "\n")
 
 
-def _alias(folder: Path) -> Path:
-    """A safe path of the folder, as long as this process runs. A script would split the real one at a space."""
+def _create_safe_alias(folder: Path) -> Path:
+    """Return a path to the folder that needs no quoting, and that is valid until this process exits.
+
+    A script would split the real path if it contains a space.
+    """
     return Path(f"/proc/{os.getpid()}/fd/{os.open(folder, os.O_PATH)}")
 
 
-def _send(pipe: Path, text: str) -> None:
-    """Write into a named pipe, unless nobody reads it any more."""
+def _write_to_pipe(pipe: Path, text: str) -> None:
+    """Write text to a named pipe, and do nothing if the pipe no longer has a reader."""
     with contextlib.suppress(OSError), open(os.open(pipe, os.O_WRONLY | os.O_NONBLOCK), "w") as file:  # noqa: PTH123
         file.write(text)
 
 
-def unreachable(command: Sequence[str], ways: Ways) -> str:
-    """The error message of a command that installs etcd and cannot reach its source; empty if it can."""
+def get_download_error(command: Sequence[str], reachability: Reachability) -> str:
+    """Return the error that an etcd install command would print if its source is unreachable.
+
+    Return an empty string if the source is reachable.
+    """
     url = next((word for word in command if word.startswith("https://")), "")
-    if ways.s3 if urlsplit(url).hostname == HOST else ways.internet:
+    if reachability.s3 if urlsplit(url).hostname == S3_HOST else reachability.internet:
         return ""
     if url:
-        return f"{url.partition('?')[0]}: {UNREACHABLE}"
-    return "E: Unable to locate package etcd-server" if "apt-get" in " ".join(command) else UNREACHABLE
+        return f"{url.partition('?')[0]}: {TIMEOUT_MESSAGE}"
+    return "E: Unable to locate package etcd-server" if "apt-get" in " ".join(command) else TIMEOUT_MESSAGE

@@ -1,4 +1,4 @@
-"""Reads units of systemd for a process machine: as much as the stack's units and their drop-ins use."""
+"""Parse systemd units for process machines, as far as the stack's units and drop-ins require."""
 
 from __future__ import annotations
 
@@ -10,43 +10,45 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-FOLDERS = ("etc/systemd/system", "usr/lib/systemd/system")
+UNIT_DIRS = ("etc/systemd/system", "usr/lib/systemd/system")
 SPECIFIERS = {"%": "%", "a": {"x86_64": "x86-64", "aarch64": "arm64"}.get(platform.machine(), "")}
 
 
 @dataclasses.dataclass(frozen=True)
 class Unit:
-    """A unit as ``systemctl daemon-reload`` has read it."""
+    """A systemd unit with its drop-ins, as loaded by ``systemctl daemon-reload``."""
 
     fragment: Path | None
     drop_ins: tuple[Path, ...]
     settings: Mapping[str, list[str]]
-    """The values of each key, whatever its section. An empty value has removed those before it."""
+    """The values of each key, regardless of its section. As in systemd, an empty value resets the list."""
 
     @classmethod
     def read(cls, root: Path, name: str) -> Unit:
-        """Read it below the folder ``root``."""
-        fragment = next((root / one / name for one in FOLDERS if (root / one / name).exists()), None)
-        drop_ins = sorted((root / FOLDERS[0] / f"{name}.d").glob("*.conf"))
+        """Read a unit and its drop-ins from the file system below ``root``."""
+        fragment = next(
+            (root / unit_dir / name for unit_dir in UNIT_DIRS if (root / unit_dir / name).exists()), None
+        )
+        drop_ins = sorted((root / UNIT_DIRS[0] / f"{name}.d").glob("*.conf"))
         settings = defaultdict[str, list[str]](list)
         for file in (*([fragment] if fragment else []), *drop_ins):
             for key, value in re.findall(r"^(\w+)=(.*)$", file.read_text(encoding="utf-8"), re.MULTILINE):
                 settings[key] = [*settings[key], value] if value else []
         return cls(fragment, tuple(drop_ins), settings)
 
-    def environment(self) -> dict[str, str]:
-        """The variables, in systemd's order: those of files replace the others."""
-        found = assignments("\n".join(map(_expanded, self.settings["Environment"])))
+    def load_environment(self) -> dict[str, str]:
+        """Return the unit's environment variables. As in systemd, EnvironmentFile overrides Environment."""
+        variables = parse_assignments("\n".join(map(_expand_specifiers, self.settings["Environment"])))
         for file in self.settings["EnvironmentFile"]:
             if not file.startswith("-") or Path(file[1:]).exists():
-                found |= assignments(Path(file.removeprefix("-")).read_text(encoding="utf-8"))
+                variables |= parse_assignments(Path(file.removeprefix("-")).read_text(encoding="utf-8"))
         unset = " ".join(self.settings["UnsetEnvironment"]).split()
-        return {name: value for name, value in found.items() if name not in unset}
+        return {name: value for name, value in variables.items() if name not in unset}
 
-    def commands(self, key: str, environment: Mapping[str, str]) -> Iterator[list[str]]:
-        """The commands of ``ExecStart`` and the like."""
+    def expand_commands(self, key: str, environment: Mapping[str, str]) -> Iterator[list[str]]:
+        """Yield the command lines of a setting such as ``ExecStart``, with specifiers and variables expanded."""
         for value in self.settings[key]:
-            words = shlex.split(_expanded(value.lstrip("+-")))
+            words = shlex.split(_expand_specifiers(value.lstrip("+-")))
             yield [
                 part
                 for word in words
@@ -57,18 +59,18 @@ class Unit:
                 )
             ]
 
-    def binds(self) -> dict[str, str]:
-        """What lies over each path in this unit (BindReadOnlyPaths)."""
+    def get_bind_mounts(self) -> dict[str, str]:
+        """Return the source of each bind mount in BindReadOnlyPaths, keyed by mount point."""
         pairs = (pair.split(":") for value in self.settings["BindReadOnlyPaths"] for pair in value.split())
-        return {over: source for source, over in pairs}
+        return {mount_point: source for source, mount_point in pairs}
 
-    def properties(self) -> dict[str, str]:
-        """What ``systemctl show`` says of the files."""
+    def get_properties(self) -> dict[str, str]:
+        """Return the properties that ``systemctl show`` derives from the unit's files."""
         files = [
             f"{file.removeprefix('-')} (ignore_errors={'yes' if file.startswith('-') else 'no'})"
             for file in self.settings["EnvironmentFile"]
         ]
-        starts = [
+        start_commands = [
             f"{{ path={command.split()[0]} ; argv[]={command} ; ignore_errors=no }}"
             for command in self.settings["ExecStart"]
         ]
@@ -78,15 +80,15 @@ class Unit:
             "DropInPaths": " ".join(map(str, self.drop_ins)),
             "EnvironmentFiles": "\n".join(files),
             "Environment": " ".join(self.settings["Environment"]),
-            "ExecStart": "\n".join(starts),
+            "ExecStart": "\n".join(start_commands),
         }
 
 
-def assignments(text: str) -> dict[str, str]:
-    """The variables of a file or of ``Environment=``, by their names."""
+def parse_assignments(text: str) -> dict[str, str]:
+    """Parse the variable assignments of an environment file or of an ``Environment=`` setting."""
     pairs = (word.partition("=") for word in shlex.split(text))
     return {name: value for name, _, value in pairs}
 
 
-def _expanded(value: str) -> str:
-    return re.sub("%(.)", lambda found: SPECIFIERS[found[1]], value)
+def _expand_specifiers(value: str) -> str:
+    return re.sub("%(.)", lambda match: SPECIFIERS[match[1]], value)

@@ -1,4 +1,4 @@
-"""The stack's own part of a UserData, which process machines run. They do not read the user's document."""
+"""Parse the stack's part of a UserData for process machines, which ignore the user's own document."""
 
 from __future__ import annotations
 
@@ -12,67 +12,74 @@ from urllib.parse import unquote
 
 import yaml
 
-UNITS = "/etc/systemd/system"
+SYSTEMD_UNIT_DIR = "/etc/systemd/system"
 
 
 class InvalidUserData(Exception):
-    """A process machine cannot boot with this UserData. The message says why."""
+    """A process machine cannot boot from this UserData."""
 
 
-def fetches(data: bytes) -> tuple[str, str] | None:
-    """The URL and the sha256 of the real UserData, if this one only fetches it; otherwise None."""
-    text = _own(data)
+def parse_download_reference(data: bytes) -> tuple[str, str] | None:
+    """Return the URL and SHA-256 checksum of the full UserData if this one only refers to it, else None."""
+    text = _extract_stack_part(data)
     if not text.startswith("{"):
         return None
     document = json.loads(text)
-    if "ignition" not in document:  # the order for the part handler of cloud-init
+    if "ignition" not in document:  # This is the input of cloud-init's part handler.
         return document["url"], document["sha256"]
-    replaced = _config(document).get("replace")
-    return replaced and (replaced["source"], replaced["verification"]["hash"].removeprefix("sha256-"))
+    replacement = _get_ignition_config(document).get("replace")
+    return replacement and (
+        replacement["source"],
+        replacement["verification"]["hash"].removeprefix("sha256-"),
+    )
 
 
-def read(data: bytes) -> tuple[dict[str, str], str]:
-    """The files that exist before the first boot, by their paths, and the script that it runs."""
-    text = _own(data)
+def parse_user_data(data: bytes) -> tuple[dict[str, str], str]:
+    """Return the files to create before the first boot, keyed by path, and the script to run at that boot."""
+    text = _extract_stack_part(data)
     if text.startswith("#cloud-boothook\n"):
         return {}, text
     if text.startswith("{"):
-        return _ignition(json.loads(text))
+        return _parse_ignition(json.loads(text))
     document = yaml.safe_load(text) if text.startswith("#cloud-config\n") else {}
     if "write_files" not in document:
         raise InvalidUserData(f"its last part is not that of a stack: {text[:40]!r}")
-    # releases before 0.5
+    # Releases before 0.5 write a cloud-config document.
     commands = [*document.get("bootcmd", []), *map(shlex.join, document.get("runcmd", []))]
     return {file["path"]: file["content"] for file in document["write_files"]}, "\n".join(commands)
 
 
-def _own(data: bytes) -> str:
-    """The last part, which is the stack's. Releases before 0.5 write only that if the user has no document."""
+def _extract_stack_part(data: bytes) -> str:
+    """Decompress a UserData, and return its last MIME part, which is the one that the stack adds.
+
+    If the user has no document, releases before 0.5 write only the stack's part, without MIME.
+    """
     try:
-        plain = gzip.decompress(data) if data.startswith(b"\x1f\x8b") else data
-        if plain.startswith(b"MIME-Version:"):
-            *_, last = email.message_from_bytes(plain).walk()
-            plain = bytes(last.get_payload(decode=True))
-        return plain.decode()
+        content = gzip.decompress(data) if data.startswith(b"\x1f\x8b") else data
+        if content.startswith(b"MIME-Version:"):
+            *_, last_part = email.message_from_bytes(content).walk()
+            content = bytes(last_part.get_payload(decode=True))
+        return content.decode()
     except (OSError, EOFError, UnicodeDecodeError) as error:
         raise InvalidUserData(f"neither text nor gzipped text: {error}") from error
 
 
-def _config(document: dict[str, Any]) -> dict[str, Any]:
+def _get_ignition_config(document: dict[str, Any]) -> dict[str, Any]:
     return document["ignition"].get("config") or {}
 
 
-def _ignition(document: dict[str, Any]) -> tuple[dict[str, str], str]:
-    if merged := _config(document).get("merge"):  # releases before 0.5 merge the documents themselves
-        _, _, packed = merged[-1]["source"].partition(",")
-        document = json.loads(gzip.decompress(base64.b64decode(packed)))
+def _parse_ignition(document: dict[str, Any]) -> tuple[dict[str, str], str]:
+    """Return the files and units of an Ignition document by path, and a script that starts the enabled units."""
+    if merged := _get_ignition_config(document).get("merge"):  # Releases before 0.5 use Ignition's merge.
+        _, _, encoded = merged[-1]["source"].partition(",")
+        document = json.loads(gzip.decompress(base64.b64decode(encoded)))
     files = {
         file["path"]: unquote(file["contents"]["source"].removeprefix("data:,"))
         for file in document["storage"]["files"]
     }
     units = document["systemd"]["units"]
     for unit in units:
-        files |= {f"{UNITS}/{unit['name']}": unit["contents"]} if "contents" in unit else {}
+        files |= {f"{SYSTEMD_UNIT_DIR}/{unit['name']}": unit["contents"]} if "contents" in unit else {}
         for entry in unit.get("dropins", []):
-            files[f"{UNITS}/{unit['name']}.d/{entry['name']}"] = entry["contents"]
+            files[f"{SYSTEMD_UNIT_DIR}/{unit['name']}.d/{entry['name']}"] = entry["contents"]
     return files, f"systemctl enable --now {' '.join(unit['name'] for unit in units if unit.get('enabled'))}"

@@ -1,5 +1,5 @@
-"""The local AWS: ministack, with a CloudFormation that behaves as on AWS.
+"""Implement the local AWS, which is ministack with a CloudFormation that behaves like the real one.
 
-`python -m playground.server` starts it. Read `engine.py` first. It runs in an interpreter of its own, which has the
-packages of `requirements/cloud.txt`. No other package of this project imports ministack.
+Start it with `python -m playground.server`, and read `engine.py` first. The server runs in a separate interpreter,
+which has the packages from `requirements/cloud.txt`. No other package of this project imports ministack.
 """

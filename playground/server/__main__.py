@@ -1,13 +1,14 @@
 """Start the local AWS: `python -m playground.server DIRECTORY NETWORK KIND SOURCE [NAME=SOURCE ...]`.
 
-    NETWORK   the first half of the machines' addresses, for instance 127.77
-    KIND      `process` or `container`: the kind of the machines
-    SOURCE    the etcd program of process machines, or the Debian tree of container machines
-    NAME      an image that has a different SOURCE, or an etcd version, whose program is SOURCE
+    NETWORK   the first two octets of the machines' addresses, for example 127.77
+    KIND      the kind of the machines: `process` or `container`
+    SOURCE    the etcd binary of process machines, or the root file system of container machines
+    NAME      an image ID that boots a different SOURCE, or an etcd version whose binary is SOURCE
 
-ministack reads its settings from the environment. The server uses TLS, on the socket with the file descriptor LISTENER.
-Containers reach it at an address of their own network, on the port GATEWAY_PORT. It runs until SIGTERM, and saves no
-state. Containers find the archives of these etcd versions at GitHub's address.
+ministack reads its settings from the environment. The server uses TLS, and accepts connections on the file
+descriptor LISTENER. Containers reach it on the port GATEWAY_PORT at an address in their own network, and can
+download the archives of the named etcd versions from GitHub's address. The server runs until SIGTERM, and does not
+persist its state.
 """
 
 from __future__ import annotations
@@ -26,131 +27,155 @@ from hypercorn.config import Config
 from ministack.app import app
 from ministack.core.tls import resolve_tls_material
 
-from playground.host.addresses import REGIONS
+from playground.host.addresses import FIRST_SUBNET_BY_REGION
 from playground.host.journal import Journal
 from playground.machines import archives, containers, in_vpc
-from playground.machines.archives import Archives
-from playground.machines.booting import ContainerMachine
-from playground.machines.machines import Bootable, Launch, Machines
+from playground.machines.archives import ArchiveMiddleware
+from playground.machines.machines import BootableMachine, LaunchSpec, MachineManager
 from playground.machines.network import Network, NetworkError
 from playground.machines.process_machine import ProcessMachine
+from playground.machines.supervisor import ContainerMachine
 from playground.server import alarms, ec2, hooks, lambda_quotas, omissions, parts, secrets_manager, vpc
-from playground.server.calls import Recorded
+from playground.server.call_log import CallLogMiddleware
 from playground.server.engine import Engine
-from playground.server.invocations import Invocations
-from playground.server.limits import Quotas
+from playground.server.lambda_faults import LambdaFaultMiddleware
+from playground.server.limits import ServiceQuotaMiddleware
 from playground.server.resolver import Resolver
 
-Make = Callable[[Path, Launch], Bootable]
+MachineFactory = Callable[[Path, LaunchSpec], BootableMachine]
 
 
-def main(directory: Path, network: str, kind: str, source: Path, named: Mapping[str, Path]) -> None:
-    """Set everything up, and serve until SIGTERM."""
-    ending = ExitStack()
-    # without it, ministack deletes the variable after each transform, while other transforms still need it
+def main(directory: Path, network: str, kind: str, source: Path, named_sources: Mapping[str, Path]) -> None:
+    """Set up the machines' network, patch ministack, and serve requests until SIGTERM."""
+    cleanup = ExitStack()
+    # If the variable is unset, ministack deletes it after each transform, while concurrent transforms still need
+    # it.
     os.environ.setdefault("AWS_DEFAULT_REGION", parts.get_region())
-    make, hosts = ending.enter_context(KINDS[kind](directory, network, source, named))
+    machine_factory, extra_hosts = cleanup.enter_context(
+        SETUP_BY_MACHINE_KIND[kind](directory, network, source, named_sources)
+    )
     journal = Journal(directory / "journal.jsonl")
-    control = directory / "control"
-    machines = Machines(directory / "machines", make, control, journal)
+    control_dir = directory / "control"
+    machines = MachineManager(directory / "machines", machine_factory, control_dir, journal)
     hooks.install_engine(Engine(journal))
-    hooks.install_ec2(ec2.Ec2(machines, control), control)
-    hooks.install_zones()
-    hooks.limit_lambda(control)
-    lambda_quotas.install(control)
-    hooks.install_images(control / "images.json")
-    hooks.show_names_of_parameters()
-    hooks.limit_zones(control / "zones")
+    hooks.install_ec2(ec2.Ec2(machines, control_dir), control_dir)
+    hooks.install_hosted_zones()
+    hooks.limit_lambda_zones(control_dir)
+    lambda_quotas.install(control_dir)
+    hooks.install_image_parameters(control_dir / "images.json")
+    hooks.show_ssm_parameter_names()
+    hooks.limit_availability_zones(control_dir / "zones")
     hooks.install_function_log(directory / "logs" / "function.log")
-    hooks.place_functions(control / "cold")
-    hooks.retire_functions()
+    hooks.restrict_function_networks(control_dir / "cold")
+    hooks.install_worker_retirement()
     hooks.accept_session_tokens()
     hooks.keep_log_groups_deleted()
-    hooks.copy_between_accounts()
-    hooks.name_errors()
-    hooks.need_keys()
+    hooks.allow_cross_account_copy()
+    hooks.report_exception_types()
+    hooks.enforce_kms_key_state()
     secrets_manager.install()
-    alarms.install(control)
-    omissions.install(control)
-    for region, first in REGIONS.items():
+    alarms.install_alarm_evaluation(control_dir)
+    omissions.install(control_dir)
+    for region, first_subnet in FIRST_SUBNET_BY_REGION.items():
         with parts.request_scope(parts.get_account_id(), region):
-            vpc.create(network, first, directory / "cloud" / f"network-{region}.json")
+            vpc.set_up_default_vpc(network, first_subnet, directory / "cloud" / f"network-{region}.json")
 
-    def end() -> None:
-        machines.stop_all()
-        ending.close()
+    def shut_down() -> None:
+        machines.terminate_all()
+        cleanup.close()
         parts.lambda_runtime.reset()
-        os._exit(0)  # there is no state to save, and a normal exit waits for threads that wait for an answer
+        os._exit(0)  # There is no state to save, and a normal exit would wait for blocked threads.
 
-    calls = Journal(directory / "cloud/calls.jsonl")
-    served = Invocations(
-        Recorded(Archives(Quotas(app, control), named, control / "published"), calls), control
+    call_journal = Journal(directory / "cloud/calls.jsonl")
+    application = LambdaFaultMiddleware(
+        CallLogMiddleware(
+            ArchiveMiddleware(
+                ServiceQuotaMiddleware(app, control_dir), named_sources, control_dir / "published"
+            ),
+            call_journal,
+        ),
+        control_dir,
     )
-    asyncio.run(_serve(served, hosts, threading.Thread(target=end).start))
+    asyncio.run(_serve_forever(application, extra_hosts, threading.Thread(target=shut_down).start))
 
 
 @contextmanager
-def _processes(
-    directory: Path, network: str, source: Path, named: Mapping[str, Path]
-) -> Iterator[tuple[Make, list[str]]]:
+def _set_up_process_machines(
+    directory: Path, network: str, source: Path, named_sources: Mapping[str, Path]
+) -> Iterator[tuple[MachineFactory, list[str]]]:
+    """Start the name server, and yield the factory for process machines and no extra addresses to bind."""
     certificate, _ = resolve_tls_material()
 
-    def make(folder: Path, launch: Launch) -> ProcessMachine:
-        def etcd(version: str) -> Path:
-            return named.get(version or launch.image, source)
+    def create_machine(folder: Path, launch: LaunchSpec) -> ProcessMachine:
+        def find_etcd(version: str) -> Path:
+            return named_sources.get(version or launch.image, source)
 
-        return ProcessMachine(folder, launch, etcd=etcd, trusted=Path(certificate))
+        return ProcessMachine(folder, launch, find_etcd=find_etcd, ca_certificate=Path(certificate))
 
-    _answer_names(directory, f"{network}.0.2", Resolver({}, directory / "control").serve)
-    yield make, []
+    _start_name_server(directory, f"{network}.0.2", Resolver({}, directory / "control").start)
+    yield create_machine, []
 
 
 @contextmanager
-def _containers(
-    directory: Path, network: str, source: Path, named: Mapping[str, Path]
-) -> Iterator[tuple[Make, list[str]]]:
+def _set_up_container_machines(
+    directory: Path, network: str, source: Path, named_sources: Mapping[str, Path]
+) -> Iterator[tuple[MachineFactory, list[str]]]:
+    """Create the containers' network, and yield their factory and the extra addresses for the server to bind."""
     certificate, key = resolve_tls_material()
-    with Network(network, directory) as within:
-        archives.serve(within.listen(archives.PORT), named, certificate, key)
-        resolver = Resolver({archives.HOST: within.internet}, directory / "control")
-        _answer_names(
-            directory, within.bridge, lambda address: within.inside(lambda: resolver.serve(address))
+    with Network(network, directory) as machine_network:
+        archives.start_download_server(
+            machine_network.listen(archives.HTTPS_PORT), named_sources, certificate, key
+        )
+        resolver = Resolver({archives.GITHUB_HOST: machine_network.internet_address}, directory / "control")
+        _start_name_server(
+            directory,
+            machine_network.bridge_address,
+            lambda address: machine_network.call_in_namespace(lambda: resolver.start(address)),
         )
 
-        def make(folder: Path, launch: Launch) -> ContainerMachine:
-            base = named.get(launch.image, source)
+        def create_machine(folder: Path, launch: LaunchSpec) -> ContainerMachine:
+            base = named_sources.get(launch.image, source)
 
-            def prepare(root: Path) -> None:
-                containers.trust(base, Path(certificate), root)
-                containers.resolve(within.bridge, root)
+            def prepare_files(root: Path) -> None:
+                containers.install_ca_certificate(base, Path(certificate), root)
+                containers.configure_dns(machine_network.bridge_address, root)
 
-            return ContainerMachine(folder, launch, base=base, within=within, prepare=prepare)
+            return ContainerMachine(
+                folder, launch, base=base, machine_network=machine_network, prepare=prepare_files
+            )
 
-        yield make, [within.s3]
+        yield create_machine, [machine_network.s3_address]
 
 
-KINDS = {"process": _processes, "container": _containers}
+SETUP_BY_MACHINE_KIND = {"process": _set_up_process_machines, "container": _set_up_container_machines}
 
 
-def _answer_names(directory: Path, address: str, serve: Callable[[str], None]) -> None:
-    """Run the VPC's name server, also for the functions. Without root there is none, and functions use IP addresses."""
+def _start_name_server(directory: Path, address: str, start_resolver: Callable[[str], None]) -> None:
+    """Start the VPC's name server, and make the Lambda functions use it.
+
+    Without root, the name server cannot start, and the functions use IP addresses.
+    """
     try:
-        serve(address)
-    except OSError as problem:
-        print(f"no name server at {address}: {problem}", file=sys.stderr)
+        start_resolver(address)
+    except OSError as error:
+        print(f"no name server at {address}: {error}", file=sys.stderr)
     else:
-        if in_vpc.install(directory, address):
-            hooks.install_name_server(directory / "cloud/python", in_vpc.command(directory))
+        if in_vpc.install_script(directory, address):
+            hooks.install_name_server(directory / "cloud/python", in_vpc.get_command_prefix(directory))
 
 
-async def _serve(served: Invocations, hosts: list[str], end: Callable[[], None]) -> None:
+async def _serve_forever(
+    application: LambdaFaultMiddleware, extra_hosts: list[str], on_sigterm: Callable[[], None]
+) -> None:
+    """Serve the application over TLS, and call `on_sigterm` when SIGTERM arrives."""
     config = Config()
     port = os.environ["GATEWAY_PORT"]
-    config.bind = [f"fd://{os.environ['LISTENER']}", *(f"{host}:{port}" for host in hosts)]
+    config.bind = [f"fd://{os.environ['LISTENER']}", *(f"{host}:{port}" for host in extra_hosts)]
     config.certfile, config.keyfile = resolve_tls_material()
     config.keep_alive_timeout = 75
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, end)
-    await serve(served, config, shutdown_trigger=asyncio.Event().wait)  # never set: SIGTERM ends the process
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, on_sigterm)
+    # Only SIGTERM ends the process.
+    await serve(application, config, shutdown_trigger=asyncio.Event().wait)
 
 
 if __name__ == "__main__":

@@ -1,6 +1,7 @@
-"""CloudWatch's alarms, judged by the metrics that functions log and by those of Lambda.
+"""Evaluate CloudWatch alarms against Lambda's metrics and the metrics that functions log.
 
-Only with the order `alarms`, so that other tests can set an alarm by hand. Metric filters are not applied.
+Alarms are only evaluated while the control file `alarms` exists, so that other tests can set an alarm's state by
+hand. Metric filters are not applied.
 """
 
 from __future__ import annotations
@@ -18,52 +19,67 @@ cloudwatch = parts.cloudwatch
 
 COMPARISONS = {"GreaterThanThreshold": operator.gt, "LessThanThreshold": operator.lt}
 STATISTICS: dict[str, Any] = {"Maximum": max, "Minimum": min, "Sum": sum, "SampleCount": len}
-MISSING = {"breaching": [True], "notBreaching": [False]}
-"""By TreatMissingData: whether a period without samples breaches. Otherwise, it does not count."""
+MISSING_DATA_BREACHES = {"breaching": [True], "notBreaching": [False]}
+"""Whether a period without samples breaches the threshold, by TreatMissingData. With any other setting, the period
+is ignored."""
 
 
-def install(control: Path) -> None:
-    """Judge each alarm when it is created, and whenever somebody describes the alarms."""
+def install_alarm_evaluation(control_dir: Path) -> None:
+    """Patch ministack to evaluate each alarm when it is created, and on every call of DescribeAlarms."""
     describe = cloudwatch._describe_alarms
 
-    def judge(alarm: Record) -> None:
-        for ahead in limits.lines(control, "alarms"):
-            before, alarm["StateValue"] = alarm["StateValue"], _state(alarm, time.time() + float(ahead or 0))
-            if before != alarm["StateValue"]:
-                cloudwatch._record_history(alarm["AlarmName"], before, alarm["StateValue"], "its metric")
+    def evaluate_alarm(alarm: Record) -> None:
+        for clock_offset in limits.read_control_lines(control_dir, "alarms"):
+            previous_state, alarm["StateValue"] = (
+                alarm["StateValue"],
+                _compute_alarm_state(alarm, time.time() + float(clock_offset or 0)),
+            )
+            if previous_state != alarm["StateValue"]:
+                cloudwatch._record_history(
+                    alarm["AlarmName"], previous_state, alarm["StateValue"], "its metric"
+                )
 
-    def describe_judged(*arguments: Any, **named: Any) -> Any:
+    def evaluate_and_describe(*arguments: Any, **keywords: Any) -> Any:
         cloudwatch._evaluate_all_alarms()
-        return describe(*arguments, **named)
+        return describe(*arguments, **keywords)
 
-    cloudwatch._evaluate_alarm, cloudwatch._describe_alarms = judge, describe_judged
+    cloudwatch._evaluate_alarm, cloudwatch._describe_alarms = evaluate_alarm, evaluate_and_describe
 
 
-def _state(alarm: Record, now: float) -> str:
-    """An alarm fires if each of its last periods breaches, also those from before it was created."""
+def _compute_alarm_state(alarm: Record, now: float) -> str:
+    """Return the state of an alarm at the time `now`.
+
+    An alarm fires if all of its evaluation periods breach the threshold, including periods from before its
+    creation.
+    """
     dimensions = cloudwatch._dims_key(cloudwatch._dims_from_list(alarm.get("Dimensions") or []))
     samples = cloudwatch._metric_bucket((alarm["Namespace"], alarm["MetricName"], dimensions))
     breaches = []
     for age in range(alarm["EvaluationPeriods"]):
-        if values := [it["Value"] for it in samples if (now - it["Timestamp"]) // alarm["Period"] == age]:
+        if values := [
+            sample["Value"] for sample in samples if (now - sample["Timestamp"]) // alarm["Period"] == age
+        ]:
             value = STATISTICS[alarm["Statistic"]](values)
             breaches.append(COMPARISONS[alarm["ComparisonOperator"]](value, alarm["Threshold"]))
         else:
-            breaches += MISSING.get(alarm["TreatMissingData"], [])
+            breaches += MISSING_DATA_BREACHES.get(alarm["TreatMissingData"], [])
     return ("ALARM" if all(breaches) else "OK") if breaches else "INSUFFICIENT_DATA"
 
 
-def extract(line: str) -> None:
-    """Record the samples of a log line in CloudWatch's embedded metric format. It must be JSON and nothing else."""
+def record_embedded_metrics(line: str) -> None:
+    """Record the metrics of a log line in CloudWatch's embedded metric format.
+
+    The line is ignored unless it consists of a JSON object and nothing else.
+    """
     try:
-        logged = json.loads(line)
-        groups = logged["_aws"]["CloudWatchMetrics"]
+        document = json.loads(line)
+        groups = document["_aws"]["CloudWatchMetrics"]
     except (ValueError, KeyError, TypeError):
         return
     for group in groups:
         for names in group["Dimensions"]:
             for metric in group["Metrics"]:
-                values = logged[metric["Name"]]
+                values = document[metric["Name"]]
                 for value in values if isinstance(values, list) else [values]:
-                    dimensions = {name: logged[name] for name in names}
+                    dimensions = {name: document[name] for name in names}
                     cloudwatch.record_metric(group["Namespace"], metric["Name"], value, dimensions=dimensions)

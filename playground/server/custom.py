@@ -1,6 +1,7 @@
-"""Custom resources: a Lambda function gets an event, and sends its answer to a URL with PUT.
+"""Implement custom resources, whose Lambda function receives an event and PUTs its response to a URL.
 
-Events and answers have CloudFormation's format, and `journal.jsonl` has them all. Independent resources do not wait.
+Events and responses use CloudFormation's format, and are all recorded in `journal.jsonl`. Independent resources do
+not wait for each other.
 """
 
 from __future__ import annotations
@@ -16,39 +17,40 @@ import time
 from collections.abc import Iterator, Sequence
 
 from playground.server import parts
-from playground.server.graph import Cancel
-from playground.server.kinds import Failed, Job, Kind, Result
-from playground.server.orders import Orders
+from playground.server.control_files import ControlFiles
+from playground.server.graph import CancellationToken
+from playground.server.kinds import Failed, ResourceHandler, ResourceRequest, ResourceResult
 from playground.server.stack import Record
 
-ANSWER_LIMIT = 4096
-"""CloudFormation's limit for the whole answer, in bytes."""
+MAX_RESPONSE_BYTES = 4096
+"""CloudFormation's size limit for a whole response."""
 DEFAULT_TIMEOUT_SECONDS = 3600
-LOOK_SECONDS = 0.1
-"""How often a wait checks whether it was cancelled. An answer ends the wait at once."""
+POLL_INTERVAL_SECONDS = 0.1
+"""How often a waiting thread checks for cancellation. A response ends the wait immediately."""
 
-INACTIVE = "The operation cannot be performed at this time. The function is currently in the following state: Inactive"
-"""Lambda's answer to the first call of a function that was not used for weeks. AWS does not document how CloudFormation
-handles it (https://docs.aws.amazon.com/lambda/latest/dg/functions-states.html)."""
+INACTIVE_FUNCTION_MESSAGE = "The operation cannot be performed at this time. The function is currently in the following state: Inactive"
+"""Lambda's error for the first invocation of a function that was idle for weeks. AWS does not document how
+CloudFormation handles it (https://docs.aws.amazon.com/lambda/latest/dg/functions-states.html)."""
 
-UNLIMITED = 1000
-"""The usual limit of an account (https://docs.aws.amazon.com/lambda/latest/dg/lambda-concurrency.html)."""
+DEFAULT_CONCURRENCY_LIMIT = 1000
+"""The default concurrency limit of an account
+(https://docs.aws.amazon.com/lambda/latest/dg/lambda-concurrency.html)."""
 
 logger = logging.getLogger("playground")
 
 
-class Concurrency:
-    """Limits how many functions run for custom resources at the same time."""
+class ConcurrencyLimiter:
+    """A limiter for the number of functions that handle custom resource events at the same time."""
 
     def __init__(self) -> None:
         self._running = 0
         self._changed = threading.Condition()
 
     @contextlib.contextmanager
-    def one_of(self, most: int) -> Iterator[None]:
-        """Wait until fewer than `most` functions run, then count as one of them."""
+    def acquire_slot(self, limit: int) -> Iterator[None]:
+        """Wait until fewer than `limit` functions are running, and occupy a slot until the context exits."""
         with self._changed:
-            self._changed.wait_for(lambda: self._running < most)
+            self._changed.wait_for(lambda: self._running < limit)
             self._running += 1
         try:
             yield
@@ -58,172 +60,199 @@ class Concurrency:
                 self._changed.notify_all()
 
 
-_concurrency = Concurrency()
+_concurrency_limiter = ConcurrencyLimiter()
 
 
-class Custom(Kind):
-    """A resource that a Lambda function of the user provides."""
+class CustomResourceHandler(ResourceHandler):
+    """The handler for resources that are implemented by one of the user's Lambda functions."""
 
     reverts_failed_updates = True
 
-    def create(self, job: Job) -> Result:
+    def create(self, request: ResourceRequest) -> ResourceResult:
         """Send a Create event."""
-        return _result(_request(job, "Create"), None)
+        return _parse_response(_send_request(request, "Create"), None)
 
-    def update(self, job: Job, old: Record, before: Record) -> Result:
-        """Send an Update event. If the answer has a different physical ID, the resource was replaced."""
-        physical = old["PhysicalResourceId"]
-        return _result(_request(job, "Update", physical, before), physical)
+    def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:
+        """Send an Update event. A different physical ID in the response means that the resource was replaced."""
+        physical_id = old["PhysicalResourceId"]
+        return _parse_response(_send_request(request, "Update", physical_id, old_properties), physical_id)
 
-    def delete(self, job: Job, physical: str) -> None:
+    def delete(self, request: ResourceRequest, physical: str) -> None:
         """Send a Delete event."""
-        _request(job, "Delete", physical)
+        _send_request(request, "Delete", physical)
 
 
-def _result(answer: Record, physical: str | None) -> Result:
-    return Result(answer.get("PhysicalResourceId") or physical or "", answer.get("Data") or {})
+def _parse_response(response: Record, physical_id: str | None) -> ResourceResult:
+    """Convert a custom resource response to a result, with `physical_id` as the default ID."""
+    return ResourceResult(response.get("PhysicalResourceId") or physical_id or "", response.get("Data") or {})
 
 
-def _request(job: Job, request: str, physical: str | None = None, before: Record | None = None) -> Record:
-    """Invoke the function and wait for its answer. Raises Failed with CloudFormation's error message."""
-    journal = job.stack.journal
-    about = {"request": request, "resource": job.type, "stack": job.stack.name, "logical": job.logical}
-    event, token = _event(job, request, physical, before)
-    orders = Orders(journal.path.parent / "control", job.stack)
-    _hold(f"{request} {job.type}", orders)
-    journal.write("event", **about, physical=physical, properties=event["ResourceProperties"])
-    begin = time.monotonic()
-    answer = _ask(job, event, token, orders)
-    answer["PhysicalResourceId"] = answer.get("PhysicalResourceId") or physical or _made_up_id(job)
-    status, reason = answer["Status"], str(answer.get("Reason") or "")
+def _send_request(
+    request: ResourceRequest,
+    request_type: str,
+    physical_id: str | None = None,
+    old_properties: Record | None = None,
+) -> Record:
+    """Send a custom resource request, record it in the journal, and return the successful response.
+
+    Otherwise, raise Failed with the error message that CloudFormation would show.
+    """
+    journal = request.stack.journal
+    journal_fields = {
+        "request": request_type,
+        "resource": request.type,
+        "stack": request.stack.name,
+        "logical": request.logical_id,
+    }
+    event, token = _build_event(request, request_type, physical_id, old_properties)
+    control_files = ControlFiles(journal.path.parent / "control", request.stack)
+    _wait_while_held(f"{request_type} {request.type}", control_files)
+    journal.write("event", **journal_fields, physical=physical_id, properties=event["ResourceProperties"])
+    started_at = time.monotonic()
+    response = _ask(request, event, token, control_files)
+    response["PhysicalResourceId"] = (
+        response.get("PhysicalResourceId") or physical_id or _generate_physical_id(request)
+    )
+    status, reason = response["Status"], str(response.get("Reason") or "")
     journal.write(
         "answer",
-        **about,
-        physical=answer["PhysicalResourceId"],
+        **journal_fields,
+        physical=response["PhysicalResourceId"],
         status=status,
         reason=reason,
-        data=answer.get("Data") or {},
-        seconds=round(time.monotonic() - begin, 3),
+        data=response.get("Data") or {},
+        seconds=round(time.monotonic() - started_at, 3),
     )
     if status == "SUCCESS":
-        return answer
+        return response
     if status == "FAILED":
         reason = (
             "Received response status [FAILED] from custom resource. "
             f"Message returned: {reason} (RequestId: {event['RequestId']})"
         )
-    raise Failed(reason, physical=answer["PhysicalResourceId"])
+    raise Failed(reason, physical=response["PhysicalResourceId"])
 
 
-def _hold(event: str, orders: Orders) -> None:
-    """Delay an event while a line of the order `hold` names it, for instance `Update Custom::EtcdCluster`.
+def _wait_while_held(event: str, control_files: ControlFiles) -> None:
+    """Delay an event while the control file `hold` lists it, for example as `Update Custom::EtcdCluster`.
 
-    A test uses this to change something between two events.
+    Tests use this to make a change between two events.
     """
-    while event in orders.lines("hold"):
-        time.sleep(LOOK_SECONDS)
+    while event in control_files.read_lines("hold"):
+        time.sleep(POLL_INTERVAL_SECONDS)
 
 
-def _event(job: Job, request: str, physical: str | None, before: Record | None) -> tuple[Record, str]:
-    """The event, and the token in its ResponseURL."""
+def _build_event(
+    request: ResourceRequest, request_type: str, physical: str | None, old_properties: Record | None
+) -> tuple[Record, str]:
+    """Return a custom resource event, and the token in its ResponseURL."""
     token = str(parts.new_uuid())
     event = {
-        "RequestType": request,
+        "RequestType": request_type,
         "RequestId": str(parts.new_uuid()),
-        "StackId": job.stack.id,
+        "StackId": request.stack.id,
         "ResponseURL": parts.response_url(token),
-        "ServiceToken": job.properties.get("ServiceToken", ""),
-        "ResourceType": job.type,
-        "LogicalResourceId": job.logical,
-        "ResourceProperties": parts.as_strings(job.properties),
+        "ServiceToken": request.properties.get("ServiceToken", ""),
+        "ResourceType": request.type,
+        "LogicalResourceId": request.logical_id,
+        "ResourceProperties": parts.as_strings(request.properties),
     }
     if physical is not None:
         event["PhysicalResourceId"] = physical
-    if before is not None:
-        event["OldResourceProperties"] = parts.as_strings(before)
+    if old_properties is not None:
+        event["OldResourceProperties"] = parts.as_strings(old_properties)
     return event, token
 
 
-def _ask(job: Job, event: Record, token: str, orders: Orders) -> Record:
-    """Send the event and return the answer. If none arrives, return a status and a reason in its place."""
+def _ask(request: ResourceRequest, event: Record, token: str, control_files: ControlFiles) -> Record:
+    """Invoke the function with an event, apply any injected faults, and return the function's response.
+
+    If no response arrives, return a substitute with a status and a reason.
+    """
     try:
-        seconds = int(job.properties.get("ServiceTimeout", DEFAULT_TIMEOUT_SECONDS))
+        timeout = int(request.properties.get("ServiceTimeout", DEFAULT_TIMEOUT_SECONDS))
     except ValueError:
         return {"Status": "FAILED", "Reason": "ServiceTimeout is no number of seconds."}
     record, config, _ = parts.find_function(event["ServiceToken"])
     if record is None or config is None:
         return {"Status": "FAILED", "Reason": f"Function not found: {event['ServiceToken']}"}
-    if not _scheduled(config["FunctionArn"]) and orders.take("idle"):
-        return {"Status": "FAILED", "Reason": f"{INACTIVE}: {event['ServiceToken']}"}
-    answered = parts.register_token(token)
+    if not _is_scheduled(config["FunctionArn"]) and control_files.consume("idle"):
+        return {"Status": "FAILED", "Reason": f"{INACTIVE_FUNCTION_MESSAGE}: {event['ServiceToken']}"}
+    response_received = parts.register_token(token)
     context = contextvars.copy_context()
     function = parts.execution_record(record, config)
-    pauses = [0.0, *map(float, orders.lines("retries"))]
-    most = int("".join(orders.lines("at-most")) or UNLIMITED)
-    for _ in (event, *orders.lines("copies")):
+    delays = [0.0, *map(float, control_files.read_lines("retries"))]
+    concurrency_limit = int("".join(control_files.read_lines("at-most")) or DEFAULT_CONCURRENCY_LIMIT)
+    for _ in (event, *control_files.read_lines("copies")):
         threading.Thread(
             target=context.copy().run,
-            args=(_invoke, function, event, pauses, most),
+            args=(_invoke_with_retries, function, event, delays, concurrency_limit),
             daemon=True,
-            name=job.logical,
+            name=request.logical_id,
         ).start()
-    came = _wait(answered, seconds, job.cancel, orders)
-    if f"{event['RequestType']} {event['ResourceType']}" in orders.lines("lose"):
-        came = not orders.take("lose")
+    has_response = _wait_for_response(response_received, timeout, request.cancel, control_files)
+    if f"{event['RequestType']} {event['ResourceType']}" in control_files.read_lines("lose"):
+        has_response = not control_files.consume("lose")
     with parts.answers_lock:
-        answer = (parts.answers.pop(token, None) or {}).get("result")
-    if came and isinstance(answer, dict):
-        return _checked(answer)
-    if job.cancel.is_set():
+        response = (parts.answers.pop(token, None) or {}).get("result")
+    if has_response and isinstance(response, dict):
+        return _validate_response(response)
+    if request.cancel.is_set():
         verb = {"Create": "creation", "Update": "update"}.get(event["RequestType"], "deletion")
         return {"Status": "CANCELLED", "Reason": f"Resource {verb} cancelled"}
     return {
         "Status": "TIMEOUT",
         "Reason": "CloudFormation did not receive a response from your Custom Resource within "
-        f"{seconds} seconds. Please check your logs for requestId [{event['RequestId']}].",
+        f"{timeout} seconds. Please check your logs for requestId [{event['RequestId']}].",
     }
 
 
-def _scheduled(function: str) -> bool:
-    """Whether an EventBridge schedule calls the function."""
+def _is_scheduled(function_arn: str) -> bool:
+    """Return whether an enabled EventBridge schedule invokes the function."""
     return any(
-        target["Arn"] == function
+        target["Arn"] == function_arn
         for key, rule in parts.eventbridge._rules.items()
         if rule.get("ScheduleExpression") and rule["State"] == "ENABLED"
         for target in parts.eventbridge._targets.get(key, ())
     )
 
 
-def _wait(answered: threading.Event, seconds: int, cancel: Cancel, orders: Orders) -> bool:
-    deadline = time.monotonic() + seconds
-    while not answered.wait(LOOK_SECONDS):
-        if cancel.is_set() or time.monotonic() > deadline or orders.take("time-out"):
-            return answered.is_set()
+def _wait_for_response(
+    response_received: threading.Event, timeout: int, cancel: CancellationToken, control_files: ControlFiles
+) -> bool:
+    """Wait for the response until the request times out or is cancelled, and return whether it arrived."""
+    deadline = time.monotonic() + timeout
+    while not response_received.wait(POLL_INTERVAL_SECONDS):
+        if cancel.is_set() or time.monotonic() > deadline or control_files.consume("time-out"):
+            return response_received.is_set()
     return True
 
 
-def _checked(answer: Record) -> Record:
-    """The answer. If CloudFormation would refuse it, it has CloudFormation's reason instead of the function's."""
-    status = answer.get("Status")
+def _validate_response(response: Record) -> Record:
+    """Return the response, or an INVALID response with CloudFormation's reason if it would be rejected."""
+    status = response.get("Status")
     problems = {
-        "Response object is too long.": len(json.dumps(answer)) > ANSWER_LIMIT,
+        "Response object is too long.": len(json.dumps(response)) > MAX_RESPONSE_BYTES,
         f"Invalid Response object: '{status}' is not a valid ResponseStatus": status
         not in {"SUCCESS", "FAILED"},
-        "Invalid PhysicalResourceId": not answer.get("PhysicalResourceId"),
+        "Invalid PhysicalResourceId": not response.get("PhysicalResourceId"),
     }
-    reason = next((problem for problem, is_so in problems.items() if is_so), "")
-    return {**answer, "Status": "INVALID", "Reason": reason, "Data": {}} if reason else dict(answer)
+    reason = next((problem for problem, applies in problems.items() if applies), "")
+    return {**response, "Status": "INVALID", "Reason": reason, "Data": {}} if reason else dict(response)
 
 
-def _invoke(function: Record, event: Record, pauses: Sequence[float], most: int) -> None:
-    """Run the function after the first pause. While it fails, run it again after each further pause.
+def _invoke_with_retries(
+    function: Record, event: Record, delays: Sequence[float], concurrency_limit: int
+) -> None:
+    """Invoke the function after the first delay, and retry it after each further delay while it fails.
 
-    While `most` functions run, it waits. The function's return value is ignored: only the answer that it sends counts.
+    Each attempt waits until fewer than `concurrency_limit` functions are running. The function's return value is
+    ignored, because only the response that it sends counts.
     """
-    for pause in pauses:
-        time.sleep(pause)
+    for delay in delays:
+        time.sleep(delay)
         try:
-            with _concurrency.one_of(most):
+            with _concurrency_limiter.acquire_slot(concurrency_limit):
                 failed = parts.execute_function(function, event).get("error")
             if not failed:
                 return
@@ -231,7 +260,7 @@ def _invoke(function: Record, event: Record, pauses: Sequence[float], most: int)
             logger.exception("The function for %s ended badly", event["LogicalResourceId"])
 
 
-def _made_up_id(job: Job) -> str:
-    """The physical ID that CloudFormation generates if the function never returned one."""
-    end = "".join(random.choices(string.ascii_uppercase + string.digits, k=12))  # noqa: S311 - a name, no secret
-    return f"{job.stack.name}-{job.logical}-{end}"
+def _generate_physical_id(request: ResourceRequest) -> str:
+    """Generate the physical ID that CloudFormation assigns if the function never returned one."""
+    suffix = "".join(random.choices(string.ascii_uppercase + string.digits, k=12))  # noqa: S311 - a name, no secret
+    return f"{request.stack.name}-{request.logical_id}-{suffix}"

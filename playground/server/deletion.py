@@ -1,6 +1,6 @@
-"""Deletes resources of a stack: dependent resources first, and independent ones at the same time.
+"""Delete a stack's resources in reverse dependency order, and independent resources in parallel.
 
-If a delete fails, the resources that it depends on are deleted nevertheless, as in CloudFormation.
+As in CloudFormation, the dependencies of a resource are deleted even if its own deletion fails.
 """
 
 from __future__ import annotations
@@ -9,105 +9,121 @@ import time
 from collections.abc import Callable, Mapping
 
 from playground.server import parts
-from playground.server.graph import Graph, reverse, walk
-from playground.server.kinds import Job, Kinds
+from playground.server.graph import Graph, reverse_graph, walk_graph
+from playground.server.kinds import HandlerRegistry, ResourceRequest
 from playground.server.stack import Record, Stack
 
-CLEAN_UP_TRIES = 3
-"""How often CloudFormation tries a delete after an update. Then it removes the resource from the stack's list."""
-RETRY_SECONDS = 0.2
-"""Pause between two tries. CloudFormation's pause is longer and not documented."""
+CLEANUP_DELETE_ATTEMPTS = 3
+"""How many times CloudFormation tries to delete a resource after an update, before it drops the resource from the
+stack."""
+RETRY_DELAY_SECONDS = 0.2
+"""The delay between two attempts. CloudFormation's delay is longer, and is not documented."""
 
 
 class Deletion:
-    """Deletes the resources of a whole stack, of a rollback or of a clean-up."""
+    """The deletion of a set of resources, for a stack deletion, a rollback or the cleanup after an update."""
 
     def __init__(
         self,
         stack: Stack,
-        kinds: Kinds,
-        doomed: Mapping[str, Record],
+        registry: HandlerRegistry,
+        to_delete: Mapping[str, Record],
         *,
-        policy: Callable[[str], str],
-        tries: int = 1,
-        also: Callable[[str], None] = lambda _: None,
+        get_policy: Callable[[str], str],
+        max_attempts: int = 1,
+        on_visit: Callable[[str], None] = lambda _: None,
     ) -> None:
         self._stack = stack
-        self._kinds = kinds
-        self._doomed = doomed
-        self._policy = policy
-        self._tries = tries
-        self._also = also
-        """Called for each resource of the graph when its turn comes, even if it is not deleted."""
-        self.failed: list[str] = []
+        self._registry = registry
+        self._to_delete = to_delete
+        self._get_policy = get_policy
+        self._max_attempts = max_attempts
+        self._on_visit = on_visit
+        """A callback that runs for each resource in the graph when it is visited, even if the resource is not
+        deleted."""
+        self.failed_ids: list[str] = []
 
     def run(self, graph: Graph) -> None:
-        """Delete the resources in `doomed`, and set `failed`. `graph` has the dependencies from their creation."""
-        dependencies: dict[str, set[str]] = {logical: set() for logical in self._doomed}
-        dependencies |= {logical: set(needed) for logical, needed in graph.items()}
-        walk(reverse(dependencies), self._visit)
-        self.failed.sort()
+        """Delete the resources, and collect the logical IDs of the failures in `failed_ids`.
 
-    def _visit(self, logical: str) -> bool:
-        self._also(logical)
-        record = self._doomed.get(logical)
+        `graph` contains the dependencies with which the resources were created.
+        """
+        dependencies: dict[str, set[str]] = {logical_id: set() for logical_id in self._to_delete}
+        dependencies |= {logical_id: set(needed) for logical_id, needed in graph.items()}
+        walk_graph(reverse_graph(dependencies), self._delete_with_retries)
+        self.failed_ids.sort()
+
+    def _delete_with_retries(self, logical: str) -> bool:
+        """Delete one resource unless its policy retains it, and always return True so that the walk continues."""
+        self._on_visit(logical)
+        record = self._to_delete.get(logical)
         if record is None:
             return True
-        if self._policy(logical) in parts.RETAINING_POLICIES:
-            self._say(logical, record, "DELETE_SKIPPED")
-            self._forget(logical, record)
+        if self._get_policy(logical) in parts.RETAINING_POLICIES:
+            self._add_event(logical, record, "DELETE_SKIPPED")
+            self._remove_from_stack(logical, record)
             return True
-        for tries_left in reversed(range(self._tries)):
-            if reason := self._try(logical, record):
-                self._say(logical, record, "DELETE_FAILED", reason)
+        for attempts_left in reversed(range(self._max_attempts)):
+            if reason := self._attempt_delete(logical, record):
+                self._add_event(logical, record, "DELETE_FAILED", reason)
                 record |= {"ResourceStatus": "DELETE_FAILED", "ResourceStatusReason": reason}
-                if tries_left:
-                    time.sleep(RETRY_SECONDS)
+                if attempts_left:
+                    time.sleep(RETRY_DELAY_SECONDS)
             else:
-                self._say(logical, record, "DELETE_COMPLETE")
-                self._forget(logical, record)
+                self._add_event(logical, record, "DELETE_COMPLETE")
+                self._remove_from_stack(logical, record)
                 return True
-        self.failed.append(logical)
+        self.failed_ids.append(logical)
         return True
 
-    def _try(self, logical: str, record: Record) -> str:
-        """Try to delete a resource once. Return why it failed, or an empty string."""
-        self._say(logical, record, "DELETE_IN_PROGRESS")
-        kind, physical, properties = (
+    def _attempt_delete(self, logical_id: str, record: Record) -> str:
+        """Try once to delete a resource, and return the error message, or an empty string on success."""
+        self._add_event(logical_id, record, "DELETE_IN_PROGRESS")
+        resource_type, physical_id, properties = (
             record["ResourceType"],
             record["PhysicalResourceId"],
             record["Properties"],
         )
         try:
-            if self._policy(logical) == "Snapshot":
-                parts.snapshot_resource(kind, physical, properties)
-            self._kinds.of(kind).delete(Job(self._stack, logical, kind, properties), physical)
+            if self._get_policy(logical_id) == "Snapshot":
+                parts.snapshot_resource(resource_type, physical_id, properties)
+            self._registry.get_handler(resource_type).delete(
+                ResourceRequest(self._stack, logical_id, resource_type, properties), physical_id
+            )
         except Exception as error:  # noqa: BLE001 - whatever a handler raises is the reason in the event
             return str(error) or repr(error)
         return ""
 
-    def _say(self, logical: str, record: Record, status: str, reason: str = "") -> None:
-        self._stack.event(logical, record["ResourceType"], status, reason, record["PhysicalResourceId"])
+    def _add_event(self, logical_id: str, record: Record, status: str, reason: str = "") -> None:
+        self._stack.add_event(
+            logical_id, record["ResourceType"], status, reason, record["PhysicalResourceId"]
+        )
 
-    def _forget(self, logical: str, record: Record) -> None:
-        if self._stack.resources.get(logical) is record:
-            del self._stack.resources[logical]
+    def _remove_from_stack(self, logical_id: str, record: Record) -> None:
+        """Remove a resource's record from the stack, unless a newer record has replaced it."""
+        if self._stack.resources.get(logical_id) is record:
+            del self._stack.resources[logical_id]
 
 
-def delete_stack(stack: Stack, kinds: Kinds, graph: Graph, policy: Callable[[str], str]) -> bool:
-    """Delete a whole stack. Return False if a delete fails. Then it is DELETE_FAILED, and can be deleted again."""
-    stack.become("DELETE_IN_PROGRESS")
-    deletion = Deletion(stack, kinds, dict(stack.resources), policy=policy)
+def delete_stack(
+    stack: Stack, registry: HandlerRegistry, graph: Graph, get_policy: Callable[[str], str]
+) -> bool:
+    """Delete a whole stack, and return whether all of its resources were deleted.
+
+    After a failure, the stack is in DELETE_FAILED and can be deleted again.
+    """
+    stack.set_status("DELETE_IN_PROGRESS")
+    deletion = Deletion(stack, registry, dict(stack.resources), get_policy=get_policy)
     deletion.run(graph)
-    if deletion.failed:
-        stack.become("DELETE_FAILED", failed_sentence("delete", deletion.failed))
+    if deletion.failed_ids:
+        stack.set_status("DELETE_FAILED", format_failure_reason("delete", deletion.failed_ids))
         return False
     for output in stack.record.get("Outputs", []):
         parts.exports.pop(output.get("ExportName"), None)
-    stack.become("DELETE_COMPLETE")
+    stack.set_status("DELETE_COMPLETE")
     return True
 
 
-def failed_sentence(verb: str, logical: list[str]) -> str:
-    """CloudFormation's message about resources that failed."""
-    return f"The following resource(s) failed to {verb}: [{', '.join(logical)}]."
+def format_failure_reason(verb: str, logical_ids: list[str]) -> str:
+    """Return CloudFormation's status reason for resources that failed to create, update or delete."""
+    return f"The following resource(s) failed to {verb}: [{', '.join(logical_ids)}]."

@@ -1,15 +1,16 @@
-"""One create or update of one stack: first forward, then either the clean-up or the rollback.
+"""Create or update one stack: apply the changes, and then either clean up or roll back.
 
-A create is an update of an empty stack, so one class does both. The phases are those of CloudFormation:
+A create is an update of an empty stack, so one class handles both. The phases are those of CloudFormation:
 
-    go_forward   create and update resources in the order of their dependencies. Delete nothing, so that a rollback can
-                 restore everything.
-    clean_up     after the whole update has succeeded: delete the replaced and removed resources.
-    roll_back    after a failure: a create deletes its new resources. An update sends the old properties again, and
-                 leaves its new resources to the clean-up.
+    apply_changes   Create and update resources in dependency order. Nothing is deleted yet, so that a rollback
+                    can restore everything.
+    clean_up        After the whole update has succeeded, delete the replaced and the removed resources.
+    roll_back       After a failure, a create deletes its new resources. An update restores the old properties,
+                    and leaves its new resources to the cleanup.
 
-A nested stack has its own deployment, which goes forward as part of its parent's. The clean-up of a nested update waits
-for the parent's (`Pending`). So does its rollback, unless the nested update itself has failed.
+A nested stack has its own deployment, which is applied as part of the parent's. The cleanup of a nested update
+waits for the parent's cleanup (see `PendingUpdate`). Its rollback also waits for the parent's, unless the nested
+update itself has failed.
 """
 
 from __future__ import annotations
@@ -18,109 +19,122 @@ import dataclasses
 from collections.abc import Callable, Mapping
 
 from playground.server import parts
-from playground.server.deletion import CLEAN_UP_TRIES, Deletion, failed_sentence
-from playground.server.graph import Cancel, Graph, walk
-from playground.server.kinds import Failed, Job, Kinds, Pending, Result
+from playground.server.deletion import CLEANUP_DELETE_ATTEMPTS, Deletion, format_failure_reason
+from playground.server.graph import CancellationToken, Graph, walk_graph
+from playground.server.kinds import Failed, HandlerRegistry, PendingUpdate, ResourceRequest, ResourceResult
 from playground.server.stack import REVISION_KEYS, Record, Revision, Stack
 
-REPLACING = "Requested update requires the creation of a new physical resource; hence creating one."
-PROVIDER_REPLACED = "Requested update required the provider to create a new physical resource"
+REPLACEMENT_REASON = "Requested update requires the creation of a new physical resource; hence creating one."
+PROVIDER_REPLACEMENT_REASON = "Requested update required the provider to create a new physical resource"
 
 
 @dataclasses.dataclass
-class Change:
-    """What this deployment did with one resource."""
+class ResourceChange:
+    """The change that a deployment has made to one resource."""
 
     type: str
     old: Record | None
-    """The record of the old resource, None if there was none."""
-    before: Record
-    """The old properties as the service got them."""
-    after: Record = dataclasses.field(default_factory=dict)
-    """The new properties as the service got them, empty until then."""
+    """The record of the old resource, or None if there was none."""
+    old_properties: Record
+    """The old properties, as they were sent to the service."""
+    new_properties: Record = dataclasses.field(default_factory=dict)
+    """The new properties, as they were sent to the service. They are empty until they have been sent."""
     new: Record | None = None
-    """The record of the resource after this deployment, None if the attempt failed."""
+    """The record of the resource after this deployment, or None if the attempt failed."""
     leftover: Record | None = None
-    """The record of a resource that a failed attempt may have left."""
-    leftovers: list[Callable[[], object]] = dataclasses.field(default_factory=list)
-    pending: Pending | None = None
+    """The record of a resource that a failed attempt may have left behind."""
+    deferred_deletes: list[Callable[[], object]] = dataclasses.field(default_factory=list)
+    pending: PendingUpdate | None = None
 
     @property
-    def verb(self) -> str:
-        """CREATE or UPDATE, as in the resource's events."""
+    def operation(self) -> str:
+        """Return CREATE or UPDATE, which is the prefix of the status in the resource's events."""
         return "CREATE" if self.old is None else "UPDATE"
 
     @property
-    def replaced(self) -> bool:
-        """Whether the old resource still exists beside the new one."""
+    def is_replacement(self) -> bool:
+        """Return whether the change created a new physical resource, while the old one still exists."""
         old, new = self.old, self.new
         return bool(old and new and old["PhysicalResourceId"] != new["PhysicalResourceId"])
 
     @property
-    def created(self) -> Record | None:
-        """The record of the new resource, which a rollback deletes."""
-        return self.new if self.old is None or self.replaced else None
+    def created_record(self) -> Record | None:
+        """Return the record of the newly created resource that a rollback must delete, or None."""
+        return self.new if self.old is None or self.is_replacement else None
 
 
 class Deployment:
-    """A create (`previous` is None) or an update of one stack.
+    """A create or an update of one stack.
 
-    `previous` is the old state of the stack: `_resources` and REVISION_KEYS. The stack's record has the new revision.
+    For an update, `previous` is the old state of the stack, with the keys `_resources` and REVISION_KEYS. For a
+    create, it is None. The stack's record must already contain the new revision.
     """
 
     def __init__(
-        self, stack: Stack, kinds: Kinds, previous: Mapping[str, object] | None, cancel: Cancel | None = None
+        self,
+        stack: Stack,
+        registry: HandlerRegistry,
+        previous: Mapping[str, object] | None,
+        cancel: CancellationToken | None = None,
     ) -> None:
         self.stack = stack
-        self.cancel = cancel or Cancel()
-        self.reason = ""
-        """CloudFormation's message about the failure."""
+        self.cancel = cancel or CancellationToken()
+        self.failure_reason = ""
+        """CloudFormation's status reason if the deployment has failed."""
         self.rolled_back = False
-        self.stuck = ""
+        self.rollback_error = ""
         self.keep_retained = True
-        """Whether a rollback keeps new resources with DeletionPolicy Retain. RetainExceptOnCreate turns this off."""
-        self._kinds = kinds
+        """Whether a rollback keeps new resources whose DeletionPolicy is Retain. RetainExceptOnCreate disables this."""
+        self._registry = registry
         self._previous = previous
-        self._verb = "CREATE" if previous is None else "UPDATE"
+        self._operation = "CREATE" if previous is None else "UPDATE"
         self._old_resources: dict[str, Record] = dict((previous or {}).get("_resources") or {})  # type: ignore[call-overload]
-        self._old = Revision(stack, previous or {})
-        self._new = Revision(stack, stack.record)
-        self._changes: dict[str, Change] = {}
-        self._failed: dict[str, list[str]] = {"CREATE": [], "UPDATE": []}
-        self._reverts_left: set[str] = set()
+        self._old_revision = Revision(stack, previous or {})
+        self._new_revision = Revision(stack, stack.record)
+        self._changes: dict[str, ResourceChange] = {}
+        self._failed_ids: dict[str, list[str]] = {"CREATE": [], "UPDATE": []}
+        self._ids_to_revert: set[str] = set()
         stack.record["_resources"] = dict(self._old_resources)
 
-    # ---- forward ----
+    # ---- applying changes ----
 
-    def go_forward(self) -> bool:
-        """Create and update all resources. If all succeed, set the stack's status and return True."""
+    def apply_changes(self) -> bool:
+        """Create and update all resources. If all of them succeed, set the stack's status and return True."""
         outputs: list[Record] = []
         exports: dict[str, Record] = {}
-        self.reason = self._other_types()
-        if self.reason:
+        self.failure_reason = self._check_type_changes()
+        if self.failure_reason:
             return False
         try:
-            if walk(self._new.dependencies(), self._apply):
-                outputs, exports = self._new.outputs()
+            if walk_graph(self._new_revision.build_dependency_graph(), self._deploy_resource):
+                outputs, exports = self._new_revision.resolve_outputs()
         except Exception as error:  # noqa: BLE001 - an output that does not resolve fails the stack, however it fails
-            self.reason = str(error) or repr(error)
-            self.stack.become(f"{self._verb}_FAILED", self.reason)
-        self.reason = self.reason or self._sentence() or ("User Initiated" if self.cancel.is_set() else "")
-        if self.reason:
+            self.failure_reason = str(error) or repr(error)
+            self.stack.set_status(f"{self._operation}_FAILED", self.failure_reason)
+        self.failure_reason = (
+            self.failure_reason
+            or self._format_failures()
+            or ("User Initiated" if self.cancel.is_set() else "")
+        )
+        if self.failure_reason:
             return False
         self.stack.record["Outputs"] = outputs
         parts.exports.update(exports)
-        self.stack.become(
-            "CREATE_COMPLETE" if self._verb == "CREATE" else "UPDATE_COMPLETE_CLEANUP_IN_PROGRESS"
+        self.stack.set_status(
+            "CREATE_COMPLETE" if self._operation == "CREATE" else "UPDATE_COMPLETE_CLEANUP_IN_PROGRESS"
         )
         return True
 
-    def _other_types(self) -> str:
-        """The error message if the new template changes the type of a resource. Then nothing is updated."""
+    def _check_type_changes(self) -> str:
+        """Return an error message if the new template changes a resource's type, or else an empty string.
+
+        Such a template is rejected before any resource is updated.
+        """
         changed = [
-            logical
-            for logical, old in self._old_resources.items()
-            if logical in self._new.definitions and self._new.type_of(logical) != old["ResourceType"]
+            logical_id
+            for logical_id, old in self._old_resources.items()
+            if logical_id in self._new_revision.definitions
+            and self._new_revision.get_resource_type(logical_id) != old["ResourceType"]
         ]
         if not changed:
             return ""
@@ -129,263 +143,325 @@ class Deployment:
             f" resources: [{', '.join(sorted(changed))}]"
         )
 
-    def _apply(self, logical: str) -> bool:
-        """Create or update one resource. If this fails, ask everything else to stop, and return False."""
+    def _deploy_resource(self, logical: str) -> bool:
+        """Create or update one resource. On failure, cancel the rest of the deployment and return False."""
         if self.cancel.is_set():
             return False
         old = self._old_resources.get(logical)
-        before = self._old.sent(logical, old["ResourceType"], old["Properties"]) if old else {}
-        change = Change(self._new.type_of(logical), old, before)
+        old_properties = (
+            self._old_revision.add_stack_tags(logical, old["ResourceType"], old["Properties"]) if old else {}
+        )
+        change = ResourceChange(self._new_revision.get_resource_type(logical), old, old_properties)
         try:
-            return self._change(logical, change)
+            return self._call_resource_handler(logical, change)
         except Exception as error:  # noqa: BLE001 - whatever a handler raises is the reason in the event
             self._changes[logical] = change
-            self._fail(logical, change, error)
+            self._record_failure(logical, change, error)
             return False
 
-    def _change(self, logical: str, change: Change) -> bool:
-        properties, dynamic = self._new.resolve(logical, change.old)
-        kind = self._kinds.of(change.type)
-        job = self._job(logical, change.type, self._new.sent(logical, change.type, properties))
-        if change.old and kind.unchanged(job, change.old, change.before):
+    def _call_resource_handler(self, logical_id: str, change: ResourceChange) -> bool:
+        """Resolve a resource's properties, and call its handler unless they are unchanged."""
+        properties, dynamic_values = self._new_revision.resolve_properties(logical_id, change.old)
+        handler = self._registry.get_handler(change.type)
+        request = self._build_request(
+            logical_id, change.type, self._new_revision.add_stack_tags(logical_id, change.type, properties)
+        )
+        if change.old and handler.unchanged(request, change.old, change.old_properties):
             return True
-        self._changes[logical] = change
-        physical = change.old["PhysicalResourceId"] if change.old else ""
-        self._say(logical, change, "IN_PROGRESS", physical=physical)
-        if change.old and parts.replacing_change(change.type, change.before, job.properties):
-            self._say(logical, change, "IN_PROGRESS", REPLACING, physical)
-        change.after = job.properties
-        result = kind.update(job, change.old, change.before) if change.old else kind.create(job)
-        self._keep(logical, change, result, properties, dynamic)
+        self._changes[logical_id] = change
+        physical_id = change.old["PhysicalResourceId"] if change.old else ""
+        self._add_event(logical_id, change, "IN_PROGRESS", physical_id=physical_id)
+        if change.old and parts.replacing_change(change.type, change.old_properties, request.properties):
+            self._add_event(logical_id, change, "IN_PROGRESS", REPLACEMENT_REASON, physical_id)
+        change.new_properties = request.properties
+        result = (
+            handler.update(request, change.old, change.old_properties)
+            if change.old
+            else handler.create(request)
+        )
+        self._record_success(logical_id, change, result, properties, dynamic_values)
         return True
 
-    def _keep(
-        self, logical: str, change: Change, result: Result, properties: Record, dynamic: Record
+    def _record_success(
+        self,
+        logical_id: str,
+        change: ResourceChange,
+        result: ResourceResult,
+        properties: Record,
+        dynamic_values: Record,
     ) -> None:
-        """Record the resource after its create or update."""
-        change.leftovers, change.pending = result.leftovers, result.pending
+        """Store the record of a created or updated resource, and add its stack events."""
+        change.deferred_deletes, change.pending = result.deferred_deletes, result.pending
         change.new = {
-            "LogicalResourceId": logical,
-            "PhysicalResourceId": result.physical,
+            "LogicalResourceId": logical_id,
+            "PhysicalResourceId": result.physical_id,
             "ResourceType": change.type,
-            "ResourceStatus": f"{change.verb}_COMPLETE",
+            "ResourceStatus": f"{change.operation}_COMPLETE",
             "Properties": properties,
             "Attributes": result.attributes,
             "Timestamp": parts.now_iso(),
-            "_dynamic": dynamic,
-            "_name_seed": result.seed,
+            "_dynamic": dynamic_values,
+            "_name_seed": result.name_seed,
         }
-        self.stack.resources[logical] = change.new
+        self.stack.resources[logical_id] = change.new
         if change.old is None:
-            self._say(logical, change, "IN_PROGRESS", "Resource creation Initiated", result.physical)
-        elif change.replaced:
-            self._say(logical, change, "IN_PROGRESS", PROVIDER_REPLACED, result.physical)
-        self._say(logical, change, "COMPLETE", physical=result.physical)
+            self._add_event(
+                logical_id, change, "IN_PROGRESS", "Resource creation Initiated", result.physical_id
+            )
+        elif change.is_replacement:
+            self._add_event(
+                logical_id, change, "IN_PROGRESS", PROVIDER_REPLACEMENT_REASON, result.physical_id
+            )
+        self._add_event(logical_id, change, "COMPLETE", physical_id=result.physical_id)
 
-    def _fail(self, logical: str, change: Change, error: Exception) -> None:
-        """Record a failure, and ask everything else to stop."""
-        old_physical = change.old["PhysicalResourceId"] if change.old else ""
-        physical = error.physical if isinstance(error, Failed) else ""
-        if physical and physical != old_physical:
+    def _record_failure(self, logical_id: str, change: ResourceChange, error: Exception) -> None:
+        """Record that a resource has failed, and cancel the rest of the deployment."""
+        old_physical_id = change.old["PhysicalResourceId"] if change.old else ""
+        physical_id = error.physical if isinstance(error, Failed) else ""
+        if physical_id and physical_id != old_physical_id:
             change.leftover = {
-                "PhysicalResourceId": physical,
+                "PhysicalResourceId": physical_id,
                 "ResourceType": change.type,
-                "Properties": change.after,
-                "ResourceStatus": f"{change.verb}_FAILED",
+                "Properties": change.new_properties,
+                "ResourceStatus": f"{change.operation}_FAILED",
             }
         change.pending = error.pending if isinstance(error, Failed) else None
-        self._failed[change.verb].append(logical)
-        self._say(logical, change, "FAILED", str(error) or repr(error), physical or old_physical)
+        self._failed_ids[change.operation].append(logical_id)
+        self._add_event(
+            logical_id, change, "FAILED", str(error) or repr(error), physical_id or old_physical_id
+        )
         self.cancel.set()
 
-    # ---- the clean-up ----
+    # ---- cleanup ----
 
     def clean_up(self) -> None:
-        """Delete the resources that are no longer needed, and end the update."""
+        """Delete the resources that are no longer needed, and set the final status of the update."""
         if self.rolled_back:
-            doomed = self._created_records()
-            graph, policy, end = self._new.dependencies(), self._rollback_policy, "UPDATE_ROLLBACK_COMPLETE"
+            to_delete = self._find_created_resources()
+            graph, get_policy, final_status = (
+                self._new_revision.build_dependency_graph(),
+                self._get_rollback_policy,
+                "UPDATE_ROLLBACK_COMPLETE",
+            )
         else:
-            doomed = self._superseded()
-            graph, policy, end = self._old.dependencies(), self._clean_up_policy, "UPDATE_COMPLETE"
+            to_delete = self._find_superseded_resources()
+            graph, get_policy, final_status = (
+                self._old_revision.build_dependency_graph(),
+                self._get_cleanup_policy,
+                "UPDATE_COMPLETE",
+            )
         deletion = Deletion(
             self.stack,
-            self._kinds,
-            doomed,
-            policy=policy,
-            tries=CLEAN_UP_TRIES,
-            also=self._clean_up_leftovers,
+            self._registry,
+            to_delete,
+            get_policy=get_policy,
+            max_attempts=CLEANUP_DELETE_ATTEMPTS,
+            on_visit=self._run_deferred_deletes,
         )
-        nested = [logical for logical, change in self._changes.items() if change.pending]
-        walk(
-            {"": (), **dict.fromkeys(nested, ())},
-            lambda logical: self._clean_up_part(logical, deletion, graph),
+        nested_stack_ids = [logical_id for logical_id, change in self._changes.items() if change.pending]
+        walk_graph(
+            {"": (), **dict.fromkeys(nested_stack_ids, ())},
+            lambda logical_id: self._run_cleanup_task(logical_id, deletion, graph),
         )
-        for logical in deletion.failed:
-            if self.stack.resources.get(logical) is doomed[logical]:
-                del self.stack.resources[logical]  # CloudFormation does this, too
-        self.stack.become(end)
+        for logical_id in deletion.failed_ids:
+            if self.stack.resources.get(logical_id) is to_delete[logical_id]:
+                del self.stack.resources[logical_id]  # CloudFormation also drops such a resource.
+        self.stack.set_status(final_status)
 
-    def _superseded(self) -> dict[str, Record]:
-        """The records of the removed and replaced resources."""
+    def _find_superseded_resources(self) -> dict[str, Record]:
+        """Return the records of the removed and the replaced resources, keyed by logical ID."""
         replaced = {
-            logical: change.old for logical, change in self._changes.items() if change.old and change.replaced
+            logical_id: change.old
+            for logical_id, change in self._changes.items()
+            if change.old and change.is_replacement
         }
-        removed = self._old_resources.keys() - self._new.definitions.keys()
-        return replaced | {logical: self._old_resources[logical] for logical in removed}
+        removed = self._old_resources.keys() - self._new_revision.definitions.keys()
+        return replaced | {logical_id: self._old_resources[logical_id] for logical_id in removed}
 
-    def _created_records(self) -> dict[str, Record]:
-        """The records of the new resources, and of those that failed attempts may have left."""
-        records = {logical: change.created or change.leftover for logical, change in self._changes.items()}
-        return {logical: record for logical, record in records.items() if record}
+    def _find_created_resources(self) -> dict[str, Record]:
+        """Return the records of the new resources, including those that failed attempts may have left behind."""
+        records = {
+            logical_id: change.created_record or change.leftover
+            for logical_id, change in self._changes.items()
+        }
+        return {logical_id: record for logical_id, record in records.items() if record}
 
-    def _clean_up_part(self, logical: str, deletion: Deletion, graph: Graph) -> bool:
-        """Clean up one nested stack, or this stack's own resources if `logical` is empty. All run at the same time."""
-        if not logical:
+    def _run_cleanup_task(self, logical_id: str, deletion: Deletion, graph: Graph) -> bool:
+        """Clean up one nested stack, or this stack's own resources if `logical_id` is empty.
+
+        All of these tasks run in parallel.
+        """
+        if not logical_id:
             deletion.run(graph)
             return True
-        change = self._changes[logical]
+        change = self._changes[logical_id]
         if change.pending:
             change.pending.clean_up()
-            self._say(
-                logical, change, "COMPLETE", physical=change.old["PhysicalResourceId"] if change.old else ""
+            self._add_event(
+                logical_id,
+                change,
+                "COMPLETE",
+                physical_id=change.old["PhysicalResourceId"] if change.old else "",
             )
         return True
 
-    def _clean_up_leftovers(self, logical: str) -> None:
-        """After an update, run the deletes that a ministack handler has postponed."""
+    def _run_deferred_deletes(self, logical: str) -> None:
+        """Run the deletions that a ministack handler has deferred, unless the update was rolled back."""
         change = self._changes.get(logical)
         if change is None:
             return
-        for delete in () if self.rolled_back else change.leftovers:
+        for delete in () if self.rolled_back else change.deferred_deletes:
             try:
                 delete()
             except Exception as error:  # noqa: BLE001 - a clean-up goes on
-                physical = change.old["PhysicalResourceId"] if change.old else ""
-                self.stack.event(logical, change.type, "DELETE_FAILED", str(error) or repr(error), physical)
+                physical_id = change.old["PhysicalResourceId"] if change.old else ""
+                self.stack.add_event(
+                    logical, change.type, "DELETE_FAILED", str(error) or repr(error), physical_id
+                )
 
-    def _clean_up_policy(self, logical: str) -> str:
-        if logical in self._new.definitions:
-            return self._new.policy(logical, "UpdateReplacePolicy")
-        return self._old.policy(logical, "DeletionPolicy")
+    def _get_cleanup_policy(self, logical: str) -> str:
+        """Return the UpdateReplacePolicy of a replaced resource, or the DeletionPolicy of a removed one."""
+        if logical in self._new_revision.definitions:
+            return self._new_revision.get_policy(logical, "UpdateReplacePolicy")
+        return self._old_revision.get_policy(logical, "DeletionPolicy")
 
-    # ---- the rollback ----
+    # ---- rollback ----
 
     def roll_back(self) -> None:
-        """Undo a create, or return an update to the old revision. After an update, `clean_up` must follow."""
+        """Undo a create, or restore the old revision after an update, which `clean_up` must then follow."""
         if self.rolled_back:
-            if self.stuck:
+            if self.rollback_error:
                 self.continue_rollback()
             return
         self.rolled_back = True
-        if self._verb == "CREATE":
+        if self._operation == "CREATE":
             self._roll_back_create()
         else:
-            self._reverts_left = {logical for logical, change in self._changes.items() if change.old}
+            self._ids_to_revert = {logical_id for logical_id, change in self._changes.items() if change.old}
             self.continue_rollback()
 
     def _roll_back_create(self) -> None:
-        self.stack.become("ROLLBACK_IN_PROGRESS", f"{self.reason} Rollback requested by user.")
-        created = self._created_records()
+        self.stack.set_status("ROLLBACK_IN_PROGRESS", f"{self.failure_reason} Rollback requested by user.")
+        created = self._find_created_resources()
         self.stack.resources.update(created)
-        deletion = Deletion(self.stack, self._kinds, created, policy=self._rollback_policy)
-        deletion.run(self._new.dependencies())
-        if deletion.failed:
-            self.stuck = failed_sentence("delete", deletion.failed)
-        self.stack.become("ROLLBACK_FAILED" if self.stuck else "ROLLBACK_COMPLETE", self.stuck)
+        deletion = Deletion(self.stack, self._registry, created, get_policy=self._get_rollback_policy)
+        deletion.run(self._new_revision.build_dependency_graph())
+        if deletion.failed_ids:
+            self.rollback_error = format_failure_reason("delete", deletion.failed_ids)
+        self.stack.set_status(
+            "ROLLBACK_FAILED" if self.rollback_error else "ROLLBACK_COMPLETE", self.rollback_error
+        )
 
     def continue_rollback(self, skip: frozenset[str] = frozenset()) -> None:
-        """Send the old properties to each updated resource that still needs them, except those in `skip`.
+        """Restore the old properties of each resource that is not yet rolled back, except those in `skip`.
 
-        If one fails, the stack becomes UPDATE_ROLLBACK_FAILED.
+        If any resource fails, the stack's status becomes UPDATE_ROLLBACK_FAILED.
         """
-        self.stack.become("UPDATE_ROLLBACK_IN_PROGRESS", self.reason)
-        for logical in skip & self._reverts_left:
-            self._put_back(logical)
-        walk(self._old.dependencies(), self._revert)
-        if self._reverts_left:
-            self.stuck = failed_sentence("update", sorted(self._reverts_left))
-            # ContinueUpdateRollback can skip these
-            self.stack.record["_rollback_failed"] = dict.fromkeys(self._reverts_left)
-            self.stack.become("UPDATE_ROLLBACK_FAILED", self.stuck)
+        self.stack.set_status("UPDATE_ROLLBACK_IN_PROGRESS", self.failure_reason)
+        for logical_id in skip & self._ids_to_revert:
+            self._mark_reverted(logical_id)
+        walk_graph(self._old_revision.build_dependency_graph(), self._revert_resource)
+        if self._ids_to_revert:
+            self.rollback_error = format_failure_reason("update", sorted(self._ids_to_revert))
+            # ContinueUpdateRollback can skip these resources.
+            self.stack.record["_rollback_failed"] = dict.fromkeys(self._ids_to_revert)
+            self.stack.set_status("UPDATE_ROLLBACK_FAILED", self.rollback_error)
             return
-        self.stuck = ""
-        for logical in self._changes.keys() - self._old_resources.keys():
-            self.stack.resources.pop(logical, None)
+        self.rollback_error = ""
+        for logical_id in self._changes.keys() - self._old_resources.keys():
+            self.stack.resources.pop(logical_id, None)
         self.stack.record.update({key: (self._previous or {}).get(key) for key in REVISION_KEYS})
-        self.stack.become("UPDATE_ROLLBACK_COMPLETE_CLEANUP_IN_PROGRESS")
+        self.stack.set_status("UPDATE_ROLLBACK_COMPLETE_CLEANUP_IN_PROGRESS")
 
-    def _revert(self, logical: str) -> bool:
-        """Send the old properties to one resource. Return True even if it fails, so that the others follow."""
-        if logical not in self._reverts_left:
+    def _revert_resource(self, logical: str) -> bool:
+        """Roll back one resource. Return True even on failure, so that the other resources are rolled back too."""
+        if logical not in self._ids_to_revert:
             return True
         change = self._changes[logical]
         old = change.old or {}
-        physical = old["PhysicalResourceId"]
-        self._say(logical, change, "IN_PROGRESS", physical=physical)
+        physical_id = old["PhysicalResourceId"]
+        self._add_event(logical, change, "IN_PROGRESS", physical_id=physical_id)
         try:
             self._send_back(logical, change, old)
         except Exception as error:  # noqa: BLE001 - whatever a handler raises is the reason in the event
-            self._say(logical, change, "FAILED", str(error) or repr(error), physical)
+            self._add_event(logical, change, "FAILED", str(error) or repr(error), physical_id)
             self.stack.resources[logical] = {
                 **self.stack.resources[logical],
                 "ResourceStatus": "UPDATE_FAILED",
             }
             return True
-        self._put_back(logical)
+        self._mark_reverted(logical)
         return True
 
-    def _send_back(self, logical: str, change: Change, old: Record) -> None:
+    def _send_back(self, logical_id: str, change: ResourceChange, old: Record) -> None:
+        """Send the old properties to a resource's handler if it needs them, or roll back its nested stack."""
         if change.pending:
             change.pending.roll_back()
-            if change.pending.stuck:
-                raise Failed(change.pending.stuck)
+            if change.pending.rollback_error:
+                raise Failed(change.pending.rollback_error)
             return
-        kind = self._kinds.of(change.type)
-        if change.replaced or old["ResourceType"] != change.type:
-            return  # the old resource still exists
-        if change.new is None and not (kind.reverts_failed_updates and change.after):
-            return  # nothing was changed
-        job = self._job(logical, change.type, change.before)
-        job.cancel = Cancel()
-        kind.update(job, change.new or old, change.after)
+        handler = self._registry.get_handler(change.type)
+        if change.is_replacement or old["ResourceType"] != change.type:
+            return  # The old resource still exists.
+        if change.new is None and not (handler.reverts_failed_updates and change.new_properties):
+            return  # Nothing was changed.
+        request = self._build_request(logical_id, change.type, change.old_properties)
+        request.cancel = CancellationToken()
+        handler.update(request, change.new or old, change.new_properties)
 
-    def _put_back(self, logical: str) -> None:
-        change = self._changes[logical]
+    def _mark_reverted(self, logical_id: str) -> None:
+        """Restore a resource's old record in the stack, and report its rollback as complete."""
+        change = self._changes[logical_id]
         old = change.old or {}
-        self.stack.resources[logical] = {
+        self.stack.resources[logical_id] = {
             **old,
             "ResourceStatus": "UPDATE_COMPLETE",
             "Timestamp": parts.now_iso(),
         }
-        self._reverts_left.discard(logical)
-        self._say(logical, change, "COMPLETE", physical=old["PhysicalResourceId"])
+        self._ids_to_revert.discard(logical_id)
+        self._add_event(logical_id, change, "COMPLETE", physical_id=old["PhysicalResourceId"])
 
-    def _rollback_policy(self, logical: str) -> str:
-        policy = self._new.policy(logical, "DeletionPolicy")
+    def _get_rollback_policy(self, logical: str) -> str:
+        """Return Retain or Delete, depending on whether a rollback keeps this newly created resource."""
+        policy = self._new_revision.get_policy(logical, "DeletionPolicy")
         return "Retain" if policy == "Retain" and self.keep_retained else "Delete"
 
-    def hold(self) -> None:
-        """Record the new resources of a failed deployment without a rollback, so that a later delete finds them."""
-        self.stack.resources.update(self._created_records())
+    def keep_created_resources(self) -> None:
+        """Add the new resources of a failed deployment to the stack without rolling back.
 
-    # ---- common ----
+        A later deletion of the stack can then find them.
+        """
+        self.stack.resources.update(self._find_created_resources())
 
-    def _job(self, logical: str, kind: str, properties: Record) -> Job:
-        policy = self._new.policy(logical, "UpdateReplacePolicy")
-        return Job(
+    # ---- helpers ----
+
+    def _build_request(self, logical_id: str, resource_type: str, properties: Record) -> ResourceRequest:
+        policy = self._new_revision.get_policy(logical_id, "UpdateReplacePolicy")
+        return ResourceRequest(
             self.stack,
-            logical,
-            kind,
+            logical_id,
+            resource_type,
             properties,
             self.cancel,
             retain_replaced=policy in parts.RETAINING_POLICIES,
         )
 
-    def _say(self, logical: str, change: Change, step: str, reason: str = "", physical: str = "") -> None:
-        self.stack.event(logical, change.type, f"{change.verb}_{step}", reason, physical)
+    def _add_event(
+        self,
+        logical_id: str,
+        change: ResourceChange,
+        status_suffix: str,
+        reason: str = "",
+        physical_id: str = "",
+    ) -> None:
+        self.stack.add_event(
+            logical_id, change.type, f"{change.operation}_{status_suffix}", reason, physical_id
+        )
 
-    def _sentence(self) -> str:
+    def _format_failures(self) -> str:
+        """Return the status reason that lists the failed resources, or an empty string if none has failed."""
         return " ".join(
-            failed_sentence(verb.lower(), sorted(failed)) for verb, failed in self._failed.items() if failed
+            format_failure_reason(verb.lower(), sorted(failed))
+            for verb, failed in self._failed_ids.items()
+            if failed
         )

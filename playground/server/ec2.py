@@ -1,6 +1,7 @@
-"""What ministack's EC2 lacks: machines for instances, addresses for network interfaces, and protection of instances.
+"""Extend ministack's EC2 with running machines, addresses for network interfaces, and instance protection.
 
-The records remain ministack's, so DescribeInstances and similar calls still work. This module knows nothing of stacks.
+The records stay in ministack, so DescribeInstances and similar calls keep working. This module does not depend on
+stacks.
 """
 
 from __future__ import annotations
@@ -16,19 +17,20 @@ from pathlib import Path
 from typing import Any
 
 from playground.machines import images
-from playground.machines.machines import Launch, Machines
-from playground.server import limits, parts, ways
+from playground.machines.machines import LaunchSpec, MachineManager
+from playground.server import limits, parts, routing
 from playground.server.kinds import Failed
 from playground.server.stack import Record
 
 ec2 = parts.ec2
 Parameters = dict[str, list[str]]
-Answer = tuple[int, dict[str, str], bytes]
+Response = tuple[int, dict[str, str], bytes]
 
-FIRST_HOST = 11
-"""Last byte of the first address for a network interface. The network itself uses the lower ones."""
-FIRST_PLACE = 200
-"""Third byte of the addresses for the first subnet outside the default VPC."""
+FIRST_HOST_OCTET = 11
+"""The last octet of the first address that a network interface can get. Lower addresses are reserved for the
+network itself."""
+FIRST_MAPPED_SUBNET_OCTET = 200
+"""The third octet of the addresses that are assigned to the first subnet outside the default VPC."""
 REPLACING_PROPERTIES = {
     "AWS::EC2::Instance": (
         "ImageId",
@@ -48,185 +50,213 @@ REPLACING_PROPERTIES = {
         "SourceSecurityGroupId",
     ),
 }
-"""If one of these properties changes, CloudFormation replaces the resource, as its reference says."""
+"""The properties whose change makes CloudFormation replace the resource, according to its reference."""
 
 
-FIELDS = {"instance-id": "InstanceId", "private-ip-address": "PrivateIpAddress", "vpc-id": "VpcId"}
-"""Filters of DescribeInstances that ministack ignores, and the fields that they compare."""
-FILTERS = {*FIELDS, "image-id", "instance-state-name", "instance-type", "tag", "tag-key", "tag-value"}
+INSTANCE_FIELD_BY_FILTER = {
+    "instance-id": "InstanceId",
+    "private-ip-address": "PrivateIpAddress",
+    "vpc-id": "VpcId",
+}
+"""The filters of DescribeInstances that ministack ignores, and the fields that they compare."""
+SUPPORTED_INSTANCE_FILTERS = {
+    *INSTANCE_FIELD_BY_FILTER,
+    "image-id",
+    "instance-state-name",
+    "instance-type",
+    "tag",
+    "tag-key",
+    "tag-value",
+}
 PROTECTIONS = ("DisableApiStop", "DisableApiTermination")
-LIFTED_SECONDS = 1.0
-"""How long a protection remains effective after it is turned off. On AWS, this once took 25 seconds."""
-SHOWN_SECONDS = 3600.0
-"""How long EC2 shows a terminated instance."""
-OF_LIVING = re.compile(rb"<(privateIpAddress|ipAddress|subnetId|vpcId)></\1>")
-"""Fields that a terminated instance does not have."""
+PROTECTION_LAG_SECONDS = 1.0
+"""How long a protection stays in effect after it is disabled. On AWS, this once took 25 seconds."""
+TERMINATED_VISIBILITY_SECONDS = 3600.0
+"""How long EC2 continues to list a terminated instance."""
+EMPTY_NETWORK_FIELD_PATTERN = re.compile(rb"<(privateIpAddress|ipAddress|subnetId|vpcId)></\1>")
+"""The empty XML fields of a terminated instance, which the real EC2 omits."""
 
 
 class Ec2Error(Exception):
-    """EC2 refuses a request. CloudFormation shows this message."""
+    """An error with which EC2 rejects a request, formatted as CloudFormation shows it."""
 
-    def __init__(self, code: str, sentence: str) -> None:
-        super().__init__(f"{sentence} (Service: Ec2, Status Code: 400, Error Code: {code})")
+    def __init__(self, code: str, message: str) -> None:
+        super().__init__(f"{message} (Service: Ec2, Status Code: 400, Error Code: {code})")
         self.code = code
-        self.sentence = sentence
+        self.message = message
 
 
 class Ec2:
-    """The handlers for CloudFormation and for EC2's API. Both use the same machines."""
+    """The EC2 handlers for both CloudFormation and the EC2 API, which share the same machines."""
 
-    def __init__(self, machines: Machines, control: Path) -> None:
-        """`control` is the folder of the orders, see `orders.py`."""
+    def __init__(self, machines: MachineManager, control_dir: Path) -> None:
+        """Initialize the handlers. `control_dir` contains the files that `control_files.py` describes."""
         self._machines = machines
-        self._control = control
+        self._control_dir = control_dir
         self._next_host: dict[str, int] = {}
-        """By subnet: where to look for a free address. It only increases, so a freed address is not reused at once."""
-        self._places: dict[str, int] = {}
-        """By subnet outside the default VPC: the third byte of the addresses that its machines get."""
+        """The index at which the search for a free address starts, by subnet. It only increases, so a released
+        address is not reused immediately."""
+        self._mapped_subnet_octets: dict[str, int] = {}
+        """The third octet of the machines' addresses, for each subnet outside the default VPC."""
 
     def handlers(self) -> dict[str, Record]:
-        """The handlers of each resource type, in ministack's format."""
+        """Return the CloudFormation handlers for each EC2 resource type, in ministack's format."""
         return {
-            "AWS::EC2::NetworkInterface": _handler(
+            "AWS::EC2::NetworkInterface": _build_handler_entry(
                 self.create_interface, self.update_interface, self.delete_interface
             ),
-            "AWS::EC2::Instance": _handler(self.create_instance, self.update_instance, self.delete_instance),
-            "AWS::EC2::SecurityGroupIngress": _handler(create_rule, update_rule, delete_rule),
+            "AWS::EC2::Instance": _build_handler_entry(
+                self.create_instance, self.update_instance, self.delete_instance
+            ),
+            "AWS::EC2::SecurityGroupIngress": _build_handler_entry(
+                create_ingress_rule, update_ingress_rule, delete_ingress_rule
+            ),
         }
 
     def actions(
-        self, before: dict[str, Callable[[Parameters], Answer]]
-    ) -> dict[str, Callable[[Parameters], Answer]]:
-        """The API actions that replace ministack's own, which are in `before`."""
+        self, original_actions: dict[str, Callable[[Parameters], Response]]
+    ) -> dict[str, Callable[[Parameters], Response]]:
+        """Return the API actions that override ministack's own, which are passed as `original_actions`."""
 
-        def terminate(parameters: Parameters) -> Answer:
-            identities = _list(parameters, "InstanceId")
-            for identity in identities:
-                if identity in ec2._instances:
-                    self._refuse_if_protected(identity, "terminated")
-            answer = before["TerminateInstances"](parameters)
-            if answer[0] == HTTPStatus.OK:
-                for identity in identities:
-                    self._end(identity)
-            return answer
+        def terminate_instances(parameters: Parameters) -> Response:
+            instance_ids = _list(parameters, "InstanceId")
+            for instance_id in instance_ids:
+                if instance_id in ec2._instances:
+                    self._check_not_protected(instance_id, "terminated")
+            response = original_actions["TerminateInstances"](parameters)
+            if response[0] == HTTPStatus.OK:
+                for instance_id in instance_ids:
+                    self._end(instance_id)
+            return response
 
-        def describe(parameters: Parameters) -> Answer:
-            status, headers, body = _describe_instances(parameters, before["DescribeInstances"])
-            return status, headers, OF_LIVING.sub(b"", body)
+        def describe_instances(parameters: Parameters) -> Response:
+            status, headers, body = _describe_instances(parameters, original_actions["DescribeInstances"])
+            return status, headers, EMPTY_NETWORK_FIELD_PATTERN.sub(b"", body)
 
-        def delete_interface(parameters: Parameters) -> Answer:
-            identity = _first(parameters, "NetworkInterfaceId")
-            if identity in ec2._network_interfaces:
-                _refuse_if_in_use(identity)
-            return before["DeleteNetworkInterface"](parameters)
+        def delete_interface(parameters: Parameters) -> Response:
+            interface_id = _first(parameters, "NetworkInterfaceId")
+            if interface_id in ec2._network_interfaces:
+                _check_interface_unattached(interface_id)
+            return original_actions["DeleteNetworkInterface"](parameters)
 
         return {
-            "TerminateInstances": _refusing(terminate),
-            "StartInstances": _refusing(self._power(before["StartInstances"], on=True)),
-            "RebootInstances": _refusing(self.reboot),
-            "DescribeInstances": _refusing(describe),
-            "DescribeInstanceStatus": _refusing(self.describe_status),
-            "StopInstances": _refusing(self._power(before["StopInstances"], on=False)),
-            "ModifyInstanceAttribute": _refusing(self.modify_attribute),
-            "DescribeInstanceAttribute": _refusing(
-                lambda parameters: self.describe_attribute(parameters, before["DescribeInstanceAttribute"])
+            "TerminateInstances": _translate_ec2_errors(terminate_instances),
+            "StartInstances": _translate_ec2_errors(
+                self._wrap_power_action(original_actions["StartInstances"], on=True)
             ),
-            "DeleteNetworkInterface": _refusing(delete_interface),
-            "ModifyNetworkInterfaceAttribute": _refusing(modify_interface),
-            "GetConsoleOutput": _refusing(self.console_output),
-            "DescribeImages": lambda parameters: self._sized(
-                _describe_images(parameters, before["DescribeImages"])
+            "RebootInstances": _translate_ec2_errors(self.reboot_instances),
+            "DescribeInstances": _translate_ec2_errors(describe_instances),
+            "DescribeInstanceStatus": _translate_ec2_errors(self.describe_instance_status),
+            "StopInstances": _translate_ec2_errors(
+                self._wrap_power_action(original_actions["StopInstances"], on=False)
             ),
-            "DescribeInstanceTypes": _describe_types,
+            "ModifyInstanceAttribute": _translate_ec2_errors(self.modify_instance_attribute),
+            "DescribeInstanceAttribute": _translate_ec2_errors(
+                lambda parameters: self.describe_instance_attribute(
+                    parameters, original_actions["DescribeInstanceAttribute"]
+                )
+            ),
+            "DeleteNetworkInterface": _translate_ec2_errors(delete_interface),
+            "ModifyNetworkInterfaceAttribute": _translate_ec2_errors(modify_interface_attribute),
+            "GetConsoleOutput": _translate_ec2_errors(self.get_console_output),
+            "DescribeImages": lambda parameters: self._add_root_volume_sizes(
+                _describe_images(parameters, original_actions["DescribeImages"])
+            ),
+            "DescribeInstanceTypes": _describe_instance_types,
         }
 
-    def _sized(self, answer: Answer) -> Answer:
-        """An answer to DescribeImages, with the size of the root volume in each image that has no devices yet."""
+    def _add_root_volume_sizes(self, response: Response) -> Response:
+        """Add the size of the root volume to each image in a DescribeImages response that has no devices yet."""
 
-        def sized(match: re.Match[str]) -> str:
-            size = limits.image_size(self._control, match[1])
+        def append_block_device(match: re.Match[str]) -> str:
+            size = limits.read_image_size(self._control_dir, match[1])
             return (
                 f"{match[0]}<blockDeviceMapping><item><deviceName>{images.root_device(match[1])}</deviceName><ebs>"
                 f"<volumeSize>{size}</volumeSize></ebs></item></blockDeviceMapping>"
             )
 
-        status, headers, body = answer
+        status, headers, body = response
         return (
             status,
             headers,
-            re.sub("<imageId>([^<]+)</imageId>(?=<imageOwnerId>)", sized, body.decode()).encode(),
+            re.sub(
+                "<imageId>([^<]+)</imageId>(?=<imageOwnerId>)", append_block_device, body.decode()
+            ).encode(),
         )
 
-    def _power(
-        self, otherwise: Callable[[Parameters], Answer], *, on: bool
-    ) -> Callable[[Parameters], Answer]:
-        """StartInstances or StopInstances, which also start or stop the machines."""
+    def _wrap_power_action(
+        self, original_action: Callable[[Parameters], Response], *, on: bool
+    ) -> Callable[[Parameters], Response]:
+        """Wrap StartInstances or StopInstances, so that the action also starts or stops the machines."""
 
-        def switch(parameters: Parameters) -> Answer:
-            for identity in _list(parameters, "InstanceId"):
-                _refuse_unless(identity, "stopped", "running")
+        def set_power(parameters: Parameters) -> Response:
+            for instance_id in _list(parameters, "InstanceId"):
+                _check_instance_state(instance_id, "stopped", "running")
                 if not on:
-                    self._refuse_if_protected(identity, "stopped")
-            answer = otherwise(parameters)
-            if answer[0] == HTTPStatus.OK:
-                for identity in _list(parameters, "InstanceId"):
-                    self._machines.power(identity, on=on)
+                    self._check_not_protected(instance_id, "stopped")
+            response = original_action(parameters)
+            if response[0] == HTTPStatus.OK:
+                for instance_id in _list(parameters, "InstanceId"):
+                    self._machines.set_power(instance_id, on=on)
                     if on:
-                        ec2._instances[identity]["LaunchTime"] = parts.now_iso()
-            return answer
+                        ec2._instances[instance_id]["LaunchTime"] = parts.now_iso()
+            return response
 
-        return switch
+        return set_power
 
-    def reboot(self, parameters: Parameters) -> Answer:
-        """RebootInstances. It also works if an instance is protected or hangs."""
-        identities = _list(parameters, "InstanceId")
-        for identity in identities:
-            _refuse_unless(identity, "running")
-        for identity in identities:
-            self._machines.restart(identity)
-        answer: Answer = ec2._xml(200, "RebootInstancesResponse", "<return>true</return>")
-        return answer
+    def reboot_instances(self, parameters: Parameters) -> Response:
+        """Handle RebootInstances, which works even if an instance is protected or hangs."""
+        instance_ids = _list(parameters, "InstanceId")
+        for instance_id in instance_ids:
+            _check_instance_state(instance_id, "running")
+        for instance_id in instance_ids:
+            self._machines.restart(instance_id)
+        response: Response = ec2._xml(200, "RebootInstancesResponse", "<return>true</return>")
+        return response
 
-    def describe_status(self, parameters: Parameters) -> Answer:
-        """DescribeInstanceStatus: the states, and the scheduled events."""
-        everyone = _true(_first(parameters, "IncludeAllInstances"))
+    def describe_instance_status(self, parameters: Parameters) -> Response:
+        """Handle DescribeInstanceStatus, and report the instances' states and scheduled events."""
+        include_all = _parse_bool(_first(parameters, "IncludeAllInstances"))
         status_items = []
-        for identity in _list(parameters, "InstanceId") or list(ec2._instances):
-            if identity not in ec2._instances:
-                raise Ec2Error("InvalidInstanceID.NotFound", f"The instance ID '{identity}' does not exist")
-            state = ec2._instances[identity]["State"]
-            if everyone or state["Name"] == "running":
-                events = "".join(self._events(identity))
+        for instance_id in _list(parameters, "InstanceId") or list(ec2._instances):
+            if instance_id not in ec2._instances:
+                raise Ec2Error(
+                    "InvalidInstanceID.NotFound", f"The instance ID '{instance_id}' does not exist"
+                )
+            state = ec2._instances[instance_id]["State"]
+            if include_all or state["Name"] == "running":
+                events = "".join(self._render_scheduled_events(instance_id))
                 status_items.append(
-                    f"<item><instanceId>{identity}</instanceId><eventsSet>{events}</eventsSet><instanceState>"
+                    f"<item><instanceId>{instance_id}</instanceId><eventsSet>{events}</eventsSet><instanceState>"
                     f"<code>{state['Code']}</code><name>{state['Name']}</name></instanceState></item>"
                 )
         statuses = f"<instanceStatusSet>{''.join(status_items)}</instanceStatusSet>"
-        answer: Answer = ec2._xml(200, "DescribeInstanceStatusResponse", statuses)
-        return answer
+        response: Response = ec2._xml(200, "DescribeInstanceStatusResponse", statuses)
+        return response
 
-    def _events(self, instance: str) -> Iterator[str]:
-        files = self._control.rglob("scheduled-events")
+    def _render_scheduled_events(self, instance: str) -> Iterator[str]:
+        """Yield the XML of each event that the control files `scheduled-events` list for an instance."""
+        files = self._control_dir.rglob("scheduled-events")
         for line in (line for file in files for line in file.read_text(encoding="utf-8").splitlines()):
-            identity, code, time_of_day = line.split()
-            if identity == instance:
+            listed_instance, code, not_before = line.split()
+            if listed_instance == instance:
                 yield (
                     f"<item><instanceEventId>instance-event-{instance[2:]}</instanceEventId><code>{code}</code>"
                     "<description>The instance is running on degraded hardware</description>"
-                    f"<notBefore>{time_of_day}</notBefore></item>"
+                    f"<notBefore>{not_before}</notBefore></item>"
                 )
 
     # ---- network interfaces ----
 
-    def create_interface(self, _logical: str, properties: Record, _stack: str) -> tuple[str, Record]:
-        """Create a network interface with an address of its subnet."""
+    def create_interface(self, _logical_id: str, properties: Record, _stack: str) -> tuple[str, Record]:
+        """Create a network interface with an address from its subnet."""
         subnet = ec2._subnets.get(properties["SubnetId"])
         if subnet is None:
             raise Ec2Error(
                 "InvalidSubnetID.NotFound", f"The subnet ID '{properties['SubnetId']}' does not exist"
             )
-        address = properties.get("PrivateIpAddress") or self._free_address(subnet)
-        if address in _addresses():
+        address = properties.get("PrivateIpAddress") or self._allocate_address(subnet)
+        if address in _get_used_addresses():
             raise Ec2Error("InvalidIPAddress.InUse", f"Address {address} is in use.")
         groups = {
             f"SecurityGroupId.{number}": [group]
@@ -236,61 +266,68 @@ class Ec2:
         ec2._create_network_interface(
             {"SubnetId": [subnet["SubnetId"]], "Description": [properties.get("Description", "")], **groups}
         )
-        (identity,) = set(ec2._network_interfaces) - existing
+        (interface_id,) = set(ec2._network_interfaces) - existing
         public = properties.get("AssociatePublicIpAddress", subnet["MapPublicIpOnLaunch"])
-        ec2._network_interfaces[identity] |= {"PrivateIpAddress": address, "_public": _true(public)}
-        # without tags of the stack (https://github.com/aws-cloudformation/cloudformation-coverage-roadmap/issues/1143)
-        ec2._tags[identity] = list(properties.get("Tags") or [])
-        return identity, _interface_attributes(identity)
+        ec2._network_interfaces[interface_id] |= {"PrivateIpAddress": address, "_public": _parse_bool(public)}
+        # The stack's tags are not propagated, as on AWS
+        # (https://github.com/aws-cloudformation/cloudformation-coverage-roadmap/issues/1143).
+        ec2._tags[interface_id] = list(properties.get("Tags") or [])
+        return interface_id, _get_interface_attributes(interface_id)
 
     def update_interface(
-        self, physical: str, _old: Record, properties: Record, _stack: str, _logical: str
+        self, physical: str, _old: Record, properties: Record, _stack: str, _logical_id: str
     ) -> tuple[str, Record]:
-        """Change the groups, the description and the tags in place."""
+        """Update the security groups, the description and the tags of a network interface in place."""
         interface = ec2._network_interfaces[physical]
         interface["Description"] = properties.get("Description", "")
         if "GroupSet" in properties:
-            interface["Groups"] = [_group(group) for group in properties["GroupSet"]]
+            interface["Groups"] = [_build_group_reference(group) for group in properties["GroupSet"]]
         ec2._tags[physical] = list(properties.get("Tags") or [])
-        return physical, _interface_attributes(physical)
+        return physical, _get_interface_attributes(physical)
 
     def delete_interface(self, physical: str, _properties: Record) -> None:
-        """Delete a network interface that no instance uses."""
+        """Delete a network interface, and raise Ec2Error if an instance still uses it."""
         if physical in ec2._network_interfaces:
-            _refuse_if_in_use(physical)
+            _check_interface_unattached(physical)
             del ec2._network_interfaces[physical]
             ec2._tags.pop(physical, None)
 
-    def _free_address(self, subnet: Record) -> str:
-        network = self._range(subnet)
-        hosts = network.num_addresses - 1 - FIRST_HOST
-        used = _addresses()
+    def _allocate_address(self, subnet: Record) -> str:
+        """Return the next unused address of a subnet, or raise Ec2Error if the subnet is full."""
+        network = self._get_address_range(subnet)
+        host_count = network.num_addresses - 1 - FIRST_HOST_OCTET
+        used_addresses = _get_used_addresses()
         first = self._next_host.get(subnet["SubnetId"], 0)
-        for number in range(first, first + hosts):
-            address = str(network[FIRST_HOST + number % hosts])
-            if address not in used:
+        for number in range(first, first + host_count):
+            address = str(network[FIRST_HOST_OCTET + number % host_count])
+            if address not in used_addresses:
                 self._next_host[subnet["SubnetId"]] = number + 1
                 return address
         raise Ec2Error(
             "InsufficientFreeAddressesInSubnet", f"The subnet '{subnet['SubnetId']}' has no free address."
         )
 
-    def _range(self, subnet: Record) -> ipaddress.IPv4Network:
-        """The addresses for a subnet's machines. They are in the default VPC's range, even if the subnet is not."""
-        own, range_of_subnet = (
+    def _get_address_range(self, subnet: Record) -> ipaddress.IPv4Network:
+        """Return the address range for a subnet's machines.
+
+        The range always lies inside the default VPC, even if the subnet does not.
+        """
+        default_range, subnet_range = (
             ipaddress.IPv4Network(network["CidrBlock"])
             for network in (ec2._vpcs[ec2._DEFAULT_VPC_ID], subnet)
         )
-        if range_of_subnet.subnet_of(own):
-            return range_of_subnet
-        place = self._places.setdefault(subnet["SubnetId"], FIRST_PLACE + len(self._places))
-        return list(own.subnets(new_prefix=24))[place]
+        if subnet_range.subnet_of(default_range):
+            return subnet_range
+        third_octet = self._mapped_subnet_octets.setdefault(
+            subnet["SubnetId"], FIRST_MAPPED_SUBNET_OCTET + len(self._mapped_subnet_octets)
+        )
+        return list(default_range.subnets(new_prefix=24))[third_octet]
 
     # ---- instances ----
 
-    def create_instance(self, _logical: str, properties: Record, stack: str) -> tuple[str, Record]:
+    def create_instance(self, _logical_id: str, properties: Record, stack: str) -> tuple[str, Record]:
         """Launch an instance, and boot its machine."""
-        interface = self._interface_for(properties)
+        interface = self._get_or_create_interface(properties)
         with limits.launch_lock:
             self._refuse_launch(properties, interface["AvailabilityZone"])
             (instance,) = ec2._launch_instances_internal(
@@ -303,270 +340,288 @@ class Ec2:
                 sg_ids=[group["GroupId"] for group in interface["Groups"]],
                 requested_private_ip=interface["PrivateIpAddress"],
             )
-        identity: str = instance["InstanceId"]
+        instance_id: str = instance["InstanceId"]
         if not interface["_public"]:
             instance["PublicIpAddress"] = instance["PublicDnsName"] = ""
         interface["Status"] = "in-use"
         interface["Attachment"] = {
-            "AttachmentId": "eni-attach-" + identity[2:],
-            "InstanceId": identity,
+            "AttachmentId": "eni-attach-" + instance_id[2:],
+            "InstanceId": instance_id,
             "DeviceIndex": 0,
             "Status": "attached",
             "AttachTime": instance["LaunchTime"],
         }
         _make_volumes(instance, properties.get("BlockDeviceMappings") or [])
-        own = {"Key": "aws:cloudformation:stack-name", "Value": stack}
-        ec2._tags[identity] = [*(properties.get("Tags") or []), own]
+        stack_tag = {"Key": "aws:cloudformation:stack-name", "Value": stack}
+        ec2._tags[instance_id] = [*(properties.get("Tags") or []), stack_tag]
         instance["Placement"]["AvailabilityZone"] = interface["AvailabilityZone"]
-        self._machines.start(
-            Launch(
-                instance=identity,
+        self._machines.launch(
+            LaunchSpec(
+                instance=instance_id,
                 address=instance["PrivateIpAddress"],
                 image=instance["ImageId"],
                 user_data=base64.b64decode(properties.get("UserData", "")),
-                name=next((tag["Value"] for tag in ec2._tags[identity] if tag["Key"] == "Name"), ""),
-                ways=ways.of([interface["SubnetId"]], public=interface["_public"]),
+                name=next((tag["Value"] for tag in ec2._tags[instance_id] if tag["Key"] == "Name"), ""),
+                reachability=routing.get_reachability([interface["SubnetId"]], public=interface["_public"]),
             )
         )
-        if any(line and f"-{line}-" in f"{stack}-" for line in limits.lines(self._control, "launch-fails")):
-            self.delete_instance(identity, properties)
+        if any(
+            line and f"-{line}-" in f"{stack}-"
+            for line in limits.read_control_lines(self._control_dir, "launch-fails")
+        ):
+            self.delete_instance(instance_id, properties)
             raise Failed(
-                f"Instance {identity} failed to stabilize. Current state: shutting-down."
+                f"Instance {instance_id} failed to stabilize. Current state: shutting-down."
                 " Reason: Client.InternalError: Client error on launch",
-                physical=identity,
+                physical=instance_id,
             )
         for attribute in PROTECTIONS:
-            self._protect(instance, attribute, protected=_true(properties.get(attribute)))
-        return identity, _instance_attributes(instance)
+            self._protect(instance, attribute, protected=_parse_bool(properties.get(attribute)))
+        return instance_id, _get_instance_attributes(instance)
 
     def _refuse_launch(self, properties: Record, zone: str) -> None:
-        """Raise Ec2Error if the zone, the quota or the image does not allow the instance."""
-        kind, image = properties.get("InstanceType", "m1.small"), properties.get("ImageId", "")
-        if f"{kind} {zone}" in limits.lines(self._control, "not-offered"):
+        """Raise Ec2Error if the availability zone, the vCPU quota or the image does not allow the launch."""
+        instance_type, image = properties.get("InstanceType", "m1.small"), properties.get("ImageId", "")
+        if f"{instance_type} {zone}" in limits.read_control_lines(self._control_dir, "not-offered"):
             raise Ec2Error(
                 "Unsupported",
-                f"Your requested instance type ({kind}) is not supported in your requested Availability Zone ({zone}).",
+                f"Your requested instance type ({instance_type}) is not supported in your requested Availability Zone ({zone}).",
             )
-        if limits.used() + limits.vcpus(kind) > (quota := limits.quota(self._control)):
+        if limits.count_used_vcpus() + limits.get_vcpu_count(instance_type) > (
+            quota := limits.read_vcpu_quota(self._control_dir)
+        ):
             raise Ec2Error(
                 "VcpuLimitExceeded",
                 f"You have requested more vCPU capacity than your current vCPU limit of {quota} allows for the"
                 " instance bucket that the specified instance type belongs to.",
             )
-        least = limits.image_size(self._control, image)
+        min_size = limits.read_image_size(self._control_dir, image)
         for mapping in properties.get("BlockDeviceMappings") or []:
-            size = int(mapping["Ebs"].get("VolumeSize", least))
-            if mapping["DeviceName"] == images.root_device(image) and size < least:
+            size = int(mapping["Ebs"].get("VolumeSize", min_size))
+            if mapping["DeviceName"] == images.root_device(image) and size < min_size:
                 raise Ec2Error(
                     "InvalidBlockDeviceMapping",
-                    f"Volume of size {size}GB is smaller than snapshot 'snap-0{image[4:]}', expect size >= {least}GB",
+                    f"Volume of size {size}GB is smaller than snapshot 'snap-0{image[4:]}', expect size >= {min_size}GB",
                 )
 
     def update_instance(
-        self, physical: str, old: Record, properties: Record, _stack: str, _logical: str
+        self, physical: str, old: Record, properties: Record, _stack: str, _logical_id: str
     ) -> tuple[str, Record]:
-        """Change an instance in place. If its UserData changes, stop and start it."""
+        """Update an instance in place, and stop and start it if its UserData has changed."""
         instance = ec2._instances[physical]
         if old.get("UserData") != properties.get("UserData"):
-            self._refuse_if_protected(physical, "stopped")
-            self._give(instance, properties.get("UserData", ""))
+            self._check_not_protected(physical, "stopped")
+            self._set_user_data(instance, properties.get("UserData", ""))
             self._machines.reboot(physical)
         for attribute in PROTECTIONS:
             if old.get(attribute) != properties.get(attribute):
-                self._protect(instance, attribute, protected=_true(properties.get(attribute)))
+                self._protect(instance, attribute, protected=_parse_bool(properties.get(attribute)))
         instance["InstanceType"] = properties.get("InstanceType", instance["InstanceType"])
-        own = [tag for tag in ec2._tags[physical] if tag["Key"].startswith("aws:")]
-        ec2._tags[physical] = [*(properties.get("Tags") or []), *own]
-        return physical, _instance_attributes(instance)
+        aws_tags = [tag for tag in ec2._tags[physical] if tag["Key"].startswith("aws:")]
+        ec2._tags[physical] = [*(properties.get("Tags") or []), *aws_tags]
+        return physical, _get_instance_attributes(instance)
 
     def delete_instance(self, physical: str, _properties: Record) -> None:
-        """Terminate an instance, unless it is protected."""
+        """Terminate an instance, and raise Ec2Error if it is protected."""
         if physical in ec2._instances and ec2._instances[physical]["State"]["Name"] != "terminated":
-            self._refuse_if_protected(physical, "terminated")
+            self._check_not_protected(physical, "terminated")
             ec2._terminate_instances({"InstanceId.1": [physical]})
             self._end(physical)
 
-    def _interface_for(self, properties: Record) -> Record:
-        """The network interface that the properties name, or a new one."""
+    def _get_or_create_interface(self, properties: Record) -> Record:
+        """Return the unattached network interface that an instance's properties name, or create a new one."""
         interfaces = properties.get("NetworkInterfaces") or [{}]
-        identity = interfaces[0].get("NetworkInterfaceId")
-        if identity is None:
+        interface_id = interfaces[0].get("NetworkInterfaceId")
+        if interface_id is None:
             definition = {
                 "SubnetId": properties.get("SubnetId"),
                 "GroupSet": properties.get("SecurityGroupIds"),
                 **interfaces[0],
             }
-            identity, _ = self.create_interface("", definition, "")
-            ec2._network_interfaces[identity]["_delete_with_instance"] = True
-        interface: Record | None = ec2._network_interfaces.get(identity)
+            interface_id, _ = self.create_interface("", definition, "")
+            ec2._network_interfaces[interface_id]["_delete_with_instance"] = True
+        interface: Record | None = ec2._network_interfaces.get(interface_id)
         if interface is None:
             raise Ec2Error(
-                "InvalidNetworkInterfaceID.NotFound", f"The networkInterface ID '{identity}' does not exist"
+                "InvalidNetworkInterfaceID.NotFound",
+                f"The networkInterface ID '{interface_id}' does not exist",
             )
         if interface["Attachment"]:
-            raise Ec2Error("InvalidNetworkInterface.InUse", f"Interface: [{identity}] in use.")
+            raise Ec2Error("InvalidNetworkInterface.InUse", f"Interface: [{interface_id}] in use.")
         return interface
 
-    def _end(self, identity: str) -> None:
-        """Stop the machine of a terminated instance, and free its network interface."""
-        self._machines.stop(identity)
-        instance = ec2._instances[identity]
-        lost = ("PrivateIpAddress", "PrivateDnsName", "PublicIpAddress", "PublicDnsName", "SubnetId", "VpcId")
-        instance |= {**dict.fromkeys(lost, ""), "SecurityGroups": [], "BlockDeviceMappings": []}
+    def _end(self, instance_id: str) -> None:
+        """Stop the machine of a terminated instance, and release its network interface."""
+        self._machines.terminate(instance_id)
+        instance = ec2._instances[instance_id]
+        cleared_fields = (
+            "PrivateIpAddress",
+            "PrivateDnsName",
+            "PublicIpAddress",
+            "PublicDnsName",
+            "SubnetId",
+            "VpcId",
+        )
+        instance |= {**dict.fromkeys(cleared_fields, ""), "SecurityGroups": [], "BlockDeviceMappings": []}
         instance["_terminated_at"] = (
-            time.time() + SHOWN_SECONDS - 60
-        )  # ministack forgets it a minute after this
-        for name, interface in list(ec2._network_interfaces.items()):
-            if (interface["Attachment"] or {}).get("InstanceId") == identity:
+            time.time() + TERMINATED_VISIBILITY_SECONDS - 60
+        )  # ministack drops the instance one minute after this time.
+        for interface_id, interface in list(ec2._network_interfaces.items()):
+            if (interface["Attachment"] or {}).get("InstanceId") == instance_id:
                 interface["Attachment"] = None
                 interface["Status"] = "available"
                 if interface.get("_delete_with_instance"):
-                    del ec2._network_interfaces[name]
+                    del ec2._network_interfaces[interface_id]
 
     # ---- protection ----
 
-    def modify_attribute(self, parameters: Parameters) -> Answer:
-        """ModifyInstanceAttribute for the protections and UserData. It refuses all other attributes."""
-        instance = _instance(parameters)
-        _refuse_unless(instance["InstanceId"], "running", "stopped")
-        answer: Answer = ec2._xml(200, "ModifyInstanceAttributeResponse", "<return>true</return>")
+    def modify_instance_attribute(self, parameters: Parameters) -> Response:
+        """Handle ModifyInstanceAttribute for the protections and UserData, and reject all other attributes."""
+        instance = _get_instance(parameters)
+        _check_instance_state(instance["InstanceId"], "running", "stopped")
+        response: Response = ec2._xml(200, "ModifyInstanceAttributeResponse", "<return>true</return>")
         if user_data := _first(parameters, "UserData.Value"):
-            _refuse_unless(instance["InstanceId"], "stopped")
-            self._give(instance, user_data)
-            return answer
-        named = {_camel(_first(parameters, "Attribute")): _first(parameters, "Value")}
-        named |= {attribute: _first(parameters, f"{attribute}.Value") for attribute in PROTECTIONS}
-        changes = {attribute: value for attribute, value in named.items() if value}
+            _check_instance_state(instance["InstanceId"], "stopped")
+            self._set_user_data(instance, user_data)
+            return response
+        requested = {_capitalize_first_letter(_first(parameters, "Attribute")): _first(parameters, "Value")}
+        requested |= {attribute: _first(parameters, f"{attribute}.Value") for attribute in PROTECTIONS}
+        changes = {attribute: value for attribute, value in requested.items() if value}
         if len(changes) != 1 or not set(changes) <= set(PROTECTIONS):
             raise Ec2Error(
                 "UnsupportedOperation", f"The playground modifies one of {', '.join(PROTECTIONS)}, UserData."
             )
         for attribute, value in changes.items():
-            self._protect(instance, attribute, protected=_true(value))
-        return answer
+            self._protect(instance, attribute, protected=_parse_bool(value))
+        return response
 
-    def _give(self, instance: Record, user_data: str) -> None:
-        """Replace the UserData, which is in base64."""
+    def _set_user_data(self, instance: Record, user_data: str) -> None:
+        """Replace the UserData of an instance and its machine with a base64-encoded value."""
         instance["UserData"] = user_data
-        self._machines.give(instance["InstanceId"], base64.b64decode(user_data))
+        self._machines.set_user_data(instance["InstanceId"], base64.b64decode(user_data))
 
-    def describe_attribute(self, parameters: Parameters, otherwise: Callable[[Parameters], Answer]) -> Answer:
-        """DescribeInstanceAttribute for the protections and UserData. ministack does not know their real values."""
-        instance = _instance(parameters)
+    def describe_instance_attribute(
+        self, parameters: Parameters, original_action: Callable[[Parameters], Response]
+    ) -> Response:
+        """Handle DescribeInstanceAttribute for the protections and UserData, which ministack does not track."""
+        instance = _get_instance(parameters)
         attribute = _first(parameters, "Attribute")
-        protected = _protections(instance)
+        protected = _get_active_protections(instance)
         values = {name[0].lower() + name[1:]: str(name in protected).lower() for name in PROTECTIONS}
         values["userData"] = instance.get("UserData", "")
         if attribute not in values:
-            return otherwise(parameters)
-        answer: Answer = ec2._xml(
+            return original_action(parameters)
+        response: Response = ec2._xml(
             200,
             "DescribeInstanceAttributeResponse",
             f"<instanceId>{instance['InstanceId']}</instanceId>"
             f"<{attribute}><value>{values[attribute]}</value></{attribute}>",
         )
-        return answer
+        return response
 
-    def console_output(self, parameters: Parameters) -> Answer:
-        """GetConsoleOutput: the output of the machine's console."""
-        instance = _instance(parameters)["InstanceId"]
-        output = base64.b64encode(self._machines.console(instance)).decode()
-        answer: Answer = ec2._xml(
+    def get_console_output(self, parameters: Parameters) -> Response:
+        """Handle GetConsoleOutput with the console log of the instance's machine."""
+        instance = _get_instance(parameters)["InstanceId"]
+        output = base64.b64encode(self._machines.read_console(instance)).decode()
+        response: Response = ec2._xml(
             200,
             "GetConsoleOutputResponse",
             f"<instanceId>{instance}</instanceId><timestamp>{parts.now_iso()}</timestamp><output>{output}</output>",
         )
-        return answer
+        return response
 
     def _protect(self, instance: Record, attribute: str, *, protected: bool) -> None:
-        until = instance.setdefault("_protected", {})
+        """Enable a protection attribute immediately, or disable it after PROTECTION_LAG_SECONDS."""
+        expiry_times = instance.setdefault("_protected", {})
         if protected:
-            until[attribute] = math.inf
-        elif until.get(attribute) == math.inf:
-            until[attribute] = time.monotonic() + LIFTED_SECONDS
-        self._machines.protect(instance["InstanceId"], protected=math.inf in until.values())
+            expiry_times[attribute] = math.inf
+        elif expiry_times.get(attribute) == math.inf:
+            expiry_times[attribute] = time.monotonic() + PROTECTION_LAG_SECONDS
+        self._machines.record_protection(instance["InstanceId"], protected=math.inf in expiry_times.values())
 
-    def _refuse_if_protected(self, identity: str, change: str) -> None:
-        """Raise Ec2Error if the instance is protected.
+    def _check_not_protected(self, instance_id: str, target_state: str) -> None:
+        """Raise Ec2Error if a protection prevents the instance from being stopped or terminated.
 
         Stop protection also prevents termination
         (https://docs.aws.amazon.com/AWSEC2/latest/UserGuide/ec2-stop-protection.html).
         """
-        protections = _protections(ec2._instances.get(identity, {}))
-        refusing = protections - ({"DisableApiTermination"} if change == "stopped" else set())
-        if refusing:
-            attribute = min(refusing)
-            self._machines.refuse(identity)
+        protections = _get_active_protections(ec2._instances.get(instance_id, {}))
+        blocking = protections - ({"DisableApiTermination"} if target_state == "stopped" else set())
+        if blocking:
+            attribute = min(blocking)
+            self._machines.record_refused_termination(instance_id)
             raise Ec2Error(
                 "OperationNotPermitted",
-                f"The instance '{identity}' may not be {change}. "
+                f"The instance '{instance_id}' may not be {target_state}. "
                 f"Modify its '{attribute[0].lower() + attribute[1:]}' instance attribute and try again.",
             )
 
 
-def modify_interface(parameters: Parameters) -> Answer:
-    """ModifyNetworkInterfaceAttribute for the public address. The instance gets or loses it at once."""
-    identity = _first(parameters, "NetworkInterfaceId")
-    interface = ec2._network_interfaces.get(identity)
+def modify_interface_attribute(parameters: Parameters) -> Response:
+    """Handle ModifyNetworkInterfaceAttribute, and add or remove the instance's public address at once."""
+    interface_id = _first(parameters, "NetworkInterfaceId")
+    interface = ec2._network_interfaces.get(interface_id)
     if interface is None:
         raise Ec2Error(
-            "InvalidNetworkInterfaceID.NotFound", f"The networkInterface ID '{identity}' does not exist"
+            "InvalidNetworkInterfaceID.NotFound", f"The networkInterface ID '{interface_id}' does not exist"
         )
     public = _first(parameters, "AssociatePublicIpAddress")
     if not public:
         raise Ec2Error("UnsupportedOperation", "The playground modifies AssociatePublicIpAddress.")
-    interface["_public"] = _true(public)
+    interface["_public"] = _parse_bool(public)
     instance = ec2._instances.get((interface["Attachment"] or {}).get("InstanceId"))
     if instance:
         instance["PublicIpAddress"] = ec2._random_ip("54.") if interface["_public"] else ""
-    answer: Answer = ec2._xml(200, "ModifyNetworkInterfaceAttributeResponse", "<return>true</return>")
-    return answer
+    response: Response = ec2._xml(200, "ModifyNetworkInterfaceAttributeResponse", "<return>true</return>")
+    return response
 
 
-# ---- rules of security groups ----
+# ---- security group rules ----
 
 
-def create_rule(logical: str, properties: Record, stack: str) -> tuple[str, Record]:
-    """Add a rule to a security group."""
+def create_ingress_rule(logical: str, properties: Record, stack: str) -> tuple[str, Record]:
+    """Add an ingress rule to a security group."""
     group = ec2._security_groups.get(properties.get("GroupId"))
     if group is None:
         raise Ec2Error(
             "InvalidGroup.NotFound", f"The security group '{properties.get('GroupId')}' does not exist"
         )
     group["IpPermissions"] += parts.provisioners._ec2_sg_permissions([properties])
-    identity = f"sgr-{stack}-{logical}-{parts.new_uuid()[:8]}"
-    return identity, {"Id": identity}
+    rule_id = f"sgr-{stack}-{logical}-{parts.new_uuid()[:8]}"
+    return rule_id, {"Id": rule_id}
 
 
-def update_rule(
-    physical: str, old: Record, properties: Record, _stack: str, _logical: str
+def update_ingress_rule(
+    physical: str, old: Record, properties: Record, _stack: str, _logical_id: str
 ) -> tuple[str, Record]:
-    """Change a rule's description."""
-    delete_rule(physical, old)
+    """Update the description of an ingress rule."""
+    delete_ingress_rule(physical, old)
     group = ec2._security_groups[properties["GroupId"]]
     group["IpPermissions"] += parts.provisioners._ec2_sg_permissions([properties])
     return physical, {"Id": physical}
 
 
-def delete_rule(_physical: str, properties: Record) -> None:
-    """Remove a rule from its security group, if the group still exists."""
+def delete_ingress_rule(_physical_id: str, properties: Record) -> None:
+    """Remove an ingress rule from its security group, if the group still exists."""
     group = ec2._security_groups.get(properties.get("GroupId"))
     (rule,) = parts.provisioners._ec2_sg_permissions([properties])
     if group and rule in group["IpPermissions"]:
         group["IpPermissions"].remove(rule)
 
 
-def delete_group(physical: str, properties: Record) -> None:
-    """Delete a security group. Raises Ec2Error if a network interface or a rule of another group uses it."""
-    having = (group for interface in ec2._network_interfaces.values() for group in interface["Groups"])
-    naming = (
+def delete_security_group(physical: str, properties: Record) -> None:
+    """Delete a security group, or raise Ec2Error if a network interface or another group's rule uses it."""
+    interface_references = (
+        group for interface in ec2._network_interfaces.values() for group in interface["Groups"]
+    )
+    rule_references = (
         pair
-        for identity, group in ec2._security_groups.items()
-        if identity != physical
+        for group_id, group in ec2._security_groups.items()
+        if group_id != physical
         for rule in group["IpPermissions"]
         for pair in rule.get("UserIdGroupPairs", [])
     )
-    if any(reference["GroupId"] == physical for reference in (*having, *naming)):
+    if any(reference["GroupId"] == physical for reference in (*interface_references, *rule_references)):
         raise Ec2Error("DependencyViolation", f"resource {physical} has a dependent object")
     parts.provisioners._ec2_sg_delete(physical, properties)
 
@@ -574,146 +629,166 @@ def delete_group(physical: str, properties: Record) -> None:
 # ---- instances, images and volumes ----
 
 
-def _describe_instances(parameters: Parameters, otherwise: Callable[[Parameters], Answer]) -> Answer:
-    """DescribeInstances with all filters in FILTERS. EC2 refuses a filter that it does not know."""
+def _describe_instances(
+    parameters: Parameters, original_action: Callable[[Parameters], Response]
+) -> Response:
+    """Handle DescribeInstances with all supported filters, and reject unknown filters as EC2 does."""
     filters = ec2._parse_filters(parameters)
-    if unknown := [name for name in filters if name.partition(":")[0] not in FILTERS]:
+    if unknown := [name for name in filters if name.partition(":")[0] not in SUPPORTED_INSTANCE_FILTERS]:
         raise Ec2Error("InvalidParameterValue", f"The filter '{unknown[0]}' is invalid")
-    compared = {FIELDS[name]: values for name, values in filters.items() if name in FIELDS}
-    if not compared:
-        return otherwise(parameters)
+    field_filters = {
+        INSTANCE_FIELD_BY_FILTER[name]: values
+        for name, values in filters.items()
+        if name in INSTANCE_FIELD_BY_FILTER
+    }
+    if not field_filters:
+        return original_action(parameters)
     matching = [
-        identity
-        for identity in _list(parameters, "InstanceId") or list(ec2._instances)
-        if all(ec2._instances.get(identity, {}).get(field) in values for field, values in compared.items())
+        instance_id
+        for instance_id in _list(parameters, "InstanceId") or list(ec2._instances)
+        if all(
+            ec2._instances.get(instance_id, {}).get(field) in values
+            for field, values in field_filters.items()
+        )
     ]
     if not matching:
-        nothing: Answer = ec2._xml(200, "DescribeInstancesResponse", "<reservationSet/>")
-        return nothing
-    named = {f"InstanceId.{number}": [identity] for number, identity in enumerate(matching, 1)}
-    return otherwise(
-        {name: value for name, value in parameters.items() if not name.startswith("InstanceId")} | named
+        empty_response: Response = ec2._xml(200, "DescribeInstancesResponse", "<reservationSet/>")
+        return empty_response
+    id_parameters = {f"InstanceId.{number}": [instance_id] for number, instance_id in enumerate(matching, 1)}
+    return original_action(
+        {name: value for name, value in parameters.items() if not name.startswith("InstanceId")}
+        | id_parameters
     )
 
 
-def _describe_images(parameters: Parameters, otherwise: Callable[[Parameters], Answer]) -> Answer:
-    """DescribeImages by ID. Every ID counts as an existing image."""
-    identities = _list(parameters, "ImageId")
-    if not identities:
-        return otherwise(parameters)
+def _describe_images(parameters: Parameters, original_action: Callable[[Parameters], Response]) -> Response:
+    """Handle DescribeImages for a list of IDs, and treat every ID as an existing image."""
+    image_ids = _list(parameters, "ImageId")
+    if not image_ids:
+        return original_action(parameters)
     image_items = "".join(
-        f"<item><imageId>{image}</imageId><imageOwnerId>{images.owner(image)}</imageOwnerId>"
-        f"<architecture>{images.ARCHITECTURE}</architecture>"
+        f"<item><imageId>{image}</imageId><imageOwnerId>{images.get_owner_account(image)}</imageOwnerId>"
+        f"<architecture>{images.HOST_ARCHITECTURE}</architecture>"
         f"<rootDeviceName>{images.root_device(image)}</rootDeviceName>"
-        f"<creationDate>{images.made_at(image)}</creationDate></item>"
-        for image in identities
+        f"<creationDate>{images.get_creation_date(image)}</creationDate></item>"
+        for image in image_ids
     )
-    answer: Answer = ec2._xml(200, "DescribeImagesResponse", f"<imagesSet>{image_items}</imagesSet>")
-    return answer
+    response: Response = ec2._xml(200, "DescribeImagesResponse", f"<imagesSet>{image_items}</imagesSet>")
+    return response
 
 
-def _describe_types(parameters: Parameters) -> Answer:
-    """DescribeInstanceTypes by name, with the vCPUs only."""
+def _describe_instance_types(parameters: Parameters) -> Response:
+    """Handle DescribeInstanceTypes for a list of names, and report only the number of vCPUs."""
     types = "".join(
-        f"<item><instanceType>{kind}</instanceType>"
-        f"<vCpuInfo><defaultVCpus>{limits.vcpus(kind)}</defaultVCpus></vCpuInfo></item>"
-        for kind in _list(parameters, "InstanceType")
+        f"<item><instanceType>{instance_type}</instanceType>"
+        f"<vCpuInfo><defaultVCpus>{limits.get_vcpu_count(instance_type)}</defaultVCpus></vCpuInfo></item>"
+        for instance_type in _list(parameters, "InstanceType")
     )
-    answer: Answer = ec2._xml(
+    response: Response = ec2._xml(
         200, "DescribeInstanceTypesResponse", f"<instanceTypeSet>{types}</instanceTypeSet>"
     )
-    return answer
+    return response
 
 
 def _make_volumes(instance: Record, mappings: list[Record]) -> None:
-    """Change the root volume if a mapping names the root device. Each other mapping creates a volume."""
-    root = images.root_device(instance["ImageId"])
-    (attached,) = (
+    """Apply an instance's block device mappings: configure the root volume, and create all other volumes."""
+    root_device = images.root_device(instance["ImageId"])
+    (root_volume,) = (
         volume
         for volume in ec2._volumes.values()
         if any(attachment["InstanceId"] == instance["InstanceId"] for attachment in volume["Attachments"])
     )
-    attached["Attachments"][0]["Device"] = root
+    root_volume["Attachments"][0]["Device"] = root_device
     for mapping in mappings:
-        volume = attached
-        if mapping["DeviceName"] != root:
-            attachment = {**attached["Attachments"][0], "Device": mapping["DeviceName"]}
-            identity = ec2._new_volume_id()
-            volume = ec2._volumes[identity] = {**attached, "VolumeId": identity, "Attachments": [attachment]}
+        volume = root_volume
+        if mapping["DeviceName"] != root_device:
+            attachment = {**root_volume["Attachments"][0], "Device": mapping["DeviceName"]}
+            volume_id = ec2._new_volume_id()
+            volume = ec2._volumes[volume_id] = {
+                **root_volume,
+                "VolumeId": volume_id,
+                "Attachments": [attachment],
+            }
         volume["Size"] = int(mapping["Ebs"].get("VolumeSize", volume["Size"]))
-        volume["Encrypted"] = _true(mapping["Ebs"].get("Encrypted"))
+        volume["Encrypted"] = _parse_bool(mapping["Ebs"].get("Encrypted"))
 
 
-# ---- small things ----
+# ---- helpers ----
 
 
-def _handler(create: object, update: object, delete: object) -> Record:
+def _build_handler_entry(create: object, update: object, delete: object) -> Record:
+    """Return an entry for ministack's table of resource handlers."""
     return {"create": create, "update": update, "update_with_logical_id": True, "delete": delete}
 
 
-def _refusing(action: Callable[[Parameters], Answer]) -> Callable[[Parameters], Answer]:
-    """Make an API action answer with the Ec2Error that it raises."""
+def _translate_ec2_errors(action: Callable[[Parameters], Response]) -> Callable[[Parameters], Response]:
+    """Wrap an API action, so that an Ec2Error becomes an HTTP error response."""
 
-    def answer(parameters: Parameters) -> Answer:
+    def wrapper(parameters: Parameters) -> Response:
         try:
             return action(parameters)
         except Ec2Error as error:
-            refusal: Answer = ec2._error(error.code, error.sentence, 400)
-            return refusal
+            error_response: Response = ec2._error(error.code, error.message, 400)
+            return error_response
 
-    return answer
+    return wrapper
 
 
-def _instance(parameters: Parameters) -> Record:
-    identity = _first(parameters, "InstanceId")
-    instance: Record | None = ec2._instances.get(identity)
+def _get_instance(parameters: Parameters) -> Record:
+    """Return the record of the instance that a request names, or raise Ec2Error if it does not exist."""
+    instance_id = _first(parameters, "InstanceId")
+    instance: Record | None = ec2._instances.get(instance_id)
     if instance is None:
-        raise Ec2Error("InvalidInstanceID.NotFound", f"The instance ID '{identity}' does not exist")
+        raise Ec2Error("InvalidInstanceID.NotFound", f"The instance ID '{instance_id}' does not exist")
     return instance
 
 
-def _refuse_unless(identity: str, *states: str) -> None:
+def _check_instance_state(instance_id: str, *states: str) -> None:
     """Raise Ec2Error unless the instance is in one of these states."""
-    state = _instance({"InstanceId": [identity]})["State"]["Name"]
+    state = _get_instance({"InstanceId": [instance_id]})["State"]["Name"]
     if state not in states:
         raise Ec2Error(
-            "IncorrectInstanceState", f"The instance '{identity}' is not in a valid state for this operation."
+            "IncorrectInstanceState",
+            f"The instance '{instance_id}' is not in a valid state for this operation.",
         )
 
 
-def _protections(instance: Record) -> set[str]:
-    """The protections that work now, even if they were just turned off."""
+def _get_active_protections(instance: Record) -> set[str]:
+    """Return the protection attributes that are in effect, including those that were only just disabled."""
     now = time.monotonic()
-    return {attribute for attribute, until in instance.get("_protected", {}).items() if until > now}
+    return {attribute for attribute, expiry in instance.get("_protected", {}).items() if expiry > now}
 
 
-def _refuse_if_in_use(identity: str) -> None:
-    if ec2._network_interfaces[identity]["Attachment"]:
-        raise Ec2Error("InvalidParameterValue", f"Network interface '{identity}' is currently in use.")
+def _check_interface_unattached(interface_id: str) -> None:
+    if ec2._network_interfaces[interface_id]["Attachment"]:
+        raise Ec2Error("InvalidParameterValue", f"Network interface '{interface_id}' is currently in use.")
 
 
-def _addresses() -> set[str]:
+def _get_used_addresses() -> set[str]:
     return {interface["PrivateIpAddress"] for interface in ec2._network_interfaces.values()}
 
 
-def _group(identity: str) -> Record:
+def _build_group_reference(group_id: str) -> Record:
+    """Return the ID and the name of a security group, as a network interface's record lists them."""
     return {
-        "GroupId": identity,
-        "GroupName": ec2._security_groups.get(identity, {}).get("GroupName", identity),
+        "GroupId": group_id,
+        "GroupName": ec2._security_groups.get(group_id, {}).get("GroupName", group_id),
     }
 
 
-def _interface_attributes(identity: str) -> Record:
-    interface = ec2._network_interfaces[identity]
+def _get_interface_attributes(interface_id: str) -> Record:
+    """Return the attributes of a network interface for Fn::GetAtt."""
+    interface = ec2._network_interfaces[interface_id]
     return {
-        "Id": identity,
+        "Id": interface_id,
         "PrimaryPrivateIpAddress": interface["PrivateIpAddress"],
         "SecondaryPrivateIpAddresses": [],
         "VpcId": interface["VpcId"],
     }
 
 
-def _instance_attributes(instance: Record) -> Record:
+def _get_instance_attributes(instance: Record) -> Record:
+    """Return the attributes of an instance for Fn::GetAtt."""
     return {
         "InstanceId": instance["InstanceId"],
         "PrivateIp": instance["PrivateIpAddress"],
@@ -723,18 +798,20 @@ def _instance_attributes(instance: Record) -> Record:
     }
 
 
-def _camel(attribute: str) -> str:
+def _capitalize_first_letter(attribute: str) -> str:
     return attribute[:1].upper() + attribute[1:]
 
 
-def _true(value: Any) -> bool:
+def _parse_bool(value: Any) -> bool:
     return str(value).lower() == "true"
 
 
 def _first(parameters: Parameters, name: str) -> str:
+    """Return the first value of a request parameter, or an empty string if the parameter is missing."""
     return (parameters.get(name) or [""])[0]
 
 
 def _list(parameters: Parameters, name: str) -> list[str]:
-    identities: list[str] = ec2._parse_member_list(parameters, name)
-    return identities
+    """Return the values of a numbered request parameter, such as InstanceId.1 and InstanceId.2."""
+    values: list[str] = ec2._parse_member_list(parameters, name)
+    return values

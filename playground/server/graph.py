@@ -1,6 +1,6 @@
-"""Walks a dependency graph as CloudFormation does: work on a node starts as soon as its dependencies are finished.
+"""Walk a dependency graph as CloudFormation does, starting each node once its dependencies are done.
 
-This module knows nothing about stacks or resources.
+This module does not depend on stacks or resources.
 """
 
 from __future__ import annotations
@@ -14,68 +14,73 @@ Graph = Mapping[str, Collection[str]]
 """The dependencies of each node. Names that are not nodes of the graph are ignored."""
 
 
-class Cancel:
-    """A request to stop. It also stops each `Cancel` that was created with this one as `above`."""
+class CancellationToken:
+    """A cancellation flag that also counts as set when its `parent` is set."""
 
-    def __init__(self, above: Cancel | None = None) -> None:
-        self._above = above
+    def __init__(self, parent: CancellationToken | None = None) -> None:
+        self._parent = parent
         self._event = threading.Event()
 
     def set(self) -> None:
-        """Request the stop."""
+        """Request the cancellation."""
         self._event.set()
 
     def is_set(self) -> bool:
-        """Whether the stop was requested here or above."""
-        return self._event.is_set() or (self._above is not None and self._above.is_set())
+        """Return whether this token or one of its ancestors has been cancelled."""
+        return self._event.is_set() or (self._parent is not None and self._parent.is_set())
 
 
-def walk(graph: Graph, visit: Callable[[str], bool]) -> bool:
-    """Visit each node after its dependencies, and independent nodes at the same time.
+def walk_graph(graph: Graph, visit: Callable[[str], bool]) -> bool:
+    """Visit each node after its dependencies, and visit independent nodes in parallel.
 
-    Each visit runs in its own thread, with the caller's context variables. After a visit returns False, no new visit
-    starts, and `walk` waits for the running ones. Return whether all nodes were visited and all visits returned True.
-    An exception in a visit counts as False, and is raised at the end. Raises ValueError if the graph has a cycle.
+    Each visit runs in its own thread, with the caller's context variables. After a visit returns False, no new
+    visit starts, and the running ones are awaited. An exception in a visit counts as False, and is re-raised at the
+    end.
+
+    Return whether all nodes were visited and all visits returned True. Raise ValueError if the graph has a cycle.
     """
-    waiting = {node: {other for other in needed if other in graph} - {node} for node, needed in graph.items()}
+    waiting = {
+        node: {dependency for dependency in dependencies if dependency in graph} - {node}
+        for node, dependencies in graph.items()
+    }
     finished: queue.SimpleQueue[tuple[str, bool]] = queue.SimpleQueue()
     errors: list[BaseException] = []
-    under_way = 0
-    going = True
+    running_count = 0
+    all_succeeded = True
 
-    def work(node: str) -> None:
+    def run_visit(node: str) -> None:
         try:
-            good = visit(node)
+            succeeded = visit(node)
         except BaseException as error:  # noqa: BLE001 - raised by `walk` itself, in the caller's thread
             errors.append(error)
-            good = False
-        finished.put((node, good))
+            succeeded = False
+        finished.put((node, succeeded))
 
     while True:
-        for node in [node for node, needed in waiting.items() if going and not needed]:
+        for node in [node for node, dependencies in waiting.items() if all_succeeded and not dependencies]:
             del waiting[node]
-            under_way += 1
+            running_count += 1
             context = contextvars.copy_context()
-            threading.Thread(target=context.run, args=(work, node), daemon=True, name=node).start()
-        if not under_way:
+            threading.Thread(target=context.run, args=(run_visit, node), daemon=True, name=node).start()
+        if not running_count:
             break
-        node, good = finished.get()
-        under_way -= 1
-        going = going and good
-        for needed in waiting.values():
-            needed.discard(node)
+        node, succeeded = finished.get()
+        running_count -= 1
+        all_succeeded = all_succeeded and succeeded
+        for dependencies in waiting.values():
+            dependencies.discard(node)
     if errors:
         raise errors[0]
-    if going and waiting:
+    if all_succeeded and waiting:
         raise ValueError(f"Circular dependency between resources: [{', '.join(sorted(waiting))}]")
-    return going
+    return all_succeeded
 
 
-def reverse(graph: Graph) -> dict[str, set[str]]:
-    """The graph in the other direction: for each node, the nodes that depend on it."""
+def reverse_graph(graph: Graph) -> dict[str, set[str]]:
+    """Return the reversed graph, which maps each node to the nodes that depend on it."""
     dependants: dict[str, set[str]] = {node: set() for node in graph}
-    for node, needed in graph.items():
-        for other in needed:
-            if other in dependants:
-                dependants[other].add(node)
+    for node, dependencies in graph.items():
+        for dependency in dependencies:
+            if dependency in dependants:
+                dependants[dependency].add(node)
     return dependants

@@ -1,4 +1,4 @@
-"""Replaces functions of ministack by this package's. `service_roles.py` replaces some API actions, too."""
+"""Monkey-patch ministack to behave more like AWS. `service_roles.py` patches further API actions."""
 
 from __future__ import annotations
 
@@ -17,21 +17,34 @@ from typing import Any
 from urllib.parse import parse_qs
 
 from playground.machines import images
-from playground.server import alarms, boundaries, functions, limits, nat, parts, service_roles, vpc, zones
-from playground.server.ec2 import REPLACING_PROPERTIES, Ec2, delete_group
-from playground.server.engine import Engine, with_revision
+from playground.server import (
+    alarms,
+    boundaries,
+    function_environment,
+    limits,
+    nat,
+    parts,
+    service_roles,
+    vpc,
+    zones,
+)
+from playground.server.ec2 import REPLACING_PROPERTIES, Ec2, delete_security_group
+from playground.server.engine import Engine, store_revision
 from playground.server.stack import Record
 
-HOLD_SECONDS = 25.0
-"""Longest delay of an answer to a waiter. It is shorter than any client's read timeout."""
-LOOK_SECONDS = 0.1
-WAITER = re.compile(r"\bm/(?:\w+,)*B\b")
-"""botocore's waiters add this to their User-Agent."""
-LOGGING = "import logging; logging.basicConfig(format='[%(levelname)s]\\t%(asctime)s\\t%(message)s')\n"
-"""Lambda's own runtime does this before it imports a function. Without it, the function's log is lost."""
-END_OF_LOG = "\x1e"
-"""A function's process prints this at the end of its log, before each answer."""
-ANSWERS = f"""
+MAX_LONG_POLL_SECONDS = 25.0
+"""The longest time for which a response to a waiter is delayed. It is shorter than any client's read timeout."""
+POLL_INTERVAL_SECONDS = 0.1
+WAITER_USER_AGENT_PATTERN = re.compile(r"\bm/(?:\w+,)*B\b")
+"""The marker that botocore's waiters add to their User-Agent header."""
+LOGGING_SETUP_CODE = (
+    "import logging; logging.basicConfig(format='[%(levelname)s]\\t%(asctime)s\\t%(message)s')\n"
+)
+"""The logging setup that Lambda's runtime performs before it imports a function. Without it, the function's log is
+lost."""
+END_OF_LOG_MARKER = "\x1e"
+"""The character that a function's process writes to its log before each response."""
+END_OF_LOG_SETUP_CODE = f"""
 import sys
 
 class Answers:
@@ -40,65 +53,65 @@ class Answers:
 
     def write(self, text):
         if not text.startswith('{{"status": "ready"'):
-            print({END_OF_LOG!r}, file=sys.__stderr__, flush=True)
+            print({END_OF_LOG_MARKER!r}, file=sys.__stderr__, flush=True)
         self._write(text)
 
 sys.stdout = Answers(sys.stdout)
 """
-LOG_SECONDS = 0.25
-"""How long to wait for each further line of a log after the answer."""
+LOG_LINE_TIMEOUT_SECONDS = 0.25
+"""How long to wait for each further log line after a function has responded."""
 
-CONDITION_FUNCTIONS = frozenset({"Condition", "Ref", "Fn::And", "Fn::Equals", "Fn::Not", "Fn::Or"})
-"""The functions that ministack itself evaluates in a condition."""
+NATIVE_CONDITION_FUNCTIONS = frozenset({"Condition", "Ref", "Fn::And", "Fn::Equals", "Fn::Not", "Fn::Or"})
+"""The intrinsic functions that ministack itself can evaluate in a condition."""
 
-UPDATABLE = frozenset(
+UPDATABLE_STATUSES = frozenset(
     {
         *("CREATE_COMPLETE", "UPDATE_COMPLETE", "UPDATE_ROLLBACK_COMPLETE"),
         *("IMPORT_COMPLETE", "IMPORT_ROLLBACK_COMPLETE"),
     }
 )
-"""The states in which a stack takes an update. AWS can also continue an operation that has failed without a rollback,
-in CREATE_FAILED and UPDATE_FAILED
-(https://docs.aws.amazon.com/AWSCloudFormation/latest/UserGuide/stack-failure-options.html). ministack cannot."""
+"""The statuses in which a stack accepts an update. Unlike ministack, AWS can also resume an operation that failed
+without a rollback, in CREATE_FAILED and UPDATE_FAILED
+(https://docs.aws.amazon.com/AWSCloudFormation/latest/UserGuide/stack-failure-options.html)."""
 
-RANDOM, LONGEST_LOGICAL = 13, 25
-"""Characters of the random end of a generated name, and of the logical ID in a name that is too long."""
+RANDOM_SUFFIX_LENGTH, MAX_LOGICAL_ID_LENGTH = 13, 25
+"""The length of the random suffix of a generated name, and the maximum length of the logical ID in a truncated name."""
 
-UNUSABLE_KEYS = {
+KMS_ERRORS_BY_KEY_STATE = {
     "Disabled": ("KMS.DisabledException", "disabled"),
     "PendingDeletion": ("KMS.KMSInvalidStateException", "pending deletion"),
 }
-"""By the state of a KMS key: S3's error code, and the end of its message."""
+"""S3's error code and the end of its error message, for each state in which a KMS key is unusable."""
 
-NETWORKS = {"AWS::EC2::VPC::Id": "_vpcs", "AWS::EC2::Subnet::Id": "_subnets"}
-"""By parameter type: where ministack keeps these resources."""
+EC2_TABLE_BY_PARAMETER_TYPE = {"AWS::EC2::VPC::Id": "_vpcs", "AWS::EC2::Subnet::Id": "_subnets"}
+"""The attribute of ministack's EC2 module that stores the resources of each parameter type."""
 
 
 def install_engine(engine: Engine) -> None:
-    """Make ministack's CloudFormation API call the engine."""
-    operations = _Operations(engine)
+    """Patch ministack's CloudFormation API to call the engine, and to behave more like CloudFormation."""
+    operations = _EngineAdapter(engine)
     for module in (parts.stack_operations, parts.changesets, parts.handlers):
         module._deploy_stack_async = operations.deploy
         module._delete_stack_async = operations.delete
     parts.handlers._roll_back_operation = operations.roll_back
     parts.handlers._continue_update_rollback_async = operations.continue_rollback
-    # by default, ministack checks a stack's capabilities only if it also checks permissions
+    # By default, ministack only checks a stack's capabilities if it also checks permissions.
     parts.handlers._capabilities_enforced = lambda: True
-    _cancel_through(engine)
-    _refuse_change_sets_unless_updatable()
+    _patch_cancel_update(engine)
+    _reject_change_sets_unless_updatable()
     _keep_deleted_stacks()
     _resolve_functions_in_conditions()
-    _see_conditions()
-    _allow_items_of_lists()
-    _show_addresses_of_s3()
-    _shorten_names()
-    service_roles.install()
+    _apply_conditions_to_change_sets()
+    _patch_parameter_validation()
+    _rewrite_template_urls()
+    _patch_name_truncation()
+    service_roles.install_service_roles()
     boundaries.install()
-    _hold_waiters()
+    _enable_long_polling_for_waiters()
 
 
-class _Operations:
-    """The engine's operations, with the signatures that ministack's API calls."""
+class _EngineAdapter:
+    """An adapter that exposes the engine's operations with the signatures that ministack's API expects."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -122,12 +135,14 @@ class _Operations:
         record = parts.stacks[stack_name]
         previous = previous_stack if is_update else None
         if imports:
-            self._engine.fail(stack_name, verb, NotImplementedError("the playground imports no resources"))
+            self._engine.report_internal_error(
+                stack_name, verb, NotImplementedError("the playground imports no resources")
+            )
             return
-        if _refused(record, template, param_values, previous):
+        if _fail_if_invalid(record, template, param_values, previous):
             return
-        with_revision(record, template, param_values)
-        await self._run(
+        store_revision(record, template, param_values)
+        await self._run_in_thread(
             stack_name,
             verb,
             lambda: self._engine.deploy(
@@ -141,102 +156,114 @@ class _Operations:
     def delete(
         self, stack_name: str, _stack_id: str, retain: frozenset[str] = frozenset(), *, force: bool = False
     ) -> Coroutine[None, None, None]:
-        """Delete a stack. ministack calls this before DeleteStack answers, so DELETE_IN_PROGRESS is visible at once."""
-        self._engine.announce(stack_name, "DELETE_IN_PROGRESS")
-        return self._run(stack_name, "DELETE", lambda: self._engine.delete(stack_name, retain, force=force))
+        """Delete a stack.
+
+        ministack calls this method before DeleteStack responds, so DELETE_IN_PROGRESS is visible immediately.
+        """
+        self._engine.set_initial_status(stack_name, "DELETE_IN_PROGRESS")
+        return self._run_in_thread(
+            stack_name, "DELETE", lambda: self._engine.delete(stack_name, retain, force=force)
+        )
 
     async def roll_back(self, stack_name: str, *_: object, **__: object) -> None:
-        """RollbackStack: roll back a failed deployment that was left as it was."""
-        await self._run(stack_name, "ROLLBACK", lambda: self._engine.roll_back(stack_name))
+        """Handle RollbackStack for a deployment that failed with its rollback disabled."""
+        await self._run_in_thread(stack_name, "ROLLBACK", lambda: self._engine.roll_back(stack_name))
 
     def continue_rollback(
         self, stack_name: str, _stack_id: str, skip: frozenset[str]
     ) -> Coroutine[None, None, None]:
-        """ContinueUpdateRollback: continue a failed rollback. ministack calls this before the action answers."""
-        self._engine.announce(stack_name, "UPDATE_ROLLBACK_IN_PROGRESS")
-        return self._run(
+        """Handle ContinueUpdateRollback. ministack calls this method before the action responds."""
+        self._engine.set_initial_status(stack_name, "UPDATE_ROLLBACK_IN_PROGRESS")
+        return self._run_in_thread(
             stack_name, "UPDATE_ROLLBACK", lambda: self._engine.continue_rollback(stack_name, skip)
         )
 
-    async def _run(self, stack_name: str, verb: str, operation: Callable[[], None]) -> None:
+    async def _run_in_thread(self, stack_name: str, verb: str, operation: Callable[[], None]) -> None:
+        """Run an engine operation in its own thread, and fail the stack if the operation raises an exception."""
         try:
             await parts.run_reentrant(operation, thread_name=f"stack-{stack_name}")
         except Exception as error:  # noqa: BLE001 - else the stack would be in progress for ever
-            self._engine.fail(stack_name, verb, error)
+            self._engine.report_internal_error(stack_name, verb, error)
 
 
-def _cancel_through(engine: Engine) -> None:
-    """Make CancelUpdateStack cancel the engine's update, after ministack has checked the request."""
-    check = parts.handlers._ACTION_HANDLERS["CancelUpdateStack"]
+def _patch_cancel_update(engine: Engine) -> None:
+    """Make CancelUpdateStack cancel the engine's update, after ministack has validated the request."""
+    original_action = parts.handlers._ACTION_HANDLERS["CancelUpdateStack"]
 
     def cancel_update(parameters: Record) -> Any:
-        answer = check(parameters)
-        if answer[0] == HTTPStatus.OK:
-            engine.cancel(parameters["StackName"][0])
-        return answer
+        response = original_action(parameters)
+        if response[0] == HTTPStatus.OK:
+            engine.cancel_update(parameters["StackName"][0])
+        return response
 
     parts.handlers._ACTION_HANDLERS["CancelUpdateStack"] = cancel_update
 
 
-def _refuse_change_sets_unless_updatable() -> None:
-    """Make CreateChangeSet and ExecuteChangeSet refuse an update in the same states as UpdateStack.
+def _reject_change_sets_unless_updatable() -> None:
+    """Make CreateChangeSet and ExecuteChangeSet reject an update in the same statuses as UpdateStack.
 
-    Otherwise, two people who deploy at the same moment would both succeed.
+    Otherwise, two concurrent deployments of the same stack would both succeed.
     """
     actions = parts.handlers._ACTION_HANDLERS
     create, execute = actions["CreateChangeSet"], actions["ExecuteChangeSet"]
 
-    def refusal(stack: Record) -> Any:
-        """CloudFormation's answer if the stack takes no update, otherwise None."""
+    def check_updatable(stack: Record) -> Any:
+        """Return CloudFormation's error response if the stack cannot be updated, or None if it can."""
         state = stack.get("StackStatus", "DELETE_COMPLETE")
-        if state in {*UPDATABLE, "DELETE_COMPLETE"}:  # ministack says that a deleted stack does not exist
+        # ministack reports a deleted stack as missing.
+        if state in {*UPDATABLE_STATUSES, "DELETE_COMPLETE"}:
             return None
-        sentence = f"Stack:{stack['StackId']} is in {state} state and can not be updated."
-        return parts.handlers._error("ValidationError", sentence)
+        message = f"Stack:{stack['StackId']} is in {state} state and can not be updated."
+        return parts.handlers._error("ValidationError", message)
 
     def create_change_set(parameters: Record) -> Any:
-        stack = _stack(parameters["StackName"][0])
+        stack = _find_stack_record(parameters["StackName"][0])
         is_update = parameters.get("ChangeSetType", ["UPDATE"])[0] == "UPDATE"
-        return (is_update and refusal(stack)) or create(parameters)
+        return (is_update and check_updatable(stack)) or create(parameters)
 
     def execute_change_set(parameters: Record) -> Any:
         name, stack = parameters["ChangeSetName"][0], parameters.get("StackName", [""])[0]
         _, change_set = parts.changesets._find_change_set(name, stack)
         is_update = change_set and change_set.get("ChangeSetType", "UPDATE") == "UPDATE"
-        return (is_update and refusal(_stack(change_set["StackId"]))) or execute(parameters)
+        return (is_update and check_updatable(_find_stack_record(change_set["StackId"]))) or execute(
+            parameters
+        )
 
     actions |= {"CreateChangeSet": create_change_set, "ExecuteChangeSet": execute_change_set}
 
 
 def _keep_deleted_stacks() -> None:
-    """Make a deleted stack known by its ID after a new stack has got its name. ministack forgets it."""
+    """Keep a deleted stack accessible by its ID after a new stack reuses its name. ministack would drop it."""
     actions = parts.handlers._ACTION_HANDLERS
 
-    def keeping(create: Callable[[Record], Any]) -> Callable[[Record], Any]:
-        def create_kept(parameters: Record) -> Any:
+    def wrap_create_action(create: Callable[[Record], Any]) -> Callable[[Record], Any]:
+        def preserve_and_create(parameters: Record) -> Any:
             deleted = parts.stacks.get(parameters["StackName"][0]) or {}
             if deleted.get("StackStatus") == "DELETE_COMPLETE":
                 parts.stacks[deleted["StackId"]] = deleted
             return create(parameters)
 
-        return create_kept
+        return preserve_and_create
 
-    actions |= {name: keeping(actions[name]) for name in ("CreateStack", "CreateChangeSet")}
+    actions |= {name: wrap_create_action(actions[name]) for name in ("CreateStack", "CreateChangeSet")}
 
 
-def _stack(name_or_id: str) -> Record:
-    """The record of a stack, empty if there is none."""
+def _find_stack_record(name_or_id: str) -> Record:
+    """Return the record of a stack, or an empty dictionary if there is no such stack."""
     matches = (stack for name, stack in parts.stacks.items() if name_or_id in (name, stack.get("StackId")))
     return next(matches, {})
 
 
-def _refused(
+def _fail_if_invalid(
     record: Record, template: Record, parameters: Record, previous: Mapping[str, object] | None
 ) -> bool:
-    """Run ministack's validation before the deployment. If it refuses, it also sets the stack's final status."""
+    """Run ministack's property validation before a deployment, and return whether it failed.
+
+    On failure, ministack also sets the stack's final status.
+    """
     conditions = parts.evaluate_conditions(template, parameters, record["StackName"])
     definitions = template.get("Resources", {})
-    refused: bool = parts.fail_property_validation(
+    has_failed: bool = parts.fail_property_validation(
         record,
         record["StackId"],
         record["StackName"],
@@ -248,65 +275,66 @@ def _refused(
         record.get("DisableRollback", False),
         previous_stack=previous,
     )
-    return refused
+    return has_failed
 
 
 def _resolve_functions_in_conditions() -> None:
-    """Make conditions understand Join, Split and Sub, as in CloudFormation. ministack knows only Ref and Select.
+    """Make conditions support Join, Split and Sub, as in CloudFormation. ministack only has Ref and Select.
 
-    The stack's name is known in a deployment, but not when ministack compares templates for a change set.
+    The stack's name is available during a deployment, but not while ministack compares templates for a change set.
     """
     evaluate = parts.evaluate_conditions
 
-    def evaluate_resolved(template: Record, parameters: Record, name: str = "") -> dict[str, bool]:
-        def resolved(value: Any) -> Any:
+    def resolve_and_evaluate(template: Record, parameters: Record, name: str = "") -> dict[str, bool]:
+        def resolve_functions(value: Any) -> Any:
             if isinstance(value, list):
-                return [resolved(element) for element in value]
-            if isinstance(value, dict) and CONDITION_FUNCTIONS.isdisjoint(value):
+                return [resolve_functions(element) for element in value]
+            if isinstance(value, dict) and NATIVE_CONDITION_FUNCTIONS.isdisjoint(value):
                 return parts.resolve_references(
                     value, {}, parameters, {}, template.get("Mappings", {}), name, ""
                 )
             if isinstance(value, dict):
-                return {function: resolved(arguments) for function, arguments in value.items()}
+                return {function: resolve_functions(arguments) for function, arguments in value.items()}
             return value
 
         conditions = {
-            condition: resolved(definition)
+            condition: resolve_functions(definition)
             for condition, definition in template.get("Conditions", {}).items()
         }
         evaluated: dict[str, bool] = evaluate({**template, "Conditions": conditions}, parameters)
         return evaluated
 
     for module in (parts.changesets, parts.handlers, parts.stack_operations):
-        module._evaluate_conditions = evaluate_resolved
-    parts.evaluate_conditions = evaluate_resolved  # the engine and nested stacks call this
+        module._evaluate_conditions = resolve_and_evaluate
+    parts.evaluate_conditions = resolve_and_evaluate  # The engine and nested stacks call this.
 
 
-def _see_conditions() -> None:
-    """Make a change set show the resources that a condition adds or removes."""
+def _apply_conditions_to_change_sets() -> None:
+    """Make change sets list the resources that a condition adds or removes."""
     resolve = parts.changesets._resolve_props_for_diff
 
-    def resolve_active(template: Record, parameters: Record, *names: str) -> Record:
+    def resolve_active_resources(template: Record, parameters: Record, *names: str) -> Record:
         resolved = dict(resolve(template, parameters, *names))
         conditions = parts.evaluate_conditions(template, parameters) if template else {}
         resolved["Resources"] = {
-            logical: definition
-            for logical, definition in resolved.get("Resources", {}).items()
+            logical_id: definition
+            for logical_id, definition in resolved.get("Resources", {}).items()
             if conditions.get(definition.get("Condition"), True)
         }
         return resolved
 
-    parts.changesets._resolve_props_for_diff = resolve_active
+    parts.changesets._resolve_props_for_diff = resolve_active_resources
 
 
-def _allow_items_of_lists() -> None:
-    """Check each item of a list against AllowedValues, as CloudFormation does. ministack compares the whole text.
+def _patch_parameter_validation() -> None:
+    """Validate each item of a list parameter against AllowedValues, as CloudFormation does.
 
-    This also refuses VPCs and subnets that do not exist.
+    ministack would compare the whole string. The patch also rejects VPCs and subnets that do not exist, and uses
+    CloudFormation's message for a missing SSM parameter.
     """
     resolve = parts.changesets._resolve_parameters
 
-    def resolve_items(template: Record, *arguments: Any) -> Record:
+    def resolve_and_validate(template: Record, *arguments: Any) -> Record:
         declared = template.get("Parameters", {})
         allowed = {
             name: [str(value) for value in parameter["AllowedValues"]]
@@ -325,126 +353,140 @@ def _allow_items_of_lists() -> None:
             resolved: Record = resolve({**template, "Parameters": loosened}, *arguments)
         except ValueError as error:
             if missing := re.search("SSM parameter '([^']+)'.*does not exist", str(error)):
-                sentence = f"Unable to fetch parameters [{missing[1]}] from parameter store for this account."
-                raise ValueError(sentence) from error
+                message = f"Unable to fetch parameters [{missing[1]}] from parameter store for this account."
+                raise ValueError(message) from error
             raise
         for name, values in allowed.items():
             for entry in resolved[name]["Value"].split(","):
                 if entry.strip() not in values:
                     raise ValueError(f"Parameter '{name}' value '{entry}' is not in AllowedValues: {values}")
-        _refuse_unknown(declared, resolved)
+        _check_network_parameters(declared, resolved)
         return resolved
 
     for module in (parts.changesets, parts.handlers):
-        module._resolve_parameters = resolve_items
-    parts.resolve_parameters = resolve_items  # nested stacks call this
+        module._resolve_parameters = resolve_and_validate
+    parts.resolve_parameters = resolve_and_validate  # Nested stacks call this.
 
 
-def _refuse_unknown(declared: Record, resolved: Record) -> None:
-    """Raise ValueError if the value of a VPC or subnet parameter does not exist, as CloudFormation does."""
+def _check_network_parameters(declared: Record, resolved: Record) -> None:
+    """Raise ValueError if a parameter names a VPC or a subnet that does not exist, as CloudFormation does."""
     for name, parameter in declared.items():
-        kind, value = str(parameter.get("Type")), resolved[name]["Value"]
-        element_type = kind.removeprefix("List<").removesuffix(">")
-        if element_type not in NETWORKS:
+        parameter_type, value = str(parameter.get("Type")), resolved[name]["Value"]
+        element_type = parameter_type.removeprefix("List<").removesuffix(">")
+        if element_type not in EC2_TABLE_BY_PARAMETER_TYPE:
             continue
-        for identity in [value] if kind == element_type else value.split(","):
-            if identity.strip() not in getattr(parts.ec2, NETWORKS[element_type]):
+        for resource_id in [value] if parameter_type == element_type else value.split(","):
+            if resource_id.strip() not in getattr(parts.ec2, EC2_TABLE_BY_PARAMETER_TYPE[element_type]):
                 raise ValueError(
-                    f"Parameter validation failed: parameter value {identity} for parameter name {name} does not exist"
+                    f"Parameter validation failed: parameter value {resource_id} for parameter name {name} does not exist"
                 )
 
 
-def _show_addresses_of_s3() -> None:
-    """Make GetTemplate show S3's own address in the TemplateURL of a nested stack.
+def _rewrite_template_urls() -> None:
+    """Make GetTemplate return a real S3 address in the TemplateURL of each nested stack.
 
-    sam builds a TemplateURL from its endpoint, which is on this machine here. But `sam delete` only accepts addresses
-    of S3 itself, and fails with a ValueError on any other.
+    sam builds a TemplateURL from its endpoint, which is a local address in the playground. However, `sam delete`
+    only accepts real S3 addresses, and fails with a ValueError on any other.
     """
     get_template = parts.handlers._ACTION_HANDLERS["GetTemplate"]
 
-    def get_with_s3(parameters: Record) -> Any:
+    def get_template_with_s3_urls(parameters: Record) -> Any:
         status, headers, body = get_template(parameters)
-        here = parts.gateway_url()
+        local_url = parts.gateway_url()
         return (
             status,
             headers,
-            body.replace(f"{here}/".encode(), f"https://s3.{parts.get_region()}.amazonaws.com/".encode()),
+            body.replace(
+                f"{local_url}/".encode(), f"https://s3.{parts.get_region()}.amazonaws.com/".encode()
+            ),
         )
 
-    parts.handlers._ACTION_HANDLERS["GetTemplate"] = get_with_s3
+    parts.handlers._ACTION_HANDLERS["GetTemplate"] = get_template_with_s3_urls
 
 
-def _shorten_names() -> None:
-    """Shorten a generated name that is too long as CloudFormation does: the name of the stack loses its end.
+def _patch_name_truncation() -> None:
+    """Truncate overlong generated names as CloudFormation does, by cutting off the end of the stack name.
 
-    ministack would shorten the logical ID, and leave out the hyphen after it. Policies have patterns like
-    ``*-MaintenanceRole-*``, which would then allow nothing.
+    ministack would truncate the logical ID, and drop the hyphen after it. Policy patterns such as
+    ``*-MaintenanceRole-*`` would then match nothing.
     """
     generate = parts.provisioners._physical_name
 
-    def shorten(stack: str, logical: str, *, max_len: int = 128, **options: bool) -> str:
-        whole: str = generate(stack, logical, max_len=len(stack) + len(logical) + 2 + RANDOM, **options)
-        if len(whole) <= max_len:
-            return whole
-        resource = whole[len(stack) + 1 :][: min(len(logical), LONGEST_LOGICAL)]
-        return f"{whole[: max_len - len(resource) - RANDOM - 2]}-{resource}-{whole[-RANDOM:]}"
+    def generate_truncated_name(stack: str, logical: str, *, max_len: int = 128, **options: bool) -> str:
+        full_name: str = generate(
+            stack, logical, max_len=len(stack) + len(logical) + 2 + RANDOM_SUFFIX_LENGTH, **options
+        )
+        if len(full_name) <= max_len:
+            return full_name
+        resource = full_name[len(stack) + 1 :][: min(len(logical), MAX_LOGICAL_ID_LENGTH)]
+        return f"{full_name[: max_len - len(resource) - RANDOM_SUFFIX_LENGTH - 2]}-{resource}-{full_name[-RANDOM_SUFFIX_LENGTH:]}"
 
-    parts.provisioners._physical_name = shorten
+    parts.provisioners._physical_name = generate_truncated_name
 
 
-def _hold_waiters() -> None:
-    """Answer a waiter's DescribeStacks when the stack's operation has ended, or after HOLD_SECONDS.
+def _enable_long_polling_for_waiters() -> None:
+    """Delay a waiter's DescribeStacks until the stack operation has finished, up to MAX_LONG_POLL_SECONDS.
 
-    sam's waiters ask every 15 seconds while its bucket is created, and every 30 seconds in `sam delete`. The operations
-    take less time here. All other clients get their answer at once. `service_roles.refusal` is called here, too.
+    sam's waiters poll every 15 seconds while its bucket is created, and every 30 seconds in `sam delete`, although
+    the operations are much faster here. All other clients get an immediate response. The patched handler also calls
+    `service_roles.authorize_request`.
     """
     handle = parts.cloudformation.handle_request
 
-    async def handle_patiently(
+    async def handle_with_long_polling(
         method: str, path: str, headers: Mapping[str, str], body: bytes, query: Record
     ) -> Any:
         form = parse_qs(body.decode(errors="replace"))
-        if form.get("Action") == ["DescribeStacks"] and WAITER.search(headers.get("user-agent", "")):
-            deadline = time.monotonic() + HOLD_SECONDS
-            while _in_progress(form.get("StackName", [""])[0]) and time.monotonic() < deadline:  # noqa: ASYNC110
-                await asyncio.sleep(LOOK_SECONDS)
-        if refused := service_roles.refusal(headers, form):
-            return refused
+        if form.get("Action") == ["DescribeStacks"] and WAITER_USER_AGENT_PATTERN.search(
+            headers.get("user-agent", "")
+        ):
+            deadline = time.monotonic() + MAX_LONG_POLL_SECONDS
+            while _is_stack_in_progress(form.get("StackName", [""])[0]) and time.monotonic() < deadline:  # noqa: ASYNC110
+                await asyncio.sleep(POLL_INTERVAL_SECONDS)
+        if error_response := service_roles.authorize_request(headers, form):
+            return error_response
         return await handle(method, path, headers, body, query)
 
-    parts.cloudformation.handle_request = handle_patiently
+    parts.cloudformation.handle_request = handle_with_long_polling
 
 
-def _in_progress(name_or_id: str) -> bool:
+def _is_stack_in_progress(name_or_id: str) -> bool:
     return any(
         name_or_id in (name, record["StackId"]) and record["StackStatus"].endswith("_IN_PROGRESS")
         for name, record in parts.stacks.items()
     )
 
 
-def install_ec2(ec2: Ec2, control: Path) -> None:
-    """Make CloudFormation and EC2's API use `ec2.py`, `nat.py` and `vpc.py`."""
-    for kind, handler in ec2.handlers().items():
-        parts.provisioners._RESOURCE_HANDLERS[kind] = handler
-        parts.provisioners._REPLACING_PROPERTIES[kind] = REPLACING_PROPERTIES[kind]
+def install_ec2(ec2: Ec2, control_dir: Path) -> None:
+    """Make CloudFormation and the EC2 API use the handlers in `ec2.py`, `nat.py` and `vpc.py`."""
+    for resource_type, handler in ec2.handlers().items():
+        parts.provisioners._RESOURCE_HANDLERS[resource_type] = handler
+        parts.provisioners._REPLACING_PROPERTIES[resource_type] = REPLACING_PROPERTIES[resource_type]
     parts.provisioners._RESOURCE_HANDLERS.update(nat.handlers())
-    parts.provisioners._RESOURCE_HANDLERS["AWS::EC2::SecurityGroup"]["delete"] = delete_group
-    for kind in ("AWS::EC2::Instance", "AWS::EC2::NetworkInterface", "AWS::EC2::VPCEndpoint"):
-        parts.provisioners._STACK_TAG_PROPERTY[kind] = ("Tags", "list")
-    parts.ec2._az_id_for_zone_name = vpc.zone_id
+    parts.provisioners._RESOURCE_HANDLERS["AWS::EC2::SecurityGroup"]["delete"] = delete_security_group
+    for resource_type in ("AWS::EC2::Instance", "AWS::EC2::NetworkInterface", "AWS::EC2::VPCEndpoint"):
+        parts.provisioners._STACK_TAG_PROPERTY[resource_type] = ("Tags", "list")
+    parts.ec2._az_id_for_zone_name = vpc.get_zone_id
     actions = parts.ec2._ACTION_MAP
-    before = dict(actions)
-    actions.update(ec2.actions(before) | vpc.actions(before, control) | nat.actions(before))
+    original_actions = dict(actions)
+    actions.update(
+        ec2.actions(original_actions)
+        | vpc.actions(original_actions, control_dir)
+        | nat.actions(original_actions)
+    )
 
 
-def install_zones() -> None:
-    """Add Route 53's private zones to CloudFormation."""
+def install_hosted_zones() -> None:
+    """Add support for Route 53 private hosted zones to CloudFormation."""
     parts.provisioners._RESOURCE_HANDLERS.update(zones.handlers())
     parts.provisioners._REPLACING_PROPERTIES.update(zones.REPLACING_PROPERTIES)
 
 
-def limit_zones(file: Path) -> None:
-    """Limit Fn::GetAZs to the number of zones in `file`, which can change at any time. Without it, there are 3."""
+def limit_availability_zones(file: Path) -> None:
+    """Limit Fn::GetAZs to the number of availability zones in `file`, which can change at any time.
+
+    Without the file, there are three zones.
+    """
     resolve = parts.templates._resolve_refs
 
     def resolve_zones(value: Any, *scope: Any) -> Any:
@@ -453,62 +495,72 @@ def limit_zones(file: Path) -> None:
             return resolved[: int(file.read_text(encoding="utf-8"))]
         return resolved
 
-    parts.templates._resolve_refs = resolve_zones  # it calls itself, by this name
+    parts.templates._resolve_refs = resolve_zones  # The original recurses through this name.
 
 
-def limit_lambda(control: Path) -> None:
-    """Refuse a new function with a subnet in a zone for which the order `not-offered` names `lambda`."""
+def limit_lambda_zones(control_dir: Path) -> None:
+    """Reject a new function that has a subnet in a zone where `not-offered` lists `lambda`."""
     handler = parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
     create = handler["create"]
 
-    def create_offered(logical: str, properties: Record, stack: str) -> Any:
+    def create_if_offered(logical: str, properties: Record, stack: str) -> Any:
         for subnet in (properties.get("VpcConfig") or {}).get("SubnetIds", []):
             zone = parts.ec2._subnets.get(subnet, {}).get("AvailabilityZone")
-            if f"lambda {zone}" in limits.lines(control, "not-offered"):
+            if f"lambda {zone}" in limits.read_control_lines(control_dir, "not-offered"):
                 raise ValueError("The provided subnets contain availability zone Lambda doesn't support.")
         return create(logical, properties, stack)
 
-    handler["create"] = create_offered
+    handler["create"] = create_if_offered
 
 
-def install_name_server(program: Path, asking: list[str]) -> None:
-    """Make functions in the VPC use its name server.
+def install_name_server(wrapper_path: Path, command_prefix: list[str]) -> None:
+    """Make the Lambda functions inside the VPC use the VPC's name server.
 
-    A command that starts with `asking` uses it. This writes `program`, which then runs as the functions' Python.
+    A wrapper script is written to `wrapper_path`, and replaces the functions' Python. For a function in the VPC, it
+    runs Python with `command_prefix`, which selects the name server.
     """
     detect = parts.lambda_runtime._detect_runtime_binary
 
-    def detect_asking(runtime: str) -> tuple[str, str]:
+    def detect_wrapped_runtime(runtime: str) -> tuple[str, str]:
         binary, worker = detect(runtime)
-        asks = f'[ -z "$IN_VPC" ] || exec {shlex.join([*asking, binary])} "$@"'
-        text = f'#!/bin/sh\n{asks}\nexec {shlex.quote(binary)} "$@"\n'
-        if not program.exists() or program.read_text(encoding="utf-8") != text:  # another function may start
-            program.write_text(text, encoding="utf-8")
-            program.chmod(0o755)
-        return str(program), worker
+        in_vpc_line = f'[ -z "$IN_VPC" ] || exec {shlex.join([*command_prefix, binary])} "$@"'
+        script = f'#!/bin/sh\n{in_vpc_line}\nexec {shlex.quote(binary)} "$@"\n'
+        # Another function may be using it.
+        if not wrapper_path.exists() or wrapper_path.read_text(encoding="utf-8") != script:
+            wrapper_path.write_text(script, encoding="utf-8")
+            wrapper_path.chmod(0o755)
+        return str(wrapper_path), worker
 
-    parts.lambda_runtime._detect_runtime_binary = detect_asking
+    parts.lambda_runtime._detect_runtime_binary = detect_wrapped_runtime
 
 
-def install_images(file: Path) -> None:
-    """Add the public parameters of Debian and Ubuntu to SSM. `file` can give them other images at any time."""
+def install_image_parameters(file: Path) -> None:
+    """Add the public image parameters of Debian and Ubuntu to SSM.
+
+    The JSON file `file` can point them at other images at any time.
+    """
     look_up = parts.ssm._public_parameter
     public_images = parts.ssm._PUBLIC_AMI_PARAMETERS
 
-    def public_parameter(name: str) -> Any:
-        chosen = json.loads(file.read_text(encoding="utf-8")) if file.exists() else {}
-        public_images.update({image: chosen.get(image, images.made_up(image)) for image in images.PARAMETERS})
+    def get_public_parameter(name: str) -> Any:
+        overrides = json.loads(file.read_text(encoding="utf-8")) if file.exists() else {}
+        public_images.update(
+            {
+                image: overrides.get(image, images.derive_image_id(image))
+                for image in images.PUBLIC_SSM_PARAMETERS
+            }
+        )
         return look_up(name)
 
-    parts.ssm._public_parameter = public_parameter
+    parts.ssm._public_parameter = get_public_parameter
 
 
-def show_names_of_parameters() -> None:
+def show_ssm_parameter_names() -> None:
     """Make DescribeStacks show the name of an SSM parameter that a stack was given, and its value as ResolvedValue."""
     actions = parts.handlers._ACTION_HANDLERS
     describe = actions["DescribeStacks"]
 
-    def named(query: Record) -> Any:
+    def describe_with_ssm_names(query: Record) -> Any:
         for stack in parts.stacks.values():
             resolved = stack.get("_resolved_params", {})
             for parameter in stack.get("Parameters", []):
@@ -520,7 +572,7 @@ def show_names_of_parameters() -> None:
             body = _add_resolved_values(body, stack)
         return status, headers, body
 
-    actions["DescribeStacks"] = named
+    actions["DescribeStacks"] = describe_with_ssm_names
 
 
 def _add_resolved_values(body: bytes, stack: Record) -> bytes:
@@ -534,188 +586,218 @@ def _add_resolved_values(body: bytes, stack: Record) -> bytes:
     return before + identity + rest
 
 
-def log_group(config: Record) -> str:
-    """The name of a function's log group."""
+def get_log_group_name(config: Record) -> str:
+    """Return the name of a function's log group."""
     return (config.get("LoggingConfig") or {}).get("LogGroup") or f"/aws/lambda/{config['FunctionName']}"
 
 
-def log_line(worker: Any, line: str) -> None:
-    """Write a line to the function's log group while the function runs. ministack writes all lines at its end.
+def write_log_line(worker: Any, line: str) -> None:
+    """Write a line to a function's log group immediately, whereas ministack waits until the function returns.
 
-    Without its log group, the line is dropped. No role of this project may create a log group.
+    The line is dropped if the log group does not exist, because no role of this project may create log groups.
     """
     logs, (region, account) = parts.cloudwatch_logs, worker.config["FunctionArn"].split(":")[3:5]
-    if group := logs._log_groups._data.get((account, region, log_group(worker.config))):
+    if group := logs._log_groups._data.get((account, region, get_log_group_name(worker.config))):
         now = int(time.time() * 1000)
-        times = ("firstEventTimestamp", "lastEventTimestamp", "lastIngestionTime")
-        new: Record = {"events": [], "uploadSequenceToken": "1", "creationTime": now, **dict.fromkeys(times)}
-        stream = group["streams"].setdefault(f"process/{worker._proc.pid}", new)
+        timestamp_fields = ("firstEventTimestamp", "lastEventTimestamp", "lastIngestionTime")
+        new_stream: Record = {
+            "events": [],
+            "uploadSequenceToken": "1",
+            "creationTime": now,
+            **dict.fromkeys(timestamp_fields),
+        }
+        stream = group["streams"].setdefault(f"process/{worker._proc.pid}", new_stream)
         logs._append_log_events(stream, [{"timestamp": now, "message": line, "ingestionTime": now}])
         with parts.request_scope(account, region):
-            alarms.extract(line)
+            alarms.record_embedded_metrics(line)
 
 
 def install_function_log(file: Path) -> None:
-    """Write the output and the logs of all functions to a file and to their log groups, as they arrive."""
+    """Stream the output and the logs of all functions to a file and to their log groups."""
     runtime = parts.lambda_runtime
-    runtime._PYTHON_WORKER_SCRIPT = LOGGING + ANSWERS + runtime._PYTHON_WORKER_SCRIPT
+    runtime._PYTHON_WORKER_SCRIPT = LOGGING_SETUP_CODE + END_OF_LOG_SETUP_CODE + runtime._PYTHON_WORKER_SCRIPT
 
-    def read(worker: Any) -> None:
+    def forward_stderr(worker: Any) -> None:
         process, lines = worker._proc, worker._stderr_queue
         for line in process.stderr:
-            text, end, _ = line.partition(END_OF_LOG)
+            text, marker, _ = line.partition(END_OF_LOG_MARKER)
             if text:
                 with file.open("a", encoding="utf-8") as log:
                     log.write(text)
                 lines.put(text.rstrip("\n"))
-                log_line(worker, text.rstrip("\n"))
-            if end:
-                lines.put(END_OF_LOG)
-        lines.put(END_OF_LOG)
+                write_log_line(worker, text.rstrip("\n"))
+            if marker:
+                lines.put(END_OF_LOG_MARKER)
+        lines.put(END_OF_LOG_MARKER)
 
-    def collect(worker: Any) -> str:
-        """The log for this answer. ministack itself waits only 50 ms for a first line."""
+    def collect_invocation_log(worker: Any) -> str:
+        """Return the log of the current invocation. ministack itself waits only 50 ms for the first line."""
         output: list[str] = []
         with contextlib.suppress(queue.Empty):
-            while (line := worker._stderr_queue.get(timeout=LOG_SECONDS)) != END_OF_LOG:
+            while (line := worker._stderr_queue.get(timeout=LOG_LINE_TIMEOUT_SECONDS)) != END_OF_LOG_MARKER:
                 output.append(line)
         return "\n".join(output)
 
-    runtime.Worker._read_stderr = read
-    runtime.Worker._drain_stderr_bounded = collect
+    runtime.Worker._read_stderr = forward_stderr
+    runtime.Worker._drain_stderr_bounded = collect_invocation_log
 
 
-def retire_functions() -> None:
-    """End the processes of a function that is updated or deleted, each after its invocation, as AWS does.
+def install_worker_retirement() -> None:
+    """Stop the processes of an updated or deleted function once their invocations finish, as AWS does.
 
-    ministack would end a running invocation at an update, and keep the 90 MB of a stack's deleted function for ever.
+    ministack would abort a running invocation on an update. It would also never stop the process of a function that
+    a stack deletes, which leaks 90 MB.
     """
     runtime, handler = parts.lambda_runtime, parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
-    delete, release, running = handler["delete"], parts.lambda_svc.release_worker, set[Any]()
+    delete, release, retiring_workers = handler["delete"], parts.lambda_svc.release_worker, set[Any]()
 
-    def retire(name: str, **_: object) -> None:
-        old: list[Any] = []
+    def retire_workers(name: str, **_: object) -> None:
+        outdated_workers: list[Any] = []
         with runtime._lock:
             for workers in runtime._workers.values():
-                old += [worker for worker in workers if worker.func_name == name]
-                workers[:] = [worker for worker in workers if worker not in old]
-            running.update(worker for worker in old if worker.in_use)
-            idle = [worker for worker in old if not worker.in_use]
+                outdated_workers += [worker for worker in workers if worker.func_name == name]
+                workers[:] = [worker for worker in workers if worker not in outdated_workers]
+            retiring_workers.update(worker for worker in outdated_workers if worker.in_use)
+            idle = [worker for worker in outdated_workers if not worker.in_use]
         runtime.kill_workers(idle)
 
-    def release_or_end(worker: Any) -> None:
+    def release_or_kill(worker: Any) -> None:
         release(worker)
-        if worker in running:
-            running.remove(worker)
+        if worker in retiring_workers:
+            retiring_workers.remove(worker)
             worker.kill()
 
     def delete_and_retire(name: str, properties: Record) -> None:
         delete(name, properties)
-        retire(name)
+        retire_workers(name)
 
     handler["delete"] = delete_and_retire
-    parts.lambda_svc.invalidate_worker, parts.lambda_svc.release_worker = retire, release_or_end
+    parts.lambda_svc.invalidate_worker, parts.lambda_svc.release_worker = retire_workers, release_or_kill
 
 
-def place_functions(cold: Path) -> None:
-    """Let each function reach only what it would reach on AWS.
+def restrict_function_networks(cold_start_file: Path) -> None:
+    """Restrict each function to the networks that it could reach on AWS, and give it a session token.
 
-    When that changes, the function gets a new process. If the file `cold` names it, each event gets a new process.
+    The function gets a new process whenever either of these changes. A function that is listed in `cold_start_file`
+    gets a new process for every event.
     """
     worker = parts.lambda_runtime.Worker
     spawn, invoke = worker._spawn, worker.invoke
 
-    def spawn_placed(process: Any) -> None:
-        config, process.environment = process.config, functions.variables(process.config)
-        own = config.get("Environment", {}).get("Variables", {})
-        process.token = getattr(process, "token", None) or functions.issue_session_token(
+    def spawn_with_environment(process: Any) -> None:
+        config, process.environment = (
+            process.config,
+            function_environment.build_network_variables(process.config),
+        )
+        function_variables = config.get("Environment", {}).get("Variables", {})
+        process.token = getattr(process, "token", None) or function_environment.issue_session_token(
             config["Role"], process.code_zip
         )
-        own = {**own, "SESSION_TOKEN": process.token}
-        process.config = {**config, "Environment": {"Variables": {**own, **process.environment}}}
+        function_variables = {**function_variables, "SESSION_TOKEN": process.token}
+        process.config = {
+            **config,
+            "Environment": {"Variables": {**function_variables, **process.environment}},
+        }
         try:
             spawn(process)
         finally:
             process.config = config
 
-    def invoke_placed(process: Any, *event: Any, **context: Any) -> Any:
-        is_cold = cold.exists() and process.func_name in cold.read_text(encoding="utf-8").split()
-        placed = (getattr(process, "environment", None), getattr(process, "token", None))
-        process.token = functions.issue_session_token(process.config["Role"], process.code_zip, event[0])
-        if is_cold or placed != (functions.variables(process.config), process.token):
+    def invoke_with_current_environment(process: Any, *event: Any, **context: Any) -> Any:
+        is_cold = (
+            cold_start_file.exists()
+            and process.func_name in cold_start_file.read_text(encoding="utf-8").split()
+        )
+        previous_settings = (getattr(process, "environment", None), getattr(process, "token", None))
+        process.token = function_environment.issue_session_token(
+            process.config["Role"], process.code_zip, event[0]
+        )
+        if is_cold or previous_settings != (
+            function_environment.build_network_variables(process.config),
+            process.token,
+        ):
             process.kill()
         return invoke(process, *event, **context)
 
-    worker._spawn, worker.invoke = spawn_placed, invoke_placed
+    worker._spawn, worker.invoke = spawn_with_environment, invoke_with_current_environment
 
 
-def name_errors() -> None:
-    """Let a function's errorType be the class of its exception, as on AWS. ministack has one type for all."""
+def report_exception_types() -> None:
+    """Report a function's exception class as its errorType, as AWS does. ministack uses one type for all."""
     runtime, execute = parts.lambda_runtime, parts.lambda_svc._execute_function_warm
     runtime._PYTHON_WORKER_SCRIPT = runtime._PYTHON_WORKER_SCRIPT.replace(
         '"error": str(e), "trace"', '"error": type(e).__name__ + chr(0) + str(e), "trace"'
     )
 
-    def execute_naming(*arguments: Any) -> Record:
+    def execute_with_error_type(*arguments: Any) -> Record:
         result: Record = execute(*arguments)
         if result.get("error") and "\0" in (body := result["body"])["errorMessage"]:
             body["errorType"], body["errorMessage"] = body["errorMessage"].split("\0", 1)
         return result
 
-    parts.lambda_svc._execute_function_warm = execute_naming
+    parts.lambda_svc._execute_function_warm = execute_with_error_type
 
 
 def accept_session_tokens() -> None:
-    """Let S3 accept a presigned URL with the session token of a function. ministack gives functions none."""
+    """Make S3 accept presigned URLs that carry a function's session token, which ministack never issued."""
     validate = parts.iam_evaluator._validate_session_token
 
-    def validate_given(expected: str | None, supplied: object) -> Any:
-        return None if functions.find_role(str(supplied)) else validate(expected, supplied)
+    def validate_token(expected: str | None, supplied: object) -> Any:
+        return None if function_environment.find_role(str(supplied)) else validate(expected, supplied)
 
-    parts.iam_evaluator._validate_session_token = validate_given
+    parts.iam_evaluator._validate_session_token = validate_token
 
 
-def copy_between_accounts() -> None:
-    """Let S3 copy an object into another account's bucket. ministack looks for the object only in that account.
+def allow_cross_account_copy() -> None:
+    """Let S3 copy an object into another account's bucket.
 
-    It has checked before that the caller may read the object.
+    ministack would only search the destination account for the source. At that point, it has already checked that
+    the caller may read the object.
     """
     buckets = parts.s3._buckets
 
-    def find(name: str) -> Any:
-        everywhere = (bucket for (_, other), bucket in list(buckets._data.items()) if other == name)
-        return buckets.get(name) or next(everywhere, None)
+    def find_bucket(name: str) -> Any:
+        matches = (bucket for (_, bucket_name), bucket in list(buckets._data.items()) if bucket_name == name)
+        return buckets.get(name) or next(matches, None)
 
-    parts.s3._ensure_bucket = find
+    parts.s3._ensure_bucket = find_bucket
 
 
-def need_keys() -> None:
-    """Let S3 refuse an object whose KMS key somebody has disabled, or scheduled for deletion. ministack never asks KMS.
+def enforce_kms_key_state() -> None:
+    """Make S3 reject access to objects whose KMS key is disabled or scheduled for deletion.
 
-    A key that has left with its stack still works, so that tests can connect to the members after a failed deletion.
+    ministack never consults KMS. A key that was deleted along with its stack keeps working, so that tests can
+    connect to the members after a failed stack deletion.
     """
     s3, header = parts.s3, "x-amz-server-side-encryption-aws-kms-key-id"
-    read, write = s3._check_sse_read_headers, s3._resolve_sse_write_headers
+    check_read, resolve_write = s3._check_sse_read_headers, s3._resolve_sse_write_headers
 
-    def refusal(headers: Mapping[str, str]) -> Any:
+    def check_key_state(headers: Mapping[str, str]) -> Any:
         key = parts.kms._resolve_key(headers.get(header)) or {}
-        code, state = UNUSABLE_KEYS.get(key.get("KeyState", ""), ("", ""))
+        code, state = KMS_ERRORS_BY_KEY_STATE.get(key.get("KeyState", ""), ("", ""))
         return s3._error(code, f"{key['Arn']} is {state}.", 400) if code and "_left" not in key else None
 
     s3._check_sse_read_headers = lambda headers, stored: (
-        refusal(stored.get("preserved_headers", {})) or read(headers, stored)
+        check_key_state(stored.get("preserved_headers", {})) or check_read(headers, stored)
     )
     s3._resolve_sse_write_headers = lambda headers, bucket: (
-        (None, refused) if (refused := refusal(headers)) else write(headers, bucket)
+        (None, error_response)
+        if (error_response := check_key_state(headers))
+        else resolve_write(headers, bucket)
     )
 
 
 def keep_log_groups_deleted() -> None:
-    """Let ministack write only Lambda's own lines, and only if the log group exists. ``log_line`` writes the others."""
+    """Stop ministack from recreating a deleted log group, and let it write only Lambda's own log lines.
+
+    ``write_log_line`` writes the function's output.
+    """
     write = parts.lambda_svc._emit_lambda_logs
 
-    def write_if_there(function: Record, request_id: str, _: str, *words: Any, **named: Any) -> None:
-        if log_group(function.get("config") or function) in parts.cloudwatch_logs._log_groups:
-            write(function, request_id, "", *words, **named)
+    def write_if_group_exists(
+        function: Record, request_id: str, _: str, *arguments: Any, **keywords: Any
+    ) -> None:
+        if get_log_group_name(function.get("config") or function) in parts.cloudwatch_logs._log_groups:
+            write(function, request_id, "", *arguments, **keywords)
 
-    parts.lambda_svc._emit_lambda_logs = write_if_there
+    parts.lambda_svc._emit_lambda_logs = write_if_group_exists

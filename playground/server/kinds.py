@@ -1,8 +1,9 @@
-"""How resources are created, updated and deleted. This depends on their kind.
+"""Create, update and delete single resources, with a handler for each kind of resource.
 
-A `Kind` does one thing to one resource, and returns or raises. `deployment.py` controls the order, the rollback and the
-stack events. The kinds are `Plain` (ministack's own handlers), stricter ones for single types, `custom.Custom` and
-`nested.Nested`.
+A `ResourceHandler` performs one operation on one resource, and either returns or raises. `deployment.py` is
+responsible for the order, the rollback and the stack events. `MinistackHandler` delegates to ministack, and its
+subclasses add checks for specific types. Custom resources and nested stacks have their handlers in `custom.py` and
+`nested.py`.
 """
 
 from __future__ import annotations
@@ -17,389 +18,443 @@ from fnmatch import fnmatchcase
 from typing import Protocol
 
 from playground.server import parts
-from playground.server.graph import Cancel
+from playground.server.graph import CancellationToken
 from playground.server.stack import STACK_TYPE, Record, Stack
 
 BLOCKING_TYPES = frozenset(
     {"AWS::EC2::Instance", "AWS::CloudFormation::WaitCondition", "AWS::Route53::RecordSetGroup"}
 )
-"""The handlers for these types can take long, so they run without the lock."""
-LONGEST_FUNCTION_NAME = 64
+"""The resource types whose handlers can take a long time, and therefore run without the lock."""
+MAX_FUNCTION_NAME_LENGTH = 64
 """https://docs.aws.amazon.com/lambda/latest/api/API_CreateFunction.html"""
-LARGEST_INLINE_POLICIES, LARGEST_MANAGED_POLICY = 10_240, 6_144
+MAX_INLINE_POLICIES_SIZE, MAX_MANAGED_POLICY_SIZE = 10_240, 6_144
 """https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_iam-quotas.html"""
-GIVEN_NAMES = ("BucketName", "DashboardName", "FunctionName", "LayerName", "LogGroupName", "Name")
-"""Properties that name a resource. Without them, CloudFormation makes a name."""
-INTERFACE_SECONDS = 0.3
-"""How long the network interfaces of a deleted function still exist. On AWS, this takes up to 45 minutes."""
+NAME_PROPERTIES = ("BucketName", "DashboardName", "FunctionName", "LayerName", "LogGroupName", "Name")
+"""The properties that set a resource's name. Without them, CloudFormation generates a name."""
+INTERFACE_CLEANUP_SECONDS = 0.3
+"""How long the network interfaces of a deleted function continue to exist. On AWS, this can take 45 minutes."""
 
 
-class Pending(Protocol):
-    """The part of a nested stack's update that waits until the whole update has succeeded or failed."""
+class PendingUpdate(Protocol):
+    """The remainder of a nested stack's update, which waits until the whole update has succeeded or failed."""
 
     def roll_back(self) -> None:
-        """Restore everything, but keep the new resources: `clean_up` deletes them."""
+        """Restore the old resources, but keep the new ones until `clean_up` deletes them."""
 
     def clean_up(self) -> None:
         """Delete the old resources after an update, or the new ones after a rollback."""
 
     @property
-    def stuck(self) -> str:
-        """Why the rollback failed, or an empty string."""
+    def rollback_error(self) -> str:
+        """Return the reason why the rollback failed, or an empty string if it did not fail."""
 
 
 @dataclasses.dataclass
-class Job:
-    """One resource of one stack, and its new properties."""
+class ResourceRequest:
+    """The input of a handler: one resource of one stack, with its desired properties."""
 
     stack: Stack
-    logical: str
+    logical_id: str
     type: str
     properties: Record
-    """As the service gets them, with the stack's tags."""
-    cancel: Cancel = dataclasses.field(default_factory=Cancel)
+    """The properties as they are sent to the service, including the stack's tags."""
+    cancel: CancellationToken = dataclasses.field(default_factory=CancellationToken)
     retain_replaced: bool = False
     """Whether to keep the old resource if this one replaces it (UpdateReplacePolicy)."""
 
 
 @dataclasses.dataclass
-class Result:
-    """The result of a create or an update."""
+class ResourceResult:
+    """The result of creating or updating a resource."""
 
-    physical: str
+    physical_id: str
     attributes: Record
-    seed: str = ""
+    name_seed: str = ""
     """The random part of a name that ministack generated. The next update needs it."""
-    leftovers: list[Callable[[], object]] = dataclasses.field(default_factory=list)
-    """Deletes of replaced resources, which ministack's handler leaves to the clean-up."""
-    pending: Pending | None = None
+    deferred_deletes: list[Callable[[], object]] = dataclasses.field(default_factory=list)
+    """The deletions of replaced resources, which ministack's handler defers until the cleanup."""
+    pending: PendingUpdate | None = None
 
 
 class Failed(Exception):
-    """A resource could not be created, updated or deleted. The stack's event shows the message."""
+    """A resource could not be created, updated or deleted. The message appears in the stack's events."""
 
-    def __init__(self, reason: str, *, physical: str = "", pending: Pending | None = None) -> None:
+    def __init__(self, reason: str, *, physical: str = "", pending: PendingUpdate | None = None) -> None:
         super().__init__(reason)
         self.physical = physical
-        """The ID of a resource that the attempt may have left. The rollback deletes it."""
+        """The physical ID of a resource that the failed attempt may have left behind. The rollback deletes it."""
         self.pending = pending
 
 
-class Kind:
-    """What each kind of resource can do. `old` is ministack's record, `before` the properties that the service got."""
+class ResourceHandler:
+    """The base class of the handlers that create, update and delete one kind of resource.
+
+    `old_record` is ministack's record of the existing resource. `old_properties` are the properties that were last
+    sent to the service.
+    """
 
     reverts_failed_updates = False
     """Whether a rollback also reverts failed updates, because they may have changed something."""
 
-    def unchanged(self, job: Job, old: Record, before: Record) -> bool:  # noqa: ARG002 - the nested kind looks at `old`
-        """Whether an update has nothing to do."""
-        return job.properties == before
+    def unchanged(self, request: ResourceRequest, old_record: Record, old_properties: Record) -> bool:  # noqa: ARG002 - the nested kind looks at `old`
+        """Return whether an update would leave the resource unchanged."""
+        return request.properties == old_properties
 
-    def create(self, job: Job) -> Result:
-        """Create the resource. Raises any exception, and `Failed` if something may be left."""
+    def create(self, request: ResourceRequest) -> ResourceResult:
+        """Create the resource.
+
+        Any exception counts as a failure. Raise `Failed` with a physical ID if a resource may have been left
+        behind.
+        """
         raise NotImplementedError
 
-    def update(self, job: Job, old: Record, before: Record) -> Result:
-        """Update the resource, or replace it: then the physical ID changes. Raises as `create` does."""
+    def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:
+        """Update the resource in place, or replace it and return a new physical ID.
+
+        Any exception counts as a failure. Raise `Failed` with a physical ID if a resource may have been left
+        behind.
+        """
         raise NotImplementedError
 
-    def delete(self, job: Job, physical: str) -> None:
-        """Delete the resource, if it still exists. Raises any exception."""
+    def delete(self, request: ResourceRequest, physical: str) -> None:
+        """Delete the resource if it still exists. Any exception counts as a failure."""
         raise NotImplementedError
 
 
-class Plain(Kind):
-    """A resource that ministack's own handler creates, updates and deletes."""
+class MinistackHandler(ResourceHandler):
+    """The default handler, which delegates to ministack's own implementation of a resource type."""
 
     _lock = threading.Lock()
-    """ministack's handlers were written for one thread."""
+    """The lock that serializes calls of ministack's handlers, which are not thread-safe."""
 
-    def create(self, job: Job) -> Result:
-        """Create through ministack."""
+    def create(self, request: ResourceRequest) -> ResourceResult:
+        """Create the resource through ministack."""
         parts.NAME_SEED.set("")
-        with self._one_at_a_time(job), noted(job, "create") as note:
-            physical, attributes = parts.provision_resource(
-                job.type, job.logical, job.properties, job.stack.name
+        with self._get_lock(request), record_operation(request, "create") as journal_fields:
+            physical_id, attributes = parts.provision_resource(
+                request.type, request.logical_id, request.properties, request.stack.name
             )
-            note["physical"] = physical
-        return Result(physical, attributes, parts.NAME_SEED.get())
+            journal_fields["physical"] = physical_id
+        return ResourceResult(physical_id, attributes, parts.NAME_SEED.get())
 
-    def update(self, job: Job, old: Record, before: Record) -> Result:
-        """Update through ministack. The context variables belong to this thread, so nothing resets them."""
+    def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:
+        """Update the resource through ministack.
+
+        The context variables are local to this thread, so they need not be reset.
+        """
         deferred: list[tuple[Callable[..., object], tuple[object, ...], dict[str, object]]] = []
         parts.NAME_SEED.set(old.get("_name_seed", ""))
-        parts.RETAIN_REPLACED.set(job.retain_replaced)
+        parts.RETAIN_REPLACED.set(request.retain_replaced)
         parts.DEFERRED_DELETES.set(deferred)
-        physical = old["PhysicalResourceId"]
-        with self._one_at_a_time(job), noted(job, "update", physical) as note:
-            physical, attributes = parts.update_resource(
-                job.type,
-                physical,
-                before,
-                job.properties,
-                job.stack.name,
-                job.logical,
+        physical_id = old["PhysicalResourceId"]
+        with self._get_lock(request), record_operation(request, "update", physical_id) as journal_fields:
+            physical_id, attributes = parts.update_resource(
+                request.type,
+                physical_id,
+                old_properties,
+                request.properties,
+                request.stack.name,
+                request.logical_id,
                 old.get("Attributes", {}),
             )
-            note["physical"] = physical
-        leftovers = [_call(function, arguments, named) for function, arguments, named in deferred]
-        return Result(physical, {**old.get("Attributes", {}), **attributes}, parts.NAME_SEED.get(), leftovers)
+            journal_fields["physical"] = physical_id
+        deferred_deletes = [
+            _bind_arguments(function, arguments, keywords) for function, arguments, keywords in deferred
+        ]
+        return ResourceResult(
+            physical_id, {**old.get("Attributes", {}), **attributes}, parts.NAME_SEED.get(), deferred_deletes
+        )
 
-    def delete(self, job: Job, physical: str) -> None:
-        """Delete through ministack."""
+    def delete(self, request: ResourceRequest, physical: str) -> None:
+        """Delete the resource through ministack."""
         parts.DEFERRED_DELETES.set(None)
-        with self._one_at_a_time(job), noted(job, "delete", physical):
-            parts.delete_resource(job.type, physical, job.properties, job.stack.name, job.logical)
+        with self._get_lock(request), record_operation(request, "delete", physical):
+            parts.delete_resource(
+                request.type, physical, request.properties, request.stack.name, request.logical_id
+            )
 
-    def _one_at_a_time(self, job: Job) -> contextlib.AbstractContextManager[object]:
-        return contextlib.nullcontext() if job.type in BLOCKING_TYPES else self._lock
+    def _get_lock(self, request: ResourceRequest) -> contextlib.AbstractContextManager[object]:
+        """Return the shared lock, or a no-op context manager for resource types that may block for long."""
+        return contextlib.nullcontext() if request.type in BLOCKING_TYPES else self._lock
 
 
-class Function(Plain):
-    """A Lambda function. Lambda deletes its network interfaces later, and needs the function's role for this."""
+class Function(MinistackHandler):
+    """The handler for Lambda functions.
+
+    Lambda deletes a function's network interfaces asynchronously, and needs the function's role to do so.
+    """
 
     def __init__(self) -> None:
-        self.roles: dict[str, str] = {}
-        """By security group: the role of the last function that has left it. Functions share their interfaces."""
+        self.cleanup_role_by_group: dict[str, str] = {}
+        """The role of the last function that has left each security group. Only the last one matters, because
+        functions share their network interfaces."""
 
-    def create(self, job: Job) -> Result:
-        """Create the function. Raises Failed if its name is too long or already exists."""
-        name = str(job.properties.get("FunctionName", ""))
-        if len(name) > LONGEST_FUNCTION_NAME:
+    def create(self, request: ResourceRequest) -> ResourceResult:
+        """Create the function, or raise Failed if its name is too long or already taken."""
+        name = str(request.properties.get("FunctionName", ""))
+        if len(name) > MAX_FUNCTION_NAME_LENGTH:
             raise Failed(
                 f"1 validation error detected: Value '{name}' at 'functionName' failed to satisfy constraint: "
-                f"Member must have length less than or equal to {LONGEST_FUNCTION_NAME}"
+                f"Member must have length less than or equal to {MAX_FUNCTION_NAME_LENGTH}"
             )
         if name in parts.lambda_svc._functions:
             raise Failed(f"Function already exist: {name} (Service: Lambda, Status Code: 409)")
-        result = super().create(job)
-        _place(job, result.physical)
+        result = super().create(request)
+        _store_vpc_config(request, result.physical_id)
         return result
 
-    def update(self, job: Job, old: Record, before: Record) -> Result:
-        """Update the function. If it leaves a security group, its interfaces there are deleted later.
+    def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:
+        """Update the function. If it leaves a security group, its interfaces in that group are deleted later.
 
-        Raises Failed if somebody has deleted the function, or its new code.
+        Raise Failed if the function or its new code has been deleted outside CloudFormation.
         """
         if (name := old["PhysicalResourceId"]) not in parts.lambda_svc._functions:
             raise Failed(f"Function not found: {name} (Service: Lambda, Status Code: 404)")
-        code = job.properties.get("Code", {})
-        is_new = "S3Key" in code and code != before.get("Code")
-        if is_new and parts.s3._get_object_data(code["S3Bucket"], code["S3Key"]) is None:
+        code = request.properties.get("Code", {})
+        has_new_code = "S3Key" in code and code != old_properties.get("Code")
+        if has_new_code and parts.s3._get_object_data(code["S3Bucket"], code["S3Key"]) is None:
             raise Failed(
                 "Error occurred while GetObject. S3 Error Code: NoSuchKey. S3 Error Message: The specified key does"
                 " not exist. (Service: Lambda, Status Code: 400)"
             )
-        _place(job, old["PhysicalResourceId"])  # before ministack starts new processes for it
-        result = super().update(job, old, before)
-        _place(job, result.physical)
-        self._leave(job, {*_groups(before)} - {*_groups(job.properties)})
+        _store_vpc_config(
+            request, old["PhysicalResourceId"]
+        )  # Do this before ministack starts new processes.
+        result = super().update(request, old, old_properties)
+        _store_vpc_config(request, result.physical_id)
+        self._record_left_groups(
+            request, {*_get_security_groups(old_properties)} - {*_get_security_groups(request.properties)}
+        )
         return result
 
-    def delete(self, job: Job, physical: str) -> None:
-        """Delete the function. Its interfaces are deleted later."""
-        super().delete(job, physical)
-        self._leave(job, _groups(job.properties))
+    def delete(self, request: ResourceRequest, physical: str) -> None:
+        """Delete the function. Its network interfaces are deleted later."""
+        super().delete(request, physical)
+        self._record_left_groups(request, _get_security_groups(request.properties))
 
-    def _leave(self, job: Job, groups: Iterable[str]) -> None:
-        self.roles |= dict.fromkeys(groups, job.properties["Role"].rpartition("/")[2])
+    def _record_left_groups(self, request: ResourceRequest, groups: Iterable[str]) -> None:
+        """Record which role Lambda needs to delete the function's network interfaces in these security groups."""
+        self.cleanup_role_by_group |= dict.fromkeys(groups, request.properties["Role"].rpartition("/")[2])
 
 
-class Group(Plain):
-    """A security group. It cannot be deleted while a function's interfaces use it."""
+class SecurityGroupHandler(MinistackHandler):
+    """The handler for security groups, which cannot be deleted while a function's interfaces use them."""
 
-    def __init__(self, functions: Function) -> None:
-        self._functions = functions
+    def __init__(self, function_handler: Function) -> None:
+        self._functions = function_handler
 
-    def delete(self, job: Job, physical: str) -> None:
-        """Wait until Lambda has deleted the interfaces. Raises Failed, once, if the function's role does not exist."""
-        if role := self._functions.roles.pop(physical, ""):
-            time.sleep(INTERFACE_SECONDS)
+    def delete(self, request: ResourceRequest, physical: str) -> None:
+        """Delete the security group after Lambda has deleted its network interfaces.
+
+        If the function's role no longer exists, the first attempt raises Failed.
+        """
+        if role := self._functions.cleanup_role_by_group.pop(physical, ""):
+            time.sleep(INTERFACE_CLEANUP_SECONDS)
             if role not in parts.iam._roles:
                 raise Failed(
                     f"resource {physical} has a dependent object (Service: Ec2, Status Code: 400, "
                     "Error Code: DependencyViolation)"
                 )
-        super().delete(job, physical)
+        super().delete(request, physical)
 
 
-class Policies(Plain):
-    """A managed policy, or a role with its inline policies. IAM limits their size, without white space."""
+class IamPolicyHandler(MinistackHandler):
+    """The handler for managed policies and for roles with inline policies, which enforces IAM's size limits."""
 
-    def create(self, job: Job) -> Result:
-        """Create it. Raises Failed if it is too large, or if somebody has deleted one of its managed policies."""
-        self._check(job)
-        for arn in job.properties.get("ManagedPolicyArns", ()):
+    def create(self, request: ResourceRequest) -> ResourceResult:
+        """Create the policy or role, or raise Failed if it is too large or attaches a deleted managed policy."""
+        self._check_policy_sizes(request)
+        for arn in request.properties.get("ManagedPolicyArns", ()):
             if ":aws:policy/" not in arn and arn not in parts.iam._policies:
                 raise Failed(
                     f"Policy {arn} does not exist or is not attachable. (Service: Iam, Status Code: 404)"
                 )
-        return super().create(job)
+        return super().create(request)
 
-    def update(self, job: Job, old: Record, before: Record) -> Result:
-        """Update it. Raises Failed if it is too large."""
-        self._check(job)
-        return super().update(job, old, before)
+    def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:
+        """Update the policy or role, or raise Failed if it is too large."""
+        self._check_policy_sizes(request)
+        return super().update(request, old, old_properties)
 
-    def _check(self, job: Job) -> None:
-        inline = job.properties.get("Policies", ())
-        if _size(policy["PolicyDocument"] for policy in inline) > LARGEST_INLINE_POLICIES:
+    def _check_policy_sizes(self, request: ResourceRequest) -> None:
+        """Raise Failed if the policies exceed IAM's size limits, which do not count whitespace."""
+        inline = request.properties.get("Policies", ())
+        if _measure_policy_size(policy["PolicyDocument"] for policy in inline) > MAX_INLINE_POLICIES_SIZE:
             raise Failed(
-                f"Maximum policy size of {LARGEST_INLINE_POLICIES} bytes exceeded for role {job.logical}"
+                f"Maximum policy size of {MAX_INLINE_POLICIES_SIZE} bytes exceeded for role {request.logical_id}"
             )
-        if _size([job.properties.get("PolicyDocument")]) > LARGEST_MANAGED_POLICY:
-            raise Failed(f"Cannot exceed quota for PolicySize: {LARGEST_MANAGED_POLICY}")
+        if _measure_policy_size([request.properties.get("PolicyDocument")]) > MAX_MANAGED_POLICY_SIZE:
+            raise Failed(f"Cannot exceed quota for PolicySize: {MAX_MANAGED_POLICY_SIZE}")
 
 
-class Key(Plain):
-    """A KMS key. Its key policy says what CloudFormation may change.
+class KmsKeyHandler(MinistackHandler):
+    """The handler for KMS keys, whose key policy determines what CloudFormation may change.
 
-    CloudFormation's handler changes the description before the policy, so the old policy must allow it. See
-    UpdateHandler.java in aws-cloudformation-resource-providers-kms.
+    CloudFormation's handler changes the description before the policy, so the old policy must allow that change.
+    See UpdateHandler.java in aws-cloudformation-resource-providers-kms.
     """
 
     reverts_failed_updates = True
 
-    def update(self, job: Job, old: Record, before: Record) -> Result:
-        """Update the key. Raises Failed if its current policy does not allow this."""
+    def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:
+        """Update the key, or raise Failed if its current policy does not allow the change."""
         key = parts.kms._resolve_key(old["PhysicalResourceId"])
-        rotates, description = (
-            before.get(name) != job.properties.get(name) for name in ("EnableKeyRotation", "Description")
+        rotation_changed, description_changed = (
+            old_properties.get(name) != request.properties.get(name)
+            for name in ("EnableKeyRotation", "Description")
         )
-        rotation = "EnableKeyRotation" if job.properties.get("EnableKeyRotation") else "DisableKeyRotation"
-        needed = [f"kms:{rotation}"] * rotates + ["kms:UpdateKeyDescription"] * description
-        for action in needed:
-            if not _allows(json.loads(key["Policy"]), action):
+        rotation_action = (
+            "EnableKeyRotation" if request.properties.get("EnableKeyRotation") else "DisableKeyRotation"
+        )
+        required_actions = [f"kms:{rotation_action}"] * rotation_changed + [
+            "kms:UpdateKeyDescription"
+        ] * description_changed
+        for action in required_actions:
+            if not _key_policy_allows(json.loads(key["Policy"]), action):
                 raise Failed(
                     f"User: {parts.get_account_id()} is not authorized to perform: {action} on resource: {key['Arn']} "
                     "because no resource-based policy allows the action (Service: Kms, Status Code: 400, "
                     "Error Code: AccessDeniedException)"
                 )
-        return super().update(job, old, before)
+        return super().update(request, old, old_properties)
 
-    def delete(self, job: Job, physical: str) -> None:
-        """Schedule the key's deletion. ``hooks.need_keys`` reads the mark."""
+    def delete(self, request: ResourceRequest, physical: str) -> None:
+        """Schedule the key's deletion, and mark it so that ``hooks.enforce_kms_key_state`` still accepts it."""
         (parts.kms._resolve_key(physical) or {})["_left"] = True
-        super().delete(job, physical)
+        super().delete(request, physical)
 
 
-Denial = Callable[[Record, str, str, Mapping[str, str]], str]
-"""Why CloudFormation may not do this. It gets the stack's record, the type, the handler, and the resource's names."""
+PermissionCheck = Callable[[Record, str, str, Mapping[str, str]], str]
+"""A function that returns why CloudFormation may not perform an operation, or an empty string if it may. It
+receives the stack's record, the resource type, the operation and the resource's names."""
 
 
-class Authorized(Kind):
-    """A kind whose handlers first check the credentials of CloudFormation, which are those of a role or of a person."""
+class AuthorizingHandler(ResourceHandler):
+    """A wrapper that checks CloudFormation's credentials (a service role or the caller's) before each operation."""
 
-    def __init__(self, kind: Kind, denial: Denial) -> None:
-        self._kind, self._denial = kind, denial
-        self.reverts_failed_updates = kind.reverts_failed_updates
+    def __init__(self, handler: ResourceHandler, check_permissions: PermissionCheck) -> None:
+        self._handler, self._check_permissions = handler, check_permissions
+        self.reverts_failed_updates = handler.reverts_failed_updates
 
-    def unchanged(self, job: Job, old: Record, before: Record) -> bool:
-        """See ``Kind.unchanged``."""
-        return self._kind.unchanged(job, old, before)
+    def unchanged(self, request: ResourceRequest, old_record: Record, old_properties: Record) -> bool:
+        """Return whether the wrapped handler considers the resource unchanged."""
+        return self._handler.unchanged(request, old_record, old_properties)
 
-    def create(self, job: Job) -> Result:
-        """Create the resource. Raises Failed if the credentials do not allow it."""
-        self._check(job, "create", "")
-        return self._kind.create(job)
+    def create(self, request: ResourceRequest) -> ResourceResult:
+        """Create the resource, or raise Failed if the credentials do not allow it."""
+        self._authorize(request, "create", "")
+        return self._handler.create(request)
 
-    def update(self, job: Job, old: Record, before: Record) -> Result:
-        """Update the resource. Raises Failed if the credentials do not allow it."""
-        self._check(job, "update", old["PhysicalResourceId"])
-        return self._kind.update(job, old, before)
+    def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:
+        """Update the resource, or raise Failed if the credentials do not allow it."""
+        self._authorize(request, "update", old["PhysicalResourceId"])
+        return self._handler.update(request, old, old_properties)
 
-    def delete(self, job: Job, physical: str) -> None:
-        """Delete the resource. Raises Failed if the credentials do not allow it."""
-        self._check(job, "delete", physical)
-        self._kind.delete(job, physical)
+    def delete(self, request: ResourceRequest, physical: str) -> None:
+        """Delete the resource, or raise Failed if the credentials do not allow it."""
+        self._authorize(request, "delete", physical)
+        self._handler.delete(request, physical)
 
-    def _check(self, job: Job, handler: str, physical: str) -> None:
-        named = {name: value for name, value in job.properties.items() if isinstance(value, str)}
-        made_up = f"{job.stack.name}-{job.logical}-1A2B3C4D5E6F7"
-        made_up = made_up.lower() if job.type == "AWS::S3::Bucket" else made_up
-        name_before_creation = next((named[name] for name in GIVEN_NAMES if name in named), made_up)
-        names = {**named, "name": physical or name_before_creation}
-        if reason := self._denial(job.stack.record, job.type, handler, names):
+    def _authorize(self, request: ResourceRequest, operation: str, physical_id: str) -> None:
+        """Raise Failed if CloudFormation's credentials do not allow this operation on the resource."""
+        string_properties = {
+            name: value for name, value in request.properties.items() if isinstance(value, str)
+        }
+        generated_name = f"{request.stack.name}-{request.logical_id}-1A2B3C4D5E6F7"
+        generated_name = generated_name.lower() if request.type == "AWS::S3::Bucket" else generated_name
+        name_before_creation = next(
+            (string_properties[name] for name in NAME_PROPERTIES if name in string_properties), generated_name
+        )
+        names = {**string_properties, "name": physical_id or name_before_creation}
+        if reason := self._check_permissions(request.stack.record, request.type, operation, names):
             raise Failed(reason)
 
 
-class Kinds:
-    """Finds the kind of a resource type."""
+class HandlerRegistry:
+    """The registry that maps resource types to their handlers."""
 
-    def __init__(self, custom: Kind, denial: Denial = lambda *_: "") -> None:
-        self._custom, self._denial = custom, denial
-        functions = Function()
-        self._strict = {
-            "AWS::EC2::SecurityGroup": Group(functions),
-            "AWS::IAM::ManagedPolicy": Policies(),
-            "AWS::IAM::Role": Policies(),
-            "AWS::KMS::Key": Key(),
-            "AWS::Lambda::Function": functions,
+    def __init__(
+        self, custom_handler: ResourceHandler, check_permissions: PermissionCheck = lambda *_: ""
+    ) -> None:
+        self._custom_handler, self._check_permissions = custom_handler, check_permissions
+        function_handler = Function()
+        self._strict_handlers = {
+            "AWS::EC2::SecurityGroup": SecurityGroupHandler(function_handler),
+            "AWS::IAM::ManagedPolicy": IamPolicyHandler(),
+            "AWS::IAM::Role": IamPolicyHandler(),
+            "AWS::KMS::Key": KmsKeyHandler(),
+            "AWS::Lambda::Function": function_handler,
         }
-        """Types for which AWS refuses more than ministack does."""
-        self._plain = Plain()
-        self._nested: Kind = self._plain
+        """The handlers for the types that AWS validates more strictly than ministack."""
+        self._default_handler = MinistackHandler()
+        self._nested_handler: ResourceHandler = self._default_handler
 
-    def register_nested(self, nested: Kind) -> None:
-        """Set the kind of nested stacks. It is created later, because it needs this object."""
-        self._nested = nested
+    def register_nested_handler(self, handler: ResourceHandler) -> None:
+        """Register the handler for nested stacks, which is created later because it needs this registry."""
+        self._nested_handler = handler
 
-    def of(self, kind: str) -> Kind:
-        """The kind of a resource type."""
-        return Authorized(self._of(kind), self._denial)
+    def get_handler(self, resource_type: str) -> ResourceHandler:
+        """Return the handler for a resource type, wrapped in a permission check."""
+        return AuthorizingHandler(self._select_handler(resource_type), self._check_permissions)
 
-    def _of(self, kind: str) -> Kind:
-        if kind == STACK_TYPE:
-            return self._nested
-        if kind.startswith("Custom::") or kind == "AWS::CloudFormation::CustomResource":
-            return self._custom
-        return self._strict.get(kind, self._plain)
+    def _select_handler(self, resource_type: str) -> ResourceHandler:
+        if resource_type == STACK_TYPE:
+            return self._nested_handler
+        if resource_type.startswith("Custom::") or resource_type == "AWS::CloudFormation::CustomResource":
+            return self._custom_handler
+        return self._strict_handlers.get(resource_type, self._default_handler)
 
 
 @contextlib.contextmanager
-def noted(job: Job, what: str, physical: str = "") -> Iterator[dict[str, str]]:
-    """Write the start and the end, or the failure, of work on a resource to the journal."""
-    note = {"physical": physical}
+def record_operation(
+    request: ResourceRequest, operation: str, physical_id: str = ""
+) -> Iterator[dict[str, str]]:
+    """Record the start of a resource operation in the journal, and later its end or its failure.
 
-    def write(phase: str, reason: str = "") -> None:
-        job.stack.journal.write(
+    The caller can set the physical ID in the yielded dictionary as soon as it is known.
+    """
+    journal_fields = {"physical": physical_id}
+
+    def write_record(phase: str, reason: str = "") -> None:
+        request.stack.journal.write(
             "resource",
-            what=what,
+            what=operation,
             phase=phase,
-            type=job.type,
-            stack=job.stack.name,
-            logical=job.logical,
-            physical=note["physical"] or None,
+            type=request.type,
+            stack=request.stack.name,
+            logical=request.logical_id,
+            physical=journal_fields["physical"] or None,
             reason=reason,
         )
 
-    write("begin")
+    write_record("begin")
     try:
-        yield note
+        yield journal_fields
     except Exception as error:
-        note["physical"] = note["physical"] or getattr(error, "physical", "")
-        write("failed", str(error))
+        journal_fields["physical"] = journal_fields["physical"] or getattr(error, "physical", "")
+        write_record("failed", str(error))
         raise
-    write("end")
+    write_record("end")
 
 
-def _place(job: Job, function: str) -> None:
-    """Record a function's VpcConfig, which ministack forgets. If the properties have none, the old one stays."""
-    if place := job.properties.get("VpcConfig"):
-        parts.lambda_svc._functions[function]["config"]["VpcConfig"] = place
+def _store_vpc_config(request: ResourceRequest, function_name: str) -> None:
+    """Store a function's VpcConfig, which ministack drops. If the properties have none, keep the old one."""
+    if vpc_config := request.properties.get("VpcConfig"):
+        parts.lambda_svc._functions[function_name]["config"]["VpcConfig"] = vpc_config
 
 
-def _size(documents: Iterable[object]) -> int:
+def _measure_policy_size(documents: Iterable[object]) -> int:
+    """Return the total length of policy documents as JSON without whitespace."""
     return sum(len(json.dumps(document, separators=(",", ":"))) for document in documents)
 
 
-def _groups(function: Record) -> list[str]:
-    """The security groups of a function."""
-    return list((function.get("VpcConfig") or {}).get("SecurityGroupIds", []))
+def _get_security_groups(properties: Record) -> list[str]:
+    """Return the IDs of the security groups in a function's properties."""
+    return list((properties.get("VpcConfig") or {}).get("SecurityGroupIds", []))
 
 
-def _allows(policy: Record, action: str) -> bool:
-    """Whether the key policy lets the account's IAM policies allow the action."""
+def _key_policy_allows(policy: Record, action: str) -> bool:
+    """Return whether a key policy delegates an action to the account's IAM policies."""
     allowed = [
         statement["Action"]
         for statement in policy["Statement"]
@@ -412,7 +467,7 @@ def _allows(policy: Record, action: str) -> bool:
     )
 
 
-def _call(
-    function: Callable[..., object], arguments: tuple[object, ...], named: dict[str, object]
+def _bind_arguments(
+    function: Callable[..., object], arguments: tuple[object, ...], keywords: dict[str, object]
 ) -> Callable[[], object]:
-    return lambda: function(*arguments, **named)
+    return lambda: function(*arguments, **keywords)

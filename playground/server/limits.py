@@ -1,4 +1,7 @@
-"""What the account cannot have: more vCPUs than its quota, and a service in a zone that lacks it. See `orders.py`."""
+"""Simulate the limits of an account, such as its vCPU quota, as configured by the control files.
+
+`control_files.py` describes these files, which can also remove a service from an availability zone.
+"""
 
 from __future__ import annotations
 
@@ -7,72 +10,80 @@ import threading
 from pathlib import Path
 
 from playground.server import parts
-from playground.server.calls import JSON, App, Message, Receive, Send
+from playground.server.call_log import JSON_CONTENT_TYPE, App, Message, Receive, Send
 
-USUAL_VCPUS = 1000
-IMAGE_GIB = 8
-QUOTAS = b"ServiceQuotasV20190624.GetServiceQuota"
-SIZES = {"xlarge": 4, "2xlarge": 8, "4xlarge": 16}
+DEFAULT_VCPU_QUOTA = 1000
+DEFAULT_IMAGE_SIZE_GIB = 8
+GET_SERVICE_QUOTA_TARGET = b"ServiceQuotasV20190624.GetServiceQuota"
+VCPUS_BY_INSTANCE_SIZE = {"xlarge": 4, "2xlarge": 8, "4xlarge": 16}
 """The vCPUs by the size of an instance type. The smaller ones have two, but a medium that is not burstable has one."""
 
 launch_lock = threading.Lock()
 """Held from the check of the quota to the launch, so that parallel launches cannot exceed the quota together."""
 
 
-def lines(control: Path, order: str) -> list[str]:
-    """The lines of an order for the whole account; none without it."""
+def read_control_lines(control_dir: Path, file_name: str) -> list[str]:
+    """Return the lines of an account-wide control file, or an empty list if the file does not exist."""
     try:
-        return (control / order).read_text(encoding="utf-8").splitlines()
+        return (control_dir / file_name).read_text(encoding="utf-8").splitlines()
     except FileNotFoundError:
         return []
 
 
-def quota(control: Path) -> int:
-    """How many vCPUs can run in a region."""
-    return read_number(control, "vcpus", USUAL_VCPUS)
+def read_vcpu_quota(control_dir: Path) -> int:
+    """Return how many vCPUs may run in one region."""
+    return read_number(control_dir, "vcpus", DEFAULT_VCPU_QUOTA)
 
 
 def read_number(control: Path, order: str, default: int) -> int:
     """Return the number in an order for the whole account, or the default if there is no such order."""
-    return int("".join(lines(control, order)[:1]) or default)
+    return int("".join(read_control_lines(control, order)[:1]) or default)
 
 
-def vcpus(instance_type: str) -> int:
-    """The vCPUs of an instance type."""
+def get_vcpu_count(instance_type: str) -> int:
+    """Return the number of vCPUs of an instance type."""
     family, _, size = instance_type.partition(".")
     if size == "medium" and not family.startswith("t"):
         return 1
-    return SIZES.get(size, 2)
+    return VCPUS_BY_INSTANCE_SIZE.get(size, 2)
 
 
-def used() -> int:
-    """The vCPUs of the instances that run."""
+def count_used_vcpus() -> int:
+    """Return the total number of vCPUs of all running instances."""
     running = [
         instance for instance in parts.ec2._instances.values() if instance["State"]["Name"] == "running"
     ]
-    return sum(vcpus(instance["InstanceType"]) for instance in running)
+    return sum(get_vcpu_count(instance["InstanceType"]) for instance in running)
 
 
-def image_size(control: Path, image: str) -> int:
-    """The GiB of an image's snapshot."""
-    return int(dict(line.split() for line in lines(control, "image-sizes") if line).get(image, IMAGE_GIB))
+def read_image_size(control_dir: Path, image: str) -> int:
+    """Return the size of an image's snapshot in GiB."""
+    return int(
+        dict(line.split() for line in read_control_lines(control_dir, "image-sizes") if line).get(
+            image, DEFAULT_IMAGE_SIZE_GIB
+        )
+    )
 
 
-class Quotas:
-    """An ASGI application that answers GetServiceQuota, which ministack lacks, and passes all else on."""
+class ServiceQuotaMiddleware:
+    """ASGI middleware that implements GetServiceQuota, which ministack lacks."""
 
-    def __init__(self, app: App, control: Path) -> None:
-        self._app, self._control = app, control
+    def __init__(self, app: App, control_dir: Path) -> None:
+        self._app, self._control_dir = app, control_dir
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
-        """Handle one request."""
-        if dict(scope.get("headers", ())).get(b"x-amz-target") != QUOTAS:
+        """Respond to GetServiceQuota with the vCPU quota, and pass any other request on."""
+        if dict(scope.get("headers", ())).get(b"x-amz-target") != GET_SERVICE_QUOTA_TARGET:
             await self._app(scope, receive, send)
             return
         while (await receive()).get("more_body"):
             pass
         await send(
-            {"type": "http.response.start", "status": 200, "headers": [(b"content-type", JSON.encode())]}
+            {
+                "type": "http.response.start",
+                "status": 200,
+                "headers": [(b"content-type", JSON_CONTENT_TYPE.encode())],
+            }
         )
-        body = json.dumps({"Quota": {"Value": float(quota(self._control))}})
+        body = json.dumps({"Quota": {"Value": float(read_vcpu_quota(self._control_dir))}})
         await send({"type": "http.response.body", "body": body.encode()})

@@ -1,4 +1,4 @@
-"""Nested stacks: complete stacks, which the same engine deploys as part of their parent's deployment."""
+"""Implement nested stacks, which the engine deploys as complete stacks during their parent's deployment."""
 
 from __future__ import annotations
 
@@ -11,92 +11,103 @@ from playground.host.journal import Journal
 from playground.server import parts
 from playground.server.deletion import delete_stack
 from playground.server.deployment import Deployment
-from playground.server.graph import Cancel
-from playground.server.kinds import Failed, Job, Kind, Kinds, Result, noted
+from playground.server.graph import CancellationToken
+from playground.server.kinds import (
+    Failed,
+    HandlerRegistry,
+    ResourceHandler,
+    ResourceRequest,
+    ResourceResult,
+    record_operation,
+)
 from playground.server.stack import REVISION_KEYS, STACK_TYPE, Record, Revision, Stack
 
-END_OF_NAME = 6, 13
-"""Minimum and maximum number of random characters at the end of a nested stack's name."""
+NAME_SUFFIX_LENGTH_RANGE = 6, 13
+"""The minimum and maximum length of the random suffix of a nested stack's name."""
 
 
-class Nested(Kind):
-    """A resource of the type AWS::CloudFormation::Stack. Its physical ID is the ARN of the nested stack, the child."""
+class Nested(ResourceHandler):
+    """The handler for AWS::CloudFormation::Stack, whose physical ID is the ARN of the child stack."""
 
     reverts_failed_updates = True
 
-    def __init__(self, kinds: Kinds, journal: Journal) -> None:
-        self._kinds = kinds
+    def __init__(self, registry: HandlerRegistry, journal: Journal) -> None:
+        self._registry = registry
         self._journal = journal
 
-    def unchanged(self, job: Job, old: Record, before: Record) -> bool:  # noqa: ARG002 - the child's record says more
-        """Whether template, parameters and tags are the same, also in all stacks nested in this one."""
-        child = Stack.find(old["PhysicalResourceId"], self._journal)
+    def unchanged(self, request: ResourceRequest, old_record: Record, old_properties: Record) -> bool:  # noqa: ARG002 - the child's record says more
+        """Return whether the template, parameters and tags of the child and all its descendants are unchanged."""
+        child = Stack.find(old_record["PhysicalResourceId"], self._journal)
         if child is None or child.state.startswith("DELETE_"):
             return False
-        revision = _revision(job.properties)
+        revision = _build_revision(request.properties)
         if any(child.record.get(key) != revision[key] for key in ("_template", "_resolved_params", "Tags")):
             return False
         return all(
-            self.unchanged(Job(child, logical, STACK_TYPE, record["Properties"]), record, {})
-            for logical, record in child.resources.items()
+            self.unchanged(ResourceRequest(child, logical_id, STACK_TYPE, record["Properties"]), record, {})
+            for logical_id, record in child.resources.items()
             if record["ResourceType"] == STACK_TYPE
         )
 
-    def create(self, job: Job) -> Result:
-        """Create the child. If this fails, the child rolls back itself, and the parent's rollback deletes it."""
-        child = self._new_child(job)
-        with noted(job, "create", child.id):
-            deployment = Deployment(child, self._kinds, None, Cancel(job.cancel))
-            if deployment.go_forward():
-                return Result(child.id, _outputs(child))
+    def create(self, request: ResourceRequest) -> ResourceResult:
+        """Create the child stack. On failure, the child rolls itself back, and the parent's rollback deletes it."""
+        child = self._register_child_stack(request)
+        with record_operation(request, "create", child.id):
+            deployment = Deployment(child, self._registry, None, CancellationToken(request.cancel))
+            if deployment.apply_changes():
+                return ResourceResult(child.id, _get_output_attributes(child))
             deployment.roll_back()
             raise Failed(
-                f"Embedded stack {child.id} was not successfully created: {deployment.reason}",
+                f"Embedded stack {child.id} was not successfully created: {deployment.failure_reason}",
                 physical=child.id,
             )
 
-    def update(self, job: Job, old: Record, before: Record) -> Result:  # noqa: ARG002 - the child knows its old properties
-        """Update the child. Its clean-up waits for the parent's. If the update fails, the child rolls back at once."""
+    def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:  # noqa: ARG002 - the child knows its old properties
+        """Update the child stack, and defer its cleanup until the parent's cleanup.
+
+        If the update fails, the child rolls back immediately.
+        """
         child = Stack.find(old["PhysicalResourceId"], self._journal)
         if child is None:
             raise Failed(f"Stack {old['PhysicalResourceId']} does not exist")
         if child.state.startswith("DELETE_"):
             raise Failed(f"Stack:{child.id} is in {child.state} state and can not be updated.")
-        with noted(job, "update", child.id):
-            previous = _snapshot(child)
-            child.record.update(_revision(job.properties))
-            child.become("UPDATE_IN_PROGRESS")
-            deployment = Deployment(child, self._kinds, previous, Cancel(job.cancel))
-            if deployment.go_forward():
-                return Result(child.id, _outputs(child), pending=deployment)
+        with record_operation(request, "update", child.id):
+            previous = _copy_stack_state(child)
+            child.record.update(_build_revision(request.properties))
+            child.set_status("UPDATE_IN_PROGRESS")
+            deployment = Deployment(child, self._registry, previous, CancellationToken(request.cancel))
+            if deployment.apply_changes():
+                return ResourceResult(child.id, _get_output_attributes(child), pending=deployment)
             deployment.roll_back()
             raise Failed(
                 f"Embedded stack {child.id} was not successfully updated. "
-                f"Currently in {child.state} with reason: {deployment.reason}",
+                f"Currently in {child.state} with reason: {deployment.failure_reason}",
                 pending=deployment,
             )
 
-    def delete(self, job: Job, physical: str) -> None:
-        """Delete the child."""
+    def delete(self, request: ResourceRequest, physical: str) -> None:
+        """Delete the child stack if it still exists."""
         child = Stack.find(physical, self._journal)
         if child is None or child.state == "DELETE_COMPLETE":
             return
         revision = Revision(child, child.record)
-        with noted(job, "delete", child.id):
+        with record_operation(request, "delete", child.id):
             if not delete_stack(
                 child,
-                self._kinds,
-                revision.dependencies(),
-                lambda logical: revision.policy(logical, "DeletionPolicy"),
+                self._registry,
+                revision.build_dependency_graph(),
+                lambda logical_id: revision.get_policy(logical_id, "DeletionPolicy"),
             ):
                 reason = child.record["StackStatusReason"]
                 raise Failed(f"Embedded stack {child.id} was not successfully deleted: {reason}")
 
-    def _new_child(self, job: Job) -> Stack:
-        revision = _revision(job.properties)
-        letters = random.randint(*END_OF_NAME)  # noqa: S311 - a name, no secret
-        end = "".join(random.choices(string.ascii_uppercase + string.digits, k=letters))  # noqa: S311 - the same
-        name = f"{job.stack.name}-{job.logical}-{end}"
+    def _register_child_stack(self, request: ResourceRequest) -> Stack:
+        """Register a new, empty child stack with a generated name, in the status CREATE_IN_PROGRESS."""
+        revision = _build_revision(request.properties)
+        suffix_length = random.randint(*NAME_SUFFIX_LENGTH_RANGE)  # noqa: S311 - a name, no secret
+        suffix = "".join(random.choices(string.ascii_uppercase + string.digits, k=suffix_length))  # noqa: S311 - the same
+        name = f"{request.stack.name}-{request.logical_id}-{suffix}"
         arn = f"arn:aws:cloudformation:{parts.get_region()}:{parts.get_account_id()}:stack/{name}/{parts.new_uuid()}"
         record = {
             "StackName": name,
@@ -105,9 +116,9 @@ class Nested(Kind):
             "CreationTime": parts.now_iso(),
             "Outputs": [],
             "DisableRollback": False,
-            "Capabilities": job.stack.record.get("Capabilities", []),
-            "ParentId": job.stack.id,
-            "RootId": job.stack.record.get("RootId", job.stack.id),
+            "Capabilities": request.stack.record.get("Capabilities", []),
+            "ParentId": request.stack.id,
+            "RootId": request.stack.record.get("RootId", request.stack.id),
             "_region": parts.get_region(),
             "_resources": {},
             **revision,
@@ -115,15 +126,18 @@ class Nested(Kind):
         parts.stacks[name] = record
         parts.stack_events[arn] = []
         child = Stack(record, self._journal)
-        child.become("CREATE_IN_PROGRESS")
+        child.set_status("CREATE_IN_PROGRESS")
         return child
 
 
-def _revision(properties: Record) -> Record:
-    """The entries for a child's record that follow from these properties. Raises Failed or ValueError."""
-    body = _template_body(properties.get("TemplateURL", ""))
+def _build_revision(properties: Record) -> Record:
+    """Load a child's template, and return the fields of its stack record that follow from the properties.
+
+    Raise Failed or ValueError if the template or the parameters are invalid.
+    """
+    body = _fetch_template_body(properties.get("TemplateURL", ""))
     provided = [
-        {"Key": name, "Value": _parameter(name, value)}
+        {"Key": name, "Value": _stringify_parameter(name, value)}
         for name, value in (properties.get("Parameters") or {}).items()
     ]
     template = parts.apply_transforms(parts.parse_template(body), provided)
@@ -147,7 +161,8 @@ def _revision(properties: Record) -> Record:
     }
 
 
-def _parameter(name: str, value: object) -> str:
+def _stringify_parameter(name: str, value: object) -> str:
+    """Convert a parameter value to a string, and raise Failed for a list, as CloudFormation does."""
     if isinstance(value, list):
         raise Failed(
             f"Value of property Parameters must be an object with String (or simple type) properties: {name}"
@@ -155,16 +170,18 @@ def _parameter(name: str, value: object) -> str:
     return "" if value is None else str(value)
 
 
-def _template_body(url: str) -> str:
+def _fetch_template_body(url: str) -> str:
     body, error = parts.fetch_template({"TemplateURL": [url]})
     if error is not None or not body:
         raise Failed(f"TemplateURL must reference a valid S3 object to which you have access: {url}")
     return cast("str", body)
 
 
-def _snapshot(child: Stack) -> Record:
+def _copy_stack_state(child: Stack) -> Record:
+    """Return a deep copy of a stack's resources and revision, which a rollback can restore."""
     return {key: copy.deepcopy(child.record.get(key)) for key in ("_resources", *REVISION_KEYS)}
 
 
-def _outputs(child: Stack) -> Record:
+def _get_output_attributes(child: Stack) -> Record:
+    """Return a child's outputs as the attributes that the parent reads with Fn::GetAtt."""
     return {f"Outputs.{output['OutputKey']}": output["OutputValue"] for output in child.record["Outputs"]}

@@ -1,6 +1,7 @@
-"""The parts of ministack that this package uses, under public names. Check them after an upgrade of ministack.
+"""Re-export the parts of ministack that this package uses. Check them after upgrading ministack.
 
-ministack has no interface for this, so most of these names are private there. `hooks.py` replaces some of the parts.
+ministack has no public interface for these parts, so most of their original names are private. `hooks.py` patches
+some of them.
 """
 
 from __future__ import annotations

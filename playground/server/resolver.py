@@ -1,6 +1,6 @@
-"""The VPC's name server, at the second address of its network. It answers from the private zones, over UDP and TCP.
+"""Serve the private hosted zones over UDP and TCP, at the second address of the VPC's network.
 
-It refuses all other names, so a client asks its next name server.
+Queries for all other names are refused, so that the client falls back to its next name server.
 """
 
 from __future__ import annotations
@@ -20,73 +20,84 @@ import dns.rrset
 
 from playground.server import limits, zones
 
-PORT = 53
-DATAGRAM_BYTES = 512
-"""Maximum size of an answer over UDP, unless the client allows more. For a longer one, the client asks over TCP."""
-STREAM_BYTES = 65_535
+DNS_PORT = 53
+MAX_UDP_RESPONSE_BYTES = 512
+"""The maximum size of a response over UDP, unless the client allows more. The client retries over TCP for longer
+responses."""
+MAX_TCP_RESPONSE_BYTES = 65_535
 
 
 class Resolver:
-    """Answers DNS queries. `known` has names outside the private zones, with their addresses."""
+    """A DNS server for the private hosted zones. `addresses` maps additional names to their IP addresses."""
 
-    def __init__(self, addresses: Mapping[str, str], control: Path) -> None:
-        self._control = control
+    def __init__(self, addresses: Mapping[str, str], control_dir: Path) -> None:
+        self._control_dir = control_dir
         self._addresses = {f"{name}.": address for name, address in addresses.items()}
 
-    def serve(self, address: str) -> None:
-        """Start threads that answer until this process ends. Raises OSError if the port cannot be used."""
+    def start(self, address: str) -> None:
+        """Start the UDP and TCP servers in threads that run until this process exits.
+
+        Raise OSError if the port cannot be bound.
+        """
         resolver = self
 
-        class Datagram(socketserver.BaseRequestHandler):
+        class UdpHandler(socketserver.BaseRequestHandler):
             def handle(self) -> None:
                 message, server = self.request
-                if answer := resolver.answer(message, datagram=True):
-                    server.sendto(answer, self.client_address)
+                if response := resolver.handle_query(message, is_udp=True):
+                    server.sendto(response, self.client_address)
 
-        class Stream(socketserver.StreamRequestHandler):
+        class TcpHandler(socketserver.StreamRequestHandler):
             def handle(self) -> None:
                 while length := self.rfile.read(2):
                     message = self.rfile.read(*struct.unpack("!H", length))
-                    answer = resolver.answer(message, datagram=False)
-                    self.wfile.write(struct.pack("!H", len(answer)) + answer)
+                    response = resolver.handle_query(message, is_udp=False)
+                    self.wfile.write(struct.pack("!H", len(response)) + response)
 
-        kinds: tuple[Callable[..., socketserver.BaseServer], ...] = (_Udp, _Tcp)
+        server_classes: tuple[Callable[..., socketserver.BaseServer], ...] = (_UdpServer, _TcpServer)
         servers = [
-            kind((address, PORT), handler) for kind, handler in zip(kinds, (Datagram, Stream), strict=True)
+            server_class((address, DNS_PORT), handler)
+            for server_class, handler in zip(server_classes, (UdpHandler, TcpHandler), strict=True)
         ]
         for server in servers:
             threading.Thread(target=server.serve_forever, daemon=True, name="resolver").start()
 
-    def answer(self, message: bytes, *, datagram: bool) -> bytes:
-        """The answer to one message, empty if the message is not a valid query."""
+    def handle_query(self, message: bytes, *, is_udp: bool) -> bytes:
+        """Return the response to a DNS message in wire format, or empty bytes if it is not a valid query."""
         try:
             query = dns.message.from_wire(message)
             response = dns.message.make_response(query, recursion_available=True)
         except dns.exception.DNSException:
             return b""
         for question in query.question:
-            name, kind = question.name.to_text().lower(), dns.rdatatype.to_text(question.rdtype)
-            result = self._look_up(name, kind)
+            name, record_type = question.name.to_text().lower(), dns.rdatatype.to_text(question.rdtype)
+            result = self._look_up_records(name, record_type)
             if result is None:
                 response.set_rcode(dns.rcode.REFUSED)
                 continue
-            records, is_there = result
+            records, name_exists = result
             if records:
-                response.answer.append(_rrset(question, records))
-            elif not is_there:
+                response.answer.append(_build_rrset(question, records))
+            elif not name_exists:
                 response.set_rcode(dns.rcode.NXDOMAIN)
-        most = (query.payload or DATAGRAM_BYTES) if datagram else STREAM_BYTES
-        return response.to_wire(max_size=most, prefer_truncation=True)
+        size_limit = (query.payload or MAX_UDP_RESPONSE_BYTES) if is_udp else MAX_TCP_RESPONSE_BYTES
+        return response.to_wire(max_size=size_limit, prefer_truncation=True)
 
-    def _look_up(self, name: str, kind: str) -> tuple[list[tuple[int, str]], bool] | None:
+    def _look_up_records(self, name: str, record_type: str) -> tuple[list[tuple[int, str]], bool] | None:
+        """Return the records of a name and whether the name exists, or None if the query must be refused."""
         if name in self._addresses:
-            return ([(60, self._addresses[name])] if kind == "A" else []), True
-        answer = zones.look_up(name, kind)
-        return ([], False) if answer and limits.lines(self._control, "company-dns") else answer
+            return ([(60, self._addresses[name])] if record_type == "A" else []), True
+        result = zones.look_up(name, record_type)
+        return (
+            ([], False) if result and limits.read_control_lines(self._control_dir, "company-dns") else result
+        )
 
 
-def _rrset(question: dns.rrset.RRset, records: list[tuple[int, str]]) -> dns.rrset.RRset:
-    """Like Route 53, treat every name in a value as fully qualified, with or without a dot at its end."""
+def _build_rrset(question: dns.rrset.RRset, records: list[tuple[int, str]]) -> dns.rrset.RRset:
+    """Build the record set for a response.
+
+    As in Route 53, every name in a value is treated as fully qualified, with or without a trailing dot.
+    """
     return dns.rrset.from_text_list(
         question.name,
         records[0][0],
@@ -98,9 +109,9 @@ def _rrset(question: dns.rrset.RRset, records: list[tuple[int, str]]) -> dns.rrs
     )
 
 
-class _Udp(socketserver.ThreadingUDPServer):
+class _UdpServer(socketserver.ThreadingUDPServer):
     daemon_threads = True
 
 
-class _Tcp(socketserver.ThreadingTCPServer):
+class _TcpServer(socketserver.ThreadingTCPServer):
     allow_reuse_address = daemon_threads = True

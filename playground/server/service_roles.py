@@ -1,11 +1,12 @@
-"""The credentials with which CloudFormation changes a stack: those of its service role, or else of the caller.
+"""Emulate the credentials with which CloudFormation changes a stack: a service role, or the caller's.
 
-ministack forgets a RoleARN. On AWS, the stack keeps and shows it, and uses it for everybody who may update the stack
-(https://docs.aws.amazon.com/AWSCloudFormation/latest/APIReference/API_UpdateStack.html). CloudFormation renews the
-session of a role, so only the role's permissions count. permissions.json has what each resource type needs.
+ministack discards the RoleARN. On AWS, the stack stores and reports the role, and uses it for every caller who may
+update the stack (https://docs.aws.amazon.com/AWSCloudFormation/latest/APIReference/API_UpdateStack.html).
+CloudFormation renews the role's session, so only the role's permissions matter. permissions.json lists the
+permissions that each resource type needs.
 
-Without a service role, CloudFormation works with the caller's session and cannot renew it. Here, a session token says
-when it ends, like ``until-1798000000``. Other sessions do not end.
+Without a service role, CloudFormation uses the caller's session, and cannot renew it. In the playground, a session
+token such as ``until-1798000000`` states its own expiry time. All other sessions never expire.
 """
 
 from __future__ import annotations
@@ -20,18 +21,18 @@ from pathlib import Path
 from typing import Any
 
 from playground.server import parts
-from playground.server.calls import CREDENTIAL, FUNCTION
+from playground.server.call_log import FUNCTION_ACCESS_KEY_PATTERN, SIGV4_CREDENTIAL_PATTERN
 from playground.server.stack import Record
 
-KEY = "RoleARN"
-SERVICE = "cloudformation.amazonaws.com"
-TOKEN = re.compile(r"until-(\d+)")
-EXPIRED = "The security token included in the request is expired"
-NEEDS = json.loads(Path(__file__).with_name("permissions.json").read_text(encoding="utf-8"))
-"""What CloudFormation needs for each resource type. ``make role`` writes it."""
-NESTED, FUNCTION_TYPE = "AWS::CloudFormation::Stack", "AWS::Lambda::Function"
+ROLE_ARN_KEY = "RoleARN"
+CLOUDFORMATION_PRINCIPAL = "cloudformation.amazonaws.com"
+EXPIRING_TOKEN_PATTERN = re.compile(r"until-(\d+)")
+EXPIRED_TOKEN_MESSAGE = "The security token included in the request is expired"
+REQUIRED_PERMISSIONS = json.loads(Path(__file__).with_name("permissions.json").read_text(encoding="utf-8"))
+"""The permissions that CloudFormation needs for each resource type. ``make role`` generates the file."""
+NESTED_STACK_TYPE, FUNCTION_TYPE = "AWS::CloudFormation::Stack", "AWS::Lambda::Function"
 
-CHANGES = {
+MUTATING_ACTIONS = {
     "ContinueUpdateRollback",
     "CreateStack",
     "DeleteStack",
@@ -40,163 +41,194 @@ CHANGES = {
     "UpdateStack",
 }
 
-_sessions: dict[str, float] = {}
-"""When the session ends with which CloudFormation works on a stack, by the stack's name."""
+_session_expiry_by_stack: dict[str, float] = {}
+"""The expiry time of the session with which CloudFormation is changing each stack, by stack name."""
 
 
-def install() -> None:
-    """Add service roles to ministack's API actions."""
+def install_service_roles() -> None:
+    """Add support for service roles to ministack's API actions."""
     actions = parts.handlers._ACTION_HANDLERS
     for name in ("CreateStack", "UpdateStack", "CreateChangeSet"):
-        actions[name] = _keeping(actions[name])
-    actions["ExecuteChangeSet"] = _handing_over(actions["ExecuteChangeSet"])
-    actions["DescribeStacks"] = _showing(actions["DescribeStacks"])
+        actions[name] = _wrap_to_store_role(actions[name])
+    actions["ExecuteChangeSet"] = _wrap_to_transfer_role(actions["ExecuteChangeSet"])
+    actions["DescribeStacks"] = _wrap_to_report_role(actions["DescribeStacks"])
 
 
-def refusal(headers: Mapping[str, str], query: Mapping[str, list[str]]) -> Any:
-    """The error for a session that has ended, or a function that updates a stack without a role; else None."""
-    token = TOKEN.fullmatch(headers.get("x-amz-security-token", ""))
-    if token and float(token[1]) < time.time():
-        return parts.handlers._error("ExpiredToken", EXPIRED, HTTPStatus.FORBIDDEN)
-    if query.get("Action", [""])[0] in CHANGES:
-        _sessions[_name(query)] = float(token[1]) if token else float("inf")
-    credential = CREDENTIAL.search(headers.get("authorization", ""))
-    if query.get("Action") != ["UpdateStack"] or not credential or not FUNCTION.fullmatch(credential["key"]):
-        return None
-    stack = _stack(query["StackName"][0])
-    if stack is None or stack.get(KEY) or KEY in query:
-        return None
-    sentence = "User doesn't have permission to call ssm:GetParameters"
-    return parts.handlers._error("ValidationError", f"AccessDenied. {sentence}")
+def authorize_request(headers: Mapping[str, str], query: Mapping[str, list[str]]) -> Any:
+    """Return an error response if a CloudFormation request must be rejected, or None if it is allowed.
 
-
-def denial(stack: Record, kind: str, handler: str, names: Mapping[str, str]) -> str:
-    """Why CloudFormation cannot create, update or delete a resource with its credentials; empty if it can.
-
-    ``names``: the properties of the resource that are text, and its ``name``.
+    A request is rejected if its session has expired, or if a Lambda function updates a stack that has no service
+    role. If the request changes a stack, the expiry time of its session is recorded.
     """
-    root = _stack(str(stack.get("RootId", stack["StackId"]))) or stack
-    service = kind.split("::")[1] if kind.startswith("AWS::") else "Lambda"
-    if not root.get(KEY):
-        ended = _sessions.get(root["StackName"], float("inf")) < time.time()
-        return f"{EXPIRED} (Service: {service}, Status Code: 403)" if ended else ""
-    role, account = root[KEY].rpartition("/")[2], parts.get_account_id()
+    token = EXPIRING_TOKEN_PATTERN.fullmatch(headers.get("x-amz-security-token", ""))
+    if token and float(token[1]) < time.time():
+        return parts.handlers._error("ExpiredToken", EXPIRED_TOKEN_MESSAGE, HTTPStatus.FORBIDDEN)
+    if query.get("Action", [""])[0] in MUTATING_ACTIONS:
+        _session_expiry_by_stack[_get_stack_name(query)] = float(token[1]) if token else float("inf")
+    credential = SIGV4_CREDENTIAL_PATTERN.search(headers.get("authorization", ""))
+    if (
+        query.get("Action") != ["UpdateStack"]
+        or not credential
+        or not FUNCTION_ACCESS_KEY_PATTERN.fullmatch(credential["key"])
+    ):
+        return None
+    stack = _find_stack_record(query["StackName"][0])
+    if stack is None or stack.get(ROLE_ARN_KEY) or ROLE_ARN_KEY in query:
+        return None
+    message = "User doesn't have permission to call ssm:GetParameters"
+    return parts.handlers._error("ValidationError", f"AccessDenied. {message}")
+
+
+def check_resource_permissions(
+    stack: Record, resource_type: str, operation: str, names: Mapping[str, str]
+) -> str:
+    """Return why CloudFormation may not create, update or delete a resource, or an empty string if it may.
+
+    ``names`` contains the resource's string properties, and its ``name``.
+    """
+    root_stack = _find_stack_record(str(stack.get("RootId", stack["StackId"]))) or stack
+    service = resource_type.split("::")[1] if resource_type.startswith("AWS::") else "Lambda"
+    if not root_stack.get(ROLE_ARN_KEY):
+        is_expired = _session_expiry_by_stack.get(root_stack["StackName"], float("inf")) < time.time()
+        return f"{EXPIRED_TOKEN_MESSAGE} (Service: {service}, Status Code: 403)" if is_expired else ""
+    role, account = root_stack[ROLE_ARN_KEY].rpartition("/")[2], parts.get_account_id()
     evaluator = parts.iam_evaluator
     policies = evaluator._gather_role_policies(role, account)
-    user = f"arn:aws:sts::{account}:assumed-role/{role}/AWSCloudFormation"
+    principal_arn = f"arn:aws:sts::{account}:assumed-role/{role}/AWSCloudFormation"
     context: Record = {"route53:changeresourcerecordsetsrecordtypes": ["A", "SRV"]}
-    if handler != "create" and NEEDS.get(kind, {}).get("tagged"):
+    if operation != "create" and REQUIRED_PERMISSIONS.get(resource_type, {}).get("tagged"):
         context["aws:resourcetag/aws:cloudformation:stack-id"] = stack["StackId"]
     if "PermissionsBoundary" in names:
         context["iam:permissionsboundary"] = names["PermissionsBoundary"]
-    for action, resource, more in (*_lookups(stack, handler), *_calls(kind, handler, names, root[KEY])):
+    for action, resource, action_context in (
+        *_list_parameter_lookups(stack, operation),
+        *_list_required_calls(resource_type, operation, names, root_stack[ROLE_ARN_KEY]),
+    ):
         call = evaluator.EvalContext(
-            user,
+            principal_arn,
             "AssumedRole",
             account,
             action,
             resource,
             parts.get_region(),
-            service_context={**context, **more},
+            service_context={**context, **action_context},
         )
         if evaluator.evaluate(call, policies).decision != "Allow":
             return (
-                f"User: {user} is not authorized to perform: {action} on resource: {resource} because no"
+                f"User: {principal_arn} is not authorized to perform: {action} on resource: {resource} because no"
                 f" identity-based policy allows the {action} action (Service: {service}, Status Code: 403)"
             )
     return ""
 
 
-def _lookups(stack: Record, handler: str) -> Iterator[tuple[str, str, Record]]:
-    """The actions by which CloudFormation looks up whether the values of the parameters exist."""
+def _list_parameter_lookups(stack: Record, operation: str) -> Iterator[tuple[str, str, Record]]:
+    """Yield the API calls with which CloudFormation verifies that the IDs in a stack's parameters exist."""
     for parameter in stack["_template"].get("Parameters", {}).values():
-        for kind, needs in NEEDS.items():
-            if kind.endswith("::Id") and kind in parameter["Type"] and handler != "delete":
-                yield needs["create"][0], "*", {}
+        for parameter_type, permissions in REQUIRED_PERMISSIONS.items():
+            if (
+                parameter_type.endswith("::Id")
+                and parameter_type in parameter["Type"]
+                and operation != "delete"
+            ):
+                yield permissions["create"][0], "*", {}
 
 
-def _calls(kind: str, handler: str, names: Mapping[str, str], role: str) -> Iterator[tuple[str, str, Record]]:
-    """The actions of a handler, each with its resource and its own condition keys."""
-    needs = NEEDS.get(kind, {})
-    resource = needs.get("arn", "*").format_map(
+def _list_required_calls(
+    resource_type: str, operation: str, names: Mapping[str, str], role_arn: str
+) -> Iterator[tuple[str, str, Record]]:
+    """Yield the IAM actions that a resource operation needs, each with its resource and its condition keys."""
+    permissions = REQUIRED_PERMISSIONS.get(resource_type, {})
+    resource = permissions.get("arn", "*").format_map(
         defaultdict(lambda: "*", names, account=parts.get_account_id())
     )
     if names["name"].startswith("arn:"):
         resource = names["name"]
-    if kind.startswith("Custom::"):
+    if resource_type.startswith("Custom::"):
         resource = names["ServiceToken"]
-    for action in needs.get(handler, ()):
+    for action in permissions.get(operation, ()):
         yield action, resource, {}
-    if handler == "delete":
+    if operation == "delete":
         return
-    if kind == FUNCTION_TYPE:
+    if resource_type == FUNCTION_TYPE:
         yield "iam:PassRole", names["Role"], {"iam:passedtoservice": "lambda.amazonaws.com"}
-    if kind == NESTED:
-        yield "iam:PassRole", role, {"iam:passedtoservice": SERVICE}
+    if resource_type == NESTED_STACK_TYPE:
+        yield "iam:PassRole", role_arn, {"iam:passedtoservice": CLOUDFORMATION_PRINCIPAL}
 
 
-def _keeping(action: Callable[[Record], Any]) -> Callable[[Record], Any]:
-    def keep(parameters: Record) -> Any:
-        role = parameters.get(KEY, [""])[0]
-        if role and not _assumable(role):
+def _wrap_to_store_role(action: Callable[[Record], Any]) -> Callable[[Record], Any]:
+    """Wrap an API action, so that it validates the RoleARN and stores it in the stack or the change set."""
+
+    def wrapper(parameters: Record) -> Any:
+        role = parameters.get(ROLE_ARN_KEY, [""])[0]
+        if role and not _can_assume_role(role):
             return parts.handlers._error("ValidationError", f"Role {role} is invalid or cannot be assumed")
-        answer = action(parameters)
+        response = action(parameters)
         target = (
-            _change_set(parameters) if "ChangeSetName" in parameters else _stack(parameters["StackName"][0])
+            _find_change_set(parameters)
+            if "ChangeSetName" in parameters
+            else _find_stack_record(parameters["StackName"][0])
         )
-        if role and target is not None and answer[0] == HTTPStatus.OK:
-            target[KEY] = role
-        return answer
+        if role and target is not None and response[0] == HTTPStatus.OK:
+            target[ROLE_ARN_KEY] = role
+        return response
 
-    return keep
-
-
-def _handing_over(action: Callable[[Record], Any]) -> Callable[[Record], Any]:
-    """Give the stack the role of a change set only when it is executed. One without changes never is."""
-
-    def hand_over(parameters: Record) -> Any:
-        change_set = _change_set(parameters) or {}
-        answer = action(parameters)
-        if KEY in change_set and answer[0] == HTTPStatus.OK:
-            parts.stacks[change_set["StackName"]][KEY] = change_set[KEY]
-        return answer
-
-    return hand_over
+    return wrapper
 
 
-def _showing(action: Callable[[Record], Any]) -> Callable[[Record], Any]:
-    def show(parameters: Record) -> Any:
+def _wrap_to_transfer_role(action: Callable[[Record], Any]) -> Callable[[Record], Any]:
+    """Wrap ExecuteChangeSet, so that it copies the change set's role to the stack.
+
+    A change set without changes is never executed, so its role never reaches the stack.
+    """
+
+    def wrapper(parameters: Record) -> Any:
+        change_set = _find_change_set(parameters) or {}
+        response = action(parameters)
+        if ROLE_ARN_KEY in change_set and response[0] == HTTPStatus.OK:
+            parts.stacks[change_set["StackName"]][ROLE_ARN_KEY] = change_set[ROLE_ARN_KEY]
+        return response
+
+    return wrapper
+
+
+def _wrap_to_report_role(action: Callable[[Record], Any]) -> Callable[[Record], Any]:
+    """Wrap DescribeStacks, so that its response includes each stack's RoleARN, ParentId and RootId."""
+
+    def wrapper(parameters: Record) -> Any:
         status, headers, body = action(parameters)
         for stack in parts.stacks.values():
-            identity = f"<StackId>{stack['StackId']}</StackId>"
+            stack_id_element = f"<StackId>{stack['StackId']}</StackId>"
             arns = "".join(
-                f"<{key}>{stack[key]}</{key}>" for key in (KEY, "ParentId", "RootId") if stack.get(key)
+                f"<{key}>{stack[key]}</{key}>"
+                for key in (ROLE_ARN_KEY, "ParentId", "RootId")
+                if stack.get(key)
             )
-            body = body.replace(identity.encode(), (identity + arns).encode())
+            body = body.replace(stack_id_element.encode(), (stack_id_element + arns).encode())
         return status, headers, body
 
-    return show
+    return wrapper
 
 
-def _assumable(arn: str) -> bool:
+def _can_assume_role(arn: str) -> bool:
+    """Return whether the role exists and trusts CloudFormation."""
     role = parts.iam._roles.get(arn.rpartition("/")[2])
-    return role is not None and SERVICE in json.dumps(role["AssumeRolePolicyDocument"])
+    return role is not None and CLOUDFORMATION_PRINCIPAL in json.dumps(role["AssumeRolePolicyDocument"])
 
 
-def _name(query: Mapping[str, list[str]]) -> str:
-    """The name of the stack that a request is about."""
-    change_set = _change_set(dict(query)) if "ChangeSetName" in query else None
-    named = change_set["StackName"] if change_set else query.get("StackName", [""])[0]
-    return str((_stack(named) or {}).get("StackName", named))
+def _get_stack_name(query: Mapping[str, list[str]]) -> str:
+    """Return the name of the stack that a request refers to, either directly or through a change set."""
+    change_set = _find_change_set(dict(query)) if "ChangeSetName" in query else None
+    name_or_id = change_set["StackName"] if change_set else query.get("StackName", [""])[0]
+    return str((_find_stack_record(name_or_id) or {}).get("StackName", name_or_id))
 
 
-def _change_set(parameters: Record) -> Record | None:
+def _find_change_set(parameters: Record) -> Record | None:
     name, stack = parameters["ChangeSetName"][0], parameters.get("StackName", [""])[0]
     change_set: Record | None = parts.changesets._find_change_set(name, stack)[1]
     return change_set
 
 
-def _stack(name_or_id: str) -> Record | None:
+def _find_stack_record(name_or_id: str) -> Record | None:
     record: Record | None = next(
         (stack for name, stack in parts.stacks.items() if name_or_id in (name, stack["StackId"])), None
     )

@@ -1,6 +1,7 @@
-"""A stack: its record in ministack, its events, and what one revision of its template says.
+"""Wrap a stack's record and events in ministack, and evaluate one revision of its template.
 
-`Stack` is the existing stack, `Revision` is what a template asks for. Neither creates or deletes resources.
+`Stack` represents the existing stack, and `Revision` the state that a template asks for. Neither class creates or
+deletes resources.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ Record = dict[str, Any]
 
 STACK_TYPE = "AWS::CloudFormation::Stack"
 
-SECRET = "{{resolve:secretsmanager:"  # noqa: S105 - how a reference to one begins
+SECRET_REFERENCE_PREFIX = "{{resolve:secretsmanager:"  # noqa: S105 - how a reference to one begins
 REVISION_KEYS = (
     "_template",
     "_template_body",
@@ -28,11 +29,11 @@ REVISION_KEYS = (
     "Tags",
     "Outputs",
 )
-"""The parts of a stack's record that belong to one revision. A rollback restores them."""
+"""The keys of a stack's record that belong to one revision. A rollback restores their values."""
 
 
 class Stack:
-    """A stack in ministack. The API shows every change at once."""
+    """A view of a stack's record in ministack. Every change is immediately visible through the API."""
 
     def __init__(self, record: Record, journal: Journal) -> None:
         self.record = record
@@ -40,7 +41,7 @@ class Stack:
 
     @classmethod
     def find(cls, name_or_id: str, journal: Journal) -> Stack | None:
-        """The stack with this name or ID, or None."""
+        """Return the stack with this name or ID, or None if there is no such stack."""
         for name, record in parts.stacks.items():
             if name_or_id in (name, record.get("StackId")):
                 return cls(record, journal)
@@ -48,48 +49,50 @@ class Stack:
 
     @property
     def name(self) -> str:
-        """The stack's name."""
+        """Return the stack's name."""
         return str(self.record["StackName"])
 
     @property
     def id(self) -> str:
-        """The stack's ARN."""
+        """Return the stack's ARN."""
         return str(self.record["StackId"])
 
     @property
     def state(self) -> str:
-        """The stack's status, for instance CREATE_COMPLETE."""
+        """Return the stack's status, such as CREATE_COMPLETE."""
         return str(self.record["StackStatus"])
 
     @property
     def resources(self) -> dict[str, Record]:
-        """The record of each resource, by logical ID."""
+        """Return the records of the stack's resources, keyed by logical ID."""
         resources: dict[str, Record] = self.record.setdefault("_resources", {})
         return resources
 
-    def become(self, status: str, reason: str = "") -> None:
-        """Set the stack's status, and write it to the stack's events and to the journal."""
+    def set_status(self, status: str, reason: str = "") -> None:
+        """Set the stack's status, and record it in the stack's events and in the journal."""
         self.record["StackStatus"] = status
         self.record["StackStatusReason"] = reason
         self.record["LastUpdatedTime"] = parts.now_iso()
-        self.event(self.name, STACK_TYPE, status, reason, self.id)
-        self.note()
+        self.add_event(self.name, STACK_TYPE, status, reason, self.id)
+        self.write_status_to_journal()
 
-    def note(self) -> None:
-        """Write the stack's status to the journal."""
+    def write_status_to_journal(self) -> None:
+        """Write the stack's current status to the journal."""
         self.journal.write(
             "stack", stack=self.name, status=self.state, reason=self.record.get("StackStatusReason", "")
         )
 
-    def event(self, logical: str, kind: str, status: str, reason: str = "", physical: str = "") -> None:
-        """Add an event, which DescribeStackEvents shows."""
-        parts.add_event(self.id, self.name, logical, kind, status, reason, physical)
+    def add_event(
+        self, logical_id: str, resource_type: str, status: str, reason: str = "", physical_id: str = ""
+    ) -> None:
+        """Add an event to the stack's history, which DescribeStackEvents returns."""
+        parts.add_event(self.id, self.name, logical_id, resource_type, status, reason, physical_id)
 
 
 class Revision:
-    """What one template with one set of parameters says about a stack's resources.
+    """A stack's template, evaluated with one set of parameters.
 
-    `source` holds the keys of REVISION_KEYS, as a stack's record does.
+    `source` must contain the keys in REVISION_KEYS, as a stack's record does.
     """
 
     def __init__(self, stack: Stack, source: Mapping[str, Any]) -> None:
@@ -101,63 +104,72 @@ class Revision:
             self.template, self.parameters, stack.name
         )
         self.definitions: dict[str, Record] = {
-            logical: definition
-            for logical, definition in self.template.get("Resources", {}).items()
+            logical_id: definition
+            for logical_id, definition in self.template.get("Resources", {}).items()
             if self.conditions.get(definition.get("Condition"), True)
         }
 
-    def dependencies(self) -> Graph:
-        """The dependencies of each resource by Ref, GetAtt, Sub and DependsOn, without unused branches of Fn::If."""
+    def build_dependency_graph(self) -> Graph:
+        """Return each resource's dependencies from Ref, GetAtt, Sub and DependsOn.
+
+        References in unused branches of Fn::If are ignored.
+        """
         names = set(self.definitions)
         return {
-            logical: parts.extract_dependencies(self._chosen(definition), names)
-            for logical, definition in self.definitions.items()
+            logical_id: parts.extract_dependencies(self._prune_unused_branches(definition), names)
+            for logical_id, definition in self.definitions.items()
         }
 
-    def type_of(self, logical: str) -> str:
-        """The resource's type."""
-        return str(self.definitions[logical]["Type"])
+    def get_resource_type(self, logical_id: str) -> str:
+        """Return the type of a resource, such as AWS::EC2::Instance."""
+        return str(self.definitions[logical_id]["Type"])
 
-    def resolve(self, logical: str, old: Record | None) -> tuple[Record, Record]:
-        """The resource's properties with every reference resolved, and the values of its dynamic references.
+    def resolve_properties(self, logical: str, old: Record | None) -> tuple[Record, Record]:
+        """Return a resource's properties with all references resolved, and the values of its dynamic references.
 
-        `old` is the record of the existing resource. If only a secret has changed, the resource keeps the old value. It
-        gets the new value together with another change. The journal hides secrets. Raises ValueError.
+        `old_record` is the record of the existing resource. If only a secret has changed, the resource keeps the
+        old value until another property changes too. Secrets are masked in the journal. Raise ValueError if a
+        reference cannot be resolved.
 
-        A custom resource gets a dynamic reference unresolved
+        As on AWS, a custom resource receives its dynamic references unresolved
         (https://github.com/aws-cloudformation/cloudformation-coverage-roadmap/issues/341).
         """
-        properties = self._resolve(self.definitions[logical].get("Properties") or {})
+        properties = self._resolve_references(self.definitions[logical].get("Properties") or {})
         properties = {name: value for name, value in properties.items() if value is not parts.NO_VALUE}
-        if self.type_of(logical).startswith("Custom::"):
+        if self.get_resource_type(logical).startswith("Custom::"):
             return properties, {}
-        earlier = (old or {}).get("_dynamic")
-        resolved, values = parts.resolve_dynamic_references(properties, earlier, reuse_secrets=True)
+        previous_values = (old or {}).get("_dynamic")
+        resolved, values = parts.resolve_dynamic_references(properties, previous_values, reuse_secrets=True)
         if old is None or resolved != old["Properties"]:
-            resolved, values = parts.resolve_dynamic_references(properties, earlier)
-        secrets = (value for literal, value in values.items() if literal.startswith(SECRET))
-        self._stack.journal.hide(secrets)
+            resolved, values = parts.resolve_dynamic_references(properties, previous_values)
+        secrets = (value for literal, value in values.items() if literal.startswith(SECRET_REFERENCE_PREFIX))
+        self._stack.journal.mask_secrets(secrets)
         return resolved, values
 
-    def sent(self, logical: str, kind: str, properties: Record) -> Record:
-        """The properties as the service gets them, with the stack's tags."""
+    def add_stack_tags(self, logical_id: str, resource_type: str, properties: Record) -> Record:
+        """Return a resource's properties with the stack's tags added, as they are sent to the service."""
         stack = self._stack
-        sent: Record = parts.with_stack_tags(kind, properties, self.tags, stack.name, stack.id, logical)
-        return sent
+        tagged_properties: Record = parts.with_stack_tags(
+            resource_type, properties, self.tags, stack.name, stack.id, logical_id
+        )
+        return tagged_properties
 
-    def policy(self, logical: str, attribute: str) -> str:
-        """The resource's DeletionPolicy or UpdateReplacePolicy: Delete, Retain, RetainExceptOnCreate or Snapshot."""
+    def get_policy(self, logical_id: str, attribute: str) -> str:
+        """Return a resource's DeletionPolicy or UpdateReplacePolicy, whichever `attribute` names.
+
+        The value is Delete, Retain, RetainExceptOnCreate or Snapshot.
+        """
         return str(
             parts.resource_policy(
-                self.template.get("Resources", {}).get(logical),
+                self.template.get("Resources", {}).get(logical_id),
                 attribute,
                 self._stack.resources,
-                *self._scope,
+                *self._resolution_arguments,
             )
         )
 
-    def outputs(self) -> tuple[list[Record], dict[str, Record]]:
-        """The outputs in ministack's format, and the exports among them. Raises ValueError."""
+    def resolve_outputs(self) -> tuple[list[Record], dict[str, Record]]:
+        """Return the stack's outputs and exports in ministack's format, or raise ValueError if one is invalid."""
         remaining = {
             name: record for name, record in self._stack.resources.items() if name in self.definitions
         }
@@ -171,26 +183,26 @@ class Revision:
             self._stack.id,
         )
 
-    def _resolve(self, value: Any) -> Any:
+    def _resolve_references(self, value: Any) -> Any:
         return parts.resolve_references(
             copy.deepcopy(value),
             self._stack.resources,
-            *self._scope,
+            *self._resolution_arguments,
         )
 
     @property
-    def _scope(self) -> tuple[Record, dict[str, bool], Record, str, str]:
-        """ministack's arguments for resolving references, in its order, without the resources."""
+    def _resolution_arguments(self) -> tuple[Record, dict[str, bool], Record, str, str]:
+        """Return the positional arguments that ministack needs after the resources to resolve references."""
         mappings = self.template.get("Mappings", {})
         return self.parameters, self.conditions, mappings, self._stack.name, self._stack.id
 
-    def _chosen(self, value: Any) -> Any:
-        """A part of the template, without the branches of Fn::If that do not apply."""
+    def _prune_unused_branches(self, value: Any) -> Any:
+        """Return a template fragment in which each Fn::If is replaced by the branch that applies."""
         if isinstance(value, list):
-            return [self._chosen(element) for element in value]
+            return [self._prune_unused_branches(element) for element in value]
         if not isinstance(value, dict):
             return value
         if set(value) == {"Fn::If"}:
-            condition, yes, no = value["Fn::If"]
-            return self._chosen(yes if self.conditions.get(condition) else no)
-        return {key: self._chosen(argument) for key, argument in value.items()}
+            condition, if_true, if_false = value["Fn::If"]
+            return self._prune_unused_branches(if_true if self.conditions.get(condition) else if_false)
+        return {key: self._prune_unused_branches(argument) for key, argument in value.items()}

@@ -1,7 +1,7 @@
-"""Route 53's private zones for CloudFormation, and what DNS says about their names.
+"""Implement Route 53 private hosted zones for CloudFormation, and look up names in them.
 
-The checks that matter to this project are as strict as on AWS. The records remain ministack's, so Route 53's API shows
-them. `resolver.py` looks names up here.
+The checks that matter to this project are as strict as on AWS. The records stay in ministack, so the Route 53 API
+returns them. `resolver.py` uses this module to answer DNS queries.
 """
 
 from __future__ import annotations
@@ -20,27 +20,30 @@ REPLACING_PROPERTIES = {
     "AWS::Route53::HostedZone": ("Name",),
     "AWS::Route53::RecordSetGroup": ("HostedZoneId", "HostedZoneName"),
 }
-"""If one of these properties changes, CloudFormation replaces the resource, as its reference says."""
-CHANGE_SECONDS = 0.2
-"""How long Route 53 works on a change. It refuses other changes of the same zone until then."""
-TRIES_SECONDS, DELETES_SECONDS = 0.5, 60.0
-"""How long CloudFormation tries to write and to delete records while Route 53 is busy."""
-BUSY = "The request was rejected because Route 53 was still processing a prior request."
-MOST_ANSWERS = 8
-"""The maximum number of multivalue records in an answer."""
+"""The properties whose change makes CloudFormation replace the resource, according to its reference."""
+CHANGE_DURATION_SECONDS = 0.2
+"""How long Route 53 takes to process a change. During this time, it rejects other changes to the same zone."""
+WRITE_RETRY_SECONDS, DELETE_RETRY_SECONDS = 0.5, 60.0
+"""How long CloudFormation retries writing and deleting records, respectively, while Route 53 is busy."""
+BUSY_MESSAGE = "The request was rejected because Route 53 was still processing a prior request."
+MAX_MULTIVALUE_ANSWERS = 8
+"""The maximum number of multivalue records in one DNS response."""
 
 
-_busy: dict[str, float] = {}
-"""By zone: until when Route 53 works on its last change."""
+_busy_until: dict[str, float] = {}
+"""The time at which Route 53 finishes the latest change, by zone ID."""
 
 
 def handlers() -> dict[str, Record]:
-    """The handlers of each resource type, in ministack's format. Route 53's own API then refuses the same changes."""
+    """Return the CloudFormation handlers for each Route 53 resource type, in ministack's format.
+
+    This function also patches the Route 53 API, so that it rejects concurrent changes in the same way.
+    """
     change = route53._change_resource_record_sets
 
     def change_unless_busy(zone: str, body: bytes) -> Any:
-        if _is_busy(zone):
-            return route53._error_response("PriorRequestNotComplete", BUSY)
+        if _check_busy_or_reserve(zone):
+            return route53._error_response("PriorRequestNotComplete", BUSY_MESSAGE)
         return change(zone, body)
 
     route53._change_resource_record_sets = change_unless_busy
@@ -53,15 +56,15 @@ def handlers() -> dict[str, Record]:
             "update_with_logical_id": False,
         },
         "AWS::Route53::RecordSetGroup": {
-            "create": create_group,
-            "update": update_group,
-            "delete": delete_group,
+            "create": create_record_set_group,
+            "update": update_record_set_group,
+            "delete": delete_record_set_group,
         },
     }
 
 
 def create_zone(logical: str, properties: Record, stack: str) -> tuple[str, Record]:
-    """Create a zone. Raises ValueError if one of its VPCs does not exist, or already has a zone of that name."""
+    """Create a hosted zone, or raise ValueError if a VPC is missing or already has a zone of that name."""
     name = route53._normalise_name(properties["Name"].lower())
     vpcs = [{"VPCRegion": vpc["VPCRegion"], "VPCId": vpc["VPCId"]} for vpc in properties.get("VPCs") or []]
     for vpc in vpcs:
@@ -72,21 +75,21 @@ def create_zone(logical: str, properties: Record, stack: str) -> tuple[str, Reco
                 f"The VPC {vpc['VPCId']} in region {vpc['VPCRegion']} has already been associated with the hosted zone"
                 f" with the same domain name {name} (ConflictingDomainExists)"
             )
-    identity, attributes = parts.provisioners._r53_hosted_zone_create(
+    zone_id, attributes = parts.provisioners._r53_hosted_zone_create(
         logical, {**properties, "Name": name}, stack
     )
-    route53._zones[identity] |= {"private": bool(vpcs), "vpcs": vpcs}
-    return identity, attributes
+    route53._zones[zone_id] |= {"private": bool(vpcs), "vpcs": vpcs}
+    return zone_id, attributes
 
 
 def update_zone(physical: str, _old: Record, properties: Record, _stack: str) -> tuple[str, Record]:
-    """Change the zone's comment. A new name creates a new zone, see REPLACING_PROPERTIES."""
+    """Update a hosted zone's comment. A new name replaces the zone instead (see REPLACING_PROPERTIES)."""
     route53._zones[physical]["comment"] = (properties.get("HostedZoneConfig") or {}).get("Comment", "")
     return physical, {}
 
 
 def delete_zone(physical: str, _properties: Record) -> None:
-    """Delete a zone, if it still exists. Raises ValueError if it has records."""
+    """Delete a hosted zone if it still exists, or raise ValueError if it still contains records."""
     zone = route53._zones.get(physical)
     if zone is None:
         return
@@ -98,122 +101,133 @@ def delete_zone(physical: str, _properties: Record) -> None:
     parts.provisioners._r53_hosted_zone_delete(physical, {})
 
 
-def create_group(logical: str, properties: Record, stack: str) -> tuple[str, Record]:
-    """Create several records in one change."""
-    _change(properties["HostedZoneId"], [], _records(properties))
+def create_record_set_group(logical: str, properties: Record, stack: str) -> tuple[str, Record]:
+    """Create the records of a RecordSetGroup in one change."""
+    _change_record_sets(properties["HostedZoneId"], [], _build_record_sets(properties))
     return f"{stack}-{logical}-{parts.new_uuid()[:8]}", {}
 
 
-def update_group(physical: str, old: Record, properties: Record, _stack: str) -> tuple[str, Record]:
-    """Replace the records in one change."""
-    _change(properties["HostedZoneId"], _records(old), _records(properties))
+def update_record_set_group(
+    physical: str, old: Record, properties: Record, _stack: str
+) -> tuple[str, Record]:
+    """Replace the records of a RecordSetGroup in one change."""
+    _change_record_sets(properties["HostedZoneId"], _build_record_sets(old), _build_record_sets(properties))
     return physical, {}
 
 
-def delete_group(_physical: str, properties: Record) -> None:
-    """Delete the records, if their zone still exists."""
+def delete_record_set_group(_physical_id: str, properties: Record) -> None:
+    """Delete the records of a RecordSetGroup, if their zone still exists."""
     if properties["HostedZoneId"] in route53._zones:
-        _change(properties["HostedZoneId"], _records(properties), [])
+        _change_record_sets(properties["HostedZoneId"], _build_record_sets(properties), [])
 
 
-def _records(properties: Record) -> list[Record]:
+def _build_record_sets(properties: Record) -> list[Record]:
     return [parts.provisioners._r53_record_set_build_rs(record) for record in properties["RecordSets"]]
 
 
-def _change(zone: str, old: Iterable[Record], new: Iterable[Record]) -> None:
-    """ChangeResourceRecordSets. Raises ValueError, and changes nothing, if Route 53 refuses one of the changes."""
+def _change_record_sets(zone: str, old_records: Iterable[Record], new_records: Iterable[Record]) -> None:
+    """Replace the old records with the new ones atomically, as ChangeResourceRecordSets does.
+
+    If Route 53 would reject any part of the change, raise ValueError and change nothing.
+    """
     if zone not in route53._zones:
         raise ValueError(f"No hosted zone found with ID: {zone} (NoSuchHostedZone)")
-    old, new = [*old], [*new]
-    deadline = time.monotonic() + (TRIES_SECONDS if new else DELETES_SECONDS)
-    while _is_busy(zone):
+    old_records, new_records = [*old_records], [*new_records]
+    deadline = time.monotonic() + (WRITE_RETRY_SECONDS if new_records else DELETE_RETRY_SECONDS)
+    while _check_busy_or_reserve(zone):
         if time.monotonic() > deadline:
-            raise ValueError(f"{BUSY} (PriorRequestNotComplete)")
-        time.sleep(CHANGE_SECONDS / 4)
-    out = {route53._rs_key(record) for record in old}
+            raise ValueError(f"{BUSY_MESSAGE} (PriorRequestNotComplete)")
+        time.sleep(CHANGE_DURATION_SECONDS / 4)
+    removed_keys = {route53._rs_key(record) for record in old_records}
     apex = route53._zones[zone]["name"]
     with route53._lock:
-        records = [record for record in route53._records[zone] if route53._rs_key(record) not in out]
-        for record in new:
+        records = [record for record in route53._records[zone] if route53._rs_key(record) not in removed_keys]
+        for record in new_records:
             record["Name"] = record["Name"].lower()
-            if problem := _problem(record, records, apex):
+            if problem := _validate_record(record, records, apex):
                 raise ValueError(f"[{problem}] (InvalidChangeBatch)")
             records.append(record)
         route53._records[zone] = records
-    time.sleep(CHANGE_SECONDS)
+    time.sleep(CHANGE_DURATION_SECONDS)
 
 
-def _is_busy(zone: str) -> bool:
-    """Whether Route 53 refuses a change of the zone now. If not, the change begins."""
+def _check_busy_or_reserve(zone: str) -> bool:
+    """Return True if the zone is busy with another change. Otherwise, mark it as busy and return False."""
     with route53._lock:
         now = time.monotonic()
-        busy = _busy.get(zone, 0.0) > now
-        _busy[zone] = _busy[zone] if busy else now + CHANGE_SECONDS
+        busy = _busy_until.get(zone, 0.0) > now
+        _busy_until[zone] = _busy_until[zone] if busy else now + CHANGE_DURATION_SECONDS
         return busy
 
 
-def _problem(new: Record, records: list[Record], apex: str) -> str:
-    """Why Route 53 refuses a new record beside the existing ones, or an empty string."""
-    name, kind, identifier = new["Name"], new["Type"], new.get("SetIdentifier")
-    record_set = f"RRSet with DNS name {name}, type {kind}, SetIdentifier {identifier}"
-    beside = [record for record in records if record["Name"] == name]
-    alike = [record for record in beside if record["Type"] == kind]
+def _validate_record(new_record: Record, records: list[Record], apex: str) -> str:
+    """Return why Route 53 would reject a new record next to the existing ones, or an empty string."""
+    name, record_type, identifier = new_record["Name"], new_record["Type"], new_record.get("SetIdentifier")
+    record_set = f"RRSet with DNS name {name}, type {record_type}, SetIdentifier {identifier}"
+    same_name = [record for record in records if record["Name"] == name]
+    same_name_and_type = [record for record in same_name if record["Type"] == record_type]
     problems = {
         f"RRSet with DNS name {name} is not permitted in zone {apex}": not f".{name}".endswith(f".{apex}"),
         "Expected exactly one of [Weight, Region, Failover, GeoLocation, or MultiValueAnswer] with SetIdentifier": (
-            bool(identifier) != bool(new.get("MultiValueAnswer"))
+            bool(identifier) != bool(new_record.get("MultiValueAnswer"))
         ),
         f"RRSet of type CNAME with DNS name {name} is not permitted at apex in zone {apex}": (
-            kind == "CNAME" and name == apex
+            record_type == "CNAME" and name == apex
         ),
         f"{record_set} cannot be created as other RRSets exist with the same name": (
-            "CNAME" in {kind, *(record["Type"] for record in beside)} and len(alike) < len(beside)
+            "CNAME" in {record_type, *(record["Type"] for record in same_name)}
+            and len(same_name_and_type) < len(same_name)
         ),
-        f"Tried to create resource record set [name='{name}', type='{kind}'] but it already exists": any(
-            record.get("SetIdentifier") == identifier for record in alike
+        f"Tried to create resource record set [name='{name}', type='{record_type}'] but it already exists": any(
+            record.get("SetIdentifier") == identifier for record in same_name_and_type
         ),
         f"{record_set} cannot be created because a non multivalue answer rrset exists with the same name and type": any(
-            bool(record.get("MultiValueAnswer")) != bool(identifier) for record in alike
+            bool(record.get("MultiValueAnswer")) != bool(identifier) for record in same_name_and_type
         ),
-        # AWS does not document this case, so this project must not depend on it
+        # AWS does not document this case, so this project must not depend on it.
         f"{record_set} has the value of another one": any(
-            set(record["ResourceRecords"]) & set(new["ResourceRecords"]) for record in alike
+            set(record["ResourceRecords"]) & set(new_record["ResourceRecords"])
+            for record in same_name_and_type
         ),
     }
-    return next((problem for problem, is_so in problems.items() if is_so), "")
+    return next((problem for problem, applies in problems.items() if applies), "")
 
 
 # ---- DNS ----
 
 
-def look_up(name: str, kind: str) -> tuple[list[tuple[int, str]], bool] | None:
-    """The records of a name, each with its TTL in seconds, and whether the name has records of any type.
+def look_up(name: str, record_type: str) -> tuple[list[tuple[int, str]], bool] | None:
+    """Return the matching records as pairs of TTL in seconds and value, and whether the name exists at all.
 
-    None if no zone contains the name. A private zone only works in a VPC that has both DNS attributes enabled
-    (https://docs.aws.amazon.com/Route53/latest/DeveloperGuide/hosted-zone-private-considerations.html).
+    Return None if no zone contains the name. A private zone only works in a VPC that has both DNS attributes
+    enabled (https://docs.aws.amazon.com/Route53/latest/DeveloperGuide/hosted-zone-private-considerations.html).
     """
     matching = [(apex, records) for apex, records in _zones() if f".{name}".endswith(f".{apex}")]
     if not matching:
         return None
-    longest = max(len(apex) for apex, _ in matching)  # only the most specific zone answers
+    longest = max(len(apex) for apex, _ in matching)  # Only the most specific zone answers.
     zones = [records for apex, records in matching if len(apex) == longest]
-    named = [record for records in zones for record in records if record["Name"] == name]
+    name_records = [record for records in zones for record in records if record["Name"] == name]
     answers = [
         (int(record["TTL"]), value)
-        for record in named
-        if record["Type"] == kind
+        for record in name_records
+        if record["Type"] == record_type
         for value in record["ResourceRecords"]
     ]
-    return random.sample(answers, min(len(answers), MOST_ANSWERS)), bool(named)
+    return random.sample(answers, min(len(answers), MAX_MULTIVALUE_ANSWERS)), bool(name_records)
 
 
 def _zones() -> Iterator[tuple[str, list[Record]]]:
-    """The zones of all accounts with their records, because a DNS query names no account."""
+    """Yield the name and the records of every resolvable private zone.
+
+    The zones of all accounts are included, because a DNS query does not identify an account.
+    """
     for key, zone in list(route53._zones._data.items()):
-        vpcs = [_vpc(vpc["VPCId"]) for vpc in zone.get("vpcs", [])]
+        vpcs = [_find_vpc(vpc["VPCId"]) for vpc in zone.get("vpcs", [])]
         if any(vpc.get("EnableDnsSupport", True) and vpc.get("EnableDnsHostnames") for vpc in vpcs):
             yield zone["name"], route53._records._data.get(key, [])
 
 
-def _vpc(identity: str) -> dict[str, Any]:
-    return next((vpc for key, vpc in list(ec2._vpcs._data.items()) if key[-1] == identity), {})
+def _find_vpc(vpc_id: str) -> dict[str, Any]:
+    """Return the record of a VPC in any account, or an empty dictionary if it does not exist."""
+    return next((vpc for key, vpc in list(ec2._vpcs._data.items()) if key[-1] == vpc_id), {})

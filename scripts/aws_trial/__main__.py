@@ -1,6 +1,6 @@
-"""Creates, resizes and deletes a cluster in a real AWS account, and writes a page about what AWS did.
+"""Create, resize and delete a cluster in a real AWS account, and write a report on how AWS behaved.
 
-Type ``make aws-trial``. To try the playground instead, type ``make aws-trial PLAYGROUND=1``.
+Run ``make aws-trial``. To use the playground instead, run ``make aws-trial PLAYGROUND=1``.
 """
 
 from __future__ import annotations
@@ -14,20 +14,25 @@ from pathlib import Path
 from rich.console import Console
 
 from playground.client import commands
-from playground.client.account import USERS_OWN
+from playground.client.account import REAL_ACCOUNT_VARIABLES
 from playground.client.local import Playground
 from playground.host import tools
-from scripts.aws_trial.assumptions import ASSUMPTIONS, HERE, doubtful, page
-from scripts.aws_trial.trial import CLIENT, NAME, PROBES, Trial
+from scripts.aws_trial.assumptions import (
+    ASSUMPTIONS,
+    PLAYGROUND_ASSUMPTIONS,
+    list_unconfirmed_assumptions,
+    render_report,
+)
+from scripts.aws_trial.trial import CLIENT_STACK_NAME, CLUSTER_STACK_NAME, PROBES, Trial
 
-ADDRESSES = "10.0.0.0/20"
-HOURS = 2.0
-DOLLARS = 0.12
+VPC_CIDR = "10.0.0.0/20"
+MAX_DURATION_HOURS = 2.0
+DOLLARS_PER_HOUR = 0.12
 """Price per hour in us-east-1 of three c6g.medium with their volumes. The default type costs less.
 
 See https://aws.amazon.com/ec2/pricing/on-demand/.
 """
-WILL = """\
+ANNOUNCEMENT_TEMPLATE = """\
 This makes in the account {account}, in {region}:
 
 - the service role etcd-resize, if the account has none
@@ -46,13 +51,13 @@ At the end, or after Ctrl-C, all of it is deleted, except a KMS key, which AWS d
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the trial. Returns the exit status."""
-    default = commands.Options(result=tools.ROOT / "build/aws-trial")
-    parser = commands.parser(
+    """Run the trial, and return the exit status."""
+    default = commands.CommonOptions(result=tools.ROOT / "build/aws-trial")
+    parser = commands.build_parser(
         "scripts.aws_trial",
         "Try what this project assumes of AWS.",
-        succeeds="all of it held",
-        default=default,
+        success_condition="all of it held",
+        defaults=default,
     )
     parser.add_argument("--playground", action="store_true", help="try the local AWS, and do not ask")
     parser.add_argument("--network", default="", help="first two numbers of the addresses of the local AWS")
@@ -60,44 +65,59 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     def run(console: Console) -> int:
         if not options.playground:
-            return _tried(console, options.result, ADDRESSES, ask=True)
-        where = {"network": options.network, "port": options.port, "etcd": options.etcd}
-        with Playground(options.directory, **where) as playground:
-            for name in USERS_OWN:
+            return _run_trial_and_write_report(console, options.result, VPC_CIDR, is_real_aws=True)
+        playground_options = {"network": options.network, "port": options.port, "etcd": options.etcd}
+        with Playground(options.directory, **playground_options) as playground:
+            for name in REAL_ACCOUNT_VARIABLES:
                 os.environ.pop(name, None)
             os.environ.update(playground.environment)
-            (playground.control / "alarms").write_text("0", encoding="utf-8")
-            return _tried(console, options.result, f"{playground.network}.128.0/20", ask=False)
+            (playground.control_dir / "alarms").write_text("0", encoding="utf-8")
+            return _run_trial_and_write_report(
+                console, options.result, f"{playground.network}.128.0/20", is_real_aws=False
+            )
 
-    return commands.conducted(run)
+    return commands.run_with_error_handling(run)
 
 
-def _tried(console: Console, folder: Path, addresses: str, *, ask: bool) -> int:
+def _run_trial_and_write_report(console: Console, folder: Path, vpc_cidr: str, *, is_real_aws: bool) -> int:
+    """Announce and run the trial, write its report to page.md, and return the exit status.
+
+    With ``is_real_aws``, ask for confirmation first, and also check the assumptions that the playground cannot.
+    """
     trial = Trial(
-        folder, addresses, lambda line: console.print(line, markup=False, highlight=False), is_aws=ask
+        folder, vpc_cidr, lambda line: console.print(line, markup=False, highlight=False), is_aws=is_real_aws
     )
-    assumed = ASSUMPTIONS if ask else HERE
-    will = {"name": NAME, "client": CLIENT, "account": trial.account, "region": trial.region, "hours": HOURS}
-    will |= {"probes": PROBES, "instance_type": trial.instance_type}
-    console.print(WILL.format(**will, dollars=HOURS * DOLLARS), soft_wrap=True)
-    if ask and input("Type yes to go on: ") != "yes":
+    assumptions = ASSUMPTIONS if is_real_aws else PLAYGROUND_ASSUMPTIONS
+    placeholders = {
+        "name": CLUSTER_STACK_NAME,
+        "client": CLIENT_STACK_NAME,
+        "account": trial.account,
+        "region": trial.region,
+        "hours": MAX_DURATION_HOURS,
+    }
+    placeholders |= {"probes": PROBES, "instance_type": trial.instance_type}
+    console.print(
+        ANNOUNCEMENT_TEMPLATE.format(**placeholders, dollars=MAX_DURATION_HOURS * DOLLARS_PER_HOUR),
+        soft_wrap=True,
+    )
+    if is_real_aws and input("Type yes to go on: ") != "yes":
         return 1
     try:
         trial.run()
     finally:
         folder.mkdir(parents=True, exist_ok=True)
-        actual = page(
+        report = render_report(
             trial.facts,
-            f"{'AWS' if ask else 'The playground'}, {trial.region}, {time.strftime('%Y-%m-%d')}",
-            assumed,
+            f"{'AWS' if is_real_aws else 'The playground'}, {trial.region}, {time.strftime('%Y-%m-%d')}",
+            assumptions,
         )
-        actual = actual.replace(trial.account, "<account>")
-        (folder / "page.md").write_text(actual, encoding="utf-8")
-        console.print(actual, markup=False, highlight=False, soft_wrap=True)
+        report = report.replace(trial.account, "<account>")
+        (folder / "page.md").write_text(report, encoding="utf-8")
+        console.print(report, markup=False, highlight=False, soft_wrap=True)
         console.print(f"Written: {folder / 'page.md'}", markup=False, highlight=False)
-        if ask:
+        if is_real_aws:
             console.print("Please paste it into a new issue of this project.")
-    return 1 if doubtful(trial.facts, assumed) else 0
+    return 1 if list_unconfirmed_assumptions(trial.facts, assumptions) else 0
 
 
 if __name__ == "__main__":

@@ -1,4 +1,7 @@
-"""The assumptions of this project about AWS that a trial can check. Each is a function of what the trial saw."""
+"""Check this project's assumptions about AWS against the observations of a trial.
+
+Each check returns a ``CheckResult``, or None if the trial did not get far enough to observe anything.
+"""
 
 from __future__ import annotations
 
@@ -8,66 +11,67 @@ from dataclasses import dataclass, field
 from itertools import combinations
 from typing import TypeAlias
 
-from etcd_resize.services import CHANGE_SECONDS
-from etcd_resize_cli.cloud.stacks import CLUSTER
+from etcd_resize.engine.services import CHANGE_START_TIMEOUT_SECONDS
+from etcd_resize_cli.cloud.stacks import CLUSTER_RESOURCE_TYPE
 from etcd_resize_cli.deployment.quota import Usage
 from scripts.aws_trial.capacity import LEAST_CONCURRENCY, MOST_MEMBERS
 from scripts.aws_trial.client import SECRET
 from scripts.aws_trial.probes import ACCEPTED
 
-INSTANCE, STACK = "AWS::EC2::Instance", "AWS::CloudFormation::Stack"
-INTERFACE = "AWS::EC2::NetworkInterface"
-VOLUME_GIB = 20
+INSTANCE_RESOURCE_TYPE, STACK_RESOURCE_TYPE = "AWS::EC2::Instance", "AWS::CloudFormation::Stack"
+INTERFACE_RESOURCE_TYPE = "AWS::EC2::NetworkInterface"
+DEFAULT_VOLUME_GIB = 20
 """The default of ``VolumeSize`` in template.yaml."""
-INTERFACES_SECONDS = 45 * 60
-"""How long AWS keeps the network interfaces of deleted functions at most, as its users report."""
-CLOCK_SECONDS = 2.0
-"""How much the clock of a member may be wrong."""
-LONGEST = 400
-"""Characters of a cell. AWS repeats the same error for each stack around it."""
-PERSON = re.compile(r"(:(?:assumed-role|federated-user|user)/)(?!etcd-)[^\s:]+")
-"""Who has run the trial, as AWS's messages name them."""
+MAX_INTERFACE_DELETION_SECONDS = 45 * 60
+"""The longest time for which AWS keeps the network interfaces of deleted functions, according to its users."""
+MAX_CLOCK_SKEW_SECONDS = 2.0
+"""The largest acceptable error of a member's clock."""
+MAX_CELL_LENGTH = 400
+"""The maximum number of characters in a table cell. AWS repeats an error for each enclosing stack, so messages get
+long."""
+PRINCIPAL_NAME_PATTERN = re.compile(r"(:(?:assumed-role|federated-user|user)/)(?!etcd-)[^\s:]+")
+"""The name of the user who ran the trial, as it appears in ARNs in AWS's messages."""
 
 
 @dataclass(frozen=True)
 class Event:
-    """An event of a stack, or of a stack that is nested in it."""
+    """An event of a stack or of one of its nested stacks."""
 
     at: float
     stack: str
-    logical: str
-    kind: str
+    logical_id: str
+    resource_type: str
     status: str
-    physical: str = ""
+    physical_id: str = ""
     reason: str = ""
 
 
 @dataclass
-class Facts:
-    """What the trial saw. A value is None or empty if the trial did not get that far."""
+class TrialObservations:
+    """The observations of a trial. A value is None or empty if the trial did not get that far."""
 
     credentials: str = ""
-    """Where boto3 has found the credentials, such as ``login``, and how long they lasted."""
-    seconds: dict[str, float] = field(default_factory=dict)
-    """How many seconds each part of the trial took."""
+    """The source of boto3's credentials, such as ``login``, and their remaining lifetime."""
+    phase_seconds: dict[str, float] = field(default_factory=dict)
+    """The duration of each phase of the trial."""
     events: list[Event] = field(default_factory=list)
-    """The events of all stacks, the oldest first."""
-    denied: list[str] | None = None
-    """What the functions of the cluster have logged about missing permissions."""
-    late: str | None = None
-    """The status and reason of a resource that CloudFormation created after the credentials had ended."""
-    secret: str | None = None
-    """The value of an output that comes from an answer with NoEcho."""
+    """The events of all stacks, oldest first."""
+    access_denials: list[str] | None = None
+    """The messages about missing permissions that the cluster's functions have logged."""
+    status_after_expiry: str | None = None
+    """The status and reason of a resource that CloudFormation created after the credentials had expired."""
+    noecho_output: str | None = None
+    """The value of an output that comes from a custom resource's response with NoEcho."""
     volumes: list[tuple[int, bool]] = field(default_factory=list)
     """The size in GiB of each volume of the members, and whether it is encrypted."""
     protected: list[bool] = field(default_factory=list)
     """For each member, whether its instance has termination protection."""
-    public: list[str] = field(default_factory=list)
+    public_addresses: list[str] = field(default_factory=list)
     """For each member, the public address of its instance, or an empty string."""
     terminated: list[str] = field(default_factory=list)
-    """For each instance that has left, its state, and EC2's answer to a change of its protection."""
+    """For each removed instance, its state and EC2's response to a change of its protection."""
     limits: tuple[int, int] | None = None
-    """The account's quota of vCPUs, and the GiB that the default image needs."""
+    """The account's vCPU quota, and the volume size in GiB that the default image needs."""
     usage: Usage | None = None
     """The quota of vCPUs and its use, as the command saw them while three members ran."""
     concurrency: int | None = None
@@ -88,163 +92,196 @@ class Facts:
     """The resource types in the processed template."""
     kept_fields: list[str] | None = None
     """The fields about the network that EC2 still showed for terminated instances."""
-    clock: float | None = None
-    """How many seconds the clock of a member was wrong at most."""
+    clock_skew_seconds: float | None = None
+    """The largest observed error of a member's clock."""
     snapshot: str | None = None
-    """The URI of the snapshot that the function in the VPC took."""
-    copied: str | None = None
-    """The region to which S3 copied the snapshot, or why it did not."""
-    cold: float | None = None
-    """How many seconds the function in the VPC took to answer if Lambda had to start it first."""
-    warm: float | None = None
-    """The same if the function was already running. Both times include the network between this machine and AWS."""
-    silent: list[str] | None = None
+    """The URI of the snapshot that the proxy function took."""
+    copy_result: str | None = None
+    """The region to which S3 copied the snapshot, or the reason why the copy failed."""
+    cold_start_seconds: float | None = None
+    """The response time of the proxy function after a cold start, including the network between this machine and
+    AWS."""
+    warm_start_seconds: float | None = None
+    """The response time of the proxy function when it is already running, also including the network."""
+    silent_alarm_history: list[str] | None = None
     """The state changes of the alarm HealthSilentAlarm."""
-    retyped: list[str] | None = None
-    """The resources that CloudFormation changed in an update that also gave a resource another type."""
-    unnoticed: list[str] | None = None
-    """Those of the parts that the trial has deleted which ``etcd-resize status`` did not name."""
-    disturbed: list[str] | None = None
-    """The resources that CloudFormation updated while a repair took the deleted parts out of the template."""
+    changed_with_type: list[str] | None = None
+    """The resources that CloudFormation changed in an update that also changed the type of a resource."""
+    undetected_deletions: list[str] | None = None
+    """The resources that the trial deleted and that ``etcd-resize status`` did not report."""
+    updated_during_repair: list[str] | None = None
+    """The resources that CloudFormation updated while a repair removed the deleted resources from the template."""
     unrepaired: list[str] | None = None
-    """What was still wrong after ``etcd-resize repair``."""
-    written: int = 0
-    failed: int = 0
-    slowest: float = 0.0
-    count: int | None = None
-    """How many of the written keys the cluster had at the end."""
-    by_name: int | None = None
-    """How many keys a client found at the end that only knew the DNS names from the beginning."""
-    left: list[str] | None = None
+    """The problems that remained after ``etcd-resize repair``."""
+    keys_written: int = 0
+    failed_writes: int = 0
+    slowest_write_seconds: float = 0.0
+    keys_found: int | None = None
+    """The number of written keys that the cluster had at the end."""
+    keys_found_by_name: int | None = None
+    """The number of keys found at the end by a client that knew only the initial DNS names."""
+    leftover_resources: list[str] | None = None
     """The resources that still existed after the trial had deleted everything."""
 
 
-Seen = tuple[bool, str]
-"""Whether the assumption held, and what the trial saw."""
+CheckResult = tuple[bool, str]
+"""Whether an assumption held, and a description of what the trial observed."""
 
 
-def _permitted(facts: Facts) -> Seen | None:
+def _check_service_role_permissions(facts: TrialObservations) -> CheckResult | None:
     denied = {event.reason for event in facts.events if "not authorized" in event.reason}
     return (not denied, "; ".join(sorted(denied)) or "no event says otherwise") if facts.events else None
 
 
-def _bounded(facts: Facts) -> Seen | None:
-    if facts.denied is None:
+def _check_function_permissions(facts: TrialObservations) -> CheckResult | None:
+    if facts.access_denials is None:
         return None
-    return (not facts.denied, "; ".join(facts.denied) or "no log says otherwise")
+    return (not facts.access_denials, "; ".join(facts.access_denials) or "no log says otherwise")
 
 
-def _named(facts: Facts) -> Seen | None:
-    """Whether Route 53 accepted the records of several members, each within the time that its function has."""
-    names = [event for event in facts.events if event.kind == "Custom::EtcdNames"]
-    refused = {event.reason for event in names if event.status.endswith("_FAILED")}
-    waits = _waits(facts, {"Custom::EtcdNames"})
-    shown = f"{len(waits)} changes, the longest took {max(waits, default=0.0):.0f} s"
-    return (not refused, "; ".join(sorted(refused)) or shown) if names else None
+def _check_dns_changes(facts: TrialObservations) -> CheckResult | None:
+    """Check that Route 53 accepted the records of several members, each within its function's timeout."""
+    dns_events = [event for event in facts.events if event.resource_type == "Custom::EtcdNames"]
+    refused = {event.reason for event in dns_events if event.status.endswith("_FAILED")}
+    durations = _measure_change_durations(facts, {"Custom::EtcdNames"})
+    details = f"{len(durations)} changes, the longest took {max(durations, default=0.0):.0f} s"
+    return (not refused, "; ".join(sorted(refused)) or details) if dns_events else None
 
 
-def _waits(facts: Facts, kinds: Collection[str], action: str = "") -> list[float]:
-    """How many seconds each change of these resources took. ``action``: like ``DELETE``; empty for all."""
-    begun, waits = dict[tuple[str, str], float](), list[float]()
+def _measure_change_durations(
+    facts: TrialObservations, resource_types: Collection[str], action: str = ""
+) -> list[float]:
+    """Return the duration in seconds of each change to resources of these types.
+
+    ``action``, such as ``DELETE``, selects one kind of change. If it is empty, all changes count.
+    """
+    start_times, durations = dict[tuple[str, str], float](), list[float]()
     for event in facts.events:
-        resource = event.stack, event.logical
-        if event.kind not in kinds or not event.status.startswith(action):
+        resource = event.stack, event.logical_id
+        if event.resource_type not in resource_types or not event.status.startswith(action):
             continue
         if event.status.endswith("_IN_PROGRESS"):
-            begun.setdefault(resource, event.at)
-        elif resource in begun:
-            waits.append(event.at - begun.pop(resource))
-    return waits
+            start_times.setdefault(resource, event.at)
+        elif resource in start_times:
+            durations.append(event.at - start_times.pop(resource))
+    return durations
 
 
-def _expires(facts: Facts) -> Seen | None:
-    if facts.late is None:
+def _check_expired_credentials_fail(facts: TrialObservations) -> CheckResult | None:
+    if facts.status_after_expiry is None:
         return None
-    return ("security token included in the request is expired" in facts.late, facts.late)
+    return (
+        "security token included in the request is expired" in facts.status_after_expiry,
+        facts.status_after_expiry,
+    )
 
 
-def _noecho(facts: Facts) -> Seen | None:
-    return None if facts.secret is None else (facts.secret == SECRET, f"the output is `{facts.secret}`")
+def _check_noecho_output(facts: TrialObservations) -> CheckResult | None:
+    return (
+        None
+        if facts.noecho_output is None
+        else (facts.noecho_output == SECRET, f"the output is `{facts.noecho_output}`")
+    )
 
 
-def _apart(status: str, condition: str) -> Callable[[Facts], Seen | None]:
-    """Check that no instance got this ``status`` while CloudFormation waited for ``Cluster``."""
+def _make_instance_order_check(status: str, verb: str) -> Callable[[TrialObservations], CheckResult | None]:
+    """Return a check that no instance reached ``status`` while the ``Cluster`` resource was in progress."""
 
-    def look(facts: Facts) -> Seen | None:
-        cluster, meanwhile = "", []
+    def check_order(facts: TrialObservations) -> CheckResult | None:
+        cluster_status, overlaps = "", []
         for event in facts.events:
-            if event.kind == "Custom::EtcdCluster":
-                cluster = event.status
-            elif (event.kind, event.status) == (INSTANCE, status):
-                meanwhile.append(cluster.endswith("_IN_PROGRESS"))
-        shown = f"{len(meanwhile)} instances were {condition}, {sum(meanwhile)} of them meanwhile"
-        return (not any(meanwhile), shown) if meanwhile else None
+            if event.resource_type == "Custom::EtcdCluster":
+                cluster_status = event.status
+            elif (event.resource_type, event.status) == (INSTANCE_RESOURCE_TYPE, status):
+                overlaps.append(cluster_status.endswith("_IN_PROGRESS"))
+        details = f"{len(overlaps)} instances were {verb}, {sum(overlaps)} of them meanwhile"
+        return (not any(overlaps), details) if overlaps else None
 
-    return look
+    return check_order
 
 
-def _at_once(facts: Facts) -> Seen | None:
-    """Whether CloudFormation deleted several nested stacks of one stack at the same time."""
+def _check_parallel_stack_deletion(facts: TrialObservations) -> CheckResult | None:
+    """Check that CloudFormation deleted several nested stacks of one parent concurrently."""
     times: dict[tuple[str, str], list[float]] = {}
     for event in facts.events:
-        if event.kind == STACK and event.physical != event.stack and event.status.startswith("DELETE"):
-            times.setdefault((event.stack, event.logical), []).append(event.at)
-    spans = {key: (min(actual), max(actual)) for key, actual in times.items()}
-    beside = [(a, b) for a, b in combinations(spans, 2) if a[0] == b[0]]
-    pairs = sum(spans[a][0] < spans[b][1] and spans[b][0] < spans[a][1] for a, b in beside)
-    return (pairs > 0, f"{pairs} of {len(beside)} pairs overlap") if beside else None
+        if (
+            event.resource_type == STACK_RESOURCE_TYPE
+            and event.physical_id != event.stack
+            and event.status.startswith("DELETE")
+        ):
+            times.setdefault((event.stack, event.logical_id), []).append(event.at)
+    spans = {key: (min(timestamps), max(timestamps)) for key, timestamps in times.items()}
+    sibling_pairs = [(a, b) for a, b in combinations(spans, 2) if a[0] == b[0]]
+    overlapping = sum(spans[a][0] < spans[b][1] and spans[b][0] < spans[a][1] for a, b in sibling_pairs)
+    return (
+        (overlapping > 0, f"{overlapping} of {len(sibling_pairs)} pairs overlap") if sibling_pairs else None
+    )
 
 
-def _deletes_at_once(facts: Facts) -> Seen | None:
-    failed = [f"{event.logical}: {event.reason}" for event in facts.events if event.status == "DELETE_FAILED"]
+def _check_no_deletion_failed(facts: TrialObservations) -> CheckResult | None:
+    failed = [
+        f"{event.logical_id}: {event.reason}" for event in facts.events if event.status == "DELETE_FAILED"
+    ]
     return (not failed, "; ".join(failed) or "no deletion failed") if facts.events else None
 
 
-def _instance_first(facts: Facts) -> Seen | None:
-    """Whether CloudFormation deleted the old instance of a replaced member before it began to delete its interface."""
-    ending, instances, interfaces = set[str](), dict[str, float](), dict[str, float]()
+def _check_instance_deleted_before_interface(facts: TrialObservations) -> CheckResult | None:
+    """Check that a replaced member's old instance was deleted before the deletion of its network interface began."""
+    deleting_stacks, instances, interfaces = set[str](), dict[str, float](), dict[str, float]()
     for event in facts.events:
-        if event.kind == STACK and event.physical == event.stack and event.status == "DELETE_IN_PROGRESS":
-            ending.add(event.stack)
-        elif event.stack not in ending and (event.kind, event.status) == (INSTANCE, "DELETE_COMPLETE"):
+        if (
+            event.resource_type == STACK_RESOURCE_TYPE
+            and event.physical_id == event.stack
+            and event.status == "DELETE_IN_PROGRESS"
+        ):
+            deleting_stacks.add(event.stack)
+        elif event.stack not in deleting_stacks and (event.resource_type, event.status) == (
+            INSTANCE_RESOURCE_TYPE,
+            "DELETE_COMPLETE",
+        ):
             instances.setdefault(event.stack, event.at)
-        elif event.stack not in ending and (event.kind, event.status) == (INTERFACE, "DELETE_IN_PROGRESS"):
+        elif event.stack not in deleting_stacks and (event.resource_type, event.status) == (
+            INTERFACE_RESOURCE_TYPE,
+            "DELETE_IN_PROGRESS",
+        ):
             interfaces.setdefault(event.stack, event.at)
-    waits = [interfaces[stack] - at for stack, at in instances.items() if stack in interfaces]
-    shown = ", ".join(f"{wait:.0f} s after it" for wait in waits)
-    return (min(waits) >= 0, f"the interface: {shown}") if waits else None
+    delays = [interfaces[stack] - at for stack, at in instances.items() if stack in interfaces]
+    details = ", ".join(f"{wait:.0f} s after it" for wait in delays)
+    return (min(delays) >= 0, f"the interface: {details}") if delays else None
 
 
-def _silent(facts: Facts) -> Seen | None:
-    if facts.silent is None:
+def _check_silent_alarm_did_not_fire(facts: TrialObservations) -> CheckResult | None:
+    if facts.silent_alarm_history is None:
         return None
-    rang = any("to ALARM" in change for change in facts.silent)
-    return (not rang, "; ".join(reversed(facts.silent)) or "it did not change")
+    has_fired = any("to ALARM" in change for change in facts.silent_alarm_history)
+    return (not has_fired, "; ".join(reversed(facts.silent_alarm_history)) or "it did not change")
 
 
-def _types(facts: Facts) -> Seen | None:
-    if facts.retyped is None:
+def _check_type_change_rejected(facts: TrialObservations) -> CheckResult | None:
+    if facts.changed_with_type is None:
         return None
-    return (not facts.retyped, f"it changed {', '.join(facts.retyped) or 'nothing'}")
+    return (not facts.changed_with_type, f"it changed {', '.join(facts.changed_with_type) or 'nothing'}")
 
 
-def _names(facts: Facts) -> Seen | None:
+def _check_nested_stack_names(facts: TrialObservations) -> CheckResult | None:
     nested = {
-        event.physical for event in facts.events if event.kind == STACK and event.physical != event.stack
+        event.physical_id
+        for event in facts.events
+        if event.resource_type == STACK_RESOURCE_TYPE and event.physical_id != event.stack
     }
-    ends = {identity.split("/")[1].rpartition("-")[2] for identity in nested if "/" in identity}
-    held = all(re.fullmatch("[A-Z0-9]{6,13}", end) for end in ends)
-    return (held, f"they end in {', '.join(sorted(ends))}") if ends else None
+    suffixes = {stack_id.split("/")[1].rpartition("-")[2] for stack_id in nested if "/" in stack_id}
+    held = all(re.fullmatch("[A-Z0-9]{6,13}", suffix) for suffix in suffixes)
+    return (held, f"they end in {', '.join(sorted(suffixes))}") if suffixes else None
 
 
-def _volumes(facts: Facts) -> Seen | None:
-    shown = ", ".join(
+def _check_volume_size_and_encryption(facts: TrialObservations) -> CheckResult | None:
+    details = ", ".join(
         f"{size} GiB{'' if encrypted else ' not'} encrypted" for size, encrypted in facts.volumes
     )
-    return (set(facts.volumes) == {(VOLUME_GIB, True)}, shown) if facts.volumes else None
+    return (set(facts.volumes) == {(DEFAULT_VOLUME_GIB, True)}, details) if facts.volumes else None
 
 
-def _protected(facts: Facts) -> Seen | None:
+def _check_termination_protection(facts: TrialObservations) -> CheckResult | None:
     return (
         (all(facts.protected), f"{sum(facts.protected)} of {len(facts.protected)}")
         if facts.protected
@@ -252,19 +289,23 @@ def _protected(facts: Facts) -> Seen | None:
     )
 
 
-def _terminated(facts: Facts) -> Seen | None:
-    seen_once = sorted(set(facts.terminated))
-    return (seen_once == ["terminated, IncorrectInstanceState"], "; ".join(seen_once)) if seen_once else None
+def _check_terminated_instances_visible(facts: TrialObservations) -> CheckResult | None:
+    distinct_results = sorted(set(facts.terminated))
+    return (
+        (distinct_results == ["terminated, IncorrectInstanceState"], "; ".join(distinct_results))
+        if distinct_results
+        else None
+    )
 
 
-def _limits(facts: Facts) -> Seen | None:
+def _check_quota_and_image_size(facts: TrialObservations) -> CheckResult | None:
     if facts.limits is None:
         return None
     vcpus, gib = facts.limits
-    return (vcpus > 0 and 0 < gib <= VOLUME_GIB, f"{vcpus} vCPUs; the image needs {gib} GiB")
+    return (vcpus > 0 and 0 < gib <= DEFAULT_VOLUME_GIB, f"{vcpus} vCPUs; the image needs {gib} GiB")
 
 
-def _check_usage(facts: Facts) -> Seen | None:
+def _check_usage(facts: TrialObservations) -> CheckResult | None:
     if (usage := facts.usage) is None:
         return None
     is_counted = usage.by_cluster == MOST_MEMBERS * usage.per_instance
@@ -272,16 +313,16 @@ def _check_usage(facts: Facts) -> Seen | None:
     return (is_counted and usage.by_cluster + usage.by_others <= usage.quota, shown)
 
 
-def _check_concurrency(facts: Facts) -> Seen | None:
+def _check_concurrency(facts: TrialObservations) -> CheckResult | None:
     limit = facts.concurrency
     return None if limit is None else (limit >= LEAST_CONCURRENCY, f"it allows {limit}")
 
 
-def _check_message(answer: str | None, expected: str) -> Seen | None:
+def _check_message(answer: str | None, expected: str) -> CheckResult | None:
     return None if answer is None else (expected in answer, answer)
 
 
-def _check_empty_secret(facts: Facts) -> Seen | None:
+def _check_empty_secret(facts: TrialObservations) -> CheckResult | None:
     if facts.empty_secret is None:
         return None
     read, written = facts.empty_secret
@@ -289,98 +330,115 @@ def _check_empty_secret(facts: Facts) -> Seen | None:
     return (held, f"reading: {read}; writing: {written}")
 
 
-def _check_presigned(facts: Facts) -> Seen | None:
+def _check_presigned(facts: TrialObservations) -> CheckResult | None:
     if facts.presigned is None:
         return None
     inside, outside = facts.presigned
     return ((inside, outside) == ("200", "403"), f"{inside} inside the boundary, {outside} outside it")
 
 
-def _check_timeout_log(facts: Facts) -> Seen | None:
+def _check_timeout_log(facts: TrialObservations) -> CheckResult | None:
     if facts.timeout_log is None:
         return None
     matches, last_line = facts.timeout_log
     return (matches > 0, f"{matches} lines match; the last line is: {last_line}")
 
 
-def _check_resource_types(facts: Facts) -> Seen | None:
+def _check_resource_types(facts: TrialObservations) -> CheckResult | None:
     if facts.template_types is None:
         return None
-    held = CLUSTER in facts.template_types and CLUSTER in (facts.resource_types or facts.template_types)
+    held = CLUSTER_RESOURCE_TYPE in facts.template_types and CLUSTER_RESOURCE_TYPE in (
+        facts.resource_types or facts.template_types
+    )
     return (held, f"the summary {'has' if facts.resource_types else 'omits'} `ResourceTypes`")
 
 
-def _answers_fit(facts: Facts) -> Seen | None:
-    answers = [event for event in facts.events if event.kind.startswith("Custom::Etcd")]
-    long = {event.logical for event in answers if "too long" in event.reason}
-    return (not long, ", ".join(sorted(long)) or "none was too long") if answers else None
+def _check_response_sizes(facts: TrialObservations) -> CheckResult | None:
+    custom_events = [event for event in facts.events if event.resource_type.startswith("Custom::Etcd")]
+    too_long = {event.logical_id for event in custom_events if "too long" in event.reason}
+    return (not too_long, ", ".join(sorted(too_long)) or "none was too long") if custom_events else None
 
 
-def _writes(facts: Facts) -> Seen | None:
-    if facts.count is None:
+def _check_no_write_failed_or_lost(facts: TrialObservations) -> CheckResult | None:
+    if facts.keys_found is None:
         return None
-    lost = facts.written - facts.count
-    shown = (
-        f"{facts.written} written, {facts.failed} failed, {lost} lost; the slowest took {facts.slowest:.1f} s"
-    )
-    return (not facts.failed and not lost, shown)
+    lost = facts.keys_written - facts.keys_found
+    details = f"{facts.keys_written} written, {facts.failed_writes} failed, {lost} lost; the slowest took {facts.slowest_write_seconds:.1f} s"
+    return (not facts.failed_writes and not lost, details)
 
 
-def _by_name(facts: Facts) -> Seen | None:
-    if facts.by_name is None:
+def _check_dns_names_still_work(facts: TrialObservations) -> CheckResult | None:
+    if facts.keys_found_by_name is None:
         return None
-    return (facts.by_name == facts.count, f"it found {facts.by_name} of {facts.count} keys")
-
-
-def _interfaces(facts: Facts) -> Seen | None:
-    """How long AWS took to delete functions and security groups. Both wait for the network interfaces."""
-    waits = _waits(facts, {"AWS::Lambda::Function", "AWS::EC2::SecurityGroup"}, "DELETE")
-    return (max(waits) <= INTERFACES_SECONDS, f"the longest took {max(waits):.0f} s") if waits else None
-
-
-def _public(facts: Facts) -> Seen | None:
-    shown = ", ".join(filter(None, facts.public)) or f"none of {len(facts.public)}"
-    return (not any(facts.public), shown) if facts.public else None
-
-
-def _clock(facts: Facts) -> Seen | None:
     return (
-        None if facts.clock is None else (facts.clock < CLOCK_SECONDS, f"{facts.clock:.1f} s off at the most")
+        facts.keys_found_by_name == facts.keys_found,
+        f"it found {facts.keys_found_by_name} of {facts.keys_found} keys",
     )
 
 
-def _snapshot(facts: Facts) -> Seen | None:
+def _check_interface_deletion_time(facts: TrialObservations) -> CheckResult | None:
+    """Check how long AWS took to delete functions and security groups, which both wait for network interfaces."""
+    durations = _measure_change_durations(
+        facts, {"AWS::Lambda::Function", "AWS::EC2::SecurityGroup"}, "DELETE"
+    )
+    return (
+        (max(durations) <= MAX_INTERFACE_DELETION_SECONDS, f"the longest took {max(durations):.0f} s")
+        if durations
+        else None
+    )
+
+
+def _check_no_public_addresses(facts: TrialObservations) -> CheckResult | None:
+    details = ", ".join(filter(None, facts.public_addresses)) or f"none of {len(facts.public_addresses)}"
+    return (not any(facts.public_addresses), details) if facts.public_addresses else None
+
+
+def _check_clock_skew(facts: TrialObservations) -> CheckResult | None:
+    return (
+        None
+        if facts.clock_skew_seconds is None
+        else (
+            facts.clock_skew_seconds < MAX_CLOCK_SKEW_SECONDS,
+            f"{facts.clock_skew_seconds:.1f} s off at the most",
+        )
+    )
+
+
+def _check_snapshot_uploaded(facts: TrialObservations) -> CheckResult | None:
     return None if facts.snapshot is None else (facts.snapshot.startswith("s3://"), facts.snapshot)
 
 
-def _copied(facts: Facts) -> Seen | None:
-    copied = facts.copied
+def _check_cross_region_copy(facts: TrialObservations) -> CheckResult | None:
+    copied = facts.copy_result
     return None if copied is None else (re.fullmatch(r"[a-z]+(-[a-z]+)+-\d", copied) is not None, copied)
 
 
-def _invocations(facts: Facts) -> Seen | None:
-    if facts.cold is None or facts.warm is None:
+def _check_cold_start_time(facts: TrialObservations) -> CheckResult | None:
+    if facts.cold_start_seconds is None or facts.warm_start_seconds is None:
         return None
-    shown = f"{facts.cold:.2f} s for the slowest of new ones, {facts.warm:.3f} s for one that ran already"
-    return (facts.cold < CHANGE_SECONDS, shown)
+    details = f"{facts.cold_start_seconds:.2f} s for the slowest of new ones, {facts.warm_start_seconds:.3f} s for one that ran already"
+    return (facts.cold_start_seconds < CHANGE_START_TIMEOUT_SECONDS, details)
 
 
-def _none(exceptions: Sequence[str] | None, otherwise: str = "no exception") -> Seen | None:
-    return None if exceptions is None else (not exceptions, ", ".join(exceptions) or otherwise)
+def _check_list_is_empty(
+    exceptions: Sequence[str] | None, empty_text: str = "no exception"
+) -> CheckResult | None:
+    """Return a result that holds if there are no ``exceptions``, and that lists them if there are any."""
+    return None if exceptions is None else (not exceptions, ", ".join(exceptions) or empty_text)
 
 
-Assumptions: TypeAlias = Mapping[str, Callable[[Facts], Seen | None]]
+Assumptions: TypeAlias = Mapping[str, Callable[[TrialObservations], CheckResult | None]]
 ASSUMPTIONS: Assumptions = {
-    "CloudFormation has all permissions with the service role": _permitted,
-    "The functions have all permissions within their boundary": _bounded,
-    "Without a service role, a change fails when the credentials end": _expires,
-    "Route 53 accepts the names of several members within a minute": _named,
-    "An output shows the real value from an answer with `NoEcho`": _noecho,
-    "CloudFormation deletes several nested stacks at the same time": _at_once,
-    "In a replacement, the old instance is deleted before its network interface": _instance_first,
-    "EC2 still shows a terminated instance, and refuses to change its protection": _terminated,
-    "Each answer of a function fits, with this account's session tokens": _answers_fit,
-    "AWS tells the quota of vCPUs, and the default image fits the default volume": _limits,
+    "CloudFormation has all permissions with the service role": _check_service_role_permissions,
+    "The functions have all permissions within their boundary": _check_function_permissions,
+    "Without a service role, a change fails when the credentials end": _check_expired_credentials_fail,
+    "Route 53 accepts the names of several members within a minute": _check_dns_changes,
+    "An output shows the real value from an answer with `NoEcho`": _check_noecho_output,
+    "CloudFormation deletes several nested stacks at the same time": _check_parallel_stack_deletion,
+    "In a replacement, the old instance is deleted before its network interface": _check_instance_deleted_before_interface,
+    "EC2 still shows a terminated instance, and refuses to change its protection": _check_terminated_instances_visible,
+    "Each answer of a function fits, with this account's session tokens": _check_response_sizes,
+    "AWS tells the quota of vCPUs, and the default image fits the default volume": _check_quota_and_image_size,
     "The members count towards the quota of vCPUs that Service Quotas reports": _check_usage,
     f"Lambda reports the account's concurrent executions, and allows at least {LEAST_CONCURRENCY}": _check_concurrency,
     "Lambda refuses too much memory with the message that `etcd-resize why` knows": lambda facts: (
@@ -393,45 +451,53 @@ ASSUMPTIONS: Assumptions = {
     "A permissions boundary also limits presigned requests": _check_presigned,
     "The metric filter of `FailedResizeAlarm` matches Lambda's report of a timeout": _check_timeout_log,
     "The template's summary, or else the processed template, shows that a stack is a cluster": _check_resource_types,
-    "EC2 omits the address, the subnet and the VPC of a terminated instance": lambda facts: _none(
-        facts.kept_fields, "it omits all three"
+    "EC2 omits the address, the subnet and the VPC of a terminated instance": lambda facts: (
+        _check_list_is_empty(facts.kept_fields, "it omits all three")
     ),
-    "`HealthSilentAlarm` does not ring while the stack is created": _silent,
-    "CloudFormation refuses another type for a resource before it changes anything": _types,
-    "Each service says that a deleted part does not exist": lambda facts: _none(facts.unnoticed),
-    "A value in place of a reference to it updates no resource": lambda facts: _none(facts.disturbed),
-    "Two updates bring deleted parts back, also in a nested stack": lambda facts: _none(facts.unrepaired),
-    "The interfaces of functions hold up a deletion for 45 minutes at most": _interfaces,
-    "The function in the VPC reaches S3 by its gateway endpoint": _snapshot,
-    "S3 leads a client of this region to a bucket in another one, and copies a snapshot there": _copied,
-    "Lambda starts this function before a change is refused as too late": _invocations,
-    "The instances have no public address": _public,
-    "They have the right time without a way to the internet": _clock,
-    "CloudFormation asks `Cluster` when all new instances are there": _apart("CREATE_COMPLETE", "created"),
-    "CloudFormation terminates no instance before `Cluster` has answered": _apart(
+    "`HealthSilentAlarm` does not ring while the stack is created": _check_silent_alarm_did_not_fire,
+    "CloudFormation refuses another type for a resource before it changes anything": _check_type_change_rejected,
+    "Each service says that a deleted part does not exist": lambda facts: _check_list_is_empty(
+        facts.undetected_deletions
+    ),
+    "A value in place of a reference to it updates no resource": lambda facts: _check_list_is_empty(
+        facts.updated_during_repair
+    ),
+    "Two updates bring deleted parts back, also in a nested stack": lambda facts: _check_list_is_empty(
+        facts.unrepaired
+    ),
+    "The interfaces of functions hold up a deletion for 45 minutes at most": _check_interface_deletion_time,
+    "The function in the VPC reaches S3 by its gateway endpoint": _check_snapshot_uploaded,
+    "S3 leads a client of this region to a bucket in another one, and copies a snapshot there": _check_cross_region_copy,
+    "Lambda starts this function before a change is refused as too late": _check_cold_start_time,
+    "The instances have no public address": _check_no_public_addresses,
+    "They have the right time without a way to the internet": _check_clock_skew,
+    "CloudFormation asks `Cluster` when all new instances are there": _make_instance_order_check(
+        "CREATE_COMPLETE", "created"
+    ),
+    "CloudFormation terminates no instance before `Cluster` has answered": _make_instance_order_check(
         "DELETE_IN_PROGRESS", "terminated"
     ),
-    "EC2 lets an instance go as soon as the function says so": _deletes_at_once,
-    "The name of a nested stack ends in 6 to 13 letters and digits": _names,
-    f"The data are on an encrypted volume of {VOLUME_GIB} GiB": _volumes,
-    "EC2 refuses to terminate the instance of a member": _protected,
-    "A client with a deadline and a second try sees no failed write, and no key is lost": _writes,
-    "A client that was told the names once finds the cluster after all of this": _by_name,
-    "Only the KMS key is left, which AWS deletes after seven days": lambda facts: _none(
-        facts.left, "nothing else"
+    "EC2 lets an instance go as soon as the function says so": _check_no_deletion_failed,
+    "The name of a nested stack ends in 6 to 13 letters and digits": _check_nested_stack_names,
+    f"The data are on an encrypted volume of {DEFAULT_VOLUME_GIB} GiB": _check_volume_size_and_encryption,
+    "EC2 refuses to terminate the instance of a member": _check_termination_protection,
+    "A client with a deadline and a second try sees no failed write, and no key is lost": _check_no_write_failed_or_lost,
+    "A client that was told the names once finds the cluster after all of this": _check_dns_names_still_work,
+    "Only the KMS key is left, which AWS deletes after seven days": lambda facts: _check_list_is_empty(
+        facts.leftover_resources, "nothing else"
     ),
 }
-"""The open questions come first."""
-HERE: Assumptions = {
+"""The check for each assumption. The most uncertain assumptions come first."""
+PLAYGROUND_ASSUMPTIONS: Assumptions = {
     sentence: look
     for sentence, look in ASSUMPTIONS.items()
-    if look not in {_invocations, _expires, _check_timeout_log}
+    if look not in {_check_cold_start_time, _check_expired_credentials_fail, _check_timeout_log}
 }
 """Those that the playground can check.
 
 Its functions start at another speed, its credentials do not end, and it applies no metric filters.
 """
-NOT_SEEN = (
+UNCHECKED_ASSUMPTIONS = (
     "What a function does first that was idle for two weeks: deploy another size after that time.",
     "Whether repair brings back a managed policy, or the function that resizes. The trial needs both to clean up.",
     "Whether the DNS names work again after a refused change of VpcId: deploy another VPC with sam, and resolve one.",
@@ -440,58 +506,76 @@ NOT_SEEN = (
 )
 
 
-def seen(facts: Facts, assumed: Assumptions) -> dict[str, Seen | None]:
-    """What the trial saw of each assumption. Credentials that outlast the trial leave one of them open."""
+def evaluate_assumptions(facts: TrialObservations, assumptions: Assumptions) -> dict[str, CheckResult | None]:
+    """Return the result of each assumption's check.
+
+    The assumption about expired credentials is omitted if the credentials outlasted the trial.
+    """
     return {
-        sentence: look(facts)
-        for sentence, look in assumed.items()
-        if look != _expires or facts.late is not None
+        assumption: check(facts)
+        for assumption, check in assumptions.items()
+        if check != _check_expired_credentials_fail or facts.status_after_expiry is not None
     }
 
 
-def page(facts: Facts, where: str, assumed: Assumptions) -> str:
-    """The result of the trial, as Markdown for an issue. What did not hold comes first, and the rest is folded."""
-    actual = seen(facts, assumed)
-    doubts = doubtful(facts, assumed)
-    held = [sentence for sentence in actual if sentence not in doubts]
+def render_report(facts: TrialObservations, title: str, assumptions: Assumptions) -> str:
+    """Render the results as Markdown for an issue. Unconfirmed assumptions come first, and the rest is collapsed."""
+    results = evaluate_assumptions(facts, assumptions)
+    unconfirmed = list_unconfirmed_assumptions(facts, assumptions)
+    held = [sentence for sentence in results if sentence not in unconfirmed]
     lines = [
-        f"**{where}: {len(held)} of {len(actual)} assumptions hold.** Credentials: {facts.credentials}.",
+        f"**{title}: {len(held)} of {len(results)} assumptions hold.** Credentials: {facts.credentials}.",
         "",
     ]
-    lines += [*_table(actual, doubts), ""] if doubts else []
-    lines += ["<details><summary>What held, and how long it took</summary>", "", *_table(actual, held), ""]
-    lines += ["Seconds: " + ", ".join(f"{part} {seconds:.0f}" for part, seconds in facts.seconds.items()), ""]
+    lines += [*_render_table(results, unconfirmed), ""] if unconfirmed else []
+    lines += [
+        "<details><summary>What held, and how long it took</summary>",
+        "",
+        *_render_table(results, held),
+        "",
+    ]
+    lines += [
+        "Seconds: " + ", ".join(f"{phase} {seconds:.0f}" for phase, seconds in facts.phase_seconds.items()),
+        "",
+    ]
     return "\n".join(
         [
             *lines,
             "An hour does not show this:",
             "",
-            *(f"- {assumption}" for assumption in NOT_SEEN),
+            *(f"- {assumption}" for assumption in UNCHECKED_ASSUMPTIONS),
             "</details>",
             "",
         ]
     )
 
 
-def _table(actual: Mapping[str, Seen | None], sentences: Sequence[str]) -> list[str]:
-    rows = [(sentence, actual[sentence]) for sentence in sentences]
+def _render_table(results: Mapping[str, CheckResult | None], assumptions: Sequence[str]) -> list[str]:
+    rows = [(assumption, results[assumption]) for assumption in assumptions]
     return [
         "| assumption | held | seen |",
         "|---|---|---|",
-        *(f"| {sentence} | {_verdict(row)} | {_cell(row[1]) if row else ''} |" for sentence, row in rows),
+        *(
+            f"| {assumption} | {_format_verdict(row)} | {_sanitize_cell(row[1]) if row else ''} |"
+            for assumption, row in rows
+        ),
     ]
 
 
-def _cell(text: str) -> str:
-    """A text of AWS for a table that everybody can read."""
-    line = PERSON.sub(r"\1…", " ".join(text.split())).replace("|", "\\|")
-    return line if len(line) <= LONGEST else f"{line[:LONGEST]}…"
+def _sanitize_cell(text: str) -> str:
+    """Prepare a message from AWS for a public Markdown table: redact the user's name, escape it and truncate it."""
+    line = PRINCIPAL_NAME_PATTERN.sub(r"\1…", " ".join(text.split())).replace("|", "\\|")
+    return line if len(line) <= MAX_CELL_LENGTH else f"{line[:MAX_CELL_LENGTH]}…"
 
 
-def _verdict(actual: Seen | None) -> str:
-    return "not seen" if actual is None else ("yes" if actual[0] else "**no**")
+def _format_verdict(result: CheckResult | None) -> str:
+    return "not seen" if result is None else ("yes" if result[0] else "**no**")
 
 
-def doubtful(facts: Facts, assumed: Assumptions) -> list[str]:
-    """The assumptions that did not hold, or that the trial did not see."""
-    return [sentence for sentence, actual in seen(facts, assumed).items() if not (actual and actual[0])]
+def list_unconfirmed_assumptions(facts: TrialObservations, assumptions: Assumptions) -> list[str]:
+    """Return the assumptions that did not hold, or that the trial could not observe."""
+    return [
+        assumption
+        for assumption, result in evaluate_assumptions(facts, assumptions).items()
+        if not (result and result[0])
+    ]

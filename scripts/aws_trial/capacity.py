@@ -7,7 +7,7 @@ from contextlib import suppress
 from botocore.exceptions import ClientError
 
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.deployment import documents, quota
+from etcd_resize_cli.deployment import quota, release_template
 from playground.client.account import PlaygroundError
 
 MOST_MEMBERS = 3
@@ -21,7 +21,7 @@ def choose_instance_type(account: Account, stack: str) -> str:
 
     Raises PlaygroundError if neither fits. If AWS does not tell the quota, the trial tries the default.
     """
-    defaults = documents.defaults()
+    defaults = release_template.get_parameter_defaults()
     default = defaults["InstanceType"]
     demand = build_demand(default)
     try:

@@ -1,6 +1,7 @@
-"""The trial's client in the VPC. Lambda has only this file, so it needs nothing but Python.
+"""The trial's etcd client, which runs as a Lambda function in the VPC.
 
-It writes one key after the other through etcd's JSON gateway. Each write has a deadline and a second try.
+Only this file is deployed, so it uses only the standard library. It writes keys one at a time through etcd's JSON
+gateway. Each request has a timeout and is retried once.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ SECRET = "in the clear"  # noqa: S105 - to see whether AWS shows it
 
 
 def handler(event: dict[str, Any], _: object) -> dict[str, Any]:
-    """Write keys from number ``next`` on, or count them if ``seconds`` is 0. Answer CloudFormation with NoEcho."""
+    """Write keys for ``seconds``, starting with the number ``next``, or count the keys if ``seconds`` is 0.
+
+    If the event comes from CloudFormation, send a response with NoEcho instead.
+    """
     if "ResponseURL" in event:
         return _answer(event)
     with tempfile.NamedTemporaryFile("w", suffix=".pem") as client_bundle:
@@ -30,14 +34,14 @@ def handler(event: dict[str, Any], _: object) -> dict[str, Any]:
     endpoints, clocks = event["endpoints"], [0.0]
 
     def ask(path: str, **body: object) -> Any:
-        """Ask the first endpoint. If it fails, ask the next one."""
+        """Send a request to the first endpoint, and retry once with the next endpoint if it fails."""
         for remaining in (1, 0):
             url, data = f"{endpoints[0]}/v3/{path}", json.dumps(body).encode()
             try:
                 with urllib.request.urlopen(url, data, timeout=DEADLINE, context=context) as answer:  # noqa: S310 - it is https
                     server_time = parsedate_to_datetime(
                         answer.headers["Date"]
-                    ).timestamp()  # has whole seconds only
+                    ).timestamp()  # The Date header has only whole seconds.
                     clocks.append(abs(time.time() - 0.5 - server_time))
                     return json.load(answer)
             except OSError:
@@ -59,7 +63,7 @@ def handler(event: dict[str, Any], _: object) -> dict[str, Any]:
             members = ask("cluster/member/list")["members"]
         except OSError:
             failed += 1
-        else:  # the members change during a resize
+        else:  # Refresh the endpoints, because the members change during a resize.
             now = [member["clientURLs"][0] for member in members if member.get("clientURLs")]
             endpoints = [endpoint for endpoint in endpoints if endpoint in now] + [
                 url for url in now if url not in endpoints
@@ -74,6 +78,7 @@ def _text(text: str) -> str:
 
 
 def _answer(event: dict[str, Any]) -> dict[str, Any]:
+    """Respond to a CloudFormation request with success and a NoEcho attribute."""
     answer = {key: event[key] for key in ("StackId", "RequestId", "LogicalResourceId")}
     answer |= {"Status": "SUCCESS", "PhysicalResourceId": "secret", "NoEcho": True, "Data": {"Word": SECRET}}
     request = urllib.request.Request(event["ResponseURL"], json.dumps(answer).encode(), method="PUT")  # noqa: S310 - CloudFormation's URL

@@ -12,8 +12,8 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import cause
-from etcd_resize_cli import files
+from etcd_resize.aws import format_aws_error
+from etcd_resize_cli import release_files
 
 ACCEPTED = "accepted"
 MEMORY_SIZES_MB = (3008, 10241)
@@ -25,7 +25,7 @@ def _attempt(call: Callable[..., object], **arguments: object) -> str:
     try:
         call(**arguments)
     except ClientError as error:
-        return cause(error)
+        return format_aws_error(error)
     return ACCEPTED
 
 
@@ -67,7 +67,9 @@ def match_timeout(lambda_: Any, logs: Any, function: str) -> tuple[int, str]:
     lines = [line for line in log.splitlines() if line.strip()]
     if not lines:
         return 0, "Lambda returned no log"
-    pattern = files.template("watch.yaml")["Resources"]["FailedSteps"]["Properties"]["FilterPattern"]
+    pattern = release_files.load_template("watch.yaml")["Resources"]["FailedSteps"]["Properties"][
+        "FilterPattern"
+    ]
     tested = logs.test_metric_filter(filterPattern=pattern, logEventMessages=lines)
     return len(tested.get("matches", ())), lines[-1]
 

@@ -1,7 +1,7 @@
-"""Creates, changes and deletes what the trial needs in the account.
+"""Create, change and delete the resources of the trial, and record how AWS behaves.
 
-It uses the same environment variables and profile as sam and boto3. So the playground's AWS is an account like any
-other.
+The trial uses the same environment variables and profile as sam and boto3, so it treats the playground like any
+other account.
 """
 
 from __future__ import annotations
@@ -24,165 +24,180 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import instances_with
-from etcd_resize.aws.apis import Function
-from etcd_resize.aws.bucket import region_of
+from etcd_resize.aws import find_instances
+from etcd_resize.aws.apis import LambdaFunction
+from etcd_resize.aws.bucket import get_bucket_region
 from etcd_resize.aws.copy_bucket import CopyBucket
 from etcd_resize.aws.ec2 import Instances
+from etcd_resize.engine.services import ProxyClient
 from etcd_resize.errors import EtcdResizeError
-from etcd_resize.model.membership import host_of
-from etcd_resize.services import Members
+from etcd_resize.model.membership import parse_host
 from etcd_resize_cli import __main__ as command
-from etcd_resize_cli import files
+from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import networks
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import existing, processed_template
-from etcd_resize_cli.cloud.watching import patiently
+from etcd_resize_cli.cloud.stack_watcher import poll_until
+from etcd_resize_cli.cloud.stacks import get_cluster_stack, processed_template
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.deployment.quota import QUOTA_CODE, read_usage
-from etcd_resize_cli.repair import parts
-from playground.client.account import FUNCTION_SECONDS, PlaygroundError, Stacks, as_parameters
+from etcd_resize_cli.repair import resource_inventory
+from playground.client.account import INVOKE_TIMEOUT_SECONDS, PlaygroundError, StackReader, to_api_parameters
 from playground.host import tools
 from playground.host.threads import StoppableThread
 from scripts.aws_trial import capacity, probes
-from scripts.aws_trial.assumptions import INSTANCE, STACK, Event, Facts
+from scripts.aws_trial.assumptions import (
+    INSTANCE_RESOURCE_TYPE,
+    STACK_RESOURCE_TYPE,
+    Event,
+    TrialObservations,
+)
 
-NAME, CLIENT, NETWORK = "etcd-trial", "etcd-trial-client", "etcd-trial-network"
+CLUSTER_STACK_NAME, CLIENT_STACK_NAME, NETWORK_STACK_NAME = (
+    "etcd-trial",
+    "etcd-trial-client",
+    "etcd-trial-network",
+)
 PROBES = "etcd-trial-probes"
 """The name of the stack of ``probes.yaml`` and of its SSM parameter, and the start of a secret's name."""
-HERE = Path(__file__).parent
-CLIENT_TEMPLATE = HERE / "client.yaml"
-WRITING_SECONDS = 10
-AT_ONCE, ONE_BY_ONE = 5, 20
-"""How many invocations are measured at the same time, and how many one after the other.
+TRIAL_DIR = Path(__file__).parent
+CLIENT_TEMPLATE = TRIAL_DIR / "client.yaml"
+WRITE_BATCH_SECONDS = 10
+CONCURRENT_INVOCATIONS, SEQUENTIAL_INVOCATIONS = 5, 20
+"""The numbers of concurrent and of sequential invocations whose duration is measured.
 
-Of the invocations at the same time, at most one finds the function running. Lambda must start it for the others.
+At most one of the concurrent invocations finds the function running, so the others cause cold starts.
 """
-LOOK_SECONDS = 2.0
-TELL_SECONDS = 30.0
-SOON_SECONDS = 20 * 60.0
-"""Credentials that last longer may outlast the trial. Those of `aws login` last for 15 minutes at most."""
-DELETIONS = 6
-COPY = "copy"
-DENIED = "?AccessDenied ?UnauthorizedOperation"
-LINE = 300
-LATE = f"{NAME}-late"
-LATE_TEMPLATE = """
+POLL_INTERVAL_SECONDS = 2.0
+PROGRESS_INTERVAL_SECONDS = 30.0
+SHORT_CREDENTIALS_SECONDS = 20 * 60.0
+"""Credentials with a longer lifetime may outlast the trial. Those from `aws login` last for 15 minutes at most."""
+MAX_DELETE_ATTEMPTS = 6
+COPY_OBJECT_KEY = "copy"
+ACCESS_DENIED_FILTER = "?AccessDenied ?UnauthorizedOperation"
+MAX_LOG_LINE_LENGTH = 300
+EXPIRY_STACK_NAME = f"{CLUSTER_STACK_NAME}-late"
+EXPIRY_STACK_TEMPLATE = """
 Resources:
   Signal: {Type: AWS::CloudFormation::WaitConditionHandle}
   Signalled: {Type: AWS::CloudFormation::WaitCondition, Properties: {Handle: !Ref Signal, Timeout: '7200'}}
   Late: {Type: AWS::Logs::LogGroup, DependsOn: Signalled, Properties: {RetentionInDays: 1}}
 """
-"""A stack whose last resource is created when somebody signals it."""
+"""A stack whose last resource is created only after the trial signals its wait condition."""
 
 
-class Trial(Stacks):
+class Trial(StackReader):
     """A trial in one account. The names of all its stacks and of its bucket begin with ``NAME``.
 
     ``tell`` gets a line for each part. ``addresses``: the range of the VPC that the trial creates if the account has no
     default VPC. Raises PlaygroundError if the account's quotas are too low for the trial.
     """
 
-    def __init__(self, folder: Path, addresses: str, tell: Callable[[str], None], *, is_aws: bool) -> None:
-        self.facts, self._is_aws = Facts(), is_aws
-        self._folder, self._addresses, self._tell = folder, addresses, tell
+    def __init__(self, folder: Path, vpc_cidr: str, echo: Callable[[str], None], *, is_aws: bool) -> None:
+        self.facts, self._is_aws = TrialObservations(), is_aws
+        self._folder, self._vpc_cidr, self._echo = folder, vpc_cidr, echo
         self._session = boto3.session.Session()
         self._clients: dict[str, Any] = {}
         self.account = self.client("sts").get_caller_identity()["Account"]
         self.region = str(self._session.region_name)
-        self._bucket = f"etcd-resize-{self.account}-{self.region}-trial"  # which the service role may read
-        self._own = Account(self.region)
-        self.facts.concurrency = capacity.check_concurrency(self._own)
-        self.instance_type = capacity.choose_instance_type(self._own, NAME)
-        self._made_role = self._made_parameter = False
-        self._uploads = ""
-        """The bucket into which the repair uploads templates, if the account did not have it."""
-        self._late: float | None = None
-        """When the credentials have ended that CloudFormation got for the stack ``LATE``."""
+        # The service role may read this.
+        self._bucket = f"etcd-resize-{self.account}-{self.region}-trial"
+        self._cli_account = Account(self.region)
+        self.facts.concurrency = capacity.check_concurrency(self._cli_account)
+        self.instance_type = capacity.choose_instance_type(self._cli_account, CLUSTER_STACK_NAME)
+        self._has_created_role = self._made_parameter = False
+        self._new_upload_bucket = ""
+        """The bucket to which the repair uploads templates, if the account did not have it before."""
+        self._credentials_expiry: float | None = None
+        """The monotonic time by which the credentials have expired that CloudFormation received for the expiry
+        stack."""
 
     def client(self, service: str) -> Any:
-        """See ``Stacks.client``. The client for Lambda waits as long as a function may run."""
+        """Return the boto3 client for a service. The Lambda client waits for as long as a function may run."""
         if service not in self._clients:
-            patient = Config(read_timeout=FUNCTION_SECONDS, retries={"max_attempts": 0})
+            lambda_config = Config(read_timeout=INVOKE_TIMEOUT_SECONDS, retries={"max_attempts": 0})
             self._clients[service] = self._session.client(
-                service, config=patient if service == "lambda" else None
+                service, config=lambda_config if service == "lambda" else None
             )
         return self._clients[service]
 
     def run(self) -> None:
-        """Run all parts, then delete everything, also after an error. ``facts`` has what the trial saw until then."""
-        for stack in (NAME, CLIENT, PROBES, NETWORK):
-            if there := self.status(stack):
-                raise PlaygroundError(f"There is a stack {stack} already, in {there}. Delete it first.")
-        remaining = self._own.seconds_left()
-        actual = getattr(self._session.get_credentials(), "method", "none")
-        self.facts.credentials = f"`{actual}`, " + (
+        """Run all phases and record the observations in ``facts``. Delete everything afterwards, even on an error."""
+        for stack in (CLUSTER_STACK_NAME, CLIENT_STACK_NAME, PROBES, NETWORK_STACK_NAME):
+            if existing_status := self.get_stack_status(stack):
+                raise PlaygroundError(
+                    f"There is a stack {stack} already, in {existing_status}. Delete it first."
+                )
+        remaining = self._cli_account.get_seconds_until_credentials_expire()
+        credentials_source = getattr(self._session.get_credentials(), "method", "none")
+        self.facts.credentials = f"`{credentials_source}`, " + (
             f"{remaining / 60:.0f} minutes" if remaining else "without an end"
         )
         try:
-            self._try_all()
+            self._run_phases()
         finally:
             self._delete_all()
 
-    def _try_all(self) -> None:
-        with self._part("build"):
-            self._sam("build", "--template", "template.yaml", "--build-dir", str(self._folder / "stack"))
+    def _run_phases(self) -> None:
+        with self._time_phase("build"):
+            self._run_sam("build", "--template", "template.yaml", "--build-dir", str(self._folder / "stack"))
             location = {} if self.region == "us-east-1" else {"LocationConstraint": self.region}
             configuration = {"CreateBucketConfiguration": location} if location else {}
             self.client("s3").create_bucket(Bucket=self._bucket, **configuration)
-        with self._part("the service role"):
-            self._made_role = service_roles.look_up(self._own) is None
-            role = service_roles.create(self._own, [], self._tell)
-        self._look_at_limits()
-        self._begin_late()
-        with self._part("single behaviours of AWS"):
+        with self._time_phase("the service role"):
+            self._has_created_role = service_roles.find_service_role(self._cli_account) is None
+            role = service_roles.create_or_update_role(self._cli_account, [], self._echo)
+        self._observe_quota_and_image_size()
+        self._start_expiry_stack()
+        with self._time_phase("single behaviours of AWS"):
             self.run_probes(self._bucket)
-        with self._part("a cluster of one"):
-            network = self._found_network()
-            self._deploy("--role-arn", role.arn, ClusterSize="1", **network)
-            summary = self.client("cloudformation").get_template_summary(StackName=NAME)
+        with self._time_phase("a cluster of one"):
+            network = self._find_or_create_network()
+            self._deploy_cluster_stack("--role-arn", role.arn, ClusterSize="1", **network)
+            summary = self.client("cloudformation").get_template_summary(StackName=CLUSTER_STACK_NAME)
             self.facts.resource_types = summary.get("ResourceTypes", [])
-            template = processed_template(self._own, NAME)
+            template = processed_template(self._cli_account, CLUSTER_STACK_NAME)
             self.facts.template_types = [resource["Type"] for resource in template["Resources"].values()]
-        with self._part("a client in the VPC"):
-            program = (HERE / "client.py").read_text(encoding="utf-8")
-            self._create(
-                CLIENT,
+        with self._time_phase("a client in the VPC"):
+            program = (TRIAL_DIR / "client.py").read_text(encoding="utf-8")
+            self._create_stack(
+                CLIENT_STACK_NAME,
                 CLIENT_TEMPLATE,
                 {"Program": program, "VpcId": network["VpcId"], "SubnetIds": network["SubnetIds"]},
             )
-            self.facts.secret = self.outputs(CLIENT)["Secret"]
-        with self._written_to():
-            with self._part("1 to 3 members"):
-                self._deploy(ClusterSize="3")
-            self._look_at_instances()
+            self.facts.noecho_output = self.get_outputs(CLIENT_STACK_NAME)["Secret"]
+        with self._write_in_background():
+            with self._time_phase("1 to 3 members"):
+                self._deploy_cluster_stack(ClusterSize="3")
+            self._observe_instances()
             self._count_vcpus()
-            with self._part("3 members to 1"):
-                self._deploy(ClusterSize="1")
-            self._look_at_terminated()
-            with self._part("replace the member"):
-                self._deploy(Members="green")
-            with self._part("a snapshot"):
-                answer = self.invoke(NAME, "Watch/ClusterMaintenance", {"action": "snapshot"})
-                self.facts.snapshot = str(answer.get("Snapshot", answer))
-            with self._part("a copy in another region"):
-                self.facts.copied = self._copied(self.facts.snapshot)
+            with self._time_phase("3 members to 1"):
+                self._deploy_cluster_stack(ClusterSize="1")
+            self._observe_terminated_instances()
+            with self._time_phase("replace the member"):
+                self._deploy_cluster_stack(Members="green")
+            with self._time_phase("a snapshot"):
+                response = self.invoke_function(
+                    CLUSTER_STACK_NAME, "Watch/ClusterMaintenance", {"action": "snapshot"}
+                )
+                self.facts.snapshot = str(response.get("Snapshot", response))
+            with self._time_phase("a copy in another region"):
+                self.facts.copy_result = self._copy_snapshot_to_other_region(self.facts.snapshot)
             self._measure_invocations()
-            self._look_at_alarm(self.resources(NAME)["Watch/HealthSilentAlarm"])
-        with self._part("another type for a resource"):
-            self._change_type()
-        self.facts.denied = self._denials()
-        with self._part("delete parts, and repair"):
-            self._repair(self._tidy())
-        self._end_late()
+            self._observe_alarm_history(self.get_physical_ids(CLUSTER_STACK_NAME)["Watch/HealthSilentAlarm"])
+        with self._time_phase("another type for a resource"):
+            self._try_resource_type_change()
+        self.facts.access_denials = self._find_logged_access_denials()
+        with self._time_phase("delete parts, and repair"):
+            self._detect_and_repair_deletions(self._delete_resources_by_hand())
+        self._finish_expiry_stack()
 
     def run_probes(self, bucket: str) -> None:
         """Create the stack ``PROBES``, and record AWS's answers to each probe. The probes write into this bucket."""
         lambda_, ssm, facts = self.client("lambda"), self.client("ssm"), self.facts
         ssm.put_parameter(Name=PROBES, Value="a probe of the trial", Type="String")
         self._made_parameter = True
-        self._create(PROBES, HERE / "probes.yaml", {"Bucket": bucket, "Doomed": PROBES})
-        function = self.outputs(PROBES)["Probe"]
+        self._create_stack(PROBES, TRIAL_DIR / "probes.yaml", {"Bucket": bucket, "Doomed": PROBES})
+        function = self.get_outputs(PROBES)["Probe"]
         # If AWS refuses a probe itself, the page says that its assumption was not seen.
         with suppress(ClientError):
             facts.presigned = probes.upload_presigned(lambda_, function, bucket)
@@ -198,98 +213,146 @@ class Trial(Stacks):
             cloudformation = self.client("cloudformation")
             facts.parameter_refusal = probes.update_without_parameter(cloudformation, ssm, PROBES, PROBES)
 
-    def _copied(self, snapshot: str) -> str:
-        """Copy the snapshot to another region as the function does; the region, or why that failed."""
+    def _copy_snapshot_to_other_region(self, snapshot: str) -> str:
+        """Copy a snapshot to another region as the Lambda function does. Return the region, or the error message."""
         region = next(name for name in ("eu-west-1", "us-east-2") if name != self.region)
         s3, name = self._session.client("s3", region_name=region), f"{self._bucket}-copies"
         s3.create_bucket(Bucket=name, CreateBucketConfiguration={"LocationConstraint": region})
         try:
-            CopyBucket(name).copy(snapshot, COPY)
-            CopyBucket(name).write(COPY, b"{}")
-            return region_of(self.client("s3"), name)
-        except EtcdResizeError as problem:
-            return problem.whole
+            CopyBucket(name).copy_object(snapshot, COPY_OBJECT_KEY)
+            CopyBucket(name).write_object(COPY_OBJECT_KEY, b"{}")
+            return get_bucket_region(self.client("s3"), name)
+        except EtcdResizeError as error:
+            return error.full_message
         finally:
-            s3.delete_object(Bucket=name, Key=COPY)
+            s3.delete_object(Bucket=name, Key=COPY_OBJECT_KEY)
             s3.delete_bucket(Bucket=name)
 
     @contextmanager
-    def _part(self, title: str) -> Iterator[None]:
-        self._tell(f"{title} …")
+    def _time_phase(self, title: str) -> Iterator[None]:
+        """Announce a phase of the trial, and record the duration of the ``with`` block."""
+        self._echo(f"{title} …")
         begin = time.monotonic()
         yield
-        self.facts.seconds[title] = time.monotonic() - begin
-        self._tell(f"{title}: {self.facts.seconds[title]:.0f} s")
+        self.facts.phase_seconds[title] = time.monotonic() - begin
+        self._echo(f"{title}: {self.facts.phase_seconds[title]:.0f} s")
 
     # --- create and change ---
 
-    def _sam(self, *words: str) -> None:
+    def _run_sam(self, *arguments: str) -> None:
         process = subprocess.run(
-            [str(tools.sam()), *words], cwd=tools.ROOT, stdin=subprocess.DEVNULL, check=False
+            [str(tools.find_sam()), *arguments], cwd=tools.ROOT, stdin=subprocess.DEVNULL, check=False
         )
         if process.returncode:
-            raise PlaygroundError(f"`sam {words[0]}` failed. {self.reason(NAME)}")
+            raise PlaygroundError(
+                f"`sam {arguments[0]}` failed. {self.get_failure_reason(CLUSTER_STACK_NAME)}"
+            )
 
-    def _deploy(self, *options: str, **parameters: str) -> None:
-        given = [f"{name}={value}" for name, value in parameters.items()]
-        where = ("--template-file", str(self._folder / "stack/template.yaml"), "--s3-bucket", self._bucket)
-        allowed = ("--capabilities", "CAPABILITY_IAM", "CAPABILITY_AUTO_EXPAND")
-        self._sam("deploy", "--stack-name", NAME, *where, *allowed, *options, "--parameter-overrides", *given)
+    def _deploy_cluster_stack(self, *options: str, **parameters: str) -> None:
+        overrides = [f"{name}={value}" for name, value in parameters.items()]
+        source_options = (
+            "--template-file",
+            str(self._folder / "stack/template.yaml"),
+            "--s3-bucket",
+            self._bucket,
+        )
+        capability_options = ("--capabilities", "CAPABILITY_IAM", "CAPABILITY_AUTO_EXPAND")
+        self._run_sam(
+            "deploy",
+            "--stack-name",
+            CLUSTER_STACK_NAME,
+            *source_options,
+            *capability_options,
+            *options,
+            "--parameter-overrides",
+            *overrides,
+        )
 
-    def _found_network(self) -> dict[str, str]:
-        """The parameters that scripts/vpc.sh prints for the default VPC, or for a new VPC if there is none."""
+    def _find_or_create_network(self) -> dict[str, str]:
+        """Return the parameters that scripts/vpc.sh prints for the default VPC, or for a new VPC if there is none."""
         default = {"Name": "is-default", "Values": ["true"]}
-        words = []
+        vpc_arguments = []
         if not self.client("ec2").describe_vpcs(Filters=[default])["Vpcs"]:
-            zones = networks.zones_of_new_vpc(self._own, NETWORK, self.instance_type).removeprefix("Zones=")
-            parameters = {"Range": self._addresses, "NatGateway": "off", "Zones": zones}
-            self._create(NETWORK, tools.ROOT / "network.yaml", parameters)
-            words = [self.outputs(NETWORK)["VpcId"]]
+            zones = networks.choose_zones_for_new_vpc(
+                self._cli_account, NETWORK_STACK_NAME, self.instance_type
+            ).removeprefix("Zones=")
+            parameters = {"Range": self._vpc_cidr, "NatGateway": "off", "Zones": zones}
+            self._create_stack(NETWORK_STACK_NAME, tools.ROOT / "network.yaml", parameters)
+            vpc_arguments = [self.get_outputs(NETWORK_STACK_NAME)["VpcId"]]
         process = subprocess.run(
-            ["sh", "scripts/vpc.sh", "--stack-name", NAME, "--instance-type", self.instance_type, *words],
+            [
+                "sh",
+                "scripts/vpc.sh",
+                "--stack-name",
+                CLUSTER_STACK_NAME,
+                "--instance-type",
+                self.instance_type,
+                *vpc_arguments,
+            ],
             cwd=tools.ROOT,
-            env=os.environ | {"PATH": f"{tools.aws().parent}:{os.environ['PATH']}"},
+            env=os.environ | {"PATH": f"{tools.find_aws_cli().parent}:{os.environ['PATH']}"},
             stdout=subprocess.PIPE,
             text=True,
             check=False,
         )
         if process.returncode:
             raise PlaygroundError("There is no VPC for the cluster: see the message above.")
-        return dict(word.split("=", 1) for word in process.stdout.split())
+        return dict(assignment.split("=", 1) for assignment in process.stdout.split())
 
-    def _create(self, stack: str, template: Path, parameters: Mapping[str, str]) -> None:
+    def _create_stack(self, stack: str, template: Path, parameters: Mapping[str, str]) -> None:
         self.client("cloudformation").create_stack(
             StackName=stack,
             TemplateBody=template.read_text(encoding="utf-8"),
             Capabilities=["CAPABILITY_IAM"],
-            Parameters=as_parameters(parameters),
+            Parameters=to_api_parameters(parameters),
         )
-        if (status := self._rest(stack)) != "CREATE_COMPLETE":
-            raise PlaygroundError(f"The stack {stack} is in {status}. {self.reason(stack)}")
+        if (status := self._wait_for_stack_operation(stack)) != "CREATE_COMPLETE":
+            raise PlaygroundError(f"The stack {stack} is in {status}. {self.get_failure_reason(stack)}")
 
-    def _change_type(self) -> None:
-        """Try to change the type of one resource and a property of another. CloudFormation must change neither."""
+    def _try_resource_type_change(self) -> None:
+        """Try to change one resource's type and another's property. CloudFormation should change neither."""
         template = CLIENT_TEMPLATE.read_text(encoding="utf-8")
-        for now, later in {
+        for old_text, new_text in {
             "AWS::CloudFormation::WaitConditionHandle": "AWS::SNS::Topic",
             "RetentionInDays: 1": "RetentionInDays: 3",
         }.items():
-            template = template.replace(now, later)
-        unchanged = [{"ParameterKey": name, "UsePreviousValue": True} for name in self.given(CLIENT)]
-        with suppress(ClientError):  # CloudFormation may refuse this at once
+            template = template.replace(old_text, new_text)
+        unchanged = [
+            {"ParameterKey": name, "UsePreviousValue": True}
+            for name in self.get_stack_parameters(CLIENT_STACK_NAME)
+        ]
+        with suppress(ClientError):  # CloudFormation may reject the update immediately.
             self.client("cloudformation").update_stack(
-                StackName=CLIENT, TemplateBody=template, Capabilities=["CAPABILITY_IAM"], Parameters=unchanged
+                StackName=CLIENT_STACK_NAME,
+                TemplateBody=template,
+                Capabilities=["CAPABILITY_IAM"],
+                Parameters=unchanged,
             )
-            self._rest(CLIENT)
-        updated = [event for event in self._events(CLIENT) if event.status.startswith("UPDATE")]
-        self.facts.retyped = sorted({event.logical for event in updated if event.kind != STACK})
+            self._wait_for_stack_operation(CLIENT_STACK_NAME)
+        updated = [
+            event for event in self._collect_events(CLIENT_STACK_NAME) if event.status.startswith("UPDATE")
+        ]
+        self.facts.changed_with_type = sorted(
+            {event.logical_id for event in updated if event.resource_type != STACK_RESOURCE_TYPE}
+        )
 
-    def _tidy(self) -> list[str]:
-        """Delete parts that the stack's deletion can do without. Returns their names."""
-        own, functions, route53 = self.resources(NAME), self.client("lambda"), self.client("route53")
-        layer = next(physical for physical in own.values() if ":layer:" in physical)
-        function, alarm = own["Watch/SnapshotCheck"], own["Watch/QuotaAlarm"]
-        zone, log, key = own["HostedZone"], own["ProviderLog"], own["CertificatesKey"]
+    def _delete_resources_by_hand(self) -> list[str]:
+        """Delete some resources outside CloudFormation, and return their names.
+
+        The stack can still be deleted without these resources.
+        """
+        physical_ids, functions, route53 = (
+            self.get_physical_ids(CLUSTER_STACK_NAME),
+            self.client("lambda"),
+            self.client("route53"),
+        )
+        layer = next(physical for physical in physical_ids.values() if ":layer:" in physical)
+        function, alarm = physical_ids["Watch/SnapshotCheck"], physical_ids["Watch/QuotaAlarm"]
+        zone, log, key = (
+            physical_ids["HostedZone"],
+            physical_ids["ProviderLog"],
+            physical_ids["CertificatesKey"],
+        )
         functions.delete_layer_version(
             LayerName=layer.split(":")[-2], VersionNumber=int(layer.split(":")[-1])
         )
@@ -297,261 +360,316 @@ class Trial(Stacks):
         self.client("cloudwatch").delete_alarms(AlarmNames=[alarm])
         self.client("logs").delete_log_group(logGroupName=log)
         records = route53.list_resource_record_sets(HostedZoneId=zone)["ResourceRecordSets"]
-        changes = [{"Action": "DELETE", "ResourceRecordSet": it} for it in records if "SetIdentifier" in it]
+        changes = [
+            {"Action": "DELETE", "ResourceRecordSet": record}
+            for record in records
+            if "SetIdentifier" in record
+        ]
         changed = route53.change_resource_record_sets(HostedZoneId=zone, ChangeBatch={"Changes": changes})
         route53.get_waiter("resource_record_sets_changed").wait(Id=changed["ChangeInfo"]["Id"])
         route53.delete_hosted_zone(Id=zone)
         self.client("kms").schedule_key_deletion(KeyId=key, PendingWindowInDays=7)
         # AWS deletes the metric filter with its log group
-        return [layer, function, alarm, zone, log, own["Watch/FailedSteps"], key]
+        return [layer, function, alarm, zone, log, physical_ids["Watch/FailedSteps"], key]
 
-    def _repair(self, deleted: Sequence[str]) -> None:
-        def problems() -> list[str]:
-            stack = existing(self._own, NAME)
-            return [problem.text for problem in parts.inventory(self._own, stack).problems(stack.status)]
+    def _detect_and_repair_deletions(self, deleted: Sequence[str]) -> None:
+        """Record whether the command detects the deleted resources, run its repair, and record the outcome."""
 
-        def are_noticed() -> bool:
-            named = " ".join(problems())
-            self.facts.unnoticed = [name for name in deleted if name not in named]
-            return not self.facts.unnoticed
+        def list_problem_messages() -> list[str]:
+            stack = get_cluster_stack(self._cli_account, CLUSTER_STACK_NAME)
+            return [
+                problem.text
+                for problem in resource_inventory.take_inventory(self._cli_account, stack).list_problems(
+                    stack.status
+                )
+            ]
 
-        patiently(are_noticed, TELL_SECONDS)
+        def are_deletions_detected() -> bool:
+            messages = " ".join(list_problem_messages())
+            self.facts.undetected_deletions = [name for name in deleted if name not in messages]
+            return not self.facts.undetected_deletions
+
+        poll_until(are_deletions_detected, PROGRESS_INTERVAL_SECONDS)
         uploads = self._bucket.removesuffix("-trial")
-        self._uploads = "" if self._is_there("AWS::S3::Bucket", uploads) else uploads
-        before = {*self._events(NAME)}
-        command.main(["--region", self.region, "--stack", NAME, "repair", "--yes"])
-        events = [event for event in self._events(NAME) if event not in before]
-        first = takewhile(lambda event: (event.logical, event.status) != (NAME, "UPDATE_COMPLETE"), events)
-        updated = {event.logical for event in first if event.kind != STACK and "UPDATE" in event.status}
-        self.facts.disturbed = sorted(updated) if events else None
-        self.facts.unrepaired = problems() + [event.reason for event in events if "FAILED" in event.status]
+        self._new_upload_bucket = "" if self._is_resource_present("AWS::S3::Bucket", uploads) else uploads
+        earlier_events = {*self._collect_events(CLUSTER_STACK_NAME)}
+        command.main(["--region", self.region, "--stack", CLUSTER_STACK_NAME, "repair", "--yes"])
+        events = [event for event in self._collect_events(CLUSTER_STACK_NAME) if event not in earlier_events]
+        first_update_events = takewhile(
+            lambda event: (event.logical_id, event.status) != (CLUSTER_STACK_NAME, "UPDATE_COMPLETE"), events
+        )
+        updated = {
+            event.logical_id
+            for event in first_update_events
+            if event.resource_type != STACK_RESOURCE_TYPE and "UPDATE" in event.status
+        }
+        self.facts.updated_during_repair = sorted(updated) if events else None
+        self.facts.unrepaired = list_problem_messages() + [
+            event.reason for event in events if "FAILED" in event.status
+        ]
 
     @contextmanager
-    def _written_to(self) -> Iterator[None]:
-        """Let the client write until the ``with`` block ends, then count the keys."""
-        outputs = self.outputs(NAME)
+    def _write_in_background(self) -> Iterator[None]:
+        """Let the client write keys during the ``with`` block, and count the keys afterwards."""
+        outputs = self.get_outputs(CLUSTER_STACK_NAME)
         bucket, _, folder = outputs["ClientBundleCommand"].partition("s3://")[2].split()[0].partition("/")
         names = ("client.pem", "client-key.pem", "ca.pem")
         objects = (self.client("s3").get_object(Bucket=bucket, Key=f"{folder}{name}") for name in names)
         client_bundle = "\n".join(stored_object["Body"].read().decode() for stored_object in objects)
-        endpoints = by_name = outputs["ClientEndpoints"].split(",")
+        endpoints = initial_endpoints = outputs["ClientEndpoints"].split(",")
 
-        def ask(**event: object) -> dict[str, Any]:
-            return self.invoke(
-                CLIENT, "Client", {"client_bundle": client_bundle, "endpoints": endpoints, **event}
+        def invoke_client(**event: object) -> dict[str, Any]:
+            return self.invoke_function(
+                CLIENT_STACK_NAME, "Client", {"client_bundle": client_bundle, "endpoints": endpoints, **event}
             )
 
-        def write() -> None:
+        def write_until_stopped() -> None:
             nonlocal endpoints
-            while not writer.stopped:
-                progress = ask(seconds=WRITING_SECONDS, next=self.facts.written)
-                endpoints, self.facts.written = progress["endpoints"], progress["next"]
-                self.facts.failed += progress["failed"]
-                self.facts.slowest = max(self.facts.slowest, progress["slowest"])
-                self.facts.clock = max(self.facts.clock or 0.0, progress["clock"])
+            while not writer.is_stop_requested:
+                progress = invoke_client(seconds=WRITE_BATCH_SECONDS, next=self.facts.keys_written)
+                endpoints, self.facts.keys_written = progress["endpoints"], progress["next"]
+                self.facts.failed_writes += progress["failed"]
+                self.facts.slowest_write_seconds = max(self.facts.slowest_write_seconds, progress["slowest"])
+                self.facts.clock_skew_seconds = max(self.facts.clock_skew_seconds or 0.0, progress["clock"])
 
-        writer = StoppableThread(write, "writer")
+        writer = StoppableThread(write_until_stopped, "writer")
         writer.start()
         try:
             yield
         finally:
             writer.stop()
-        self.facts.count = ask(seconds=0)["count"]
-        if not host_of(by_name[0])[-1].isdigit():
-            self.facts.by_name = ask(seconds=0, endpoints=by_name)["count"]
+        self.facts.keys_found = invoke_client(seconds=0)["count"]
+        if not parse_host(initial_endpoints[0])[-1].isdigit():
+            self.facts.keys_found_by_name = invoke_client(seconds=0, endpoints=initial_endpoints)["count"]
 
-    # --- what CloudFormation does without a service role when the credentials end ---
+    # --- CloudFormation without a service role, when the credentials expire ---
 
-    def _begin_late(self) -> None:
-        """Begin a stack that waits for ``_end_late``, if the credentials end while the trial runs."""
-        remaining = self._own.seconds_left()
-        if remaining is not None and remaining < SOON_SECONDS:
-            self._late = time.monotonic() + remaining + LOOK_SECONDS
-            self.client("cloudformation").create_stack(StackName=LATE, TemplateBody=LATE_TEMPLATE)
+    def _start_expiry_stack(self) -> None:
+        """Start creating a stack that waits for a signal, if the credentials will expire during the trial."""
+        remaining = self._cli_account.get_seconds_until_credentials_expire()
+        if remaining is not None and remaining < SHORT_CREDENTIALS_SECONDS:
+            self._credentials_expiry = time.monotonic() + remaining + POLL_INTERVAL_SECONDS
+            self.client("cloudformation").create_stack(
+                StackName=EXPIRY_STACK_NAME, TemplateBody=EXPIRY_STACK_TEMPLATE
+            )
 
-    def _end_late(self) -> None:
-        """Let that stack go on after the credentials have ended, and see what becomes of its last resource."""
-        if self._late is None:
+    def _finish_expiry_stack(self) -> None:
+        """Signal the expiry stack after the credentials have expired, and record the status of its last resource."""
+        if self._credentials_expiry is None:
             return
-        with self._part("a change after the end of the credentials"):
-            time.sleep(max(0.0, self._late - time.monotonic()))
+        with self._time_phase("a change after the end of the credentials"):
+            time.sleep(max(0.0, self._credentials_expiry - time.monotonic()))
             signal = json.dumps({"Status": "SUCCESS", "UniqueId": "1", "Reason": "", "Data": ""}).encode()
-            request = urllib.request.Request(self.resources(LATE)["Signal"], signal, method="PUT")  # noqa: S310 - AWS's URL
+            request = urllib.request.Request(
+                self.get_physical_ids(EXPIRY_STACK_NAME)["Signal"], signal, method="PUT"
+            )  # noqa: S310 - AWS's URL
             request.add_header("Content-Type", "")
             with urllib.request.urlopen(request):  # noqa: S310 - the same
-                self._rest(LATE)
-            ends = [
+                self._wait_for_stack_operation(EXPIRY_STACK_NAME)
+            final_events = [
                 event
-                for event in self._events(LATE)
-                if event.logical == "Late" and "PROGRESS" not in event.status
+                for event in self._collect_events(EXPIRY_STACK_NAME)
+                if event.logical_id == "Late" and "PROGRESS" not in event.status
             ]
-            self.facts.late = f"{ends[0].status} {ends[0].reason}".strip() if ends else "nothing happened"
+            self.facts.status_after_expiry = (
+                f"{final_events[0].status} {final_events[0].reason}".strip()
+                if final_events
+                else "nothing happened"
+            )
 
-    # --- measure and look ---
+    # --- measure and observe ---
 
-    def _denials(self) -> list[str]:
-        """What the functions have logged about missing permissions."""
+    def _find_logged_access_denials(self) -> list[str]:
+        """Return the messages about missing permissions that the cluster's functions have logged."""
         pages = self.client("logs").get_paginator("filter_log_events")
-        actual = set()
+        denials = set()
         for function in ("resize", "inside", "health", "upkeep", "check", "net"):
-            requests = {"logGroupName": f"/aws/lambda/{NAME}-etcd-{function}", "filterPattern": DENIED}
-            lines = [event["message"] for page in pages.paginate(**requests) for event in page["events"]]
-            actual |= {f"{function}: {line.split(chr(9))[-1].strip()[:LINE]}" for line in lines}
-        return sorted(actual)
+            query = {
+                "logGroupName": f"/aws/lambda/{CLUSTER_STACK_NAME}-etcd-{function}",
+                "filterPattern": ACCESS_DENIED_FILTER,
+            }
+            lines = [event["message"] for page in pages.paginate(**query) for event in page["events"]]
+            denials |= {
+                f"{function}: {line.split(chr(9))[-1].strip()[:MAX_LOG_LINE_LENGTH]}" for line in lines
+            }
+        return sorted(denials)
 
     def _measure_invocations(self) -> None:
-        members = Members(Function(f"{NAME}-etcd-inside").invoke, time)
+        """Record the response times of the proxy function for cold and warm starts."""
+        members = ProxyClient(LambdaFunction(f"{CLUSTER_STACK_NAME}-etcd-inside").invoke, time)
 
-        def seconds(_: int) -> float:
+        def time_invocation(_: int) -> float:
             begin = time.monotonic()
-            members.resolves("localhost")
+            members.can_resolve("localhost")
             return time.monotonic() - begin
 
-        with ThreadPoolExecutor(AT_ONCE) as pool:
-            self.facts.cold = max(pool.map(seconds, range(AT_ONCE)))
-        self.facts.warm = median(map(seconds, range(ONE_BY_ONE)))
+        with ThreadPoolExecutor(CONCURRENT_INVOCATIONS) as pool:
+            self.facts.cold_start_seconds = max(pool.map(time_invocation, range(CONCURRENT_INVOCATIONS)))
+        self.facts.warm_start_seconds = median(map(time_invocation, range(SEQUENTIAL_INVOCATIONS)))
 
-    def _look_at_instances(self) -> None:
+    def _observe_instances(self) -> None:
+        """Record the public address, termination protection and volumes of each member's instance."""
         ec2 = self.client("ec2")
-        status = {event.physical: event.status for event in self._events(NAME) if event.kind == INSTANCE}
-        for instance in [statu for statu, last in status.items() if last == "CREATE_COMPLETE"]:
+        status = {
+            event.physical_id: event.status
+            for event in self._collect_events(CLUSTER_STACK_NAME)
+            if event.resource_type == INSTANCE_RESOURCE_TYPE
+        }
+        for instance in [
+            instance_id for instance_id, last_status in status.items() if last_status == "CREATE_COMPLETE"
+        ]:
             described = ec2.describe_instances(InstanceIds=[instance])["Reservations"][0]["Instances"][0]
-            self.facts.public.append(described.get("PublicIpAddress", ""))
+            self.facts.public_addresses.append(described.get("PublicIpAddress", ""))
             protection = {"InstanceId": instance, "Attribute": "disableApiTermination"}
-            answer = ec2.describe_instance_attribute(**protection)
-            self.facts.protected.append(answer["DisableApiTermination"]["Value"])
+            response = ec2.describe_instance_attribute(**protection)
+            self.facts.protected.append(response["DisableApiTermination"]["Value"])
             attached = [{"Name": "attachment.instance-id", "Values": [instance]}]
             volumes = ec2.describe_volumes(Filters=attached)["Volumes"]
             self.facts.volumes += [(volume["Size"], volume["Encrypted"]) for volume in volumes]
 
-    def _look_at_terminated(self) -> None:
+    def _observe_terminated_instances(self) -> None:
+        """Record the state of each deleted instance, and EC2's response to a change of its protection."""
         ec2 = self.client("ec2")
-        for event in self._events(NAME):
-            if (event.kind, event.status) == (INSTANCE, "DELETE_COMPLETE"):
-                seen = []
+        for event in self._collect_events(CLUSTER_STACK_NAME):
+            if (event.resource_type, event.status) == (INSTANCE_RESOURCE_TYPE, "DELETE_COMPLETE"):
+                results = []
                 try:
-                    for shown in instances_with(ec2, {"instance-id": [event.physical]}):
-                        seen.append(shown["State"]["Name"])
-                        kept = {"PrivateIpAddress", "SubnetId", "VpcId"} & shown.keys()
+                    for description in find_instances(ec2, {"instance-id": [event.physical_id]}):
+                        results.append(description["State"]["Name"])
+                        kept = {"PrivateIpAddress", "SubnetId", "VpcId"} & description.keys()
                         self.facts.kept_fields = sorted({*kept, *(self.facts.kept_fields or ())})
-                    ec2.modify_instance_attribute(InstanceId=event.physical, DisableApiStop={"Value": False})
+                    ec2.modify_instance_attribute(
+                        InstanceId=event.physical_id, DisableApiStop={"Value": False}
+                    )
                 except ClientError as error:
-                    seen.append(error.response["Error"]["Code"])
-                self.facts.terminated.append(", ".join(seen))
+                    results.append(error.response["Error"]["Code"])
+                self.facts.terminated.append(", ".join(results))
 
-    def _look_at_limits(self) -> None:
-        with suppress(ClientError):  # then the page says that this was not seen
+    def _observe_quota_and_image_size(self) -> None:
+        with suppress(ClientError):  # The report then marks this assumption as not observed.
             quota = self.client("service-quotas").get_service_quota(ServiceCode="ec2", QuotaCode=QUOTA_CODE)
-            default = files.template()["Parameters"]["ImageId"]["Default"]
+            default = release_files.load_template()["Parameters"]["ImageId"]["Default"]
             image = self.client("ssm").get_parameter(Name=default)["Parameter"]["Value"]
-            self.facts.limits = int(quota["Quota"]["Value"]), Instances().image(image).size
+            self.facts.limits = int(quota["Quota"]["Value"]), Instances().describe_image(image).size
 
     def _count_vcpus(self) -> None:
         """Record what the quota check makes of the three running members."""
         demand = capacity.build_demand(self.instance_type, previous_size=capacity.MOST_MEMBERS)
         with suppress(ClientError):
-            self.facts.usage = read_usage(self._own, NAME, demand)
+            self.facts.usage = read_usage(self._cli_account, CLUSTER_STACK_NAME, demand)
 
-    def _look_at_alarm(self, name: str) -> None:
+    def _observe_alarm_history(self, name: str) -> None:
         history = self.client("cloudwatch").describe_alarm_history(
             AlarmName=name, HistoryItemType="StateUpdate"
         )
-        self.facts.silent = [
+        self.facts.silent_alarm_history = [
             alarm_history_item["HistorySummary"] for alarm_history_item in history["AlarmHistoryItems"]
         ]
 
-    def _events(self, *stacks: str) -> list[Event]:
-        """The events of these stacks and of all stacks that were ever nested in them, the oldest first."""
-        waiting, observed, events = [*stacks], set[str](), []
-        while waiting:
-            stack = waiting.pop()
-            observed.add(stack)
+    def _collect_events(self, *stacks: str) -> list[Event]:
+        """Return the events of these stacks and of all stacks that were ever nested in them, oldest first."""
+        pending, visited, events = [*stacks], set[str](), []
+        while pending:
+            stack = pending.pop()
+            visited.add(stack)
             for page in (
                 self.client("cloudformation").get_paginator("describe_stack_events").paginate(StackName=stack)
             ):
                 for stack_event in page["StackEvents"]:
-                    physical = stack_event.get("PhysicalResourceId", "")
-                    at, kind = stack_event["Timestamp"].timestamp(), stack_event["ResourceType"]
+                    physical_id = stack_event.get("PhysicalResourceId", "")
+                    at, resource_type = stack_event["Timestamp"].timestamp(), stack_event["ResourceType"]
                     reason = stack_event.get("ResourceStatusReason", "")
                     subject = (
                         stack_event["StackId"],
                         stack_event["LogicalResourceId"],
-                        kind,
+                        resource_type,
                         stack_event["ResourceStatus"],
                     )
-                    events.append(Event(at, *subject, physical, reason))
+                    events.append(Event(at, *subject, physical_id, reason))
                     if (
-                        kind == STACK
-                        and physical
-                        and physical not in {*observed, *waiting, stack_event["StackId"]}
+                        resource_type == STACK_RESOURCE_TYPE
+                        and physical_id
+                        and physical_id not in {*visited, *pending, stack_event["StackId"]}
                     ):
-                        waiting.append(physical)
+                        pending.append(physical_id)
         events.reverse()
         return sorted(events, key=lambda event: event.at)
 
     # --- wait and delete ---
 
-    def _rest(self, stack: str) -> str:
-        """Wait until no operation runs on the stack. Returns its status."""
-        told_at = time.monotonic()
-        while (status := self.status(stack)).endswith("_IN_PROGRESS"):
-            if time.monotonic() - told_at > TELL_SECONDS:
-                told_at = time.monotonic()
-                self._tell(f"  {stack.split('/')[-2] if '/' in stack else stack} is in {status}")
-            time.sleep(LOOK_SECONDS)
+    def _wait_for_stack_operation(self, stack: str) -> str:
+        """Wait until no operation is in progress on a stack, and return its status."""
+        last_progress_at = time.monotonic()
+        while (status := self.get_stack_status(stack)).endswith("_IN_PROGRESS"):
+            if time.monotonic() - last_progress_at > PROGRESS_INTERVAL_SECONDS:
+                last_progress_at = time.monotonic()
+                self._echo(f"  {stack.split('/')[-2] if '/' in stack else stack} is in {status}")
+            time.sleep(POLL_INTERVAL_SECONDS)
         return status
 
     def _delete_all(self) -> None:
-        with self._part("delete everything"):
-            actual = map(self.describe, (LATE, PROBES, CLIENT, NAME, NETWORK))
-            created = [str(stack["StackId"]) for stack in actual if stack]
+        """Delete the stacks, buckets and role that the trial created, and record which resources remain."""
+        with self._time_phase("delete everything"):
+            descriptions = map(
+                self.describe_stack,
+                (EXPIRY_STACK_NAME, PROBES, CLIENT_STACK_NAME, CLUSTER_STACK_NAME, NETWORK_STACK_NAME),
+            )
+            created = [str(stack["StackId"]) for stack in descriptions if stack]
             for stack in created:
-                self._rest(stack)  # an interrupted operation may still run
-                if (status := self._deleted(stack)) != "DELETE_COMPLETE":
-                    self._tell(
-                        f"The stack {stack} is in {status}. {self.reason(stack)} See docs/operations.md."
+                self._wait_for_stack_operation(stack)  # An interrupted operation may still be running.
+                if (status := self._delete_stack(stack)) != "DELETE_COMPLETE":
+                    self._echo(
+                        f"The stack {stack} is in {status}. {self.get_failure_reason(stack)} See docs/operations.md."
                     )
-            self.facts.events = self._events(*created)
-            stored = {event.physical for event in self.facts.events if event.kind == "AWS::S3::Bucket"}
-            for bucket in {self._bucket, self._uploads, *stored} - {""}:
+            self.facts.events = self._collect_events(*created)
+            stack_buckets = {
+                event.physical_id for event in self.facts.events if event.resource_type == "AWS::S3::Bucket"
+            }
+            for bucket in {self._bucket, self._new_upload_bucket, *stack_buckets} - {""}:
                 with suppress(ClientError):
                     self._session.resource("s3").Bucket(bucket).object_versions.delete()
                     self.client("s3").delete_bucket(Bucket=bucket)
             if self._made_parameter:
                 with suppress(ClientError):  # the last probe has deleted it, if the trial got that far
                     self.client("ssm").delete_parameter(Name=PROBES)
-            if self._made_role:
-                service_roles.delete(self._own)
-        resources = {(event.kind, event.physical) for event in self.facts.events if event.physical}
-        self.facts.left = sorted(
-            f"{kind} {resource}" for kind, resource in resources if self._is_there(kind, resource)
+            if self._has_created_role:
+                service_roles.delete_role(self._cli_account)
+        resources = {
+            (event.resource_type, event.physical_id) for event in self.facts.events if event.physical_id
+        }
+        self.facts.leftover_resources = sorted(
+            f"{resource_type} {resource}"
+            for resource_type, resource in resources
+            if self._is_resource_present(resource_type, resource)
         )
 
-    def _deleted(self, stack: str) -> str:
-        """Delete a stack, and return its status. Credentials that end meanwhile need another try."""
-        for _ in range(DELETIONS):
+    def _delete_stack(self, stack: str) -> str:
+        """Delete a stack and return its final status. Retry if the credentials expire during the deletion."""
+        for _ in range(MAX_DELETE_ATTEMPTS):
             self.client("cloudformation").delete_stack(StackName=stack)
-            if (status := self._rest(stack)) != "DELETE_FAILED" or "expired" not in self.reason(stack):
+            if (
+                status := self._wait_for_stack_operation(stack)
+            ) != "DELETE_FAILED" or "expired" not in self.get_failure_reason(stack):
                 break
         return status
 
-    def _is_there(self, kind: str, physical: str) -> bool:
-        """Whether a resource still exists that costs money, or that could surprise somebody later."""
-        look = self._looks.get(kind)
-        if not look:
+    def _is_resource_present(self, resource_type: str, physical_id: str) -> bool:
+        """Return whether a resource still exists, for the types that cost money or could surprise the user later."""
+        check_exists = self._existence_checks.get(resource_type)
+        if not check_exists:
             return False
         try:
-            return look(physical)
+            return check_exists(physical_id)
         except ClientError as error:
-            # whoever may not look cannot say that it is gone
+            # Without permission to check, assume that the resource still exists.
             return "AccessDenied" in str(error) or "UnauthorizedOperation" in str(error)
 
     @cached_property
-    def _looks(self) -> dict[str, Callable[[str], bool]]:
-        """For each resource type, a function that says whether the resource with this physical ID exists."""
+    def _existence_checks(self) -> dict[str, Callable[[str], bool]]:
+        """Return a function for each resource type that checks whether a physical ID still exists."""
         ec2, s3, functions, logs, kms = map(self.client, ("ec2", "s3", "lambda", "logs", "kms"))
 
-        def runs(instance: str) -> bool:
+        def is_instance_alive(instance: str) -> bool:
             response = ec2.describe_instances(InstanceIds=[instance])["Reservations"]
             return any(
                 instance["State"]["Name"] != "terminated"
@@ -560,7 +678,7 @@ class Trial(Stacks):
             )
 
         return {
-            INSTANCE: runs,
+            INSTANCE_RESOURCE_TYPE: is_instance_alive,
             "AWS::EC2::VPC": lambda physical_id: bool(ec2.describe_vpcs(VpcIds=[physical_id])["Vpcs"]),
             "AWS::S3::Bucket": lambda physical_id: bool(s3.head_bucket(Bucket=physical_id)),
             "AWS::Logs::LogGroup": lambda physical_id: bool(

@@ -1,9 +1,9 @@
-"""Checks that this checkout still has every name and value that earlier releases promise.
+"""Check that this checkout still has every name and value that earlier releases have promised.
 
     .venv/bin/python -m scripts.interface                              run the check
     .venv/bin/python -m scripts.interface tests/releases/0.4.0.tar.gz  add the names of this release to promised.txt
 
-promised.txt only grows. If a name must go, add `` -> `` and its replacement to its line.
+Lines are never removed from promised.txt. To retire a name, append `` -> `` and its replacement to its line.
 """
 
 from __future__ import annotations
@@ -14,59 +14,77 @@ from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 
 from scripts.interface import files
-from scripts.interface.names import ALWAYS, accepts, names
+from scripts.interface.names import NO_CONDITIONS, extract_interface_names, is_value_accepted
 
-PROMISED = Path(__file__).with_name("promised.txt")
+PROMISED_FILE = Path(__file__).with_name("promised.txt")
 
 
-def promised(text: str) -> dict[str, frozenset[str]]:
-    """The names that must stay, each with the conditions under which a stack may lack it."""
+def parse_promised_names(text: str) -> dict[str, frozenset[str]]:
+    """Parse promised.txt into the names that must remain, each with the conditions under which a stack has it."""
     lines = [line for line in text.splitlines() if line and not line.startswith("#") and " -> " not in line]
     parts = [line.split(" if ") for line in lines]
     return {name: frozenset(conditions) for name, *conditions in parts}
 
 
-def lost(old: Mapping[str, frozenset[str]], new: files.Files) -> Iterator[str]:
-    """The promised names that are missing or conditional, refused values, and new requirements."""
-    present = names(new)
-    places = {name.split()[1] for name in old}
-    for name, conditions in old.items():
+def find_broken_promises(
+    promises: Mapping[str, frozenset[str]], checkout_files: files.FileContents
+) -> Iterator[str]:
+    """Yield the promised names that a checkout breaks.
+
+    These are names that are missing or have a new condition, values that are now rejected, and newly required
+    parameters or fields.
+    """
+    present = extract_interface_names(checkout_files)
+    promised_paths = {name.split()[1] for name in promises}
+    for name, conditions in promises.items():
         kind, path, value = name.split(" ", 2)
         if kind == "value":
             parameter, _, value = value.partition("=")
-            definition = files.template(new, path)["Parameters"].get(parameter) if path in new else None
-            if definition and not accepts(definition, value):
+            definition = (
+                files.load_template(checkout_files, path)["Parameters"].get(parameter)
+                if path in checkout_files
+                else None
+            )
+            if definition and not is_value_accepted(definition, value):
                 yield name
         elif kind != "required" and not (name in present and present[name] <= conditions):
             yield name
-    for name in present.keys() - old.keys():
-        if name.startswith("required ") and name.split()[1] in places:
+    for name in present.keys() - promises.keys():
+        if name.startswith("required ") and name.split()[1] in promised_paths:
             yield name
 
 
-def added(old: Collection[str], release: files.Files) -> Iterator[str]:
-    """The lines that a release adds. Scripts and make targets are promised only if a page for users has them."""
+def list_new_promises(known_names: Collection[str], release: files.FileContents) -> Iterator[str]:
+    """Yield the lines that a release adds to promised.txt.
+
+    Scripts and make targets are promised only if the release's documentation mentions them.
+    """
     pages = "\n".join(text for path, text in release.items() if path.endswith(".md"))
     scripts = re.findall(r"\bsh (?:scripts/)?(\w+\.sh)", pages)
-    make = "\n".join(re.findall(r"\bmake [^\n`]*", pages))
-    typed = {f"make target {target}" for target in re.findall(r"\bmake ([a-z-]+)", make)}
-    typed |= {f"make variable {variable}" for variable in re.findall(r"\b([A-Z_]+)=", make)}
-    present = names(release) | {f"script file scripts/{script}": ALWAYS for script in sorted({*scripts})}
+    make_commands = "\n".join(re.findall(r"\bmake [^\n`]*", pages))
+    documented = {f"make target {target}" for target in re.findall(r"\bmake ([a-z-]+)", make_commands)}
+    documented |= {f"make variable {variable}" for variable in re.findall(r"\b([A-Z_]+)=", make_commands)}
+    present = extract_interface_names(release) | {
+        f"script file scripts/{script}": NO_CONDITIONS for script in sorted({*scripts})
+    }
     for name, conditions in present.items():
-        if name not in old and (name in typed or not name.startswith("make ")):
+        if name not in known_names and (name in documented or not name.startswith("make ")):
             yield " if ".join([name, *sorted(conditions)])
 
 
 def main(archives: list[str]) -> str | None:
-    """Run the check, or add the names of releases. Returns an error message, or None."""
-    text = PROMISED.read_text(encoding="utf-8")
+    """Add the names of the given release archives, and run the check. Return an error message, or None on success."""
+    text = PROMISED_FILE.read_text(encoding="utf-8")
     for archive in map(Path, archives):
-        earlier = {line.partition(" -> ")[0].partition(" if ")[0] for line in text.splitlines()}
-        lines = [f"\n# {files.number(archive)}", *added(earlier, files.unpacked(archive))]
+        known_names = {line.partition(" -> ")[0].partition(" if ")[0] for line in text.splitlines()}
+        lines = [
+            f"\n# {files.get_archive_version(archive)}",
+            *list_new_promises(known_names, files.read_archive_files(archive)),
+        ]
         text += "\n".join([*lines, ""])
-        PROMISED.write_text(text, encoding="utf-8")
-    if problems := [*lost(promised(text), files.checkout())]:
-        advice = f"Restore these, or add ' -> ' and the replacement in {PROMISED.name}:"
+        PROMISED_FILE.write_text(text, encoding="utf-8")
+    if problems := [*find_broken_promises(parse_promised_names(text), files.read_checkout_files())]:
+        advice = f"Restore these, or add ' -> ' and the replacement in {PROMISED_FILE.name}:"
         return "\n".join(["Earlier releases promise what this checkout lacks.", advice, *problems])
     return None
 

@@ -1,4 +1,4 @@
-"""The files of this checkout, and of the releases whose archives are in ``tests/releases``."""
+"""Read the files of this checkout, and of the releases whose archives are in ``tests/releases``."""
 
 from __future__ import annotations
 
@@ -10,43 +10,43 @@ from typing import Any, TypeAlias
 
 import yaml
 
-from etcd_resize_cli.templates import Loader
+from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
 
-ENDING = ".tar.gz"
-FOLDERS = ("docs", "etcd_resize_cli", "examples", "functions", "playground", "scripts")
-"""The folders with what users type, read or nest. The files in the top folder are compared, too."""
+ARCHIVE_SUFFIX = ".tar.gz"
+INTERFACE_FOLDERS = ("docs", "etcd_resize_cli", "examples", "functions", "playground", "scripts")
+"""The folders with files that users run, read or nest. The files in the top-level folder are compared too."""
 
-Files: TypeAlias = Mapping[str, str]
+FileContents: TypeAlias = Mapping[str, str]
 """The text of each file, by its path in the repository."""
 
 
-def releases() -> list[Path]:
-    """The archives, the newest release last."""
-    archives = (ROOT / "tests/releases").glob(f"*{ENDING}")
-    return sorted(archives, key=lambda path: [*map(int, number(path).split("."))])
+def list_release_archives() -> list[Path]:
+    """Return the paths of the release archives, from the oldest release to the newest."""
+    archives = (ROOT / "tests/releases").glob(f"*{ARCHIVE_SUFFIX}")
+    return sorted(archives, key=lambda path: [*map(int, get_archive_version(path).split("."))])
 
 
-def promised() -> list[Path]:
-    """The archives of the releases whose whole interface must stay: all but 0.2.0."""
-    return releases()[1:]
+def list_promised_archives() -> list[Path]:
+    """Return the archives of the releases whose whole interface must be preserved, which is all except 0.2.0."""
+    return list_release_archives()[1:]
 
 
-def number(archive: Path) -> str:
-    """The version number of the release in an archive."""
-    return archive.name.removesuffix(ENDING)
+def get_archive_version(archive: Path) -> str:
+    """Return the version number in the file name of a release archive."""
+    return archive.name.removesuffix(ARCHIVE_SUFFIX)
 
 
-def unpacked(archive: Path) -> dict[str, str]:
-    """The files of a release."""
-    with tarfile.open(archive) as packed:
-        contents = {entry.name: packed.extractfile(entry) for entry in packed if entry.isfile()}
+def read_archive_files(archive: Path) -> dict[str, str]:
+    """Return the text of each file in a release archive, by path."""
+    with tarfile.open(archive) as tar:
+        contents = {entry.name: tar.extractfile(entry) for entry in tar if entry.isfile()}
         return {path: content.read().decode() for path, content in contents.items() if content}
 
 
-def checkout() -> dict[str, str]:
-    """The files of this checkout, as they are now."""
-    paths = [*ROOT.glob("*"), *(path for folder in FOLDERS for path in (ROOT / folder).rglob("*"))]
+def read_checkout_files() -> dict[str, str]:
+    """Return the current text of each file of this checkout that belongs to its interface, by path."""
+    paths = [*ROOT.glob("*"), *(path for folder in INTERFACE_FOLDERS for path in (ROOT / folder).rglob("*"))]
     return {
         path.relative_to(ROOT).as_posix(): path.read_text(encoding="utf-8")
         for path in paths
@@ -54,12 +54,12 @@ def checkout() -> dict[str, str]:
     }
 
 
-def template(files: Files, path: str) -> dict[str, Any]:
-    """A template as data. Do not change the data, because they are cached."""
-    return _parsed(files[path])
+def load_template(files: FileContents, path: str) -> dict[str, Any]:
+    """Return a parsed template. The result is cached, so callers must not modify it."""
+    return _parse_template(files[path])
 
 
 @cache
-def _parsed(text: str) -> dict[str, Any]:
-    content: dict[str, Any] = yaml.load(text, Loader)  # noqa: S506 - a safe one
+def _parse_template(text: str) -> dict[str, Any]:
+    content: dict[str, Any] = yaml.load(text, TemplateLoader)  # noqa: S506 - a safe one
     return content

@@ -1,6 +1,7 @@
-"""The names and values that users, scripts and running stacks rely on, read from the files of a checkout or a release.
+"""Extract the names and values that users, scripts and running stacks rely on from a checkout or a release.
 
-Each has a line of three parts: its kind, where it is, and its name, such as ``output template.yaml ClientEndpoints``.
+Each name is a line of three parts: its kind, its location and the name itself, such as ``output template.yaml
+ClientEndpoints``.
 """
 
 from __future__ import annotations
@@ -11,10 +12,10 @@ import tomllib
 from collections.abc import Iterator, Mapping
 from typing import Any, TypeAlias
 
-from scripts.interface.files import Files, template
+from scripts.interface.files import FileContents, load_template
 
-STACK = "template.yaml"
-KINDS = {
+MAIN_TEMPLATE_NAME = "template.yaml"
+KINDS_BY_TYPE_SUFFIX = {
     "Function": "function",
     "LogGroup": "log-group",
     "Alarm": "alarm",
@@ -24,90 +25,103 @@ KINDS = {
     "Bucket": "bucket",
     "Key": "KMS-key",
 }
-"""The resources that users refer to, by the last part of their type. AWS and SAM each have a type for functions."""
-PROGRAMS = {"etcd-resize": "etcd_resize_cli/", "playground": "playground/"}
-"""The commands with options, and the folders of their source."""
+"""The resources that users refer to, by the last part of their type, which is the same for AWS's and SAM's
+functions."""
+COMMAND_SOURCE_FOLDERS = {"etcd-resize": "etcd_resize_cli/", "playground": "playground/"}
+"""The source folder of each command whose options are part of the interface."""
 
-Names: TypeAlias = Iterator[tuple[str, frozenset[str]]]
-"""Lines, each with the conditions under which a stack has this name."""
+InterfaceNames: TypeAlias = Iterator[tuple[str, frozenset[str]]]
+"""Interface lines, each with the conditions under which a stack has that name."""
 
-ALWAYS: frozenset[str] = frozenset()
+NO_CONDITIONS: frozenset[str] = frozenset()
 
 
-def names(files: Files) -> dict[str, frozenset[str]]:
-    """All lines of a checkout or a release, with their conditions."""
-    lines = [*_functions(files), *_commands(files)]
+def extract_interface_names(files: FileContents) -> dict[str, frozenset[str]]:
+    """Return all interface lines of a checkout or a release, each with its conditions."""
+    lines = [*_extract_function_names(files), *_extract_command_names(files)]
     for path in files:
         if (
             re.fullmatch(r"(examples/)?[\w-]+\.yaml", path) and path != "watch.yaml"
-        ):  # only STACK nests this one
-            lines += _template(path, template(files, path))
-    return dict([*lines, *_resources(files, STACK, "", ALWAYS)])
+        ):  # Only the main template nests watch.yaml.
+            lines += _extract_template_names(path, load_template(files, path))
+    return dict([*lines, *_extract_resource_names(files, MAIN_TEMPLATE_NAME, "", NO_CONDITIONS)])
 
 
-def accepts(parameter: Mapping[str, Any], value: str) -> bool:
-    """Whether CloudFormation accepts this value of a template's parameter."""
+def is_value_accepted(parameter: Mapping[str, Any], value: str) -> bool:
+    """Return whether CloudFormation accepts a value for a parameter with this definition."""
     if value not in map(str, parameter.get("AllowedValues", [value])):
         return False
     if parameter["Type"] == "Number":
         limits = float(parameter.get("MinValue", "-inf")), float(parameter.get("MaxValue", "inf"))
         return bool(re.fullmatch(r"-?\d+(\.\d+)?", value)) and limits[0] <= float(value) <= limits[1]
-    fits = parameter.get("MinLength", 0) <= len(value) <= parameter.get("MaxLength", len(value))
-    return fits and bool(re.fullmatch(parameter.get("AllowedPattern", "(?s).*"), value, re.ASCII))
+    has_valid_length = parameter.get("MinLength", 0) <= len(value) <= parameter.get("MaxLength", len(value))
+    return has_valid_length and bool(re.fullmatch(parameter.get("AllowedPattern", "(?s).*"), value, re.ASCII))
 
 
-def _template(path: str, content: Mapping[str, Any]) -> Names:
-    """The parameters of a template with their defaults and limits, and its outputs."""
-    yield f"template {path} {path}", ALWAYS
+def _extract_template_names(path: str, content: Mapping[str, Any]) -> InterfaceNames:
+    """Yield the lines for a template's outputs, and for its parameters with their defaults and limits."""
+    yield f"template {path} {path}", NO_CONDITIONS
     for name, output in content.get("Outputs", {}).items():
-        yield f"output {path} {name}", _conditions(content, output)
+        yield f"output {path} {name}", _expand_condition(content, output)
     for name, parameter in content.get("Parameters", {}).items():
-        yield f"parameter {path} {name}: {parameter['Type']}", ALWAYS
+        yield f"parameter {path} {name}: {parameter['Type']}", NO_CONDITIONS
         required = "Default" not in parameter
-        yield f"{'required' if required else 'default'} {path} {name}={parameter.get('Default', '')}", ALWAYS
+        yield (
+            f"{'required' if required else 'default'} {path} {name}={parameter.get('Default', '')}",
+            NO_CONDITIONS,
+        )
         limits = [parameter[limit] for limit in ("MinValue", "MaxValue") if limit in parameter]
         for value in (*limits, *parameter.get("AllowedValues", ())):
-            yield f"value {path} {name}={value}", ALWAYS
+            yield f"value {path} {name}={value}", NO_CONDITIONS
 
 
-def _resources(files: Files, path: str, stack: str, outer: frozenset[str]) -> Names:
-    """The logical IDs and the names of resources, also of those in nested stacks."""
-    content = template(files, path)
+def _extract_resource_names(
+    files: FileContents, path: str, stack_prefix: str, outer_conditions: frozenset[str]
+) -> InterfaceNames:
+    """Yield the lines for the logical IDs and physical names of resources, including those in nested stacks."""
+    content = load_template(files, path)
     for logical_id, resource in content["Resources"].items():
         properties = resource.get("Properties", {})
-        conditions = outer | _conditions(content, resource)
+        conditions = outer_conditions | _expand_condition(content, resource)
         type_name = resource["Type"].rpartition("::")[2]
-        if kind := KINDS.get(type_name):
-            yield f"{kind} stack {stack}{logical_id}", conditions
+        if kind := KINDS_BY_TYPE_SUFFIX.get(type_name):
+            yield f"{kind} stack {stack_prefix}{logical_id}", conditions
             metrics = [metric["MetricName"] for metric in properties.get("MetricTransformations", ())]
             for name in [properties.get(f"{type_name}Name"), *metrics]:
                 text = name.get("Fn::Sub", name) if isinstance(name, dict) else name
                 if text:
                     yield f"{kind} stack {re.sub(r'[$]{[^}]+}', '…', str(text))}", conditions
         for event, source in properties.get("Events", {}).items():
-            if source["Type"] == "Schedule":  # SAM creates a rule for each schedule
-                yield f"rule stack {stack}{logical_id}{event}", conditions
+            if source["Type"] == "Schedule":  # SAM creates a rule for each schedule.
+                yield f"rule stack {stack_prefix}{logical_id}{event}", conditions
         if (nested := properties.get("TemplateURL")) in files:
-            yield from _resources(files, nested, f"{stack}{logical_id}/", conditions)
+            yield from _extract_resource_names(files, nested, f"{stack_prefix}{logical_id}/", conditions)
 
 
-def _conditions(content: Mapping[str, Any], part: Mapping[str, Any]) -> frozenset[str]:
-    """The condition of a resource or an output, with definitions in place of the names of conditions."""
+def _expand_condition(content: Mapping[str, Any], definition: Mapping[str, Any]) -> frozenset[str]:
+    """Return the condition of a resource or an output, with each condition name replaced by its definition."""
 
-    def defined(value: Any) -> Any:
+    def inline_conditions(value: Any) -> Any:
         if isinstance(value, list):
-            return [defined(element) for element in value]
+            return [inline_conditions(element) for element in value]
         if not isinstance(value, dict):
             return value
         if value.keys() == {"Condition"}:
-            return defined(content["Conditions"][value["Condition"]])
-        return {name: defined(argument) for name, argument in value.items()}
+            return inline_conditions(content["Conditions"][value["Condition"]])
+        return {name: inline_conditions(argument) for name, argument in value.items()}
 
-    return frozenset([json.dumps(defined({"Condition": part["Condition"]}))] if "Condition" in part else [])
+    return frozenset(
+        [json.dumps(inline_conditions({"Condition": definition["Condition"]}))]
+        if "Condition" in definition
+        else []
+    )
 
 
-def _functions(files: Files) -> Names:
-    """What the functions report and store. A definition may move to another file."""
+def _extract_function_names(files: FileContents) -> InterfaceNames:
+    """Return the lines for the metrics, report keys, S3 objects and stored fields of the Lambda functions.
+
+    The lines contain no file names, so that a definition may move to another module.
+    """
     modules = {path: text for path, text in files.items() if re.fullmatch(r"functions/.*\.py", path)}
     source = "\n".join(modules.values())
     records = dict(re.findall(r"(?ms)^class (\w+)(.*?)(?=^\S|\Z)", source))
@@ -118,28 +132,28 @@ def _functions(files: Files) -> Names:
             lines += [f"health functions {key}" for key in re.findall(r'(?m)^ {8}"(\w+)": ', text)]
         if "/aws/" in path:
             for record in re.findall(r"\b(?:restored|from_dict|_record)\(([A-Z]\w+),", text):
-                lines += _fields(f"{record} ", record, records)
-    return ((line, ALWAYS) for line in lines)
+                lines += _extract_stored_fields(f"{record} ", record, records)
+    return ((line, NO_CONDITIONS) for line in lines)
 
 
-def _fields(path: str, record: str, records: Mapping[str, str]) -> Iterator[str]:
-    """The fields of a stored dataclass, and of the dataclasses in it, whose own names may change."""
+def _extract_stored_fields(path: str, record: str, records: Mapping[str, str]) -> Iterator[str]:
+    """Yield the lines for the fields of a stored dataclass and its nested dataclasses, whose class names may change."""
     for name, type_, default in re.findall(r"(?m)^ {4}(\w+): ([^=\n]+?)( = .*)?$", records[record]):
-        inner = [word for word in re.findall(r"\w+", type_) if word in records]
-        yield f"stored {path}{name}: {re.sub('|'.join(inner) or '$^', '…', type_)}"
+        nested_records = [type_name for type_name in re.findall(r"\w+", type_) if type_name in records]
+        yield f"stored {path}{name}: {re.sub('|'.join(nested_records) or '$^', '…', type_)}"
         if not default:
             yield f"required {path}{name}"
-        for word in inner:
-            yield from _fields(f"{path}{name}.", word, records)
+        for type_name in nested_records:
+            yield from _extract_stored_fields(f"{path}{name}.", type_name, records)
 
 
-def _commands(files: Files) -> Names:
-    """What users type, and the defaults of sam."""
+def _extract_command_names(files: FileContents) -> InterfaceNames:
+    """Return the lines for make targets and variables, scripts, command line options and sam's defaults."""
     makefile = files["Makefile"]
     lines = [f"make target {name}" for name in re.findall(r"(?m)^([a-z][a-z-]*):", makefile)]
     lines += [f"make variable {name}" for name in re.findall(r"\b[A-Z_]+\b", makefile)]
     lines += [f"script file {path}" for path in files if path.startswith("scripts/")]
-    for program, folder in PROGRAMS.items():
+    for program, folder in COMMAND_SOURCE_FOLDERS.items():
         source = "\n".join(text for path, text in files.items() if path.startswith(folder))
         options = re.findall(
             r"(?:\.add_parser|\bcommand|\.add_argument(?=\(\s*\"--))\(\s*\"([\w-]+)\"", source
@@ -150,4 +164,4 @@ def _commands(files: Files) -> Names:
             f"{name}={str(value).partition('.aws-sam/')[0]}" for name, value in options["parameters"].items()
         ]
         lines.append(f"sam {command} {' '.join(sorted(values))}")
-    return ((line, ALWAYS) for line in lines)
+    return ((line, NO_CONDITIONS) for line in lines)

@@ -1,4 +1,4 @@
-"""Writes docs/costs.md: what a cluster costs per month, with the template's defaults.
+"""Generate docs/costs.md, which lists the monthly costs of a cluster with the template's defaults.
 
 .venv/bin/python -m scripts.pages.costs
 """
@@ -10,27 +10,27 @@ from collections.abc import Sequence
 import yaml
 
 from etcd_resize_cli.deployment import costs
-from etcd_resize_cli.templates import Loader
+from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
 
-PAGE = ROOT / "docs/costs.md"
-SIZES = (3, 7)
+PAGE_FILE = ROOT / "docs/costs.md"
+CLUSTER_SIZES = (3, 7)
 
-HEAD = """\
+PAGE_HEADER = """\
 <a id="what-it-costs-to-look-after-a-cluster"></a><a id="what-a-cluster-costs"></a>
 
 # Costs
 
 `make costs` calculates these monthly list prices of us-east-1 from the templates.
 """
-NOT_COUNTED = f"""
+EXCLUDED_COSTS_SECTION = f"""
 Not included:
 
-- Each member costs ${costs.ADDRESS:.2f} more if it has a public IPv4 address.
-- AWS rotates the KMS key each year. Each of the first two rotations adds ${costs.ROTATION:.2f} a month.
-- Traffic between availability zones costs ${costs.BETWEEN_ZONES:.2f} per gigabyte: writes, and reads from another zone.
+- Each member costs ${costs.PUBLIC_IPV4_PRICE:.2f} more if it has a public IPv4 address.
+- AWS rotates the KMS key each year. Each of the first two rotations adds ${costs.KMS_ROTATION_PRICE:.2f} a month.
+- Traffic between availability zones costs ${costs.CROSS_ZONE_GB_PRICE:.2f} per gigabyte: writes, and reads from another zone.
 """
-MORE = """
+ALL_METRICS_SECTION = """
 <a id="cloudwatchmetricsalarms-the-default"></a>\
 <a id="cloudwatchmetricsall-also-the-figures-of-each-member-and-a-dashboard"></a>
 
@@ -41,40 +41,47 @@ dashboard cost ${:.2f} for {} members, and ${:.2f} for {}.
 """
 
 
-def rows(size: int, **parameters: str) -> list[costs.Row]:
-    """What a cluster of this size costs, with these parameters."""
-    whole, watch = (
-        yaml.load((ROOT / name).read_text(encoding="utf-8"), Loader)  # noqa: S506 - a SafeLoader
+def estimate_costs(size: int, **parameters: str) -> list[costs.CostItem]:
+    """Return the monthly cost items of a cluster with this size and these parameters."""
+    main_template, watch_template = (
+        yaml.load((ROOT / name).read_text(encoding="utf-8"), TemplateLoader)  # noqa: S506 - a SafeLoader
         for name in ("template.yaml", "watch.yaml")
     )
-    defaults = {name: str(parameter.get("Default", "")) for name, parameter in whole["Parameters"].items()}
-    chosen = {**defaults, "ClusterSize": str(size), **parameters}
-    return [*costs.members(chosen), *costs.monitoring(chosen, whole["Resources"], watch["Resources"])]
-
-
-def page() -> str:
-    """The whole page."""
-    default = [rows(size) for size in SIZES]
-    more = [
-        [row for row in rows(size, CloudWatchMetrics="all") if row not in rows_of_default]
-        for size, rows_of_default in zip(SIZES, default, strict=True)
+    defaults = {
+        name: str(parameter.get("Default", "")) for name, parameter in main_template["Parameters"].items()
+    }
+    values = {**defaults, "ClusterSize": str(size), **parameters}
+    return [
+        *costs.estimate_member_costs(values),
+        *costs.estimate_monitoring_costs(values, main_template["Resources"], watch_template["Resources"]),
     ]
-    few, many = (sum(dollars for _, dollars in column) for column in more)
-    return f"{HEAD}\n{_table(default)}{NOT_COUNTED}{MORE.format(few, SIZES[0], many, SIZES[1])}"
 
 
-def _table(columns: Sequence[Sequence[costs.Row]]) -> str:
-    sums = [("**sum**", sum(dollars for _, dollars in column)) for column in columns]
+def render_page() -> str:
+    """Return the Markdown text of docs/costs.md."""
+    default_costs = [estimate_costs(size) for size in CLUSTER_SIZES]
+    extra_costs = [
+        [row for row in estimate_costs(size, CloudWatchMetrics="all") if row not in rows_of_default]
+        for size, rows_of_default in zip(CLUSTER_SIZES, default_costs, strict=True)
+    ]
+    small_cluster_extra, large_cluster_extra = (
+        sum(dollars for _, dollars in column) for column in extra_costs
+    )
+    return f"{PAGE_HEADER}\n{_render_table(default_costs)}{EXCLUDED_COSTS_SECTION}{ALL_METRICS_SECTION.format(small_cluster_extra, CLUSTER_SIZES[0], large_cluster_extra, CLUSTER_SIZES[1])}"
+
+
+def _render_table(columns: Sequence[Sequence[costs.CostItem]]) -> str:
+    totals = [("**sum**", sum(dollars for _, dollars in column)) for column in columns]
     lines = [
-        ["", *(f"{size} members" for size in SIZES)],
-        ["---"] * (len(SIZES) + 1),
+        ["", *(f"{size} members" for size in CLUSTER_SIZES)],
+        ["---"] * (len(CLUSTER_SIZES) + 1),
         *(
             [row[0][0], *(f"${dollars:.2f}" for _, dollars in row)]
-            for row in (*zip(*columns, strict=True), sums)
+            for row in (*zip(*columns, strict=True), totals)
         ),
     ]
     return "".join(f"| {' | '.join(line)} |\n" for line in lines)
 
 
 if __name__ == "__main__":
-    PAGE.write_text(page(), encoding="utf-8")
+    PAGE_FILE.write_text(render_page(), encoding="utf-8")

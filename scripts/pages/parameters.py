@@ -1,6 +1,6 @@
-"""Writes docs/parameters.md from the descriptions in template.yaml, in the groups of the CloudFormation console.
+"""Generate docs/parameters.md from the descriptions in template.yaml, grouped as in the CloudFormation console.
 
-Type ``.venv/bin/python -m scripts.pages.parameters``.
+Run ``.venv/bin/python -m scripts.pages.parameters``.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from typing import Any
 
 import yaml
 
-from etcd_resize_cli.templates import Loader
+from etcd_resize_cli.templates import TemplateLoader
 from playground.host.tools import ROOT
 
-PAGE, TEMPLATE = ROOT / "docs/parameters.md", ROOT / "template.yaml"
-MORE = {
+PAGE_FILE, TEMPLATE_FILE = ROOT / "docs/parameters.md", ROOT / "template.yaml"
+DOCUMENTATION_LINKS = {
     "AlarmTopicArn": "operations.md#alarms",
     "BaseUserData": "dialects/user-data.md",
     "CloudWatchMetrics": "costs.md",
@@ -34,8 +34,8 @@ MORE = {
     "Tls": "tls.md",
     "TlsAuthorities": "tls.md#change-the-certificate-authority",
 }
-"""The page with more about a parameter."""
-EARLIER = {
+"""The page that explains each parameter in more detail."""
+LEGACY_ANCHORS = {
     "Cluster": "the-cluster",
     "Replace members": "replace-members-by-choosing-the-other-colour",
     "Authentication": "users-of-etcd",
@@ -43,7 +43,7 @@ EARLIER = {
     "Functions": "the-function",
 }
 """The anchor that a group had in earlier releases."""
-HEAD = """\
+PAGE_HEADER = """\
 # Parameters
 
 `etcd-resize deploy ClusterSize=3` sets a parameter, and `'EtcdUser=""'` empties one. If a parameter applies to new
@@ -56,57 +56,57 @@ For amd64, set `ImageId=/aws/service/debian/release/13/latest/amd64 InstanceType
 """
 
 
-def page(template: Mapping[str, Any]) -> str:
-    """The page for this template. Each parameter must be in one group."""
-    parts = [HEAD]
+def render_page(template: Mapping[str, Any]) -> str:
+    """Return the Markdown page for a template. Each parameter must belong to exactly one group."""
+    parts = [PAGE_HEADER]
     for group in template["Metadata"]["AWS::CloudFormation::Interface"]["ParameterGroups"]:
-        rows = {name: _row(template["Parameters"][name]) for name in group["Parameters"]}
+        rows = {name: _render_row_cells(template["Parameters"][name]) for name in group["Parameters"]}
         title = group["Label"]["default"]
-        anchor = f'\n<a id="{EARLIER[title]}"></a>\n' if title in EARLIER else ""
+        anchor = f'\n<a id="{LEGACY_ANCHORS[title]}"></a>\n' if title in LEGACY_ANCHORS else ""
         parts.append(f"{anchor}\n## {title}\n\n| parameter | default | |\n|---|---|---|\n")
-        parts += [f"| {names} | {row} |\n" for row, names in _alike(rows).items()]
+        parts += [f"| {names} | {row} |\n" for row, names in _merge_numbered_rows(rows).items()]
     return "".join(parts)
 
 
-def _row(parameter: Mapping[str, Any]) -> str:
-    """All cells of the row but the first."""
+def _render_row_cells(parameter: Mapping[str, Any]) -> str:
+    """Return the cells with the default and the description of a parameter."""
     text = " ".join(parameter["Description"].split())
     default = f"`{parameter['Default']}`" if parameter.get("Default", "") != "" else ""
-    return f"{default} | {f'{text} {_form(parameter, text)}'.rstrip().replace('|', '&#124;')}"
+    return f"{default} | {f'{text} {_describe_constraints(parameter, text)}'.rstrip().replace('|', '&#124;')}"
 
 
-def _form(parameter: Mapping[str, Any], text: str) -> str:
-    """The limits of the value, or the allowed values if ``text`` does not mention all of them."""
+def _describe_constraints(parameter: Mapping[str, Any], description: str) -> str:
+    """Return a sentence with the allowed values, unless ``description`` mentions them all, or else with the range."""
     allowed = list(dict.fromkeys(str(value).lower() for value in parameter.get("AllowedValues", ())))
-    if not all(re.search(rf"\b{re.escape(value)}\b", text) for value in allowed):
+    if not all(re.search(rf"\b{re.escape(value)}\b", description) for value in allowed):
         return f"Values: {', '.join(f'`{value}`' for value in allowed)}."
     if "MinValue" in parameter:
         return f"From {parameter['MinValue']} to {parameter['MaxValue']}."
     return ""
 
 
-def _alike(rows: Mapping[str, str]) -> dict[str, str]:
-    """The names of the parameters, by row.
+def _merge_numbered_rows(rows: Mapping[str, str]) -> dict[str, str]:
+    """Return the cell with the parameter names for each distinct row.
 
-    Parameters whose rows differ only in their number, like Replace1 and Replace2, share one row.
+    Parameters whose rows differ only in their number, such as Replace1 and Replace2, share one row.
     """
     names_by_row: dict[str, list[str]] = {}
     for name, row in rows.items():
         number = re.search(r"\d+$", name)
         names_by_row.setdefault(re.sub(rf"\b{number[0]}\b", "N", row, count=1) if number else row, []).append(
-            _linked(name)
+            _format_name_with_link(name)
         )
     return {row: " to ".join(dict.fromkeys((names[0], names[-1]))) for row, names in names_by_row.items()}
 
 
-def _linked(name: str) -> str:
-    return f"[`{name}`]({MORE[name]})" if name in MORE else f"`{name}`"
+def _format_name_with_link(name: str) -> str:
+    return f"[`{name}`]({DOCUMENTATION_LINKS[name]})" if name in DOCUMENTATION_LINKS else f"`{name}`"
 
 
 def main() -> None:
-    """Write the page."""
-    template = yaml.load(TEMPLATE.read_text(encoding="utf-8"), Loader)  # noqa: S506 - a safe one
-    PAGE.write_text(page(template), encoding="utf-8")
+    """Write docs/parameters.md."""
+    template = yaml.load(TEMPLATE_FILE.read_text(encoding="utf-8"), TemplateLoader)  # noqa: S506 - a safe one
+    PAGE_FILE.write_text(render_page(template), encoding="utf-8")
 
 
 if __name__ == "__main__":

@@ -1,9 +1,9 @@
-"""Writes role.yaml: the service role of the stacks, and the permissions boundary of their functions.
+"""Generate role.yaml, which defines the service role of the stacks and the permissions boundary of their functions.
 
     make role
 
-The permissions come from the templates, CloudFormation's resource schemas, and IAM's list of actions. cfn-lint has the
-last two.
+The permissions are derived from the templates, CloudFormation's resource schemas and IAM's list of actions.
+cfn-lint supplies the schemas and the list.
 """
 
 from __future__ import annotations
@@ -21,180 +21,234 @@ from typing import Any
 import yaml
 from cfnlint.schema import PROVIDER_SCHEMA_MANAGER  # type: ignore[import-untyped]
 
-from etcd_resize_cli.templates import Loader
-from scripts.service_role.names import Scope, arn, shortest
-from scripts.service_role.needs import READS, Need, Resource, needs, resources
-from scripts.service_role.statements import LIMIT, Statement, by_type, of_functions, of_role
+from etcd_resize_cli.templates import TemplateLoader
+from scripts.service_role.names import Scope, build_arn_pattern, remove_redundant_patterns
+from scripts.service_role.needs import (
+    READ_ACTION_PATTERN,
+    RequiredPermission,
+    Resource,
+    derive_required_permissions,
+    iter_template_resources,
+)
+from scripts.service_role.statements import (
+    BOUNDARY_PLACEHOLDER,
+    Statement,
+    build_boundary_statements,
+    build_service_role_statements,
+    group_permissions_by_type,
+)
 
 ROOT = Path(__file__).parents[2]
-FILE = ROOT / "role.yaml"
-DATA = ROOT / "playground/server/permissions.json"
-SKELETON = Path(__file__).with_name("role.yaml.in")
-MAIN, WATCH, MEMBER = "template.yaml", "watch.yaml", "member.yaml"
-REGION = "us-east-1"
-NESTED = ("Etcd", "Member", "Network")
-"""What the examples call the stacks that they nest."""
-REVISION = re.compile(r"'etcd-resize:revision', Value: '(\d+)'")
+ROLE_TEMPLATE_FILE = ROOT / "role.yaml"
+PLAYGROUND_PERMISSIONS_FILE = ROOT / "playground/server/permissions.json"
+SKELETON_FILE = Path(__file__).with_name("role.yaml.in")
+MAIN_TEMPLATE_NAME, WATCH_TEMPLATE_NAME, MEMBER_TEMPLATE_NAME = "template.yaml", "watch.yaml", "member.yaml"
+SCHEMA_REGION = "us-east-1"
+EXAMPLE_NESTED_STACK_IDS = ("Etcd", "Member", "Network")
+"""The logical IDs of the nested stacks in the example templates."""
+REVISION_PATTERN = re.compile(r"'etcd-resize:revision', Value: '(\d+)'")
 REQUIRED_REVISION = re.compile(r"(?<=ServiceRoleRevision: )\d+")
 """The place in template.yaml from which ``etcd-resize status`` learns which revision a stack needs."""
-OF_CLUSTER = {"cloudwatch", "ec2", "kms", "route53", "s3", "ssm"}
-"""The services whose permissions are in the policy ``Cluster``. A managed policy has 6,144 characters at most."""
-WITHOUT_RESOURCE = {"cloudwatch:DescribeAlarms"}
-"""Actions that AWS can evaluate without a resource, although IAM's list has one. Then a policy must not limit them."""
-QUOTED = {"Null", "false", "true"}
-"""Words that YAML would not read as text."""
-LINE = 120
+CLUSTER_POLICY_SERVICES = {"cloudwatch", "ec2", "kms", "route53", "s3", "ssm"}
+"""The services whose permissions go into the policy ``Cluster``. A managed policy is limited to 6,144 characters."""
+UNRESTRICTABLE_ACTIONS = {"cloudwatch:DescribeAlarms"}
+"""The actions that AWS may evaluate without a resource, although IAM lists one. A policy must not restrict them."""
+YAML_KEYWORDS = {"Null", "false", "true"}
+"""The words that must be quoted, because YAML would not read them as strings."""
+MAX_LINE_LENGTH = 120
 
 
-def text(templates: Mapping[str, Any], now: str) -> str:
-    """role.yaml for these templates. ``now``: what it is today. With other permissions, it gets a new revision."""
-    revision = int(match[1]) if (match := REVISION.search(now)) else 1
-    unchanged = _filled(templates, revision)
-    return unchanged if unchanged == now or not match else _filled(templates, revision + 1)
+def generate_role_template(templates: Mapping[str, Any], current_text: str) -> str:
+    """Return the text of role.yaml for these templates. Increment the revision if it differs from ``current_text``."""
+    revision = int(match[1]) if (match := REVISION_PATTERN.search(current_text)) else 1
+    same_revision_text = _fill_skeleton(templates, revision)
+    return (
+        same_revision_text
+        if same_revision_text == current_text or not match
+        else _fill_skeleton(templates, revision + 1)
+    )
 
 
 def set_required_revision(template: str, role: str) -> str:
     """Return the text of template.yaml, changed so that it requires the revision of this text of role.yaml."""
-    (revision,) = REVISION.findall(role)
+    (revision,) = REVISION_PATTERN.findall(role)
     return REQUIRED_REVISION.sub(revision, template)
 
 
-def read(folder: Path = ROOT) -> dict[str, Any]:
-    """The templates of a cluster, by file name."""
-    return {name: _template(folder / name) for name in (MAIN, WATCH, MEMBER)}
+def load_cluster_templates(folder: Path = ROOT) -> dict[str, Any]:
+    """Return the parsed templates of a cluster, by file name."""
+    return {
+        name: _load_template(folder / name)
+        for name in (MAIN_TEMPLATE_NAME, WATCH_TEMPLATE_NAME, MEMBER_TEMPLATE_NAME)
+    }
 
 
-def _template(path: Path) -> Any:
-    return yaml.load(path.read_text(encoding="utf-8"), Loader)  # noqa: S506 - it is a safe loader
+def _load_template(path: Path) -> Any:
+    return yaml.load(path.read_text(encoding="utf-8"), TemplateLoader)  # noqa: S506 - it is a safe loader
 
 
-def scopes(templates: Mapping[str, Any]) -> list[Scope]:
-    """The names of the resources in all templates."""
+def build_scopes(templates: Mapping[str, Any]) -> list[Scope]:
+    """Return a naming scope for each template of the cluster, and one for the nested stacks of the examples."""
     main, watch, member = (
-        {resource.name: resource for resource in resources(templates[name])} for name in (MAIN, WATCH, MEMBER)
+        {resource.name: resource for resource in iter_template_resources(templates[name])}
+        for name in (MAIN_TEMPLATE_NAME, WATCH_TEMPLATE_NAME, MEMBER_TEMPLATE_NAME)
     )
-    outer = Scope(main, {})
+    main_scope = Scope(main, {})
     parameters = main["Watch"].properties["Parameters"]
-    inner = Scope(watch, {name: outer.text(value) for name, value in parameters.items()})
-    examples = {name: Resource(name, "AWS::CloudFormation::Stack", {}) for name in NESTED}
-    return [outer, inner, Scope(member, {}), Scope(examples, {})]
+    watch_scope = Scope(watch, {name: main_scope.build_pattern(value) for name, value in parameters.items()})
+    examples = {name: Resource(name, "AWS::CloudFormation::Stack", {}) for name in EXAMPLE_NESTED_STACK_IDS}
+    return [main_scope, watch_scope, Scope(member, {}), Scope(examples, {})]
 
 
-def _filled(templates: Mapping[str, Any], revision: int) -> str:
-    all_scopes = scopes(templates)
-    all_needs = needed(all_scopes)
+def _fill_skeleton(templates: Mapping[str, Any], revision: int) -> str:
+    """Return role.yaml.in with the generated policies and the revision in place of its placeholders."""
+    all_scopes = build_scopes(templates)
+    all_needs = collect_required_permissions(all_scopes)
     cluster, functions = (
-        of_role(
-            [need for need in all_needs if (need.action.partition(":")[0] in OF_CLUSTER) == is_own],
+        build_service_role_statements(
+            [
+                need
+                for need in all_needs
+                if (need.action.partition(":")[0] in CLUSTER_POLICY_SERVICES) == is_cluster_policy
+            ],
             all_scopes,
-            takes,
+            supports_resource_restriction,
         )
-        for is_own in (True, False)
+        for is_cluster_policy in (True, False)
     )
     roles = {
-        arn(resource, scope)
+        build_arn_pattern(resource, scope)
         for scope in all_scopes
         for resource in scope.resources.values()
         if resource.type == "AWS::IAM::Role"
     }
-    of_keys = next(
+    key_actions = next(
         statement["Action"] for statement in cluster if "kms:ScheduleKeyDeletion" in statement["Action"]
     )
     values = {
         "REVISION": str(revision),
-        "ROLES": _list(shortest(roles), 18),
-        "KEY_ACTIONS": _list([action for action in of_keys if not READS.match(action)], 14),
-        "BOUNDARY": _statements(of_functions(all_scopes)),
-        "CLUSTER": _statements(cluster),
-        "FUNCTIONS": _statements(functions),
+        "ROLES": _format_list(remove_redundant_patterns(roles), 18),
+        "KEY_ACTIONS": _format_list(
+            [action for action in key_actions if not READ_ACTION_PATTERN.match(action)], 14
+        ),
+        "BOUNDARY": _format_statements(build_boundary_statements(all_scopes)),
+        "CLUSTER": _format_statements(cluster),
+        "FUNCTIONS": _format_statements(functions),
     }
-    return re.sub(r"@([A-Z_]+)@", lambda match: values[match[1]], SKELETON.read_text(encoding="utf-8"))
+    return re.sub(r"@([A-Z_]+)@", lambda match: values[match[1]], SKELETON_FILE.read_text(encoding="utf-8"))
 
 
-def needed(scopes: Iterable[Scope]) -> list[Need]:
-    """What CloudFormation needs for the resources in all these templates."""
-    all_needs = needs((resource for scope in scopes for resource in scope.resources.values()), schema)
-    return [need for need in all_needs if _action(need.action) is not None]  # some schemas name others
+def collect_required_permissions(scopes: Iterable[Scope]) -> list[RequiredPermission]:
+    """Return the permissions that CloudFormation needs for the resources in all these scopes."""
+    all_needs = derive_required_permissions(
+        (resource for scope in scopes for resource in scope.resources.values()), get_resource_schema
+    )
+    # Some schemas list unknown actions.
+    return [need for need in all_needs if _find_iam_action(need.action) is not None]
 
 
-def data(templates: Mapping[str, Any]) -> str:
-    """What the playground's CloudFormation demands of a service role, also for the resources of the examples."""
-    examples = [_template(path) for path in (ROOT / "network.yaml", *sorted(ROOT.glob("examples/*.yaml")))]
-    others = {one.name: one for template in examples for one in resources(template)}
-    return json.dumps(by_type(needed([*scopes(templates), Scope(others, {})])), indent=1) + "\n"
+def render_playground_permissions(templates: Mapping[str, Any]) -> str:
+    """Return the JSON of the permissions that the playground's CloudFormation requires of a service role.
+
+    The resources of network.yaml and of the examples are included.
+    """
+    examples = [
+        _load_template(path) for path in (ROOT / "network.yaml", *sorted(ROOT.glob("examples/*.yaml")))
+    ]
+    example_resources = {
+        resource.name: resource for template in examples for resource in iter_template_resources(template)
+    }
+    return (
+        json.dumps(
+            group_permissions_by_type(
+                collect_required_permissions([*build_scopes(templates), Scope(example_resources, {})])
+            ),
+            indent=1,
+        )
+        + "\n"
+    )
 
 
-def takes(action: str) -> bool:
-    """Whether IAM can limit the action to resources."""
-    return action not in WITHOUT_RESOURCE and bool((_action(action) or {}).get("Resources"))
+def supports_resource_restriction(action: str) -> bool:
+    """Return whether an IAM policy can restrict the action to specific resources."""
+    return action not in UNRESTRICTABLE_ACTIONS and bool((_find_iam_action(action) or {}).get("Resources"))
 
 
-def _statements(statements: Iterable[Statement]) -> str:
-    return "\n".join(_statement(statement) for statement in statements)
+def _format_statements(statements: Iterable[Statement]) -> str:
+    return "\n".join(_format_statement(statement) for statement in statements)
 
 
-def _statement(statement: Statement) -> str:
-    """A statement as YAML, inside the list of a policy document."""
+def _format_statement(statement: Statement) -> str:
+    """Format an IAM statement as YAML, indented as an item in a policy document's list."""
     lines = [
         "          - Effect: Allow",
-        f"            Action:{_list(statement['Action'], 14)}",
-        f"            Resource:{_list(statement['Resource'], 14)}",
+        f"            Action:{_format_list(statement['Action'], 14)}",
+        f"            Resource:{_format_list(statement['Resource'], 14)}",
     ]
     if statement["Condition"]:
         lines.append("            Condition:")
     for operator, tests in statement["Condition"].items():
-        shown = ", ".join(f"'{key}': {_value(value)}" for key, value in tests.items())
-        lines.append(f"              {_value(operator)}: {{{shown}}}")
+        pairs = ", ".join(f"'{key}': {_format_value(value)}" for key, value in tests.items())
+        lines.append(f"              {_format_value(operator)}: {{{pairs}}}")
     return "\n".join(lines)
 
 
-def _list(values: Sequence[str], indent: int) -> str:
-    """What follows the colon: a value on the same line, or a list on lines of its own."""
+def _format_list(values: Sequence[str], indent: int) -> str:
+    """Format the YAML after a key's colon: a single value on the same line, or a list on the following lines."""
     if len(values) == 1:
-        return f" {_value(values[0])}"
-    begin = "\n" + " " * indent
+        return f" {_format_value(values[0])}"
+    line_start = "\n" + " " * indent
     if any("$" in value for value in values):
-        return begin + begin.join(f"- {_value(value)}" for value in values)
-    return begin + begin.join(wrap(f"[{', '.join(values)}]", LINE - indent, subsequent_indent=" "))
+        return line_start + line_start.join(f"- {_format_value(value)}" for value in values)
+    return line_start + line_start.join(
+        wrap(f"[{', '.join(values)}]", MAX_LINE_LENGTH - indent, subsequent_indent=" ")
+    )
 
 
-def _value(value: str | Sequence[str]) -> str:
+def _format_value(value: str | Sequence[str]) -> str:
+    """Format a string or a list of strings as inline YAML, with quotes or ``!Sub`` where necessary."""
     if not isinstance(value, str):
-        return _value(value[0]) if len(value) == 1 else f"[{', '.join(map(_value, value))}]"
-    if value == LIMIT:
+        return _format_value(value[0]) if len(value) == 1 else f"[{', '.join(map(_format_value, value))}]"
+    if value == BOUNDARY_PLACEHOLDER:
         return "!If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]"
     if "$" in value:
         return f"!Sub '{value}'"
-    return value if re.fullmatch(r"[A-Za-z][\w:.-]*\w", value) and value not in QUOTED else f"'{value}'"
+    return (
+        value if re.fullmatch(r"[A-Za-z][\w:.-]*\w", value) and value not in YAML_KEYWORDS else f"'{value}'"
+    )
 
 
-def schema(kind: str) -> Mapping[str, Any]:
-    """CloudFormation's schema of a resource type."""
-    definition: Mapping[str, Any] = PROVIDER_SCHEMA_MANAGER.get_resource_schema(REGION, kind).schema
+def get_resource_schema(resource_type: str) -> Mapping[str, Any]:
+    """Return CloudFormation's schema of a resource type."""
+    definition: Mapping[str, Any] = PROVIDER_SCHEMA_MANAGER.get_resource_schema(
+        SCHEMA_REGION, resource_type
+    ).schema
     return definition
 
 
 @cache
-def _actions() -> Mapping[str, Any]:
-    """IAM's actions by service, in lower case, each with the types of resources that it takes."""
-    listed = files("cfnlint") / "data/AdditionalSpecs/Policies.json"
-    services: Mapping[str, Any] = json.loads(listed.read_text(encoding="utf-8"))
+def _load_iam_actions() -> Mapping[str, Any]:
+    """Return IAM's actions by service, in lowercase, each with the resource types that it applies to."""
+    policies_file = files("cfnlint") / "data/AdditionalSpecs/Policies.json"
+    services: Mapping[str, Any] = json.loads(policies_file.read_text(encoding="utf-8"))
     return services
 
 
-def _action(action: str) -> Mapping[str, Any] | None:
+def _find_iam_action(action: str) -> Mapping[str, Any] | None:
     service, _, name = action.lower().partition(":")
-    definition: Mapping[str, Any] | None = _actions().get(service, {}).get("Actions", {}).get(name)
+    definition: Mapping[str, Any] | None = _load_iam_actions().get(service, {}).get("Actions", {}).get(name)
     return definition
 
 
 def main() -> int:
-    """Write the files. Returns the exit status."""
-    now = FILE.read_text(encoding="utf-8") if FILE.exists() else ""
-    role, template = text(read(), now), ROOT / MAIN
-    FILE.write_text(role, encoding="utf-8")
+    """Write role.yaml and the playground's permissions.json, and return the exit status."""
+    current_text = ROLE_TEMPLATE_FILE.read_text(encoding="utf-8") if ROLE_TEMPLATE_FILE.exists() else ""
+    role, template = generate_role_template(load_cluster_templates(), current_text), ROOT / MAIN_TEMPLATE_NAME
+    ROLE_TEMPLATE_FILE.write_text(role, encoding="utf-8")
     template.write_text(set_required_revision(template.read_text(encoding="utf-8"), role), encoding="utf-8")
-    DATA.write_text(data(read()), encoding="utf-8")
+    PLAYGROUND_PERMISSIONS_FILE.write_text(
+        render_playground_permissions(load_cluster_templates()), encoding="utf-8"
+    )
     return 0
 
 

@@ -1,4 +1,7 @@
-"""The names and ARNs that the resources of a template can have, with * for what is only known in a stack. PURE."""
+"""Derive IAM patterns for the names and ARNs of a template's resources. This module does no I/O.
+
+A * stands for each part that is known only in a deployed stack.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from typing import Any
 
 from scripts.service_role.needs import Resource
 
-PLACES = {
+ARN_FORMATS = {
     "AWS::CloudFormation::Stack": "cloudformation:*:${AWS::AccountId}:stack/{}/*",
     "AWS::CloudWatch::Alarm": "cloudwatch:*:${AWS::AccountId}:alarm:{}",
     "AWS::CloudWatch::Dashboard": "cloudwatch::${AWS::AccountId}:dashboard/{}",
@@ -18,93 +21,99 @@ PLACES = {
     "AWS::IAM::ManagedPolicy": "iam::${AWS::AccountId}:policy/{}",
     "AWS::IAM::Role": "iam::${AWS::AccountId}:role/{}",
     "AWS::KMS::Key": "kms:*:${AWS::AccountId}:key/*",
-    "AWS::Lambda::EventInvokeConfig": "lambda:*:${AWS::AccountId}:function:{}*",  # with the qualifier $LATEST
+    # Includes $LATEST.
+    "AWS::Lambda::EventInvokeConfig": "lambda:*:${AWS::AccountId}:function:{}*",
     "AWS::Lambda::Function": "lambda:*:${AWS::AccountId}:function:{}",
     "AWS::Lambda::LayerVersion": "lambda:*:${AWS::AccountId}:layer:{}",
     "AWS::Logs::LogGroup": "logs:*:${AWS::AccountId}:log-group:{}*",
     "AWS::Route53::HostedZone": "route53:::hostedzone/*",
     "AWS::S3::Bucket": "s3:::{}",
 }
-"""The ARNs of each type, without what they begin with."""
+"""The format of the ARN of each resource type, without the prefix ``arn:<partition>:``."""
 NAME_PROPERTIES = ("DashboardName", "FunctionName", "LogGroupName", "Name")
-"""Properties that name a resource. Without them, CloudFormation makes a name of the stack's and the logical name."""
-SHARED_PARAMETERS = {"AWS::Partition", "AWS::AccountId"}
-"""Pseudo parameters that are the same for the role and for the stacks."""
-ALARM = "Alarm"
-"""The end of the logical names of alarms. So many names would fill a policy, so one pattern stands for all."""
+"""The properties that name a resource. Without them, CloudFormation generates a name from the stack name and
+logical ID."""
+SHARED_PSEUDO_PARAMETERS = {"AWS::Partition", "AWS::AccountId"}
+"""The pseudo parameters that have the same value for the role and for the stacks."""
+ALARM_SUFFIX = "Alarm"
+"""The suffix of the alarms' logical IDs. One pattern covers all alarms, because their names would not fit into a
+policy."""
 
 
 @dataclass(frozen=True)
 class Scope:
-    """What names mean in one template: its resources, and its parameters if another template nests it."""
+    """The names that one template can refer to: its resources, and the parameters that a parent template passes."""
 
     resources: Mapping[str, Resource]
     parameters: Mapping[str, str]
 
-    def name(self, logical: str) -> str:
-        """What ``Ref`` returns."""
+    def resolve_ref(self, logical: str) -> str:
+        """Return a pattern for the value that ``Ref`` returns for a parameter or a resource."""
         if logical in self.parameters:
             return self.parameters[logical]
-        return name(self.resources[logical], self) if logical in self.resources else "*"
+        return build_name_pattern(self.resources[logical], self) if logical in self.resources else "*"
 
-    def text(self, value: Any) -> str:
-        """A value of a template as a pattern."""
+    def build_pattern(self, value: Any) -> str:
+        """Return an IAM pattern that matches everything that a template value can evaluate to."""
         match value:
             case str():
                 return value
             case {"Ref": str(logical)}:
-                return self.name(logical)
+                return self.resolve_ref(logical)
             case {"Fn::GetAtt": str(attribute)}:
-                return self._attribute(attribute)
+                return self._resolve_attribute(attribute)
             case {"Fn::Sub": str(text)} | {"Fn::Sub": [str(text), _]}:
-                return re.sub(r"\*+", "*", re.sub(r"\$\{([^}]+)\}", self._variable, text))
+                return re.sub(r"\*+", "*", re.sub(r"\$\{([^}]+)\}", self._resolve_sub_variable, text))
             case {"Fn::If": [_, chosen, _]}:
-                return self.text(chosen)
+                return self.build_pattern(chosen)
         return "*"
 
-    def _variable(self, match: re.Match[str]) -> str:
-        if match[1] in SHARED_PARAMETERS:
+    def _resolve_sub_variable(self, match: re.Match[str]) -> str:
+        if match[1] in SHARED_PSEUDO_PARAMETERS:
             return match[0]
-        return self._attribute(match[1]) if "." in match[1] else self.name(match[1])
+        return self._resolve_attribute(match[1]) if "." in match[1] else self.resolve_ref(match[1])
 
-    def _attribute(self, attribute: str) -> str:
-        logical, _, attribute_name = attribute.partition(".")
-        resource = self.resources.get(logical)
-        return arn(resource, self) if resource and attribute_name == "Arn" else "*"
+    def _resolve_attribute(self, attribute: str) -> str:
+        logical_id, _, attribute_name = attribute.partition(".")
+        resource = self.resources.get(logical_id)
+        return build_arn_pattern(resource, self) if resource and attribute_name == "Arn" else "*"
 
 
-def name(resource: Resource, scope: Scope) -> str:
-    """The physical name of a resource."""
+def build_name_pattern(resource: Resource, scope: Scope) -> str:
+    """Return a pattern for the physical name of a resource."""
     for key in NAME_PROPERTIES:
         if key in resource.properties:
-            return scope.text(resource.properties[key])
+            return scope.build_pattern(resource.properties[key])
     if resource.type == "AWS::Lambda::LayerVersion":
-        return f"{resource.name}*"  # SAM names layers so, and an ARN also has the number of the version
-    if resource.type not in PLACES:
+        # SAM uses the logical ID as prefix, and the ARN ends with the version.
+        return f"{resource.name}*"
+    if resource.type not in ARN_FORMATS:
         return "*"
-    if resource.type == "AWS::CloudWatch::Alarm" and resource.name.endswith(ALARM):
-        return f"*{ALARM}-*"
+    if resource.type == "AWS::CloudWatch::Alarm" and resource.name.endswith(ALARM_SUFFIX):
+        return f"*{ALARM_SUFFIX}-*"
     generated = f"*-{resource.name}-*"
     return generated.lower() if resource.type == "AWS::S3::Bucket" else generated
 
 
-def arn(resource: Resource, scope: Scope) -> str:
-    """The ARN of a resource; * if the type has no entry in ``PLACES``."""
-    if resource.type not in PLACES:
+def build_arn_pattern(resource: Resource, scope: Scope) -> str:
+    """Return a pattern for the ARN of a resource, or * if its type is not in ``ARN_FORMATS``."""
+    if resource.type not in ARN_FORMATS:
         return "*"
-    return "arn:${AWS::Partition}:" + PLACES[resource.type].replace("{}", name(resource, scope))
+    return "arn:${AWS::Partition}:" + ARN_FORMATS[resource.type].replace(
+        "{}", build_name_pattern(resource, scope)
+    )
 
 
-def shortest(patterns: Iterable[str]) -> tuple[str, ...]:
-    """The same patterns without those that others cover."""
+def remove_redundant_patterns(patterns: Iterable[str]) -> tuple[str, ...]:
+    """Return the patterns in sorted order, without those that another pattern covers."""
     candidates = sorted(set(patterns))
     return tuple(
         pattern
         for pattern in candidates
-        if not any(pattern != other and covers(other, pattern) for other in candidates)
+        if not any(pattern != other and does_pattern_cover(other, pattern) for other in candidates)
     )
 
 
-def covers(pattern: str, text: str) -> bool:
-    """Whether an IAM pattern matches a text, or all that another pattern matches."""
+def does_pattern_cover(pattern: str, text: str) -> bool:
+    """Return whether an IAM pattern matches a text, or matches everything that another pattern matches."""
     return fnmatchcase(text, pattern.replace("[", "[[]"))

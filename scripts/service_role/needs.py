@@ -1,7 +1,7 @@
-"""The permissions that CloudFormation needs for the resources of a template. PURE.
+"""Derive the permissions that CloudFormation needs for the resources of a template. This module does no I/O.
 
-CloudFormation's schema of each resource type lists the permissions of its handlers. They are for all properties of the
-type, so ``FOR`` says which of them belong to a property that a template may not set.
+CloudFormation's schema of each resource type lists the permissions of its handlers for all properties of the type.
+``PERMISSIONS_BY_PROPERTY`` identifies those that are needed only if a template sets a certain property.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from typing import Any
 
 Template = Mapping[str, Any]
 
-SAM = {
+TRANSFORMED_SAM_TYPES = {
     "AWS::Serverless::Function": "AWS::Lambda::Function",
     "AWS::Serverless::LayerVersion": "AWS::Lambda::LayerVersion",
 }
-"""What the transform makes of SAM's types."""
-NEVER = "Never"
-"""The condition of resources that exist only in the template."""
+"""The resource type into which the SAM transform converts each SAM type."""
+NEVER_CONDITION = "Never"
+"""The condition of resources that appear in the template but are never created."""
 
-FOR: Mapping[str, Mapping[str, tuple[str, ...]]] = {
+PERMISSIONS_BY_PROPERTY: Mapping[str, Mapping[str, tuple[str, ...]]] = {
     "AWS::EC2::Instance": {
         "CreditSpecification": ("ec2:ModifyInstanceCreditSpecification",),
         "KeyName": ("ec2:DescribeKeyPairs",),
@@ -89,14 +89,14 @@ FOR: Mapping[str, Mapping[str, tuple[str, ...]]] = {
         "WebsiteConfiguration": ("s3:PutBucketWebsite", "s3:DeleteBucketWebsite"),
     },
 }  # fmt: skip
-"""For each type: the properties without which CloudFormation does not need these permissions.
+"""For each resource type, the permissions that CloudFormation needs only if the property is set.
 
-It needs those to read a resource nevertheless, because it reads all properties.
+Permissions to read a resource are always needed, because CloudFormation reads all properties.
 """
 
-READS = re.compile(r"\w+:(Describe|Get|List)")
+READ_ACTION_PATTERN = re.compile(r"\w+:(Describe|Get|List)")
 HANDLERS = frozenset({"create", "read", "update", "delete"})
-WITHOUT_SCHEMA: Mapping[str, tuple[str, ...]] = {
+PERMISSIONS_WITHOUT_SCHEMA: Mapping[str, tuple[str, ...]] = {
     "AWS::CloudFormation::WaitConditionHandle": (),
     "AWS::Route53::RecordSetGroup": (
         *("route53:ChangeResourceRecordSets", "route53:GetChange", "route53:ListResourceRecordSets"),
@@ -107,47 +107,49 @@ WITHOUT_SCHEMA: Mapping[str, tuple[str, ...]] = {
     "AWS::EC2::Subnet::Id": ("ec2:DescribeSubnets",),
     "AWS::EC2::VPC::Id": ("ec2:DescribeVpcs",),
 }  # fmt: skip
-"""The permissions for types that have no list: CloudFormation provides them without a handler of the registry.
+"""The permissions for the types whose schemas list none, because they have no handlers in the CloudFormation
+registry.
 
-Those that end in ``Id`` are types of parameters. CloudFormation looks up whether their values exist.
+The types that end in ``Id`` are parameter types. CloudFormation checks that the values of such parameters exist.
 """
 
 
 @dataclass(frozen=True)
 class Resource:
-    """A resource of a template, with the type that the transform makes of it."""
+    """A resource of a template, with the type that it has after the SAM transform."""
 
     name: str
     type: str
     properties: Mapping[str, Any]
-    stays: bool = False
+    is_retained: bool = False
     """Whether CloudFormation never deletes it."""
 
 
 @dataclass(frozen=True)
-class Need:
-    """An action that CloudFormation needs for resources of this type."""
+class RequiredPermission:
+    """An IAM action that CloudFormation needs for resources of one type."""
 
     type: str
     action: str
     handlers: frozenset[str]
-    """When CloudFormation needs it: ``create``, ``update``, ``delete`` or ``read``. Empty if it is for tags."""
-    tagged: bool = False
-    """Whether CloudFormation gives these resources tags with the name and ID of their stack."""
+    """The handlers that need the action: ``create``, ``update``, ``delete`` or ``read``. Empty if only tagging
+    needs it."""
+    has_stack_tags: bool = False
+    """Whether CloudFormation tags resources of this type with the name and ID of their stack."""
 
     @property
-    def creates(self) -> bool:
-        """Whether a creation needs it. Then the resource may have no tags yet."""
+    def is_needed_for_create(self) -> bool:
+        """Return whether the create handler needs the action, in which case the resource may have no tags yet."""
         return "create" in self.handlers
 
 
-def resources(template: Template) -> Iterator[Resource]:
-    """What CloudFormation creates or looks up for this template, with the resources that the transform adds."""
+def iter_template_resources(template: Template) -> Iterator[Resource]:
+    """Yield the resources that CloudFormation creates or looks up for a template, including those that SAM adds."""
     for name, parameter in template.get("Parameters", {}).items():
-        if looked_up := re.search(r"AWS::\w+::\w+::Id", parameter["Type"]):
-            yield Resource(name, looked_up[0], {})
+        if id_type := re.search(r"AWS::\w+::\w+::Id", parameter["Type"]):
+            yield Resource(name, id_type[0], {})
     for name, definition in template["Resources"].items():
-        if definition.get("Condition") == NEVER:
+        if definition.get("Condition") == NEVER_CONDITION:
             continue
         properties = dict(definition.get("Properties", {}))
         if "EventInvokeConfig" in properties:
@@ -160,41 +162,64 @@ def resources(template: Template) -> Iterator[Resource]:
                 )
             yield Resource(f"{name}{event}", "AWS::Events::Rule", schedule["Properties"])
             yield Resource(f"{name}{event}Permission", "AWS::Lambda::Permission", {})
-        if definition["Type"].startswith("AWS::Serverless::") and definition["Type"] not in SAM:
+        if (
+            definition["Type"].startswith("AWS::Serverless::")
+            and definition["Type"] not in TRANSFORMED_SAM_TYPES
+        ):
             raise ValueError(f"{name} is a {definition['Type']}: say here what SAM makes of it")
         policies = {definition.get("DeletionPolicy"), definition.get("UpdateReplacePolicy")}
         yield Resource(
-            name, SAM.get(definition["Type"], definition["Type"]), properties, policies == {"Retain"}
+            name,
+            TRANSFORMED_SAM_TYPES.get(definition["Type"], definition["Type"]),
+            properties,
+            policies == {"Retain"},
         )
 
 
-def needs(all_resources: Iterable[Resource], schema: Callable[[str], Mapping[str, Any]]) -> set[Need]:
-    """What CloudFormation needs for all these resources. ``schema``: the resource schema of a type."""
+def derive_required_permissions(
+    all_resources: Iterable[Resource], get_schema: Callable[[str], Mapping[str, Any]]
+) -> set[RequiredPermission]:
+    """Return the permissions that CloudFormation needs for the resources. ``get_schema`` returns a type's schema."""
     by_type: dict[str, list[Resource]] = {}
     for resource in all_resources:
         by_type.setdefault(resource.type, []).append(resource)
-    return {need for kind, alike in by_type.items() for need in _of_type(kind, alike, schema)}
+    return {
+        permission
+        for resource_type, same_type in by_type.items()
+        for permission in _derive_permissions_for_type(resource_type, same_type, get_schema)
+    }
 
 
-def _of_type(
-    kind: str, alike: Sequence[Resource], schema: Callable[[str], Mapping[str, Any]]
-) -> Iterator[Need]:
-    for pattern, actions in WITHOUT_SCHEMA.items():
-        if fnmatchcase(kind, pattern):
-            yield from (Need(kind, action, HANDLERS) for action in actions)
+def _derive_permissions_for_type(
+    resource_type: str, same_type: Sequence[Resource], get_schema: Callable[[str], Mapping[str, Any]]
+) -> Iterator[RequiredPermission]:
+    """Yield the permissions for the resources of one type, omitting those for properties that none of them sets."""
+    for pattern, actions in PERMISSIONS_WITHOUT_SCHEMA.items():
+        if fnmatchcase(resource_type, pattern):
+            yield from (RequiredPermission(resource_type, action, HANDLERS) for action in actions)
             return
-    properties, definition = {name for resource in alike for name in resource.properties}, schema(kind)
-    unused = [
-        action for name, actions in FOR.get(kind, {}).items() if name not in properties for action in actions
+    properties, definition = (
+        {name for resource in same_type for name in resource.properties},
+        get_schema(resource_type),
+    )
+    unneeded_patterns = [
+        action
+        for name, actions in PERMISSIONS_BY_PROPERTY.get(resource_type, {}).items()
+        if name not in properties
+        for action in actions
     ]
-    handlers = HANDLERS - {"delete"} if all(resource.stays for resource in alike) else HANDLERS
-    called = {
+    handlers = HANDLERS - {"delete"} if all(resource.is_retained for resource in same_type) else HANDLERS
+    actions_by_handler = {
         handler: set(definition["handlers"].get(handler, {}).get("permissions", ())) for handler in handlers
     }
     tags = definition.get("tagging", {})
-    tagging = set(tags.get("permissions", ()))  # a stack can always get tags
-    always = tagging.union(action for action in called["read"] if READS.match(action))
-    for action in always.union(*called.values()):
-        if action in always or not any(fnmatchcase(action, pattern) for pattern in unused):
-            used_by = frozenset(handler for handler in handlers if action in called[handler])
-            yield Need(kind, action, used_by, tags.get("cloudFormationSystemTags", False))
+    tagging = set(tags.get("permissions", ()))  # Any stack can be given tags.
+    always_needed = tagging.union(
+        action for action in actions_by_handler["read"] if READ_ACTION_PATTERN.match(action)
+    )
+    for action in always_needed.union(*actions_by_handler.values()):
+        if action in always_needed or not any(fnmatchcase(action, pattern) for pattern in unneeded_patterns):
+            used_by = frozenset(handler for handler in handlers if action in actions_by_handler[handler])
+            yield RequiredPermission(
+                resource_type, action, used_by, tags.get("cloudFormationSystemTags", False)
+            )

@@ -1,6 +1,6 @@
-"""Writes what CloudFormation and the functions need as statements of IAM, each for as few resources as possible.
+"""Build the IAM statements for CloudFormation and the functions, each limited to as few resources as possible.
 
-PURE.
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -9,173 +9,200 @@ import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
-from scripts.service_role.names import PLACES, Scope, arn, shortest
-from scripts.service_role.needs import Need, Resource
+from scripts.service_role.names import ARN_FORMATS, Scope, build_arn_pattern, remove_redundant_patterns
+from scripts.service_role.needs import RequiredPermission, Resource
 
 Statement = dict[str, Any]
 Conditions = Mapping[str, Mapping[str, Any]]
 
-PART_OF = {
+PARENT_RESOURCE_TYPES = {
     "AWS::Lambda::Permission": "AWS::Lambda::Function",
     "AWS::Logs::MetricFilter": "AWS::Logs::LogGroup",
     "AWS::Route53::RecordSetGroup": "AWS::Route53::HostedZone",
     "AWS::S3::BucketPolicy": "AWS::S3::Bucket",
 }
-"""Types whose permissions are for resources of another type."""
-UPLOADS = (
+"""The types whose permissions apply to a resource of another type, and that other type."""
+UPLOAD_BUCKET_ARNS = (
     "arn:${AWS::Partition}:s3:::etcd-resize-${AWS::AccountId}-*/*",
     "arn:${AWS::Partition}:s3:::aws-sam-cli-managed-default-*/*",
 )
-"""What `etcd-resize deploy` and `sam deploy` upload."""
-LIMIT = "the permissions boundary of the functions"
-"""Stands for its ARN, which depends on a parameter of role.yaml."""
-BOUNDED: Conditions = {"StringEquals": {"iam:PermissionsBoundary": LIMIT}}
-CONDITIONS: Mapping[str, Conditions] = {
+"""The objects that `etcd-resize deploy` and `sam deploy` upload."""
+BOUNDARY_PLACEHOLDER = "the permissions boundary of the functions"
+"""The placeholder for the ARN of the permissions boundary, which depends on a parameter of role.yaml."""
+BOUNDARY_CONDITION: Conditions = {"StringEquals": {"iam:PermissionsBoundary": BOUNDARY_PLACEHOLDER}}
+CONDITIONS_BY_ACTION: Mapping[str, Conditions] = {
     "route53:ChangeResourceRecordSets": {
         "ForAllValues:StringEquals": {"route53:ChangeResourceRecordSetsRecordTypes": ["A", "SRV"]}
     },
-    "iam:AttachRolePolicy": BOUNDED,
-    "iam:CreateRole": BOUNDED,
-    "iam:PutRolePermissionsBoundary": BOUNDED,
-    "iam:PutRolePolicy": BOUNDED,
+    "iam:AttachRolePolicy": BOUNDARY_CONDITION,
+    "iam:CreateRole": BOUNDARY_CONDITION,
+    "iam:PutRolePermissionsBoundary": BOUNDARY_CONDITION,
+    "iam:PutRolePolicy": BOUNDARY_CONDITION,
 }
-"""Conditions of single actions. Without the boundary, a role could get any permission."""
-ELSEWHERE = {
+"""The conditions of individual actions. Without the boundary condition, a new role could be given any permission."""
+FOREIGN_RESOURCES_BY_ACTION = {
     "ec2:ModifyVpcEndpoint": ("arn:${AWS::Partition}:ec2:*:${AWS::AccountId}:route-table/*",),
     "lambda:GetLayerVersion": ("arn:${AWS::Partition}:lambda:*:${AWS::AccountId}:layer:*",),
     "route53:GetChange": ("arn:${AWS::Partition}:route53:::change/*",),
-    "s3:GetObject": UPLOADS,
-    "s3:GetObjectVersion": UPLOADS,
+    "s3:GetObject": UPLOAD_BUCKET_ARNS,
+    "s3:GetObjectVersion": UPLOAD_BUCKET_ARNS,
 }
-"""Actions that need resources of another type than the one that CloudFormation handles."""
-BY_HAND = {"iam:PassRole", "iam:DeleteRolePermissionsBoundary"}
-"""role.yaml.in says which roles are passed. Nothing may remove the boundary."""
-OF_STACKS: Conditions = {"Null": {"aws:ResourceTag/aws:cloudformation:stack-id": "false"}}
-"""Only what CloudFormation has created. While it creates a resource, this tag may be missing.
+"""The actions that apply to resources of a different type than the one that CloudFormation is handling."""
+EXCLUDED_ACTIONS = {"iam:PassRole", "iam:DeleteRolePermissionsBoundary"}
+"""The actions that are never generated. role.yaml.in lists the roles that may be passed, and nothing may remove the
+boundary."""
+STACK_TAG_CONDITION: Conditions = {"Null": {"aws:ResourceTag/aws:cloudformation:stack-id": "false"}}
+"""The condition that limits an action to resources which CloudFormation has created.
 
-A rule never has it, and may be in a security group of the user.
+The tag may be missing while a resource is being created. A security group rule never has it, and may belong to a
+security group of the user.
 """
 
-NAMED_BY = {
+PARENT_NAME_FORMATS = {
     "AWS::Lambda::EventInvokeConfig": "{FunctionName}:{Qualifier}",
     "AWS::Lambda::Permission": "{FunctionName}",
     "AWS::Logs::MetricFilter": "{LogGroupName}",
     "AWS::S3::BucketPolicy": "{Bucket}",
 }
-"""For parts of another resource: the property that has its name."""
+"""For types that are part of another resource, the properties that name that resource."""
 
 
-class Writer:
-    """Collects permissions. Actions with the same resources and conditions become one statement."""
+class PolicyBuilder:
+    """A collector of permissions that merges actions with the same resources and conditions into one statement."""
 
     def __init__(self) -> None:
         self._resources: dict[tuple[str, str], set[str]] = {}
-        """By action and conditions."""
+        """The allowed resources, by action and serialized conditions."""
 
     def allow(
         self, actions: Iterable[str], resources: Iterable[str], conditions: Conditions | None = None
     ) -> None:
-        """Add permissions."""
+        """Allow the actions on the resources, under the conditions."""
         for action in actions:
             self._resources.setdefault((action, json.dumps(conditions or {})), set()).update(resources)
 
-    def statements(self) -> list[Statement]:
-        """All statements, in the order of their actions."""
+    def build_statements(self) -> list[Statement]:
+        """Return the merged statements, sorted by action."""
         grouped: dict[tuple[tuple[str, ...], str], list[str]] = {}
         for (action, conditions), resources in sorted(self._resources.items()):
-            grouped.setdefault((shortest(resources), conditions), []).append(action)
+            grouped.setdefault((remove_redundant_patterns(resources), conditions), []).append(action)
         return [
             {"Action": actions, "Resource": list(resources), "Condition": json.loads(conditions)}
             for (resources, conditions), actions in grouped.items()
         ]
 
 
-def of_role(
-    needs: Collection[Need], scopes: Iterable[Scope], takes_resource: Callable[[str], bool]
+def build_service_role_statements(
+    permissions: Collection[RequiredPermission],
+    scopes: Iterable[Scope],
+    supports_resources: Callable[[str], bool],
 ) -> list[Statement]:
-    """What CloudFormation may do. ``takes_resource``: whether IAM can limit an action to resources."""
-    writer, places = Writer(), dict[str, set[str]]()
+    """Return the statements that grant CloudFormation the required permissions.
+
+    ``supports_resources`` returns whether IAM can restrict an action to specific resources.
+    """
+    builder, arns_by_type = PolicyBuilder(), dict[str, set[str]]()
     for scope in scopes:
         for resource in scope.resources.values():
-            if resource.type in PLACES:
-                places.setdefault(resource.type, set()).add(arn(resource, scope))
-    untagged = {need.action for need in needs if need.creates or not need.tagged}
-    for need in needs:
-        if need.action in BY_HAND:
+            if resource.type in ARN_FORMATS:
+                arns_by_type.setdefault(resource.type, set()).add(build_arn_pattern(resource, scope))
+    untagged_actions = {
+        permission.action
+        for permission in permissions
+        if permission.is_needed_for_create or not permission.has_stack_tags
+    }
+    for permission in permissions:
+        if permission.action in EXCLUDED_ACTIONS:
             continue
-        if need.action in ELSEWHERE:
-            writer.allow([need.action], ELSEWHERE[need.action])
-        if need.action.startswith("ec2:") and takes_resource(need.action):
-            writer.allow([need.action], ["*"], None if need.action in untagged else OF_STACKS)
-        elif not takes_resource(need.action):
-            writer.allow([need.action], ["*"])
-        elif need.action not in ELSEWHERE:
-            own = "AWS::Lambda::Function" if need.type.startswith("Custom::") else need.type
-            where = places.get(PART_OF.get(own, own), {"*"})
-            writer.allow([need.action], where, CONDITIONS.get(need.action))
-    return writer.statements()
+        if permission.action in FOREIGN_RESOURCES_BY_ACTION:
+            builder.allow([permission.action], FOREIGN_RESOURCES_BY_ACTION[permission.action])
+        if permission.action.startswith("ec2:") and supports_resources(permission.action):
+            builder.allow(
+                [permission.action],
+                ["*"],
+                None if permission.action in untagged_actions else STACK_TAG_CONDITION,
+            )
+        elif not supports_resources(permission.action):
+            builder.allow([permission.action], ["*"])
+        elif permission.action not in FOREIGN_RESOURCES_BY_ACTION:
+            resource_type = (
+                "AWS::Lambda::Function" if permission.type.startswith("Custom::") else permission.type
+            )
+            arns = arns_by_type.get(PARENT_RESOURCE_TYPES.get(resource_type, resource_type), {"*"})
+            builder.allow([permission.action], arns, CONDITIONS_BY_ACTION.get(permission.action))
+    return builder.build_statements()
 
 
-def by_type(needs: Iterable[Need]) -> dict[str, dict[str, Any]]:
-    """For the playground: what each handler of each type needs, and the ARN of the resource that it is for."""
-    statements: dict[str, dict[str, Any]] = {}
-    for need in sorted(needs, key=lambda need: (need.type, need.action)):
-        if need.action in BY_HAND or need.action in ELSEWHERE:
+def group_permissions_by_type(permissions: Iterable[RequiredPermission]) -> dict[str, dict[str, Any]]:
+    """Return the actions that each handler of each type needs, and the type's ARN format, for the playground."""
+    entries: dict[str, dict[str, Any]] = {}
+    for permission in sorted(permissions, key=lambda permission: (permission.type, permission.action)):
+        if permission.action in EXCLUDED_ACTIONS or permission.action in FOREIGN_RESOURCES_BY_ACTION:
             continue
-        place = PLACES.get(PART_OF.get(need.type, need.type), "").replace("${AWS::AccountId}", "{account}")
-        place = place.replace("{}*", "{}").replace("{}", NAMED_BY.get(need.type, "{name}"))
-        arn_of_type = f"arn:aws:{place}" if place else "*"
-        entry = statements.setdefault(need.type, {"arn": arn_of_type, "tagged": need.tagged})
-        for handler in sorted(need.handlers - {"read"}):
-            entry.setdefault(handler, []).append(need.action)
-    return statements
+        arn_format = ARN_FORMATS.get(PARENT_RESOURCE_TYPES.get(permission.type, permission.type), "").replace(
+            "${AWS::AccountId}", "{account}"
+        )
+        arn_format = arn_format.replace("{}*", "{}").replace(
+            "{}", PARENT_NAME_FORMATS.get(permission.type, "{name}")
+        )
+        arn_of_type = f"arn:aws:{arn_format}" if arn_format else "*"
+        entry = entries.setdefault(permission.type, {"arn": arn_of_type, "tagged": permission.has_stack_tags})
+        for handler in sorted(permission.handlers - {"read"}):
+            entry.setdefault(handler, []).append(permission.action)
+    return entries
 
 
-def of_functions(scopes: Iterable[Scope]) -> list[Statement]:
-    """What the roles of all functions allow together."""
-    writer = Writer()
+def build_boundary_statements(scopes: Iterable[Scope]) -> list[Statement]:
+    """Return the statements of the permissions boundary: everything that the functions' roles are allowed to do."""
+    builder = PolicyBuilder()
     for scope in scopes:
         for resource in scope.resources.values():
-            for statement in _allowed(resource, scope):
+            for statement in _find_function_role_grants(resource, scope):
                 conditions = {
-                    operator: {key: _patterns(scope, value) for key, value in tests.items()}
+                    operator: {key: _build_patterns(scope, value) for key, value in tests.items()}
                     for operator, tests in statement.get("Condition", {}).items()
                 }
-                writer.allow(
-                    _list(statement["Action"]), _patterns(scope, statement["Resource"]), _like(conditions)
+                builder.allow(
+                    _ensure_list(statement["Action"]),
+                    _build_patterns(scope, statement["Resource"]),
+                    _convert_to_string_like(conditions),
                 )
-    return writer.statements()
+    return builder.build_statements()
 
 
-def _allowed(resource: Resource, scope: Scope) -> Iterator[Mapping[str, Any]]:
-    """The statements of a resource that allow something to a role of the functions."""
-    for statement in _statements(resource.properties):
+def _find_function_role_grants(resource: Resource, scope: Scope) -> Iterator[Mapping[str, Any]]:
+    """Yield the statements in a resource that grant a permission to the role of a Lambda function."""
+    for statement in _find_allow_statements(resource.properties):
         if resource.type in {"AWS::IAM::Role", "AWS::IAM::ManagedPolicy"} and "Principal" not in statement:
             yield statement
         elif resource.type == "AWS::KMS::Key" and "Fn::GetAtt" in statement["Principal"]["AWS"]:
-            yield {**statement, "Resource": arn(resource, scope)}  # which is * in the policy of a key
+            yield {
+                **statement,
+                "Resource": build_arn_pattern(resource, scope),
+            }  # A key policy has * as resource.
 
 
-def _statements(value: Any) -> Iterator[Mapping[str, Any]]:
-    """All statements inside a value that allow something, also those behind a condition."""
+def _find_allow_statements(value: Any) -> Iterator[Mapping[str, Any]]:
+    """Yield all Allow statements that are nested in a value, including those inside ``Fn::If``."""
     if isinstance(value, Mapping) and value.get("Effect") == "Allow":
         yield value
     elif isinstance(value, Mapping):
-        yield from (statement for inner in value.values() for statement in _statements(inner))
+        yield from (statement for inner in value.values() for statement in _find_allow_statements(inner))
     elif isinstance(value, list):
-        yield from (statement for inner in value for statement in _statements(inner))
+        yield from (statement for inner in value for statement in _find_allow_statements(inner))
 
 
-def _patterns(scope: Scope, value: Any) -> list[str]:
+def _build_patterns(scope: Scope, value: Any) -> list[str]:
+    """Return the IAM patterns for a value or a list of values, covering both branches of ``Fn::If``."""
     patterns = []
-    for part in _list(value):
-        branches = part["Fn::If"][1:] if isinstance(part, Mapping) and "Fn::If" in part else [part]
-        patterns += [scope.text(branch) for branch in branches if branch != {"Ref": "AWS::NoValue"}]
+    for item in _ensure_list(value):
+        branches = item["Fn::If"][1:] if isinstance(item, Mapping) and "Fn::If" in item else [item]
+        patterns += [scope.build_pattern(branch) for branch in branches if branch != {"Ref": "AWS::NoValue"}]
     return patterns
 
 
-def _like(conditions: Mapping[str, Any]) -> Conditions:
-    """The same conditions for patterns, which StringEquals does not know."""
+def _convert_to_string_like(conditions: Mapping[str, Any]) -> Conditions:
+    """Replace StringEquals with StringLike in conditions that contain wildcards, which StringEquals does not match."""
     return {
         operator.replace("StringEquals", "StringLike")
         if any("*" in value for values in tests.values() for value in values)
@@ -184,5 +211,5 @@ def _like(conditions: Mapping[str, Any]) -> Conditions:
     }
 
 
-def _list(value: Any) -> list[Any]:
+def _ensure_list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else [value]

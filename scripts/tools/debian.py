@@ -1,8 +1,9 @@
-"""Unpacks Debian packages into a folder without installing them, and without root.
+"""Unpack Debian packages into a folder, without installing them and without root.
 
     python3 -m scripts.tools.debian FOLDER PACKAGE ...    download into FOLDER, unpack into FOLDER/root
 
-apt-get uses the package sources and keys of this machine. Standard library only: it runs before anything is installed.
+apt-get uses this machine's package sources and keys. This module uses only the standard library, because it runs
+before anything is installed.
 """
 
 from __future__ import annotations
@@ -14,21 +15,21 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 TIMEOUT_SECONDS = 600
-# As root, apt-get would download as a user of its own, who cannot write into this private folder.
+# When run as root, apt-get would download as its sandbox user, who cannot write to this private folder.
 APT_GET = ("apt-get", "--quiet", "-o", "APT::Sandbox::User=root", "-o", "Acquire::Languages=none")
 
 
-class Unavailable(Exception):
-    """A package or a program is not available on this machine. The message says why."""
+class UnavailableError(Exception):
+    """A package or a program is not available on this machine. The message gives the reason."""
 
 
-def run(
+def run_command(
     command: Sequence[str | Path],
     cwd: Path | None = None,
     environment: Mapping[str, str] | None = None,
     seconds: float = TIMEOUT_SECONDS,
 ) -> str:
-    """Run a command, and return its output. If it fails, raises Unavailable with the last 40 words of the output."""
+    """Run a command and return its output. If it fails, raise UnavailableError with the last 40 words of the output."""
     try:
         process = subprocess.run(
             command,
@@ -42,93 +43,98 @@ def run(
             check=False,
         )
     except (OSError, subprocess.SubprocessError) as error:
-        raise Unavailable(f"{command[0]} failed: {error}") from error
+        raise UnavailableError(f"{command[0]} failed: {error}") from error
     if process.returncode:
-        raise Unavailable(f"{command[0]} failed: {' '.join(process.stdout.split()[-40:])}")
+        raise UnavailableError(f"{command[0]} failed: {' '.join(process.stdout.split()[-40:])}")
     return process.stdout
 
 
-def unpack(packages: Sequence[str], folder: Path, release: str | None) -> None:
-    """Download packages into ``folder``, and unpack them into its ``root``.
+def unpack_packages(packages: Sequence[str], folder: Path, release: str | None) -> None:
+    """Download packages into ``folder``, and unpack them into its subfolder ``root``.
 
-    ``release`` is a Debian release such as ``trixie``. None is the release of this machine.
+    ``release`` is a Debian codename such as ``trixie``, or None for this machine's release.
     """
     if not (shutil.which("apt-get") and shutil.which("dpkg")):
-        raise Unavailable("this system has no apt-get and dpkg")
+        raise UnavailableError("this system has no apt-get and dpkg")
     try:
-        run(
-            [*APT_GET, *(_private_lists(folder / "apt", release) if release else ()), "download", *packages],
+        run_command(
+            [
+                *APT_GET,
+                *(_download_package_lists(folder / "apt", release) if release else ()),
+                "download",
+                *packages,
+            ],
             folder,
         )
-    except Unavailable:
+    except UnavailableError:
         if release:
             raise
         # The package lists of this machine are empty or outdated.
-        run([*APT_GET, *_private_lists(folder / "apt", None), "download", *packages], folder)
+        run_command([*APT_GET, *_download_package_lists(folder / "apt", None), "download", *packages], folder)
     for package in folder.glob("*.deb"):
-        run(["dpkg", "-x", package, folder / "root"])
+        run_command(["dpkg", "-x", package, folder / "root"])
 
 
-def _private_lists(state: Path, release: str | None) -> list[str]:
-    """Download package lists into a folder. Returns the options that make apt-get use them."""
-    for part in ("lists/partial", "cache/archives/partial"):
-        (state / part).mkdir(parents=True)
-    (state / "status").touch()
+def _download_package_lists(state_dir: Path, release: str | None) -> list[str]:
+    """Download package lists into a private folder, and return the options that make apt-get use them."""
+    for subfolder in ("lists/partial", "cache/archives/partial"):
+        (state_dir / subfolder).mkdir(parents=True)
+    (state_dir / "status").touch()
     options = [
-        f"Dir::State::lists={state}/lists",
-        f"Dir::State::status={state}/status",
-        f"Dir::Cache={state}/cache",
+        f"Dir::State::lists={state_dir}/lists",
+        f"Dir::State::status={state_dir}/status",
+        f"Dir::Cache={state_dir}/cache",
     ]
     if release:
-        write_sources(state / "sources.list", release)
-        options += [f"Dir::Etc::sourcelist={state}/sources.list", "Dir::Etc::sourceparts=/dev/null"]
+        write_sources_list(state_dir / "sources.list", release)
+        options += [f"Dir::Etc::sourcelist={state_dir}/sources.list", "Dir::Etc::sourceparts=/dev/null"]
     arguments = [argument for option in options for argument in ("-o", option)]
     try:
-        run([*APT_GET, *arguments, "update"])
-    except Unavailable as reason:
-        # The packages may come from another source than the one that failed.
-        print(f"apt: {reason}", flush=True)
+        run_command([*APT_GET, *arguments, "update"])
+    except UnavailableError as error:
+        # Continue, because the packages may be available from a source that did not fail.
+        print(f"apt: {error}", flush=True)
     return arguments
 
 
-def write_sources(path: Path, release: str) -> None:
-    """Write a sources.list for a Debian release, with the mirrors that this machine has for its own release."""
+def write_sources_list(path: Path, release: str) -> None:
+    """Write a sources.list for a Debian release, with the mirrors that this machine uses for its own release."""
     os_release = dict(line.partition("=")[::2] for line in Path("/etc/os-release").read_text().splitlines())
-    own = os_release.get("VERSION_CODENAME", "").strip('"')
+    own_release = os_release.get("VERSION_CODENAME", "").strip('"')
     if os_release.get("ID") != "debian":
-        raise Unavailable(f"packages of Debian {release} need Debian's sources, which this system lacks")
+        raise UnavailableError(f"packages of Debian {release} need Debian's sources, which this system lacks")
     fields = "$(RELEASE)|$(REPO_URI)|$(COMPONENT)|signed-by=$(SIGNED_BY) trusted=$(TRUSTED)"
-    targets = run(["apt-get", "indextargets", "--format", fields, "Created-By: Packages"])
-    path.write_text(sources(targets, own, release))
+    targets = run_command(["apt-get", "indextargets", "--format", fields, "Created-By: Packages"])
+    path.write_text(render_sources_list(targets, own_release, release))
 
 
-def sources(targets: str, own: str, release: str) -> str:
-    """The lines for ``release``, made of the index targets whose suite is the ``own`` release of this machine.
+def render_sources_list(targets: str, own_release: str, release: str) -> str:
+    """Return the sources.list lines for ``release``, derived from the index targets of this machine's own release.
 
-    Suites such as ``-updates`` are left out, because not every release has them.
+    Suites such as ``-updates`` are omitted, because not every release has them.
     """
     lines = []
     for suite, mirror, component, settings in (line.split("|") for line in targets.splitlines()):
-        if suite == own:
+        if suite == own_release:
             options = " ".join(
                 setting for setting in settings.split() if "$" not in setting
-            )  # apt keeps $(…) if unset
+            )  # apt leaves unset $(…) fields unexpanded.
             lines.append(f"deb {f'[{options}] ' if options else ''}{mirror} {release} {component}\n")
     if not lines:
-        raise Unavailable(f"apt has no source for {own or 'the release of this machine'}")
+        raise UnavailableError(f"apt has no source for {own_release or 'the release of this machine'}")
     return "".join(dict.fromkeys(lines))
 
 
 def main(arguments: Sequence[str]) -> str | None:
-    """Unpack the packages that the command line names. Returns an error message, or None."""
+    """Unpack the packages that the command line names. Return an error message, or None on success."""
     if len(arguments) < 2:  # noqa: PLR2004 - a folder and a package
         return __doc__
     folder, *packages = arguments
     Path(folder).mkdir(parents=True)
     try:
-        unpack(packages, Path(folder).resolve(), None)
-    except Unavailable as reason:
-        return f"apt: {reason}"
+        unpack_packages(packages, Path(folder).resolve(), None)
+    except UnavailableError as error:
+        return f"apt: {error}"
     return None
 
 

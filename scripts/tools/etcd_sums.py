@@ -1,4 +1,4 @@
-"""Compares the SHA-256 checksums in `functions/etcd_resize/etcd/releases.py` with those that etcd publishes.
+"""Compare the SHA-256 checksums in `functions/etcd_resize/etcd/releases.py` with those that etcd publishes.
 
 `make etcd-sums` needs access to github.com. The exit status is 0 only if all checksums were compared and match.
 """
@@ -10,29 +10,31 @@ from collections.abc import Mapping
 
 from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
-from etcd_resize.etcd.published import checksums
+from etcd_resize.etcd.published import fetch_checksums
 
 
-def differences(version: str, table: Mapping[str, str], sums: Mapping[str, str]) -> list[str]:
-    """The checksums of one version that differ between the table and the release, one sentence each."""
+def describe_checksum_mismatches(
+    version: str, table: Mapping[str, str], published_checksums: Mapping[str, str]
+) -> list[str]:
+    """Return a message for each architecture whose checksum in the table differs from the published one."""
     return [
-        f"{version} {architecture}: the table has {known}, the release {sums.get(architecture, 'missing')}"
-        for architecture, known in table.items()
-        if sums.get(architecture) != known
+        f"{version} {architecture}: the table has {checksum}, the release {published_checksums.get(architecture, 'missing')}"
+        for architecture, checksum in table.items()
+        if published_checksums.get(architecture) != checksum
     ]
 
 
-def main(folder: str = releases.FOLDER) -> int:
-    """Compare the whole table. Returns the exit status.
+def main(folder: str = releases.RELEASE_URL_TEMPLATE) -> int:
+    """Compare the checksums of all versions in the table, and return the exit status.
 
-    `folder` is the URL of a release's files, with `{version}` in it.
+    ``folder`` is the URL of a release's files, with the placeholder ``{version}``.
     """
     status = 0
-    for version, table in releases.ARCHIVES.items():
+    for version, table in releases.ARCHIVE_CHECKSUMS.items():
         try:
-            problems = differences(version, table, checksums(version, folder))
+            problems = describe_checksum_mismatches(version, table, fetch_checksums(version, folder))
         except Refused as error:
-            problems = [f"{version}: not compared: {error.whole}"]
+            problems = [f"{version}: not compared: {error.full_message}"]
         status = 1 if problems else status
         print("\n".join(problems) or f"{version}: correct for {' and '.join(table)}")
     return status

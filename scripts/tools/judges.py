@@ -1,9 +1,10 @@
-"""Puts programs that validate UserData into .tools/<name>/root, for the tests.
+"""Install the validators for UserData into .tools/<name>/root, for the tests.
 
     python3 -m scripts.tools.judges ignition    Ignition and ignition-validate
     python3 -m scripts.tools.judges podman      podman, its Quadlet generator, and the programs that podman runs
 
-They come from Debian packages, which are unpacked and not installed. Standard library only.
+The programs are unpacked from Debian packages, without installing those. This module uses only the standard
+library.
 """
 
 from __future__ import annotations
@@ -16,32 +17,32 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
-from playground.host.tools import TOOLS
-from scripts.tools.debian import Unavailable, run, unpack
+from playground.host.tools import TOOLS_DIR
+from scripts.tools.debian import UnavailableError, run_command, unpack_packages
 
 
 @dataclass(frozen=True)
-class Judge:
+class Validator:
     """A program that validates UserData, and its Debian packages."""
 
     packages: tuple[str, ...]
     releases: tuple[str | None, ...]
-    """The Debian releases to try. None is the release of this machine."""
+    """The Debian releases to try, in order. None stands for this machine's release."""
     program: str
-    """The path of the program that prints the version, below the root of the packages."""
-    oldest: tuple[int, int]
+    """The path of the program that prints the version, relative to the root of the unpacked packages."""
+    min_version: tuple[int, int]
     """The oldest version that can validate what the functions generate."""
 
 
-JUDGES = {
-    "ignition": Judge(
+VALIDATORS = {
+    "ignition": Validator(
         ("ignition",),
         (None, "bookworm"),
         "usr/lib/dracut/modules.d/30ignition/ignition",
-        oldest=(2, 11),  # the first version that reads spec 3.3
+        min_version=(2, 11),  # This is the first version that reads spec 3.3.
     ),
-    "podman": Judge(
-        # The list has the libraries of podman and its helpers that a small Debian 13 does not have.
+    "podman": Validator(
+        # The list includes the libraries of podman and its helpers that a minimal Debian 13 lacks.
         (
             *("podman", "conmon", "crun", "netavark"),
             *("golang-github-containers-common", "golang-github-containers-image"),
@@ -50,41 +51,44 @@ JUDGES = {
         ),
         ("trixie",),
         "usr/libexec/podman/quadlet",
-        oldest=(5, 0),  # the first version whose Quadlet knows Entrypoint=
+        min_version=(5, 0),  # This is the first version whose Quadlet supports Entrypoint=.
     ),
 }
 
 
-def install(name: str) -> None:
-    """Fill .tools/``name``/root from the first release that is new enough. Raises Unavailable if there is none."""
-    judge, folder = JUDGES[name], TOOLS / name
+def install_validator(name: str) -> None:
+    """Unpack a validator into .tools/``name``/root, from the first Debian release whose version is new enough.
+
+    Raise UnavailableError if no release has such a version.
+    """
+    validator, folder = VALIDATORS[name], TOOLS_DIR / name
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     reasons = []
-    for release in judge.releases:
-        with tempfile.TemporaryDirectory(prefix=f"{name}-", dir=TOOLS) as scratch:
+    for release in validator.releases:
+        with tempfile.TemporaryDirectory(prefix=f"{name}-", dir=TOOLS_DIR) as scratch:
             try:
-                unpack(judge.packages, Path(scratch), release)
-                output = run([Path(scratch) / "root" / judge.program, "-version"])
-            except Unavailable as reason:
-                reasons.append(str(reason))
+                unpack_packages(validator.packages, Path(scratch), release)
+                output = run_command([Path(scratch) / "root" / validator.program, "-version"])
+            except UnavailableError as error:
+                reasons.append(str(error))
                 continue
             version = re.search(r"(\d+)\.(\d+)", output)
-            if version and (int(version[1]), int(version[2])) >= judge.oldest:
+            if version and (int(version[1]), int(version[2])) >= validator.min_version:
                 shutil.move(Path(scratch) / "root", folder)
                 return
             reasons.append(f"{release or 'this system'} has {output.strip()}, which is too old")
-    raise Unavailable("; ".join(reasons))
+    raise UnavailableError("; ".join(reasons))
 
 
 def main(arguments: list[str]) -> str | None:
-    """Install the program that the command line names. Returns an error message, or None."""
-    if len(arguments) != 1 or arguments[0] not in JUDGES:
+    """Install the validator that the command line names. Return an error message, or None on success."""
+    if len(arguments) != 1 or arguments[0] not in VALIDATORS:
         return __doc__
     try:
-        install(arguments[0])
-    except Unavailable as reason:
-        return f"{arguments[0]} is not available here: {reason}"
+        install_validator(arguments[0])
+    except UnavailableError as error:
+        return f"{arguments[0]} is not available here: {error}"
     return None
 
 

@@ -1,4 +1,4 @@
-"""Builds the functions and their layers once for all tests."""
+"""Build the functions and their layers once for all artifact tests."""
 
 from __future__ import annotations
 
@@ -6,13 +6,16 @@ import sys
 
 import pytest
 
-from tests.support.built import BARE_PATH, Build, build
+from tests.support.sam_build import BARE_PATH, BuildOutput, run_sam_build
 
 
 @pytest.fixture(scope="session")
-def shipped(tmp_path_factory: pytest.TempPathFactory) -> Build:
-    """The result of `sam build` on a user's computer, which does not have Lambda's version of Python.
+def shipped(tmp_path_factory: pytest.TempPathFactory) -> BuildOutput:
+    """Run `sam build` as on a user's computer that does not have Lambda's version of Python.
 
-    Shells of playgrounds before release 0.4 set LAYER_PYTHON. The build must ignore it, or AWS cannot run the result.
+    Playground shells from before release 0.4 set LAYER_PYTHON. The build must ignore that variable, or AWS cannot
+    run the result.
     """
-    return build(tmp_path_factory.mktemp("shipped"), {"PATH": BARE_PATH, "LAYER_PYTHON": sys.executable})
+    return run_sam_build(
+        tmp_path_factory.mktemp("shipped"), {"PATH": BARE_PATH, "LAYER_PYTHON": sys.executable}
+    )

@@ -1,4 +1,4 @@
-"""The load of Patroni clusters, and the figures that it gives."""
+"""Test the benchmark that runs Patroni clusters as load, and the statistics that it reports."""
 
 from __future__ import annotations
 
@@ -9,27 +9,46 @@ from pathlib import Path
 
 import pytest
 
-from bench.patroni import NO_QUORUM, Phase, phase
+from bench.patroni import NO_QUORUM_CHANGE, PhaseResult, summarize_phase
 from playground.host import tools
 
 
-def renewed(at: float, node: str = "db-0-0", seconds: float = 0.1) -> dict[str, object]:
+def build_renewal_record(at: float, node: str = "db-0-0", seconds: float = 0.1) -> dict[str, object]:
     return {"at": at, "cluster": "db-0", "node": node, "what": "renewed", "seconds": seconds, "late": 0.0}
 
 
-def test_a_pause_between_renewals_counts_for_the_change_in_which_it_ends() -> None:
-    records = [renewed(10), renewed(12, "db-1-0"), renewed(35, seconds=4), renewed(22, "db-1-0")]
+def test_renewal_gap_is_attributed_to_the_phase_in_which_it_ends() -> None:
+    records = [
+        build_renewal_record(10),
+        build_renewal_record(12, "db-1-0"),
+        build_renewal_record(35, seconds=4),
+        build_renewal_record(22, "db-1-0"),
+    ]
     records.append({"at": 36, "cluster": "db-0", "node": "db-0-0", "what": "demoted", "mode": "offline"})
-    assert phase("a", 20, 31.5, records) == Phase("a", 11.5, 2, 4, gap=25, late=0, regained=0, demotions=1)
-    assert phase("b", 37, 38, records) == Phase("b", 1, 0, 0, gap=0, late=0, regained=0, demotions=0)
+    assert summarize_phase("a", 20, 31.5, records) == PhaseResult(
+        "a", 11.5, 2, 4, gap=25, late=0, regained=0, demotions=1
+    )
+    assert summarize_phase("b", 37, 38, records) == PhaseResult(
+        "b", 1, 0, 0, gap=0, late=0, regained=0, demotions=0
+    )
 
 
 @pytest.mark.long
 @pytest.mark.stack
 @pytest.mark.timeout(600)
 def test_primaries_stay_during_a_resize_and_are_demoted_without_a_quorum(tmp_path: Path) -> None:
-    few = ["--clusters=3", "--databases=1", f"--directory={tmp_path}"]
-    command = [sys.executable, "-m", "bench.patroni", *few, "--changes", "1 → 3 members", NO_QUORUM]
+    options = ["--clusters=3", "--databases=1", f"--directory={tmp_path}"]
+    command = [
+        sys.executable,
+        "-m",
+        "bench.patroni",
+        *options,
+        "--changes",
+        "1 → 3 members",
+        NO_QUORUM_CHANGE,
+    ]
     run = subprocess.run(command, cwd=tools.ROOT, capture_output=True, text=True, check=False)
     demotions = dict(re.findall(r"^ *\d+ s  (.+?): .* (\d+) demotions$", run.stdout, re.MULTILINE))
-    assert (run.returncode, demotions) == (1, {"1 → 3 members": "0", NO_QUORUM: "3"}), run.stdout + run.stderr
+    assert (run.returncode, demotions) == (1, {"1 → 3 members": "0", NO_QUORUM_CHANGE: "3"}), (
+        run.stdout + run.stderr
+    )

@@ -1,4 +1,4 @@
-"""The accounts of these tests have no service role, unless a test gives them one."""
+"""Provide fixtures that remove the service role and the account limits, unless a test sets them up."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from etcd_resize_cli.deployment import preflight, service_roles
 
 @pytest.fixture(autouse=True)
 def _without_a_service_role(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(service_roles, "look_up", lambda _: None)
+    monkeypatch.setattr(service_roles, "find_service_role", lambda _: None)
 
 
 @pytest.fixture(autouse=True)
 def _without_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Skip the preflight checks, which test_quota.py and tests/stack/test_preflight.py cover."""
-    monkeypatch.setattr(preflight, "_objections", lambda *_: [])
+    monkeypatch.setattr(preflight, "_run_checks", lambda *_: [])

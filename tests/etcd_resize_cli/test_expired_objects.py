@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.repair.histories import History
-from etcd_resize_cli.repair.repairing import StoredState
+from etcd_resize_cli.repair.object_versions import ObjectHistory
+from etcd_resize_cli.repair.state_repair import StoredState
 
 
 @pytest.mark.parametrize(
@@ -21,4 +21,4 @@ from etcd_resize_cli.repair.repairing import StoredState
 )
 def test_temporary_objects_of_a_restore_are_not_undeleted(key: str, *, is_undeleted: bool) -> None:
     stack = Stack("restore", "arn", "UPDATE_COMPLETE", {}, {"SnapshotsBucket": "bucket"})
-    assert StoredState(Mock(), stack)._counts(History(key, deleted=True)) == is_undeleted
+    assert StoredState(Mock(), stack)._should_undelete(ObjectHistory(key, is_deleted=True)) == is_undeleted

@@ -9,12 +9,12 @@ import pytest
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize.errors import REPAIR
+from etcd_resize.errors import REPAIR_COMMAND
 from etcd_resize_cli.cloud import image_parameter
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment.changing import Changer
-from etcd_resize_cli.problem import Failed
-from etcd_resize_cli.repair import parts, remedies
+from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import cluster_repair, resource_inventory
 
 IMAGE = "ami-0123456789abcdef0"
 DENIED = ClientError({"Error": {"Code": "AccessDeniedException"}}, "Call")
@@ -37,10 +37,10 @@ def make_stack(name: str = "/my/image", value: str = IMAGE) -> tuple[Mock, Stack
 
 def test_repair_creates_the_parameter_with_its_last_value_and_its_tag() -> None:
     account, stack = make_stack()
-    inventory = parts.inventory(account, stack)
-    (problem,) = inventory.problems(stack.status)
-    assert ("/my/image" in problem.text, problem.command) == (True, REPAIR)
-    assert remedies.recreate_image_parameter(account, stack, inventory, asks=False)
+    inventory = resource_inventory.take_inventory(account, stack)
+    (problem,) = inventory.list_problems(stack.status)
+    assert ("/my/image" in problem.text, problem.command) == (True, REPAIR_COMMAND)
+    assert cluster_repair.recreate_image_parameter(account, stack, inventory, asks=False)
     account.client().put_parameter.assert_called_once_with(
         Name="/my/image", Type="String", Value=IMAGE, Tags=[{"Key": "etcd-resize", "Value": "image"}]
     )
@@ -52,29 +52,31 @@ def test_repair_creates_the_parameter_with_its_last_value_and_its_tag() -> None:
 )
 def test_user_chooses_another_parameter_if_it_cannot_be_created(name: str, value: str) -> None:
     account, stack = make_stack(name, value)
-    inventory = parts.inventory(account, stack)
-    (problem,) = inventory.problems(stack.status)
+    inventory = resource_inventory.take_inventory(account, stack)
+    (problem,) = inventory.list_problems(stack.status)
     assert ("replace --all ImageId=" in problem.remedy, problem.command) == (True, "")
-    assert not remedies.recreate_image_parameter(account, stack, inventory, asks=False)
+    assert not cluster_repair.recreate_image_parameter(account, stack, inventory, asks=False)
     assert not inventory.damages, "those would stop the repair of a lost quorum"
 
 
 def test_parameter_that_cannot_be_read_is_not_deleted() -> None:
     account, stack = make_stack()
     account.client().get_parameters.side_effect = DENIED
-    assert parts.inventory(account, stack).problems(stack.status) == []
+    assert resource_inventory.take_inventory(account, stack).list_problems(stack.status) == []
 
 
 def test_repair_goes_on_without_the_permission_to_create_the_parameter() -> None:
     account, stack = make_stack()
     account.client().put_parameter.side_effect = DENIED
-    assert not remedies.recreate_image_parameter(account, stack, parts.inventory(account, stack), asks=False)
+    assert not cluster_repair.recreate_image_parameter(
+        account, stack, resource_inventory.take_inventory(account, stack), asks=False
+    )
 
 
 def test_update_is_refused_with_the_remedy_unless_it_names_another_parameter() -> None:
     account, stack = make_stack()
-    with pytest.raises(Failed, match=f"/my/image.*run {REPAIR}"):
-        Changer(account, "etcd", Console()).update(stack, {"ClusterSize": "5"})
+    with pytest.raises(CommandError, match=f"/my/image.*run {REPAIR_COMMAND}"):
+        StackChanger(account, "etcd", Console()).update(stack, {"ClusterSize": "5"})
     account.client().create_change_set.assert_not_called()
     image_parameter.check_parameter(account, stack, {"ImageId": "/another/image"})
 
@@ -88,8 +90,8 @@ def test_repair_waits_for_the_replacement_that_the_parameter_has_held_up(
 ) -> None:
     account, stack = make_stack()
     stack, watcher = replace(stack, parameters={"HealAfterMinutes": minutes}), Mock()
-    monkeypatch.setattr(remedies, "invoke", Mock())
-    monkeypatch.setattr(remedies, "Watcher", lambda *_: watcher)
-    monkeypatch.setattr(remedies, "named", lambda *_: replace(stack, status=status))
-    remedies.resume_healing(account, stack, Console())
+    monkeypatch.setattr(cluster_repair, "invoke_function", Mock())
+    monkeypatch.setattr(cluster_repair, "StackWatcher", lambda *_: watcher)
+    monkeypatch.setattr(cluster_repair, "get_stack", lambda *_: replace(stack, status=status))
+    cluster_repair.resume_healing(account, stack, Console())
     assert watcher.until_rest.call_count == waits

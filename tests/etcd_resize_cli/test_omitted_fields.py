@@ -7,12 +7,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize_cli.cloud import networks, reasons, stacks
+from etcd_resize_cli.cloud import networks, stack_failures, stacks
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment.explaining import left_bucket
+from etcd_resize_cli.deployment.failure_report import describe_retained_bucket
 from etcd_resize_cli.diagnosis import members
-from etcd_resize_cli.problem import Failed
-from etcd_resize_cli.repair import repairing
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import state_repair
 
 STACK = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {}, {})
 WITH_BUCKET = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {}, {"SnapshotsBucket": "bucket"})
@@ -33,10 +33,10 @@ def test_without_resource_types_the_template_tells_whether_the_stack_is_a_cluste
     client = account.client()
     client.get_template_summary.return_value = {}
     client.get_template.return_value = {"TemplateBody": "Resources: {Cluster: {Type: Custom::EtcdCluster}}"}
-    stacks.check(account, STACK)
+    stacks.require_cluster_stack(account, STACK)
     client.get_template.return_value = {"TemplateBody": "Resources: {A: {Type: B}} # Custom::EtcdCluster"}
-    with pytest.raises(Failed, match="is not an etcd cluster"):
-        stacks.check(account, STACK)
+    with pytest.raises(CommandError, match="is not an etcd cluster"):
+        stacks.require_cluster_stack(account, STACK)
 
 
 def test_a_failure_is_found_among_events_without_a_resource() -> None:
@@ -44,18 +44,18 @@ def test_a_failure_is_found_among_events_without_a_resource() -> None:
     begun = {**EVENT, "ResourceStatus": "CREATE_IN_PROGRESS", "PhysicalResourceId": STACK.id}
     client = build_account({"StackEvents": [failed, EVENT, begun]}).client()
     client.describe_events.return_value = {}
-    assert [failure.message for failure in reasons.last_failure(client, STACK.id)] == ["denied"]
+    assert [failure.message for failure in stack_failures.find_last_failures(client, STACK.id)] == ["denied"]
 
 
 def test_a_bucket_that_was_never_created_is_not_reported_as_left() -> None:
     skipped = {**EVENT, "ResourceType": "AWS::S3::Bucket", "ResourceStatus": "DELETE_SKIPPED"}
-    assert not left_bucket(build_account({"StackEvents": [skipped]}), STACK.id)
+    assert not describe_retained_bucket(build_account({"StackEvents": [skipped]}), STACK.id)
 
 
 def test_a_pending_instance_is_listed_before_its_volume_is_attached() -> None:
     pending = {"InstanceId": "i-1", "State": {"Name": "pending"}, "LaunchTime": NOW}
     page = {"Reservations": [{"Instances": [{**pending, "BlockDeviceMappings": [{"Ebs": {}}, {}]}]}]}
-    assert members.owned_instances(build_account(page), STACK) == ["i-1"]
+    assert members.list_owned_instance_ids(build_account(page), STACK) == ["i-1"]
 
 
 def test_a_subnet_without_a_visible_route_table_is_not_taken_for_private() -> None:
@@ -63,23 +63,23 @@ def test_a_subnet_without_a_visible_route_table_is_not_taken_for_private() -> No
         {"SubnetId": name, "AvailabilityZoneId": "use1-az1", "AvailableIpAddressCount": 100} for name in "ab"
     ]
     tables = [{"RouteTableId": "bare"}, {"Associations": [{"SubnetId": "b"}], "Routes": []}]
-    assert networks.choose(subnets, tables) == ["b"]
+    assert networks.choose_subnets(subnets, tables) == ["b"]
 
 
 def test_a_repair_skips_a_member_whose_nested_stack_was_never_created() -> None:
     member = {"LogicalResourceId": "Member2", "ResourceType": "AWS::CloudFormation::Stack"}
     account = build_account({"StackResourceSummaries": [{**member, "ResourceStatus": "CREATE_FAILED"}]})
-    assert repairing.StoredState(account, WITH_BUCKET)._listed == ()
+    assert state_repair.StoredState(account, WITH_BUCKET)._desired_members == ()
 
 
 def test_a_repair_says_that_ec2_has_forgotten_an_instance_or_an_image() -> None:
     account = build_account({"Reservations": []})
     account.client().describe_images.return_value = {"Images": []}
-    stored = repairing.StoredState(account, WITH_BUCKET)
-    stored._properties = {"ImageId": "ami-1"}
+    stored = state_repair.StoredState(account, WITH_BUCKET)
+    stored._settings_properties = {"ImageId": "ami-1"}
     with pytest.raises(
-        Failed, match="instance i-1 cannot be written again, because EC2 no longer describes it"
+        CommandError, match="instance i-1 cannot be written again, because EC2 no longer describes it"
     ):
-        stored._instance("i-1")
-    with pytest.raises(Failed, match="EC2 no longer shows the image ami-1"):
+        stored._describe_instance("i-1")
+    with pytest.raises(CommandError, match="EC2 no longer shows the image ami-1"):
         stored._rebuild_settings()

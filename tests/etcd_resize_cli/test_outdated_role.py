@@ -11,16 +11,16 @@ import pytest
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize.aws import as_tags
-from etcd_resize.model.outlook import Outlook
-from etcd_resize.model.records import AUTOMATIC, plain
+from etcd_resize.aws import format_tags
+from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, plain
+from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import service_roles
-from etcd_resize_cli.deployment.changing import Changer
+from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.service_roles import OUTDATED, find_outdated_role
-from etcd_resize_cli.diagnosis.findings import Situation, findings, next_command
-from etcd_resize_cli.problem import Failed
-from etcd_resize_cli.repair.restoring import Recovery
+from etcd_resize_cli.diagnosis.findings import Situation, choose_next_command, diagnose_problems
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair.recovery import Recovery
 
 IAM = "arn:aws:iam::123456789012"
 ROLE, OWN_ROLE = f"{IAM}:role/etcd-resize", f"{IAM}:role/deployer"
@@ -35,14 +35,14 @@ def _without_a_service_role() -> None:
 
 
 def make_stack(role: str = ROLE, boundary: str = BOUNDARY) -> Stack:
-    parameters = {"PermissionsBoundary": boundary, AUTOMATIC: ""}
+    parameters = {"PermissionsBoundary": boundary, AUTOMATIC_REPLACEMENT_PARAMETER: ""}
     return Stack("etcd", "arn", "UPDATE_COMPLETE", parameters, {}, {"RoleARN": role} if role else {})
 
 
 def make_account(revision: int, template: dict[str, Any], boundary: str = BOUNDARY) -> Mock:
     account = Mock()
     tags = {"revision": str(revision), "boundary": boundary, "stack": "arn"}
-    role = {"Arn": ROLE, "Tags": as_tags({f"etcd-resize:{key}": value for key, value in tags.items()})}
+    role = {"Arn": ROLE, "Tags": format_tags({f"etcd-resize:{key}": value for key, value in tags.items()})}
     account.client().get_role.return_value = {"Role": role}
     account.client().get_template.return_value = {"TemplateBody": template}
     return account
@@ -85,61 +85,76 @@ def test_what_cannot_be_read_is_neither_reported_nor_an_obstacle(call: str) -> N
 
 def test_status_names_the_command_that_updates_the_role() -> None:
     situation = Situation({"state": "healthy", "members": []}, outdated_role=OUTDATED)
-    assert next_command(findings(situation)) == "etcd-resize role"
+    assert choose_next_command(diagnose_problems(situation)) == "etcd-resize role"
     without_quorum = replace(situation, report={"state": "unavailable", "members": []})
-    assert next_command(findings(without_quorum)) == "etcd-resize repair", "a restart may be enough"
+    assert choose_next_command(diagnose_problems(without_quorum)) == "etcd-resize repair", (
+        "a restart may be enough"
+    )
 
 
 def make_recovery(
-    monkeypatch: pytest.MonkeyPatch, account: Mock, outlook: Outlook
+    monkeypatch: pytest.MonkeyPatch, account: Mock, outlook: RecoveryPreview
 ) -> tuple[Recovery, io.StringIO, Mock]:
     """Return a recovery whose function reports this outlook, its output, and the step that stops instances."""
     output, stop = io.StringIO(), Mock()
-    monkeypatch.setattr(Recovery, "_ask", lambda *_, **__: to_dict({"Outlook": outlook, "Replace": "etcd-3"}))
-    monkeypatch.setattr(Recovery, "_described", lambda _, uri: uri)
-    monkeypatch.setattr(Recovery, "_readable", lambda _, uri: uri)
-    monkeypatch.setattr(Recovery, "_stop_silent", stop)
-    return Recovery(account, make_stack(), Console(file=output, width=500), asks=False), output, stop
+    monkeypatch.setattr(
+        Recovery, "_invoke_recovery", lambda *_, **__: to_dict({"Outlook": outlook, "Replace": "etcd-3"})
+    )
+    monkeypatch.setattr(Recovery, "_describe_snapshot", lambda _, uri: uri)
+    monkeypatch.setattr(Recovery, "_copy_snapshot_for_restore", lambda _, uri: uri)
+    monkeypatch.setattr(Recovery, "_stop_unreachable_instances", stop)
+    return (
+        Recovery(account, make_stack(), Console(file=output, width=500), needs_confirmation=False),
+        output,
+        stop,
+    )
 
 
 def test_repair_only_warns_of_an_outdated_role(monkeypatch: pytest.MonkeyPatch) -> None:
-    recovery, output, _ = make_recovery(monkeypatch, make_account(17, RELEASE_0_6), Outlook(has_quorum=True))
-    assert recovery.after_outage({"recovering": True}) == "etcd-3"
+    recovery, output, _ = make_recovery(
+        monkeypatch, make_account(17, RELEASE_0_6), RecoveryPreview(has_quorum=True)
+    )
+    assert recovery.recover_quorum({"recovering": True}) == "etcd-3"
     assert f"Warning: {OUTDATED}" in output.getvalue()
 
 
 @pytest.mark.parametrize(
     ("revision", "template", "outlook"),
     [
-        pytest.param(17, NEEDS_21 | RELEASE_0_6, Outlook(has_quorum=True), id="the function decides"),
-        pytest.param(18, RELEASE_0_6, Outlook(has_quorum=True), id="the boundary allows uploads"),
-        pytest.param(17, RELEASE_0_6, Outlook(), id="the last snapshot is optional"),
+        pytest.param(17, NEEDS_21 | RELEASE_0_6, RecoveryPreview(has_quorum=True), id="the function decides"),
+        pytest.param(18, RELEASE_0_6, RecoveryPreview(has_quorum=True), id="the boundary allows uploads"),
+        pytest.param(17, RELEASE_0_6, RecoveryPreview(), id="the last snapshot is optional"),
         pytest.param(
-            17, RELEASE_0_6, Outlook(has_quorum=True, older=("etcd-1",)), id="etcd takes the snapshot"
+            17,
+            RELEASE_0_6,
+            RecoveryPreview(has_quorum=True, legacy_members=("etcd-1",)),
+            id="etcd takes the snapshot",
         ),
     ],
 )
 def test_restore_only_warns_if_it_can_succeed(
-    monkeypatch: pytest.MonkeyPatch, revision: int, template: dict[str, Any], outlook: Outlook
+    monkeypatch: pytest.MonkeyPatch, revision: int, template: dict[str, Any], outlook: RecoveryPreview
 ) -> None:
     recovery, output, _ = make_recovery(monkeypatch, make_account(revision, template), outlook)
-    assert recovery.to_snapshot("s3://bucket/snapshot.db", dry_run=False) == "etcd-3"
+    assert recovery.restore_snapshot("s3://bucket/snapshot.db", dry_run=False) == "etcd-3"
     assert f"Warning: {OUTDATED}" in output.getvalue()
 
 
 def test_restore_on_release_0_6_is_refused_before_anything_stops_if_its_upload_would_be_denied(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    recovery, _, stop = make_recovery(monkeypatch, make_account(17, RELEASE_0_6), Outlook(has_quorum=True))
-    with pytest.raises(Failed, match="run etcd-resize role"):
-        recovery.to_snapshot("s3://bucket/snapshot.db", dry_run=False)
+    recovery, _, stop = make_recovery(
+        monkeypatch, make_account(17, RELEASE_0_6), RecoveryPreview(has_quorum=True)
+    )
+    with pytest.raises(CommandError, match="run etcd-resize role"):
+        recovery.restore_snapshot("s3://bucket/snapshot.db", dry_run=False)
     stop.assert_not_called()
 
 
 def test_resize_needs_only_the_role_of_the_release_that_the_stack_keeps(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(service_roles, "find", lambda *_: make_stack())
-    assert service_roles.equip(Changer(make_account(17, {}), "etcd", Console()))[1] == {}
-    with pytest.raises(Failed, match="run etcd-resize role"):
-        service_roles.equip(Changer(make_account(17, RELEASE_0_6), "etcd", Console()))
+    monkeypatch.setattr(service_roles, "find_stack", lambda *_: make_stack())
+    assert service_roles.apply_service_role(StackChanger(make_account(17, {}), "etcd", Console()))[1] == {}
+    with pytest.raises(CommandError, match="run etcd-resize role"):
+        service_roles.apply_service_role(StackChanger(make_account(17, RELEASE_0_6), "etcd", Console()))

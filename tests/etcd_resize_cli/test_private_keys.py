@@ -12,17 +12,17 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_resize.upkeep import applications
+from etcd_resize.maintenance import client_certificates as applications
 from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import main
-from etcd_resize_cli.access import connecting, issuing, logins
-from etcd_resize_cli.access.bundles import Folder
+from etcd_resize_cli.access import client_certificates, connection, etcd_users
+from etcd_resize_cli.access.bundles import FolderStore
 from etcd_resize_cli.access.keys import CERTIFICATE_FILE, KEY_FILE, identify_key
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.problem import Failed
-from tests.support.events import PREFIX
-from tests.unit.test_applications import ask
-from tests.unit.test_certificates import DAY, Cluster
+from etcd_resize_cli.errors import CommandError
+from tests.support.events import STATE_PREFIX
+from tests.unit.maintenance.test_client_certificates import invoke_action
+from tests.unit.maintenance.test_renewal import DAY_SECONDS, TlsCluster
 
 STACK = Stack(
     "etcd",
@@ -34,28 +34,34 @@ STACK = Stack(
 
 
 @pytest.fixture
-def world(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Cluster:
+def world(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> TlsCluster:
     """Connect the command to a cluster, and run it in an empty folder."""
-    cluster = Cluster(1)
+    cluster = TlsCluster(1)
 
     def invoke(_account: object, _stack: object, _name: str, event: dict[str, Any]) -> dict[str, Any]:
-        return applications.handle(cluster.services(), {**event["client"], "stack": PREFIX}, 800.0)
+        return applications.handle_client_request(
+            cluster.create_services(), {**event["client"], "stack": STATE_PREFIX}, 800.0
+        )
 
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("AWS_REGION", "eu-west-1")
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    monkeypatch.setattr(commands, "existing", lambda *_: STACK)
-    monkeypatch.setattr(commands, "note", lambda *_: None)
+    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: STACK)
+    monkeypatch.setattr(commands, "record_command_run", lambda *_: None)
     monkeypatch.setattr(
-        connecting, "shared", lambda _, __, file: cluster.bucket.key_store[f"etcd/client/{file}"]
+        connection,
+        "download_shared_bundle_file",
+        lambda _, __, file: cluster.bucket.key_store[f"etcd/client/{file}"],
     )
     monkeypatch.setattr(
-        connecting,
+        connection,
         "has_had_authorities",
         lambda _, __, text: text == cluster.bucket.key_store["etcd/client/ca.pem"],
     )
-    monkeypatch.setattr(issuing, "invoke_new", invoke)
-    monkeypatch.setattr(logins, "invoke_new", lambda *_: pytest.fail("a user was added"))
+    monkeypatch.setattr(client_certificates, "invoke_function_or_require_upgrade", invoke)
+    monkeypatch.setattr(
+        etcd_users, "invoke_function_or_require_upgrade", lambda *_: pytest.fail("a user was added")
+    )
     return cluster
 
 
@@ -65,19 +71,25 @@ def run(line: str) -> int:
 
 def write_files(folder: str, files: dict[str, str]) -> None:
     Path(folder).mkdir(parents=True)
-    Folder(Path(folder)).store(files)
+    FolderStore(Path(folder)).store_files(files)
 
 
 def read_files(folder: str) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in Path(folder).iterdir() if path.suffix == ".pem"}
 
 
-FOREIGN_FILES: dict[str, tuple[Callable[[Cluster, dict[str, str]], dict[str, str]], str]] = {
-    "another client": (lambda world, _: ask(world, "add", "b")["Files"], "the private key of the client b"),
-    "a namesake of another stack": (lambda *_: ask(Cluster(1), "add", "a")["Files"], "does not list"),
+FOREIGN_FILES: dict[str, tuple[Callable[[TlsCluster, dict[str, str]], dict[str, str]], str]] = {
+    "another client": (
+        lambda world, _: invoke_action(world, "add", "b")["Files"],
+        "the private key of the client b",
+    ),
+    "a namesake of another stack": (
+        lambda *_: invoke_action(TlsCluster(1), "add", "a")["Files"],
+        "does not list",
+    ),
     "no certificate": (lambda _, own: {KEY_FILE: own[KEY_FILE]}, "without a matching certificate"),
     "another key beside the own certificate": (
-        lambda world, own: {**own, KEY_FILE: ask(world, "add", "b")["Files"][KEY_FILE]},
+        lambda world, own: {**own, KEY_FILE: invoke_action(world, "add", "b")["Files"][KEY_FILE]},
         "without a matching certificate",
     ),
 }
@@ -85,12 +97,12 @@ FOREIGN_FILES: dict[str, tuple[Callable[[Cluster, dict[str, str]], dict[str, str
 
 @pytest.mark.parametrize("case", FOREIGN_FILES)
 def test_a_foreign_key_is_refused_before_a_certificate_is_issued(
-    world: Cluster, case: str, capsys: pytest.CaptureFixture[str]
+    world: TlsCluster, case: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     make_files, reason = FOREIGN_FILES[case]
-    files = make_files(world, ask(world, "add", "a")["Files"])
+    files = make_files(world, invoke_action(world, "add", "a")["Files"])
     write_files("files", files)
-    before = read_files("files"), ask(world, "list")
+    before = read_files("files"), invoke_action(world, "list")
     for line in (
         "client renew a --folder files",
         "client renew shared --folder files",
@@ -98,17 +110,17 @@ def test_a_foreign_key_is_refused_before_a_certificate_is_issued(
         "user add new --root --certificate --folder files",
     ):
         assert (run(line), reason in capsys.readouterr().err) == (1, True), line
-    assert (read_files("files"), ask(world, "list")) == before
+    assert (read_files("files"), invoke_action(world, "list")) == before
 
 
 def test_keys_of_deleted_stacks_are_moved_out_of_the_default_folder(
-    world: Cluster, capsys: pytest.CaptureFixture[str]
+    world: TlsCluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     default = Path("etcd-resize/eu-west-1/etcd/clients/orders")
     default.mkdir(parents=True)
     backups: dict[Path, dict[str, bytes]] = {}
     for action in ("add", "renew"):
-        Folder(default).store(ask(Cluster(1), "add", "orders")["Files"])
+        FolderStore(default).store_files(invoke_action(TlsCluster(1), "add", "orders")["Files"])
         old_files = read_files(str(default))
         assert run(f"client {action} orders") == 0
         (backup,) = set(default.parent.glob("orders.old-*")) - backups.keys()
@@ -116,7 +128,7 @@ def test_keys_of_deleted_stacks_are_moved_out_of_the_default_folder(
         assert str(backup) in capsys.readouterr().err
         assert read_files(str(default))[KEY_FILE] != old_files[KEY_FILE]
     assert {backup: read_files(str(backup)) for backup in backups} == backups
-    assert {issued["name"] for issued in ask(world, "list")["Certificates"]} >= {"orders"}
+    assert {issued["name"] for issued in invoke_action(world, "list")["Certificates"]} >= {"orders"}
 
 
 @pytest.mark.usefixtures("world")
@@ -128,11 +140,11 @@ def test_a_client_replaces_its_own_key_also_after_a_revocation() -> None:
     assert len(keys) == 3
 
 
-def test_an_earlier_shared_bundle_is_replaced_in_each_folder(world: Cluster) -> None:
+def test_an_earlier_shared_bundle_is_replaced_in_each_folder(world: TlsCluster) -> None:
     lines = ("client renew shared --folder first", "client renew shared --folder second", "connect")
     assert [*map(run, lines)] == [0, 0, 0]
     before = read_files("second")
-    world.later(400 * DAY)
+    world.advance_and_renew(400 * DAY_SECONDS)
     assert [*map(run, lines)] == [0, 0, 0]
     assert read_files("first") == read_files("second") == read_files("etcd-resize/eu-west-1/etcd") != before
 
@@ -150,7 +162,7 @@ def test_connect_keeps_the_key_of_an_application(capsys: pytest.CaptureFixture[s
 def test_a_command_that_waits_for_a_folder_sees_what_the_first_one_has_left(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, first_succeeds: bool
 ) -> None:
-    folder, is_waiting, flock = Folder(tmp_path / "new"), threading.Event(), fcntl.flock
+    folder, is_waiting, flock = FolderStore(tmp_path / "new"), threading.Event(), fcntl.flock
 
     def announce_and_lock(descriptor: int, operation: int) -> None:
         is_waiting.set()
@@ -158,27 +170,27 @@ def test_a_command_that_waits_for_a_folder_sees_what_the_first_one_has_left(
 
     def store_second() -> None:
         with folder.reserve(lambda _: "the first key"):
-            folder.store({KEY_FILE: "second"})
+            folder.store_files({KEY_FILE: "second"})
 
     with ThreadPoolExecutor() as pool, folder.reserve(lambda _: ""):
         monkeypatch.setattr(fcntl, "flock", announce_and_lock)
         second = pool.submit(store_second)
         assert is_waiting.wait(30)
         if first_succeeds:
-            folder.store({KEY_FILE: "first"})
-    assert isinstance(second.exception(), Failed) == first_succeeds
+            folder.store_files({KEY_FILE: "first"})
+    assert isinstance(second.exception(), CommandError) == first_succeeds
     assert (folder.path / KEY_FILE).read_text() == ("first" if first_succeeds else "second")
 
 
 def test_a_damaged_certificate_identifies_no_key() -> None:
-    files = ask(Cluster(1), "add", "a")["Files"]
+    files = invoke_action(TlsCluster(1), "add", "a")["Files"]
     lines = files[CERTIFICATE_FILE].splitlines()
     for kept in range(1, len(lines) - 1):
         assert identify_key({**files, CERTIFICATE_FILE: "\n".join([*lines[:kept], lines[-1]])}) is None
 
 
 def test_the_settings_have_a_user_if_authentication_is_enabled(
-    world: Cluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    world: TlsCluster, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def add(name: str) -> tuple[str | None, str]:
         assert run(f"client add {name}") == 0

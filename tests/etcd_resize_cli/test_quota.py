@@ -14,12 +14,12 @@ from etcd_resize_cli import __main__ as command
 from etcd_resize_cli import command_line, commands
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment import changing, documents, preflight, service_roles
-from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.deployment import change_sets, preflight, release_template, service_roles
+from etcd_resize_cli.errors import CommandError
 
 NETWORK = {"VpcId": "vpc-1", "SubnetIds": "subnet-a,subnet-b,subnet-c", "Domain": "off"}
 NETWORK_WORDS = " ".join(f"{name}={value}" for name, value in NETWORK.items())
-EXISTING = {**documents.defaults(), **NETWORK, "ClusterSize": "3"}
+EXISTING = {**release_template.get_parameter_defaults(), **NETWORK, "ClusterSize": "3"}
 AMD64 = "/aws/service/debian/release/13/latest/amd64"
 
 
@@ -30,7 +30,7 @@ class ChangeSetRequested(Exception):
 class FakeAccount:
     """An account that answers the preflight checks. Any call that would create something raises an error."""
 
-    number, region = "111111111111", "eu-west-1"
+    account_id, region = "111111111111", "eu-west-1"
 
     def __init__(self, quota: float | None = 5) -> None:
         self.quota = quota
@@ -86,7 +86,7 @@ class FakeAccount:
         return {"Images": [{"ImageId": "ami-1", "Architecture": "x86_64"}]}
 
     def get_template_summary(self, **_: str) -> dict[str, Any]:
-        declared = documents.declared().items()
+        declared = release_template.get_parameter_types().items()
         return {"Parameters": [{"ParameterKey": name, "ParameterType": kind} for name, kind in declared]}
 
     def create_change_set(self, **_: object) -> None:
@@ -96,24 +96,26 @@ class FakeAccount:
 @pytest.fixture(autouse=True)
 def _without_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Override the fixture of conftest.py, so that the checks run. Only the image's size is not checked."""
-    monkeypatch.setattr(preflight, "_image", lambda *_: iter(()))
+    monkeypatch.setattr(preflight, "_check_image_fits_volume", lambda *_: iter(()))
 
 
 @pytest.fixture
 def uploads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """Let the commands find no stack, and record their uploads."""
     recorded: list[object] = []
-    monkeypatch.setattr(service_roles, "equip", lambda changer, requested=None: (changer, requested))
+    monkeypatch.setattr(
+        service_roles, "apply_service_role", lambda changer, requested=None: (changer, requested)
+    )
     for module, name in (
-        (changing, "find"),
-        (changing, "failed_creation"),
+        (change_sets, "find"),
+        (change_sets, "failed_creation"),
         (commands, "find"),
         (preflight, "find"),
     ):
         monkeypatch.setattr(module, name, lambda *_: None)
-    monkeypatch.setattr(commands.files, "release", lambda: None)
-    monkeypatch.setattr(commands.surveying, "show", lambda *_: None)
-    monkeypatch.setattr(commands.uploading, "upload", lambda *arguments: recorded.append(arguments))
+    monkeypatch.setattr(commands.release_files, "get_release_folder", lambda: None)
+    monkeypatch.setattr(commands.lease_preview, "print_lease_preview", lambda *_: None)
+    monkeypatch.setattr(commands.uploads, "upload_release", lambda *arguments: recorded.append(arguments))
     return recorded
 
 
@@ -123,20 +125,22 @@ def stack(monkeypatch: pytest.MonkeyPatch) -> Stack:
     replace_one = "Replace1=green Replace2=green Replace3=green"
     outputs = {"ReplaceOne": replace_one, "ReplaceAll": "Members=green", "EtcdVersion": "3.6.1"}
     found = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", EXISTING, outputs)
-    monkeypatch.setattr(service_roles, "equip", lambda changer, requested=None: (changer, requested))
-    monkeypatch.setattr(commands, "existing", lambda *_: found)
-    monkeypatch.setattr(commands, "_expect_healthy", lambda *_: None)
-    monkeypatch.setattr(commands.members, "_settings", lambda *_: None)
+    monkeypatch.setattr(
+        service_roles, "apply_service_role", lambda changer, requested=None: (changer, requested)
+    )
+    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: found)
+    monkeypatch.setattr(commands, "_require_healthy_voters", lambda *_: None)
+    monkeypatch.setattr(commands.members, "_read_stored_settings", lambda *_: None)
     return found
 
 
 def run(account: FakeAccount, line: str) -> None:
-    arguments = command._read(shlex.split(line)[1:])
+    arguments = command._parse_arguments(shlex.split(line)[1:])
     getattr(commands, arguments.command)(account, "etcd", arguments)
 
 
 def refusal(account: FakeAccount, line: str) -> str:
-    with pytest.raises(Failed) as error:
+    with pytest.raises(CommandError) as error:
         run(account, line)
     return str(error.value)
 
@@ -148,7 +152,7 @@ def suggested_commands(message: str) -> list[str]:
 def check(account: FakeAccount, requested: Mapping[str, str], before: Mapping[str, str]) -> list[str]:
     """Run the preflight checks, and return their warnings."""
     warnings: list[str] = []
-    preflight.check(cast("Account", account), "etcd", requested, before, warnings.append)
+    preflight.run_preflight_checks(cast("Account", account), "etcd", requested, before, warnings.append)
     return warnings
 
 
@@ -255,7 +259,7 @@ def test_replacing_all_members_is_offered_in_batches_that_fit() -> None:
 def test_parameters_that_replace_members_are_counted(requested: dict[str, str], needed: int) -> None:
     account = FakeAccount(6)
     account.launch(3)
-    with pytest.raises(Failed, match=f"needs {needed} more vCPUs"):
+    with pytest.raises(CommandError, match=f"needs {needed} more vCPUs"):
         check(account, requested, EXISTING)
 
 
@@ -310,15 +314,15 @@ def test_a_cluster_that_fits_but_cannot_be_upgraded_gets_a_warning() -> None:
 def test_a_repair_or_a_restore_replaces_lost_members_whatever_the_quota_says(
     stack: Stack, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(commands.parts, "inventory", lambda *_: SimpleNamespace(missing=()))
+    monkeypatch.setattr(commands.resource_inventory, "take_inventory", lambda *_: SimpleNamespace(missing=()))
     with pytest.raises(ChangeSetRequested):
-        commands._restore_stack(cast("Account", FakeAccount(0)), stack, "etcd-2")
+        commands._repair_stack(cast("Account", FakeAccount(0)), stack, "etcd-2")
     assert "Warning: replacing etcd-2 needs 2 more vCPUs" in capsys.readouterr().out
 
 
 @pytest.mark.usefixtures("uploads")
 def test_the_warning_for_sam_names_the_parameter_to_add() -> None:
-    (warning,) = preflight.warnings(cast("Account", FakeAccount()), "etcd", {})
+    (warning,) = preflight.collect_preflight_warnings(cast("Account", FakeAccount()), "etcd", {})
     assert "Add InstanceType=c6g.medium" in warning
     assert warning.endswith("--desired-value 12")
 
@@ -328,5 +332,7 @@ def test_a_rebuilt_command_line_keeps_every_option() -> None:
         "--stack a --region b --profile c restore s3://b/ Tls=off --leases keep --yes --dry-run --role-arn r --tag"
         " a=b=c --tag InstanceType=x --notification-arn n --termination-protection off"
     )
-    rebuilt = command_line.with_parameters(command._read(typed), {"InstanceType": "c6g.medium"})
-    assert command._read(shlex.split(rebuilt)[1:]) == command._read([*typed, "InstanceType=c6g.medium"])
+    rebuilt = command_line.with_parameters(command._parse_arguments(typed), {"InstanceType": "c6g.medium"})
+    assert command._parse_arguments(shlex.split(rebuilt)[1:]) == command._parse_arguments(
+        [*typed, "InstanceType=c6g.medium"]
+    )

@@ -22,7 +22,7 @@ from etcd_resize_cli.deployment import preflight
 def test_only_the_zone_of_the_failed_stack_is_ignored(
     monkeypatch: pytest.MonkeyPatch, status: str | None, own_zone: str | None, *, is_refused: bool
 ) -> None:
-    monkeypatch.setattr(preflight, "find", lambda *_: status and Stack("etcd", "arn", status, {}, {}))
+    monkeypatch.setattr(preflight, "find_stack", lambda *_: status and Stack("etcd", "arn", status, {}, {}))
     account = Mock()
     account.client().list_hosted_zones_by_vpc.return_value = {
         "HostedZoneSummaries": [{"Name": "etcd.internal.", "HostedZoneId": "Z1"}]
@@ -31,7 +31,7 @@ def test_only_the_zone_of_the_failed_stack_is_ignored(
         {"PhysicalResourceId": own_zone} if own_zone else {}
     )
     account.client().get_paginator().paginate.return_value = [{"StackResourceSummaries": [resource]}]
-    problems = preflight._names(account, "etcd", {"Domain": "", "VpcId": "vpc-1"}, {})
+    problems = preflight._check_dns_conflicts(account, "etcd", {"Domain": "", "VpcId": "vpc-1"}, {})
     assert [problem.text for problem in problems] == [
         "the VPC has a hosted zone etcd.internal already"
     ] * is_refused

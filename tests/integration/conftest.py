@@ -1,4 +1,4 @@
-"""What several tests on booted machines need."""
+"""Provide the fixtures that the tests on booted machines share."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from playground.machines import network, tree
+from playground.machines import network, rootfs
 from playground.machines.network import Network
 
 
 @pytest.fixture
 def net(tmp_path: Path) -> Iterator[Network]:
-    """A network of its own for the machines of a test."""
-    if lacking := tree.missing():
-        pytest.skip(lacking)
-    with network.scratch(tmp_path) as created:
+    """Create a separate network for the machines of one test."""
+    if skip_reason := rootfs.describe_missing_requirement():
+        pytest.skip(skip_reason)
+    with network.create_temporary_network(tmp_path) as created:
         yield created

@@ -1,4 +1,4 @@
-"""Real Patronis with PostgreSQL, while etcd has no quorum, at a learner, and when they move to another etcd."""
+"""Test real Patroni and PostgreSQL without an etcd quorum, against a learner, and while moving to another etcd."""
 
 from __future__ import annotations
 
@@ -11,20 +11,28 @@ import pytest
 import yaml
 
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import Identity, peer_url
+from etcd_resize.model.membership import Identity, build_peer_url
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from playground.host.waiting import wait_until
-from tests.support.changes import added, promoted
 from tests.support.clients import RECOMMENDED
-from tests.support.etcd import Etcd, HandMade, program, started_with, wait_healthy
-from tests.support.pages import blocks
-from tests.support.patroni import QUICK, Node, Primary, Settings
+from tests.support.doc_pages import read_command_blocks
+from tests.support.etcd import (
+    EtcdProcess,
+    UnmanagedCluster,
+    build_etcd_environment,
+    require_etcd,
+    wait_for_healthy_cluster,
+)
+from tests.support.membership_changes import add_learner_with_retries, promote_with_retries
+from tests.support.patroni import FAST_LOOP_SETTINGS, Node, Primary, Settings
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(400)]
 
-CHECK, PAUSE, RESUME = blocks("docs/patroni.md")["Move a Patroni cluster to this etcd"]
-KEPT = "continue to run as a leader because failsafe mode is enabled"
+CHECK_COMMANDS, PAUSE_COMMANDS, RESUME_COMMANDS = read_command_blocks("docs/patroni.md")[
+    "Move a Patroni cluster to this etcd"
+]
+FAILSAFE_LOG_MESSAGE = "continue to run as a leader because failsafe mode is enabled"
 
 
 @pytest.fixture
@@ -33,83 +41,100 @@ def ending() -> Iterator[ExitStack]:
         yield stack
 
 
-def section(endpoints: Sequence[str], name: str = "etcd3") -> str:
-    """The part of patroni.yml for these members."""
+def build_etcd_section(endpoints: Sequence[str], name: str = "etcd3") -> str:
+    """Build the section of patroni.yml that points to these members."""
     hosts = [endpoint.removeprefix("http://") for endpoint in endpoints]
     return yaml.safe_dump({name: {"hosts": hosts, "use_proxies": True}})
 
 
 @pytest.mark.long
 def test_recommended_settings_keep_each_primary_while_two_of_three_members_are_frozen(
-    hand_made: Callable[[int], HandMade], addresses: list[str], tmp_path: Path, ending: ExitStack
+    hand_made: Callable[[int], UnmanagedCluster], addresses: list[str], tmp_path: Path, ending: ExitStack
 ) -> None:
     cluster, primaries = hand_made(3), list[Primary]()
-    for version in tools.PATRONIS:
-        settings = Settings(version, section(cluster.endpoints), version, yaml.safe_load(RECOMMENDED))
+    for version in tools.TESTED_PATRONI_VERSIONS:
+        settings = Settings(
+            version, build_etcd_section(cluster.endpoints), version, yaml.safe_load(RECOMMENDED)
+        )
         primary = Primary(settings, tmp_path / version / "a", addresses.pop())
         replica = Node(settings, tmp_path / version / "b", addresses.pop())
-        ending.callback(primary.end)
-        ending.callback(replica.end)
+        ending.callback(primary.tear_down)
+        ending.callback(replica.tear_down)
         primary.start()
         primary.add_replica(replica)
         primaries.append(primary)
     for primary in primaries:
         primary.wait_for_renewal()
-    for member in cluster.members[1:]:  # Patroni uses the first, which then has no leader
+    for member in cluster.members[1:]:  # Patroni uses the first member, which then has no leader.
         member.pause()
     wait_until(
-        lambda: all(primary.log.count(KEPT) >= 2 or primary.was_demoted() for primary in primaries),
+        lambda: all(
+            primary.log.count(FAILSAFE_LOG_MESSAGE) >= 2 or primary.was_demoted() for primary in primaries
+        ),
         "each Patroni has missed etcd twice",
-        patience=180,
+        timeout=180,
     )
     for member in cluster.members[1:]:
         member.resume()
     assert [primary.settings.version for primary in primaries if primary.was_demoted()] == []
     for primary in primaries:
         primary.wait_for_renewal()
-        primary.assert_unharmed()
+        primary.assert_still_writing()
 
 
 @pytest.mark.long
 def test_paused_patronis_that_restart_at_a_learner_keep_their_primaries(
-    hand_made: Callable[[int], HandMade], etcd: Path, addresses: list[str], tmp_path: Path, ending: ExitStack
+    hand_made: Callable[[int], UnmanagedCluster],
+    etcd: Path,
+    addresses: list[str],
+    tmp_path: Path,
+    ending: ExitStack,
 ) -> None:
     cluster, address = hand_made(1), addresses.pop()
     gateway = ending.enter_context(closing(EtcdClient(cluster.endpoints)))
-    added(gateway, peer_url(address))
-    initial = {"m1": peer_url(addresses[0]), "new": peer_url(address)}
+    add_learner_with_retries(gateway, build_peer_url(address))
+    initial = {"m1": build_peer_url(addresses[0]), "new": build_peer_url(address)}
     spec = MemberSpec(Identity("hand", "new", address), "hand")
-    learner = Etcd(etcd, tmp_path / "hand", started_with(spec, initial, "existing"))
+    learner = EtcdProcess(etcd, tmp_path / "hand", build_etcd_environment(spec, initial, "existing"))
     ending.callback(learner.kill)
     primaries = [
-        Primary(Settings(name, section(cluster.endpoints), name, QUICK), tmp_path / name, addresses.pop())
-        for name in tools.PATRONIS
+        Primary(
+            Settings(name, build_etcd_section(cluster.endpoints), name, FAST_LOOP_SETTINGS),
+            tmp_path / name,
+            addresses.pop(),
+        )
+        for name in tools.TESTED_PATRONI_VERSIONS
     ]
     for primary in primaries:
-        ending.callback(primary.end)
+        ending.callback(primary.tear_down)
         primary.start()
-        primary.type(PAUSE)
+        primary.run_commands(PAUSE_COMMANDS)
         primary.stop()
-        primary.configure(replace(primary.settings, etcd=section([learner.client_url, *cluster.endpoints])))
+        primary.write_configuration(
+            replace(primary.settings, etcd=build_etcd_section([learner.client_url, *cluster.endpoints]))
+        )
         primary.launch()
     for primary in primaries:
         primary.wait_for_log("not supported for learner")
-    promoted(gateway, *gateway.view().learners)
+    promote_with_retries(gateway, *gateway.observe_cluster().learners)
     for primary in primaries:
         primary.wait_for_renewal()
-        primary.type(RESUME)
-        primary.assert_unharmed()
+        primary.run_commands(RESUME_COMMANDS)
+        primary.assert_still_writing()
 
 
 @pytest.mark.parametrize(
     ("version", "api"),
     [
-        pytest.param(tools.PATRONIS[0], "etcd", marks=pytest.mark.ci),  # with the v2 API
-        *(pytest.param(version, "etcd3", marks=pytest.mark.long) for version in tools.PATRONIS),
+        pytest.param(tools.TESTED_PATRONI_VERSIONS[0], "etcd", marks=pytest.mark.ci),  # This uses the v2 API.
+        *(
+            pytest.param(version, "etcd3", marks=pytest.mark.long)
+            for version in tools.TESTED_PATRONI_VERSIONS
+        ),
     ],
 )
-def test_cluster_moves_in_beside_another_of_the_same_scope(
-    hand_made: Callable[[int], HandMade],
+def test_patroni_cluster_moves_to_an_etcd_that_already_has_the_same_scope(
+    hand_made: Callable[[int], UnmanagedCluster],
     etcd: Path,
     addresses: list[str],
     tmp_path: Path,
@@ -118,42 +143,55 @@ def test_cluster_moves_in_beside_another_of_the_same_scope(
     api: str,
 ) -> None:
     (endpoint,) = hand_made(1).endpoints
-    shared, address = section([endpoint]), addresses.pop()
-    variables = started_with(MemberSpec(Identity("own", "own", address), "own"), {"own": peer_url(address)})
-    own = Etcd(program(tools.SUPPORTED[0]), tmp_path / "own", {**variables, "ETCD_ENABLE_V2": "true"})
-    ending.callback(own.kill)
-    wait_healthy([own.client_url], 1)
-    before = Settings("orders", section([own.client_url], api), version, {**QUICK, "synchronous_mode": True})
-    namesake = Primary(Settings("orders", shared, version, QUICK), tmp_path / "namesake", addresses.pop())
+    shared, address = build_etcd_section([endpoint]), addresses.pop()
+    variables = build_etcd_environment(
+        MemberSpec(Identity("own", "own", address), "own"), {"own": build_peer_url(address)}
+    )
+    previous_etcd = EtcdProcess(
+        require_etcd(tools.SUPPORTED_ETCD_VERSIONS[0]),
+        tmp_path / "own",
+        {**variables, "ETCD_ENABLE_V2": "true"},
+    )
+    ending.callback(previous_etcd.kill)
+    wait_for_healthy_cluster([previous_etcd.client_url], 1)
+    before = Settings(
+        "orders",
+        build_etcd_section([previous_etcd.client_url], api),
+        version,
+        {**FAST_LOOP_SETTINGS, "synchronous_mode": True},
+    )
+    same_scope_primary = Primary(
+        Settings("orders", shared, version, FAST_LOOP_SETTINGS), tmp_path / "namesake", addresses.pop()
+    )
     primary, replica = (
         Primary(before, tmp_path / "a", addresses.pop()),
         Node(before, tmp_path / "b", addresses.pop()),
     )
-    for node in (namesake, primary, replica):
-        ending.callback(node.end)
-    namesake.launch()
+    for node in (same_scope_primary, primary, replica):
+        ending.callback(node.tear_down)
+    same_scope_primary.launch()
     primary.start()
-    namesake.start()
+    same_scope_primary.start()
     primary.add_replica(replica)
     replica.wait_for_role("sync")
-    configuration = primary.type(["patronictl show-config"])
+    configuration = primary.run_commands(["patronictl show-config"])
     connect = f"export PATH='{etcd.parent}' ETCDCTL_ENDPOINTS={endpoint}"
-    assert "/service/orders/initialize" in primary.type([connect, *CHECK])
-    assert primary.type([connect, CHECK[0].replace("/service/", "/shop/")]) == ""
+    assert "/service/orders/initialize" in primary.run_commands([connect, *CHECK_COMMANDS])
+    assert primary.run_commands([connect, CHECK_COMMANDS[0].replace("/service/", "/shop/")]) == ""
     after = replace(before, etcd=f"{shared}namespace: /shop/\n")
-    primary.type(PAUSE)
+    primary.run_commands(PAUSE_COMMANDS)
     for node, role in ((primary, "primary"), (replica, "replica")):
-        node.configure(after)
+        node.write_configuration(after)
         node.stop()
         node.launch()
         node.wait_for_role(role)
-        assert "Leader" in node.type(["patronictl list"])
-    primary.type(RESUME)
-    own.kill()
+        assert "Leader" in node.run_commands(["patronictl list"])
+    primary.run_commands(RESUME_COMMANDS)
+    previous_etcd.kill()
     replica.wait_for_role("sync")
-    assert primary.type(["patronictl show-config"]) == configuration
-    for node in (primary, namesake):
+    assert primary.run_commands(["patronictl show-config"]) == configuration
+    for node in (primary, same_scope_primary):
         node.wait_for_renewal()
-        node.assert_unharmed()
-    primary.type(["patronictl switchover --candidate b --force"])
+        node.assert_still_writing()
+    primary.run_commands(["patronictl switchover --candidate b --force"])
     replica.wait_for_role("primary")

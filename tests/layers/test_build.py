@@ -1,4 +1,4 @@
-"""If the layers cannot be built, the error message says what to do."""
+"""Test that a failed build of the Lambda layers says what to do."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from layers import build
 from playground.host.tools import ROOT
 
 
-def test_without_uv_it_says_how_to_get_it(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_missing_uv_is_reported_with_install_command(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.delenv("UV", raising=False)
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(build, "CHECKOUT", tmp_path)
+    monkeypatch.setattr(build, "CHECKOUT_DIR", tmp_path)
     with pytest.raises(build.BuildError, match=r"^uv is missing: install it \(pip install uv\)"):
-        build.build("PackagesArm64", tmp_path / "built")
+        build.build_resource("PackagesArm64", tmp_path / "built")
 
 
-def test_without_a_network_it_repeats_what_uv_said_and_names_the_settings_of_uv(
+def test_network_failure_includes_uv_output_and_proxy_settings(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     uv = tmp_path / "uv"
@@ -29,15 +29,15 @@ def test_without_a_network_it_repeats_what_uv_said_and_names_the_settings_of_uv(
     uv.chmod(0o700)
     monkeypatch.setenv("UV", str(uv))
     with pytest.raises(build.BuildError, match=r"(?s)^error: dns error\n.*HTTPS_PROXY.*UV_DEFAULT_INDEX"):
-        build.build("PackagesArm64", tmp_path / "built")
+        build.build_resource("PackagesArm64", tmp_path / "built")
 
 
-def test_a_checkout_whose_folder_has_a_space_in_its_name_is_built(tmp_path: Path) -> None:
+def test_build_works_with_spaces_in_checkout_path(tmp_path: Path) -> None:
     folder = tmp_path / "a clone/layers"
     folder.mkdir(parents=True)
     shutil.copy(ROOT / "layers/Makefile", folder)
     (folder / "build.py").write_text("import sys\nprint(sys.argv[1:])\n", encoding="utf-8")
-    done = subprocess.run(
+    process = subprocess.run(
         ["make", "--makefile", str(folder / "Makefile"), "build-PackagesArm64"],
         cwd=tmp_path,
         env=os.environ | {"ARTIFACTS_DIR": "/to here"},
@@ -45,4 +45,4 @@ def test_a_checkout_whose_folder_has_a_space_in_its_name_is_built(tmp_path: Path
         text=True,
         check=False,
     )
-    assert (done.stdout, done.stderr) == ("['PackagesArm64', '/to here']\n", "")
+    assert (process.stdout, process.stderr) == ("['PackagesArm64', '/to here']\n", "")

@@ -1,4 +1,4 @@
-"""One playground for all tests, and a function that does what the properties of a resource say."""
+"""Provide a shared playground, and a custom resource provider that is controlled by resource properties."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from playground.client.local import Playground
-from tests.playground.client import BUCKET, Cloud
-from tests.support.addresses import PLAYGROUND
+from tests.playground.stack_client import TEMPLATE_BUCKET, StackClient
+from tests.support.addresses import PLAYGROUND_NETWORK
 
-PROVIDER = '''
+PROVIDER_CODE = '''
 import json, logging, os, time, urllib.request
 
 def handler(event, context):
@@ -46,13 +46,13 @@ def handler(event, context):
 
 @pytest.fixture(scope="session")
 def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]:
-    with Playground(tmp_path_factory.mktemp("playground"), network=PLAYGROUND) as running:
+    with Playground(tmp_path_factory.mktemp("playground"), network=PLAYGROUND_NETWORK) as running:
         yield running
 
 
 @pytest.fixture(scope="session")
-def cloud(playground: Playground) -> Cloud:
-    playground.client("s3").create_bucket(Bucket=BUCKET)
+def cloud(playground: Playground) -> StackClient:
+    playground.client("s3").create_bucket(Bucket=TEMPLATE_BUCKET)
     api = playground.client("cloudformation")
     template = {
         "Resources": {
@@ -67,20 +67,20 @@ def cloud(playground: Playground) -> Cloud:
                     "Handler": "index.handler",
                     "Timeout": 30,
                     "Role": {"Fn::GetAtt": "Role.Arn"},
-                    "Code": {"ZipFile": PROVIDER},
+                    "Code": {"ZipFile": PROVIDER_CODE},
                 },
             },
         },
         "Outputs": {"Arn": {"Value": {"Fn::GetAtt": "Function.Arn"}}},
     }
     api.create_stack(StackName="provider", TemplateBody=json.dumps(template), Capabilities=["CAPABILITY_IAM"])
-    cloud = Cloud(playground, "")
-    assert cloud.playground.rest("provider") == "CREATE_COMPLETE"
-    cloud.provider = playground.outputs("provider")["Arn"]
+    cloud = StackClient(playground, "")
+    assert cloud.playground.wait_for_stack("provider") == "CREATE_COMPLETE"
+    cloud.provider = playground.get_outputs("provider")["Arn"]
     return cloud
 
 
 @pytest.fixture
 def marker(tmp_path: Path) -> Path:
-    """A file that makes a Delete fail while it exists."""
+    """Return the path of a file that makes a Delete request fail for as long as it exists."""
     return tmp_path / "marker"

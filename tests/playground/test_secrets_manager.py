@@ -11,7 +11,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize_cli.access.keys import KEY_FILE
 from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle, Version
-from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.errors import CommandError
 from playground.client.local import Playground
 
 pytestmark = pytest.mark.stack
@@ -30,7 +30,7 @@ def name() -> str:
 def store_key(secret: Secret, owner: str, conflict: str = "") -> None:
     bundle = SecretBundle(secret, owner)
     with bundle.reserve(lambda _: conflict):
-        bundle.store({KEY_FILE: f"key of {owner}"})
+        bundle.store_files({KEY_FILE: f"key of {owner}"})
 
 
 def read_key(manager: Any, name: str) -> str:
@@ -38,8 +38,8 @@ def read_key(manager: Any, name: str) -> str:
 
 
 def fail_after_reserving(secret: Secret) -> None:
-    with pytest.raises(Failed, match="refused"), SecretBundle(secret, "typo").reserve(lambda _: ""):
-        raise Failed("refused")
+    with pytest.raises(CommandError, match="refused"), SecretBundle(secret, "typo").reserve(lambda _: ""):
+        raise CommandError("refused")
 
 
 def test_a_secret_without_a_value_has_no_version(manager: Any, name: str) -> None:
@@ -75,7 +75,7 @@ def test_a_new_secret_is_deleted_after_a_failure(manager: Any, name: str) -> Non
 def test_a_password_goes_into_a_secret_without_a_value_and_into_no_other(manager: Any, name: str) -> None:
     arn = manager.create_secret(Name=name)["ARN"]
     Secret(manager, arn).claim("first")
-    with pytest.raises(Failed, match="has a value"):
+    with pytest.raises(CommandError, match="has a value"):
         Secret(manager, name).claim("second")
     assert manager.get_secret_value(SecretId=name)["SecretString"] == "first"
 
@@ -85,9 +85,9 @@ def test_a_secret_that_is_scheduled_for_deletion_gets_one_message(manager: Any, 
     manager.delete_secret(SecretId=name)
     with pytest.raises(ClientError, match=r"InvalidRequestException.*scheduled for deletion"):
         manager.create_secret(Name=name)
-    with pytest.raises(Failed, match=r"is scheduled for deletion: .* restore-secret"):
+    with pytest.raises(CommandError, match=r"is scheduled for deletion: .* restore-secret"):
         store_key(Secret(manager, name), "orders")
-    with pytest.raises(Failed, match=r"is scheduled for deletion: .* restore-secret"):
+    with pytest.raises(CommandError, match=r"is scheduled for deletion: .* restore-secret"):
         Secret(manager, name).claim("password")
 
 
@@ -101,7 +101,10 @@ def test_the_slower_of_two_commands_is_refused_before_it_gets_a_certificate(
     slower = Secret(manager, name)
     monkeypatch.setattr(slower, "read", Version)  # It has read the secret before the other command wrote.
     store_key(Secret(manager, name), "orders")
-    with pytest.raises(Failed, match="another command"), SecretBundle(slower, owner).reserve(lambda _: ""):
+    with (
+        pytest.raises(CommandError, match="another command"),
+        SecretBundle(slower, owner).reserve(lambda _: ""),
+    ):
         pytest.fail("the secret was reserved twice")
     assert read_key(manager, name) == "key of orders"
 
@@ -109,7 +112,7 @@ def test_the_slower_of_two_commands_is_refused_before_it_gets_a_certificate(
 def test_the_name_of_the_owner_does_not_suffice_to_replace_a_key(manager: Any, name: str) -> None:
     store_key(Secret(manager, name), "orders")
     before = Secret(manager, name).read()
-    with pytest.raises(Failed, match="has the key of a namesake"):
+    with pytest.raises(CommandError, match="has the key of a namesake"):
         store_key(Secret(manager, name), "orders", conflict="the key of a namesake")
     assert Secret(manager, name).read() == before
     store_key(Secret(manager, name), "orders")

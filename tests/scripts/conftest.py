@@ -1,4 +1,4 @@
-"""A local web server in place of GitHub."""
+"""Provide a local web server that stands in for GitHub."""
 
 from __future__ import annotations
 
@@ -11,15 +11,17 @@ from pathlib import Path
 import pytest
 
 
-class Quiet(SimpleHTTPRequestHandler):
+class QuietRequestHandler(SimpleHTTPRequestHandler):
     def log_message(self, *_: object) -> None:
         pass
 
 
 @pytest.fixture
 def served(tmp_path: Path) -> Iterator[str]:
-    """The URL of a server for the files in ``tmp_path``."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), partial(Quiet, directory=str(tmp_path))) as server:
+    """Serve the files in ``tmp_path`` over HTTP, and yield the server's URL."""
+    with ThreadingHTTPServer(
+        ("127.0.0.1", 0), partial(QuietRequestHandler, directory=str(tmp_path))
+    ) as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
         try:

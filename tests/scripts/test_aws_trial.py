@@ -1,4 +1,7 @@
-"""`make aws-trial PLAYGROUND=1` on a playground that differs from AWS in one point: the page must name it."""
+"""Test the report of `make aws-trial`.
+
+With `PLAYGROUND=1` and a playground that deviates from AWS in one respect, the report must name that deviation.
+"""
 
 from __future__ import annotations
 
@@ -17,27 +20,31 @@ from playground.client.account import PlaygroundError
 from playground.client.local import Playground
 from scripts.aws_trial import capacity
 from scripts.aws_trial.__main__ import main
-from scripts.aws_trial.assumptions import ASSUMPTIONS, Event, Facts, page
-from tests.support.addresses import COMMAND, free_port
+from scripts.aws_trial.assumptions import ASSUMPTIONS, Event, TrialObservations, render_report
+from tests.support.addresses import COMMAND_NETWORK, find_free_port
 
-OTHERWISE = Path(__file__).parent / "otherwise"
+DEVIATION_DIRECTORY = Path(__file__).parent / "otherwise"
 
 
 @pytest.mark.long
 @pytest.mark.stack
 @pytest.mark.timeout(1200)
-def test_the_page_says_what_aws_does_otherwise(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    usual = Playground._cloud_environment
+def test_report_names_the_assumption_that_does_not_hold(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    original_environment = Playground._build_server_environment
 
     def environment(playground: Playground) -> dict[str, str]:
-        variables = usual(playground)
-        return variables | {"PYTHONPATH": f"{OTHERWISE}{os.pathsep}{variables['PYTHONPATH']}"}
+        variables = original_environment(playground)
+        return variables | {"PYTHONPATH": f"{DEVIATION_DIRECTORY}{os.pathsep}{variables['PYTHONPATH']}"}
 
-    monkeypatch.setattr(Playground, "_cloud_environment", environment)
-    where = ["--directory", str(tmp_path / "playground"), "--result", str(tmp_path)]
+    monkeypatch.setattr(Playground, "_build_server_environment", environment)
+    path_options = ["--directory", str(tmp_path / "playground"), "--result", str(tmp_path)]
     handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
     with mock.patch.dict(os.environ):
-        status = main(["--playground", "--network", COMMAND, "--port", str(free_port()), *where])
+        status = main(
+            ["--playground", "--network", COMMAND_NETWORK, "--port", str(find_free_port()), *path_options]
+        )
     for number, handler in handlers.items():
         signal.signal(number, handler)
     text = (tmp_path / "page.md").read_text(encoding="utf-8")
@@ -48,35 +55,37 @@ def test_the_page_says_what_aws_does_otherwise(tmp_path: Path, monkeypatch: pyte
     assert "not encrypted" in assumptions[0]
 
 
-def test_the_trial_takes_the_credentials_of_aws_login() -> None:
+def test_trial_supports_credentials_from_aws_login() -> None:
     assert credentials.EC is not None, "boto3 needs awscrt for them"
 
 
-def test_the_report_begins_with_what_did_not_hold_and_folds_the_rest() -> None:
+def test_report_lists_failed_assumptions_first() -> None:
     denied = Event(
         1.0, "etcd", "Snapshots", "AWS::S3::Bucket", "CREATE_FAILED", reason="not authorized to perform: s3:X"
     )
-    facts = Facts(credentials="`login`, 14 minutes", events=[denied], public=[""])
-    first, _, head, _, row, *_ = page(facts, "AWS, eu-west-1", ASSUMPTIONS).splitlines()
+    facts = TrialObservations(credentials="`login`, 14 minutes", events=[denied], public_addresses=[""])
+    first, _, head, _, row, *_ = render_report(facts, "AWS, eu-west-1", ASSUMPTIONS).splitlines()
     assert first.startswith("**AWS, eu-west-1: ")
     assert first.endswith(" assumptions hold.** Credentials: `login`, 14 minutes.")
     assert head == "| assumption | held | seen |"
     assert row == (
         "| CloudFormation has all permissions with the service role | **no** | not authorized to perform: s3:X |"
     )
-    assert "credentials end" not in page(facts, "AWS", ASSUMPTIONS), "they have outlasted the trial"
-    late = replace(facts, late="CREATE_FAILED The security token included in the request is expired")
-    assert "| Without a service role, a change fails when the credentials end | yes |" in page(
+    assert "credentials end" not in render_report(facts, "AWS", ASSUMPTIONS), "they have outlasted the trial"
+    late = replace(
+        facts, status_after_expiry="CREATE_FAILED The security token included in the request is expired"
+    )
+    assert "| Without a service role, a change fails when the credentials end | yes |" in render_report(
         late, "AWS", ASSUMPTIONS
     )
 
 
-def test_the_report_names_no_person_and_a_long_message_does_not_break_its_table() -> None:
+def test_report_redacts_user_names_and_truncates_long_messages() -> None:
     role = "arn:aws:sts::123456789012:assumed-role/etcd-resize/AWSCloudFormation"
     person = "arn:aws:sts::123456789012:assumed-role/Admin/alice@example.com"
     reason = f"User: {person} is not authorized\nto do a|b, and {role} is not, either. " + "again " * 100
     denied = Event(1.0, "etcd", "Snapshots", "AWS::S3::Bucket", "CREATE_FAILED", reason=reason)
-    row = page(Facts(events=[denied]), "AWS", ASSUMPTIONS).splitlines()[4]
+    row = render_report(TrialObservations(events=[denied]), "AWS", ASSUMPTIONS).splitlines()[4]
     assert "alice" not in row
     assert f":assumed-role/… is not authorized to do a\\|b, and {role} is not" in row
     assert row.endswith("… |")
@@ -93,7 +102,7 @@ def test_the_report_says_how_long_route_53_took_for_the_names_of_a_member() -> N
             (2, 7, "COMPLETE"),
         )
     ]
-    rows = page(Facts(events=events), "AWS", ASSUMPTIONS)
+    rows = render_report(TrialObservations(events=events), "AWS", ASSUMPTIONS)
     assert "names of several members within a minute | yes | 2 changes, the longest took 7 s |" in rows
 
 
@@ -124,17 +133,25 @@ def test_the_trial_refuses_an_account_whose_quotas_are_too_low(monkeypatch: pyte
 @pytest.mark.parametrize(
     ("expected", "otherwise"),
     [
-        (Facts(presigned=("200", "403")), Facts(presigned=("200", "200"))),
-        (Facts(presigned=("200", "403")), Facts(presigned=("403", "403"))),
+        (TrialObservations(presigned=("200", "403")), TrialObservations(presigned=("200", "200"))),
+        (TrialObservations(presigned=("200", "403")), TrialObservations(presigned=("403", "403"))),
         (
-            Facts(empty_secret=("ResourceNotFoundException: ", "accepted")),
-            Facts(empty_secret=("accepted",) * 2),
+            TrialObservations(empty_secret=("ResourceNotFoundException: ", "accepted")),
+            TrialObservations(empty_secret=("accepted",) * 2),
         ),
-        (Facts(timeout_log=(1, "Status: timeout")), Facts(timeout_log=(0, "Status: too late"))),
-        (Facts(parameter_refusal="Unable to fetch parameters [a]"), Facts(parameter_refusal="accepted")),
-        (Facts(kept_fields=[]), Facts(kept_fields=["VpcId"])),
+        (
+            TrialObservations(timeout_log=(1, "Status: timeout")),
+            TrialObservations(timeout_log=(0, "Status: too late")),
+        ),
+        (
+            TrialObservations(parameter_refusal="Unable to fetch parameters [a]"),
+            TrialObservations(parameter_refusal="accepted"),
+        ),
+        (TrialObservations(kept_fields=[]), TrialObservations(kept_fields=["VpcId"])),
     ],
 )
-def test_the_report_judges_the_answers_to_the_probes(expected: Facts, otherwise: Facts) -> None:
-    assert page(expected, "AWS", ASSUMPTIONS).count("| yes |") == 1
-    assert page(otherwise, "AWS", ASSUMPTIONS).count("| **no** |") == 1
+def test_the_report_judges_the_answers_to_the_probes(
+    expected: TrialObservations, otherwise: TrialObservations
+) -> None:
+    assert render_report(expected, "AWS", ASSUMPTIONS).count("| yes |") == 1
+    assert render_report(otherwise, "AWS", ASSUMPTIONS).count("| **no** |") == 1

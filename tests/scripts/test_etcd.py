@@ -1,4 +1,4 @@
-"""Where `make tools` gets etcd from. Needs no network and no apt."""
+"""Test how `make tools` obtains etcd, without network or apt."""
 
 from __future__ import annotations
 
@@ -11,65 +11,72 @@ import pytest
 from etcd_resize.etcd import releases
 from playground.host import tools
 from scripts.tools import etcd
-from scripts.tools.debian import Unavailable
+from scripts.tools.debian import UnavailableError
 
-OLD = next(iter(etcd.DEBIAN))
+DEBIAN_ETCD_VERSION = next(iter(etcd.DEBIAN_RELEASES_BY_VERSION))
 
 
-def write_programs(folder: Path, version: str) -> None:
-    """Write stand-ins for etcd's programs, which only print their version."""
+def write_stub_binaries(folder: Path, version: str) -> None:
+    """Write stubs of etcd's binaries that only print their version."""
     folder.mkdir(parents=True, exist_ok=True)
-    for name in etcd.PACKAGES.values():
+    for name in etcd.PROGRAMS_BY_GO_PACKAGE.values():
         (folder / name).write_text(f"#!/bin/sh\necho 'etcd Version: {version}'\n")
         (folder / name).chmod(0o755)
 
 
 @pytest.fixture
 def installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The checkout's folder of etcd binaries, which is empty like the user's cache."""
-    monkeypatch.setattr(tools, "TOOLS", tmp_path / "tools")
-    monkeypatch.setattr(tools, "CACHE", tmp_path / "cache")
+    """Use an empty tools folder and an empty cache, and return the folder for the checkout's etcd binaries."""
+    monkeypatch.setattr(tools, "TOOLS_DIR", tmp_path / "tools")
+    monkeypatch.setattr(tools, "CACHE_DIR", tmp_path / "cache")
     return tmp_path / "tools/etcd"
 
 
-def let_debian_have(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def stub_debian_package(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make Debian's etcd packages appear to contain this version."""
+
     def unpack(packages: Sequence[str], folder: Path, release: str | None) -> None:
-        write_programs(folder / "root/usr/bin", version)
+        write_stub_binaries(folder / "root/usr/bin", version)
 
-    monkeypatch.setattr(etcd, "unpack", unpack)
+    monkeypatch.setattr(etcd, "unpack_packages", unpack)
 
 
-def test_programs_are_built_once_for_all_checkouts(
+def test_binaries_are_cached_for_all_checkouts(
     installed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    let_debian_have(OLD, monkeypatch)
-    assert etcd.main([OLD]) is None
-    monkeypatch.setattr(etcd, "unpack", None)
-    assert etcd.main([OLD]) is None, "it is installed"
-    monkeypatch.setattr(tools, "TOOLS", tmp_path / "another checkout")
-    assert etcd.main([OLD]) is None, "it is in the cache"
-    assert tools.etcd_version(tools.etcd(OLD)) == OLD
-    assert os.access(tmp_path / "another checkout/etcd" / OLD / "etcdctl", os.X_OK)
+    stub_debian_package(DEBIAN_ETCD_VERSION, monkeypatch)
+    assert etcd.main([DEBIAN_ETCD_VERSION]) is None
+    monkeypatch.setattr(etcd, "unpack_packages", None)
+    assert etcd.main([DEBIAN_ETCD_VERSION]) is None, "it is installed"
+    monkeypatch.setattr(tools, "TOOLS_DIR", tmp_path / "another checkout")
+    assert etcd.main([DEBIAN_ETCD_VERSION]) is None, "it is in the cache"
+    assert tools.query_etcd_version(tools.find_etcd(DEBIAN_ETCD_VERSION)) == DEBIAN_ETCD_VERSION
+    assert os.access(tmp_path / "another checkout/etcd" / DEBIAN_ETCD_VERSION / "etcdctl", os.X_OK)
 
 
-def test_another_version_is_not_installed(installed: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    let_debian_have("3.5.1", monkeypatch)
-    assert f"etcd: {OLD} is not available here: " in str(etcd.main([OLD]))
-    assert str(etcd.main([OLD])).endswith(" has 3.5.1")
-    let_debian_have(OLD, monkeypatch)
-    assert etcd.main([OLD]) is None, "the other version is not in the cache"
+def test_package_with_wrong_version_is_not_installed(
+    installed: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stub_debian_package("3.5.1", monkeypatch)
+    assert f"etcd: {DEBIAN_ETCD_VERSION} is not available here: " in str(etcd.main([DEBIAN_ETCD_VERSION]))
+    assert str(etcd.main([DEBIAN_ETCD_VERSION])).endswith(" has 3.5.1")
+    stub_debian_package(DEBIAN_ETCD_VERSION, monkeypatch)
+    assert etcd.main([DEBIAN_ETCD_VERSION]) is None, "the other version is not in the cache"
 
 
 def test_a_missing_version_does_not_stop_the_others(installed: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def build(version: str, folder: Path) -> Path:
-        if version == OLD:
-            raise Unavailable("no network")
-        write_programs(folder / "programs", version)
+        if version == DEBIAN_ETCD_VERSION:
+            raise UnavailableError("no network")
+        write_stub_binaries(folder / "programs", version)
         return folder / "programs"
 
-    monkeypatch.setattr(etcd, "build", build)
-    assert etcd.main(["versions"]) == f"etcd: {OLD} is not available here: no network"
-    assert {*tools.etcds()} == {*etcd.DEBIAN, *tools.SUPPORTED} - {OLD}
+    monkeypatch.setattr(etcd, "build_etcd", build)
+    assert etcd.main(["versions"]) == f"etcd: {DEBIAN_ETCD_VERSION} is not available here: no network"
+    assert {*tools.find_installed_etcds()} == {
+        *etcd.DEBIAN_RELEASES_BY_VERSION,
+        *tools.SUPPORTED_ETCD_VERSIONS,
+    } - {DEBIAN_ETCD_VERSION}
 
 
 def test_a_version_without_a_module_is_refused(installed: Path) -> None:
@@ -78,37 +85,45 @@ def test_a_version_without_a_module_is_refused(installed: Path) -> None:
 
 def test_the_supported_versions_are_the_newest_that_the_function_knows() -> None:
     newest = [
-        ".".join(map(str, series.newest)) for minor, series in releases.SERIES.items() if minor > (3, 4)
+        ".".join(map(str, series.newest))
+        for minor, series in releases.MINOR_VERSIONS.items()
+        if minor > (3, 4)
     ]
-    assert list(tools.SUPPORTED) == newest
+    assert list(tools.SUPPORTED_ETCD_VERSIONS) == newest
 
 
-@pytest.mark.parametrize("version", tools.SUPPORTED)
-def test_every_supported_version_can_be_built_as_it_is_locked(version: str) -> None:
-    module = (etcd.MODULES / version / "go.mod").read_text()
-    assert all(f"{package} v{version}\n" in module for package in etcd.PACKAGES)
+@pytest.mark.parametrize("version", tools.SUPPORTED_ETCD_VERSIONS)
+def test_go_module_of_each_supported_version_pins_that_version(version: str) -> None:
+    module = (etcd.GO_MODULES_DIR / version / "go.mod").read_text()
+    assert all(f"{package} v{version}\n" in module for package in etcd.PROGRAMS_BY_GO_PACKAGE)
 
 
 def test_a_missing_tool_is_named_with_the_command_that_installs_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tools, "ROOT", tmp_path)
-    monkeypatch.setattr(tools, "TOOLS", tmp_path / ".tools")
+    monkeypatch.setattr(tools, "TOOLS_DIR", tmp_path / ".tools")
     monkeypatch.delenv("ETCD_VERSION", raising=False)
-    for missing in (tools.sam, tools.aws, tools.uv, tools.cloud_python, tools.etcd):
+    for missing in (
+        tools.find_sam,
+        tools.find_aws_cli,
+        tools.find_uv,
+        tools.find_server_python,
+        tools.find_etcd,
+    ):
         with pytest.raises(tools.ToolMissing, match=r"is missing: run make tools$"):
             missing()
     with pytest.raises(
         tools.ToolMissing, match=r"^\.tools/etcd/3\.7\.4/etcd is missing: run make etcd-versions$"
     ):
-        tools.etcd("3.7.4")
+        tools.find_etcd("3.7.4")
 
 
 def test_the_environment_picks_the_default_etcd(installed: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for version in tools.SUPPORTED:
-        write_programs(installed / version, version)
+    for version in tools.SUPPORTED_ETCD_VERSIONS:
+        write_stub_binaries(installed / version, version)
     monkeypatch.setenv("ETCD_VERSION", "3.7.4")
-    assert tools.etcd() == installed / "3.7.4/etcd"
-    assert tools.etcd("3.5.36") == installed / "3.5.36/etcd"
+    assert tools.find_etcd() == installed / "3.7.4/etcd"
+    assert tools.find_etcd("3.5.36") == installed / "3.5.36/etcd"
     monkeypatch.setenv("ETCD_VERSION", "")
-    assert tools.etcd() == installed / tools.ETCD / "etcd"
+    assert tools.find_etcd() == installed / tools.DEFAULT_ETCD_VERSION / "etcd"

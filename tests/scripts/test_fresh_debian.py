@@ -1,4 +1,4 @@
-"""An ordinary user types the README's first commands on a fresh Debian."""
+"""Test the README's first commands as an unprivileged user on a fresh Debian system."""
 
 from __future__ import annotations
 
@@ -9,28 +9,28 @@ from pathlib import Path
 
 import pytest
 
-from playground.machines import recipe, tree
-from playground.machines.containers import TRUSTED
-from scripts.tools.debian import Unavailable, write_sources
+from playground.machines import recipe, rootfs
+from playground.machines.containers import CA_BUNDLE_PATH
+from scripts.tools.debian import UnavailableError, write_sources_list
 from tests.support import containers
-from tests.support.addresses import COMMAND, free_port
-from tests.support.origin import Origin
-from tests.support.pages import inline
+from tests.support.addresses import COMMAND_NETWORK, find_free_port
+from tests.support.doc_pages import read_commands_inline
+from tests.support.git_origin import OriginRepository
 
-pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]  # it fetches all that the project needs
+pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]  # It downloads all dependencies.
 
-(INSTALL,) = inline("README.md", "sudo apt install")
-TYPED = f"""
+(INSTALL_COMMAND,) = read_commands_inline("README.md", "sudo apt install")
+README_SCRIPT = f"""
 apt-get update
-{INSTALL.replace("sudo apt", "apt-get --yes")}
+{INSTALL_COMMAND.replace("sudo apt", "apt-get --yes")}
 apt-get --yes --autoremove purge {" ".join(recipe.INSTALLED)}
 useradd --create-home ada
 chown --recursive ada /srv/etcd-resize
 exec su ada --command 'cd && git clone /srv/etcd-resize && cd etcd-resize && make demo'
 """
-"""Root types all lines but the last. A fresh Debian does not have the packages that are purged."""
+"""The commands to run. All but the last run as root. They purge the packages that a fresh Debian does not have."""
 
-DEBIAN = """
+OVERLAY_SCRIPT = """
 set -e
 mount -t tmpfs tmpfs "$1"
 cd "$1"
@@ -39,52 +39,65 @@ mount -t overlay overlay -o "lowerdir=$2,upperdir=upper,workdir=work" root
 cp -r "$3/." root
 exec unshare --pid --fork --kill-child --root=root --mount-proc sh -exc "$4"
 """
-"""Runs the commands $4 in the Debian tree $2 with the files of $3. Changes stay in memory at $1.
+"""A script that runs the commands $4 in the Debian root file system $2, with the additional files of $3.
 
-All processes and changes end with this program.
+Changes are kept in a tmpfs at $1. All processes and changes disappear when the script exits.
 """
 
-CLIENTS = ("pip_", "uv_", "ssl_", "http_", "https_", "all_", "no_proxy")
-"""How the variables begin that tell pip and uv how to download, in lower case."""
+DOWNLOAD_VARIABLE_PREFIXES = ("pip_", "uv_", "ssl_", "http_", "https_", "all_", "no_proxy")
+"""The lower-case prefixes of the environment variables that configure the downloads of pip and uv."""
 
 
-def let_fetch(files: Path, release: str) -> None:
-    """Copy this machine's DNS, mirror, proxy and CA settings, with which apt, pip and uv can download there.
+def copy_download_settings(files: Path, release: str) -> None:
+    """Copy this machine's DNS, mirror, proxy and CA settings into ``files``, so that apt, pip and uv can download.
 
-    Raises Unavailable if this machine is not Debian.
+    Raise ``Unavailable`` if this machine does not run Debian.
     """
     apt = files / "etc/apt"
     for name in ("apt.conf.d", "sources.list.d"):
         (apt / name).mkdir(parents=True)
     settings = subprocess.run(["apt-config", "dump", "Acquire"], capture_output=True, check=True)
     (apt / "apt.conf.d/fetching").write_bytes(settings.stdout)
-    write_sources(apt / "sources.list", release)
-    for name in ("etc/resolv.conf", TRUSTED):
+    write_sources_list(apt / "sources.list", release)
+    for name in ("etc/resolv.conf", CA_BUNDLE_PATH):
         (files / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(Path("/", name), files / name)
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("release", tree.RELEASES)
-def test_an_ordinary_user_runs_the_demo_with_the_packages_that_the_readme_names(
-    release: str, tmp_path: Path
-) -> None:
-    containers.require()
+@pytest.mark.parametrize("release", rootfs.RELEASE_TITLES)
+def test_unprivileged_user_can_run_the_demo_with_the_readme_packages(release: str, tmp_path: Path) -> None:
+    containers.require_containers()
     memory, files = tmp_path / "memory", tmp_path / "files"
     memory.mkdir()
     try:
-        let_fetch(files, release)
-    except Unavailable as reason:
+        copy_download_settings(files, release)
+    except UnavailableError as reason:
         pytest.skip(str(reason))
-    Origin(files / "srv/etcd-resize")
-    clients = {name: value for name, value in os.environ.items() if name.lower().startswith(CLIENTS)}
-    done = subprocess.run(
-        ["unshare", "--mount", "sh", "-c", DEBIAN, "debian", memory, tree.find(release), files, TYPED],
-        env=clients
+    OriginRepository(files / "srv/etcd-resize")
+    download_variables = {
+        name: value
+        for name, value in os.environ.items()
+        if name.lower().startswith(DOWNLOAD_VARIABLE_PREFIXES)
+    }
+    process = subprocess.run(
+        [
+            "unshare",
+            "--mount",
+            "sh",
+            "-c",
+            OVERLAY_SCRIPT,
+            "debian",
+            memory,
+            rootfs.ensure_rootfs(release),
+            files,
+            README_SCRIPT,
+        ],
+        env=download_variables
         | {
             "PATH": "/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin",
             "DEBIAN_FRONTEND": "noninteractive",
-            "OPTIONS": f"--plain --steps 1,2 --network {COMMAND} --port {free_port()}",
+            "OPTIONS": f"--plain --steps 1,2 --network {COMMAND_NETWORK} --port {find_free_port()}",
         },
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
@@ -92,5 +105,5 @@ def test_an_ordinary_user_runs_the_demo_with_the_packages_that_the_readme_names(
         text=True,
         check=False,
     )
-    assert done.returncode == 0, done.stdout
-    assert "no write failed, and nothing was lost." in done.stdout
+    assert process.returncode == 0, process.stdout
+    assert "no write failed, and nothing was lost." in process.stdout

@@ -1,4 +1,4 @@
-"""The interface check reports each name and value that this checkout lacks, and nothing else."""
+"""Test that the interface check reports exactly the promised names and values that this checkout lacks."""
 
 from __future__ import annotations
 
@@ -11,21 +11,26 @@ from hypothesis import strategies as st
 
 from playground.host.tools import ROOT
 from scripts.interface import files
-from scripts.interface.__main__ import PROMISED, added, lost, promised
-from scripts.interface.names import accepts
+from scripts.interface.__main__ import (
+    PROMISED_FILE,
+    find_broken_promises,
+    list_new_promises,
+    parse_promised_names,
+)
+from scripts.interface.names import is_value_accepted
 
-OLD = files.unpacked(files.releases()[-1])
-NEW = files.checkout()
-TEXT = PROMISED.read_text(encoding="utf-8")
-PARAMETERS = files.template(NEW, "template.yaml")["Parameters"]
-PATTERNS = {
+LAST_RELEASE_FILES = files.read_archive_files(files.list_release_archives()[-1])
+CHECKOUT_FILES = files.read_checkout_files()
+PROMISED_INTERFACE_TEXT = PROMISED_FILE.read_text(encoding="utf-8")
+PARAMETERS = files.load_template(CHECKOUT_FILES, "template.yaml")["Parameters"]
+CHANGED_PATTERNS = {
     name: pattern
-    for name, parameter in files.template(OLD, "template.yaml")["Parameters"].items()
+    for name, parameter in files.load_template(LAST_RELEASE_FILES, "template.yaml")["Parameters"].items()
     if (pattern := parameter.get("AllowedPattern")) not in {None, PARAMETERS[name].get("AllowedPattern")}
 }
-"""The patterns of the last release that have changed."""
-AWS_REFUSES = {"EtcdImage": "0:@sha256:…", "SnapshotRate": "cron(00)"}
-"""Parameters that accept less than before, each with a value that AWS refused anyway."""
+"""The last release's AllowedPattern of each parameter whose pattern has changed since."""
+NARROWED_PARAMETERS = {"EtcdImage": "0:@sha256:…", "SnapshotRate": "cron(00)"}
+"""The parameters that accept fewer values than before, each with an example that AWS refused anyway."""
 
 
 @pytest.mark.parametrize(
@@ -62,43 +67,59 @@ AWS_REFUSES = {"EtcdImage": "0:@sha256:…", "SnapshotRate": "cron(00)"}
         ('stack_name = "etcd"', 'stack_name = "etcd"\nregion = "x"', {"sam global stack_name=etcd"}),
     ],
 )  # fmt: skip
-def test_each_loss_is_reported(before: str, after: str, expected: set[str]) -> None:
-    assert any(before in text for text in NEW.values())
-    changed = {path: text.replace(before, after) for path, text in NEW.items()}
-    assert {*lost(promised(TEXT), changed)} == expected
+def test_each_breaking_change_is_reported(before: str, after: str, expected: set[str]) -> None:
+    assert any(before in text for text in CHECKOUT_FILES.values())
+    changed = {path: text.replace(before, after) for path, text in CHECKOUT_FILES.items()}
+    assert {*find_broken_promises(parse_promised_names(PROMISED_INTERFACE_TEXT), changed)} == expected
 
 
 def test_missing_files_are_reported_and_moved_code_is_not() -> None:
-    moved = {path.replace("functions/etcd_resize/aws/", "functions/aws/"): text for path, text in NEW.items()}
+    moved = {
+        path.replace("functions/etcd_resize/aws/", "functions/aws/"): text
+        for path, text in CHECKOUT_FILES.items()
+    }
     missing = {"scripts/why.sh", "examples/vpc.yaml"}
-    losses = {*lost(promised(TEXT), {path: moved[path] for path in moved if path not in missing})}
+    losses = {
+        *find_broken_promises(
+            parse_promised_names(PROMISED_INTERFACE_TEXT),
+            {path: moved[path] for path in moved if path not in missing},
+        )
+    }
     assert {"script file scripts/why.sh", "template examples/vpc.yaml examples/vpc.yaml"} <= losses
     assert {name.split()[1] for name in losses} == {"file", "examples/vpc.yaml"}
 
 
-def test_a_replaced_name_may_go() -> None:
-    text = re.sub("(?m)^make target up$", "make target up -> make target start", TEXT)
-    assert [*lost(promised(text), {**NEW, "Makefile": NEW["Makefile"].replace("\nup:", "\nstart:")})] == []
+def test_name_with_declared_successor_may_be_removed() -> None:
+    text = re.sub("(?m)^make target up$", "make target up -> make target start", PROMISED_INTERFACE_TEXT)
+    assert [
+        *find_broken_promises(
+            parse_promised_names(text),
+            {**CHECKOUT_FILES, "Makefile": CHECKOUT_FILES["Makefile"].replace("\nup:", "\nstart:")},
+        )
+    ] == []
 
 
-@pytest.mark.parametrize("archive", files.promised(), ids=files.number)
+@pytest.mark.parametrize("archive", files.list_promised_archives(), ids=files.get_archive_version)
 def test_all_names_of_each_release_are_promised(archive: Path) -> None:
-    known = {re.split(" -> | if ", line)[0] for line in TEXT.splitlines()}
-    assert [*added(known, files.unpacked(archive))] == []
+    known = {re.split(" -> | if ", line)[0] for line in PROMISED_INTERFACE_TEXT.splitlines()}
+    assert [*list_new_promises(known, files.read_archive_files(archive))] == []
 
 
-@pytest.mark.parametrize("name", sorted(PATTERNS.keys() - AWS_REFUSES.keys()))
+@pytest.mark.parametrize("name", sorted(CHANGED_PATTERNS.keys() - NARROWED_PARAMETERS.keys()))
 @given(data=st.data())
 def test_a_changed_pattern_accepts_what_the_last_release_accepted(name: str, data: st.DataObject) -> None:
-    assert accepts(
-        PARAMETERS[name], data.draw(st.from_regex(re.compile(PATTERNS[name], re.ASCII), fullmatch=True))
+    assert is_value_accepted(
+        PARAMETERS[name],
+        data.draw(st.from_regex(re.compile(CHANGED_PATTERNS[name], re.ASCII), fullmatch=True)),
     )
 
 
-@pytest.mark.parametrize("archive", files.releases(), ids=lambda path: path.name)
-def test_changelog_names_each_script_of_an_earlier_page_that_is_gone(archive: Path) -> None:
-    pages = "\n".join(text for path, text in files.unpacked(archive).items() if path.endswith(".md"))
+@pytest.mark.parametrize("archive", files.list_release_archives(), ids=lambda path: path.name)
+def test_changelog_mentions_each_removed_script_that_was_documented(archive: Path) -> None:
+    pages = "\n".join(
+        text for path, text in files.read_archive_files(archive).items() if path.endswith(".md")
+    )
     named = re.findall(r"\bscripts[./]\w+", pages)
     changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
-    gone = {name for name in named if not any(ROOT.glob(f"{name.replace('.', '/')}*"))}
-    assert {name for name in gone if name not in changelog} == set()
+    removed = {name for name in named if not any(ROOT.glob(f"{name.replace('.', '/')}*"))}
+    assert {name for name in removed if name not in changelog} == set()

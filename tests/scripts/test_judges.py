@@ -1,4 +1,4 @@
-"""The judges, the programs that validate UserData, come from Debian packages. Needs no network and no apt."""
+"""Test the installation of the UserData validators from Debian packages, without network or apt."""
 
 from __future__ import annotations
 
@@ -8,25 +8,29 @@ from pathlib import Path
 import pytest
 
 from scripts.tools import judges
-from scripts.tools.debian import Unavailable
+from scripts.tools.debian import UnavailableError
 
-JUDGE = judges.Judge(("ignition",), (None, "bookworm"), "usr/bin/ignition", oldest=(2, 11))
+IGNITION_VALIDATOR = judges.Validator(
+    ("ignition",), (None, "bookworm"), "usr/bin/ignition", min_version=(2, 11)
+)
 
 
-def install(versions: Mapping[str | None, str], folder: Path, monkeypatch: pytest.MonkeyPatch) -> str | None:
-    """Install Ignition where each release has the given version of it. Returns the error message."""
+def install_ignition(
+    versions: Mapping[str | None, str], folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> str | None:
+    """Install Ignition from stub Debian releases with these versions, and return the error message, if any."""
 
     def unpack(packages: Sequence[str], folder: Path, release: str | None) -> None:
         if release not in versions:
-            raise Unavailable(f"nothing in {release}")
-        program = folder / "root" / JUDGE.program
+            raise UnavailableError(f"nothing in {release}")
+        program = folder / "root" / IGNITION_VALIDATOR.program
         program.parent.mkdir(parents=True)
         program.write_text(f"#!/bin/sh\necho 'Ignition {versions[release]}'\n")
         program.chmod(0o755)
 
-    monkeypatch.setattr(judges, "TOOLS", folder)
-    monkeypatch.setattr(judges, "JUDGES", {"ignition": JUDGE})
-    monkeypatch.setattr(judges, "unpack", unpack)
+    monkeypatch.setattr(judges, "TOOLS_DIR", folder)
+    monkeypatch.setattr(judges, "VALIDATORS", {"ignition": IGNITION_VALIDATOR})
+    monkeypatch.setattr(judges, "unpack_packages", unpack)
     return judges.main(["ignition"])
 
 
@@ -41,17 +45,17 @@ def install(versions: Mapping[str | None, str], folder: Path, monkeypatch: pytes
 def test_the_first_release_that_is_new_enough_is_installed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, versions: dict[str | None, str], expected: str
 ) -> None:
-    assert install(versions, tmp_path, monkeypatch) is None
-    assert expected in (tmp_path / "ignition/root" / JUDGE.program).read_text()
+    assert install_ignition(versions, tmp_path, monkeypatch) is None
+    assert expected in (tmp_path / "ignition/root" / IGNITION_VALIDATOR.program).read_text()
     assert [path.name for path in tmp_path.iterdir()] == ["ignition"]
 
 
 def test_each_reason_is_given_if_no_release_fits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert install({"bookworm": "2.10.0"}, tmp_path, monkeypatch) == (
+    assert install_ignition({"bookworm": "2.10.0"}, tmp_path, monkeypatch) == (
         "ignition is not available here: nothing in None; bookworm has Ignition 2.10.0, which is too old"
     )
     assert not (tmp_path / "ignition/root").exists()
 
 
-def test_an_unknown_judge_gets_the_usage() -> None:
+def test_unknown_validator_prints_usage() -> None:
     assert "python3 -m scripts.tools.judges ignition" in str(judges.main(["solomon"]))

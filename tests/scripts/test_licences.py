@@ -1,4 +1,4 @@
-"""docs/licences.md lists the packages that ship, with their licences."""
+"""Check that docs/licences.md lists the shipped packages with their licences."""
 
 from __future__ import annotations
 
@@ -10,22 +10,23 @@ from scripts.pages import licences
 
 
 def test_the_page_is_up_to_date_with_what_ships() -> None:
-    lock = licences.locked()
-    written = licences.PAGE.read_text()
-    assert written == licences.page(lock), "run make licences"
+    lock = licences.read_lock_files()
+    written = licences.PAGE_FILE.read_text()
+    assert written == licences.render_page(lock), "run make licences"
     assert len(re.findall(r"^\| [a-z0-9-]+ \| [0-9]", written, re.MULTILINE)) == len(re.findall("==", lock))
 
 
-def test_a_version_that_is_not_the_locked_one_has_no_licence_here() -> None:
+def test_installed_version_that_differs_from_lock_file_is_an_error() -> None:
     with pytest.raises(
-        licences.Unlisted, match=r"^six 0\.1 is locked, [0-9.]+ is installed: run make tools$"
+        licences.UnknownLicenceError, match=r"^six 0\.1 is locked, [0-9.]+ is installed: run make tools$"
     ):
-        licences.page("six==0.1 \\\n")
+        licences.render_page("six==0.1 \\\n")
 
 
-def test_a_licence_that_nobody_has_read_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreviewed_licence_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(licences.SPDX_NAMES, "MIT")
     with pytest.raises(
-        licences.Unlisted, match=r"^aws-lambda-powertools \S+ gives 'MIT' as its licence: read it, and add"
+        licences.UnknownLicenceError,
+        match=r"^aws-lambda-powertools \S+ gives 'MIT' as its licence: read it, and add",
     ):
-        licences.page(licences.locked())
+        licences.render_page(licences.read_lock_files())

@@ -1,4 +1,4 @@
-"""``etcd-resize user-data`` and ``make user-data`` print the UserData of an instance, or what is wrong."""
+"""Test that ``etcd-resize user-data`` and ``make user-data`` print an instance's UserData or its errors."""
 
 from __future__ import annotations
 
@@ -14,50 +14,53 @@ import yaml
 
 from etcd_resize_cli.__main__ import main
 from playground.host.tools import ROOT
-from tests.support.pages import blocks
+from tests.support.doc_pages import read_command_blocks
 
-(COMMANDS,) = blocks("docs/dialects/user-data.md")["See what an instance would get"]
-MAKE = [
+(DOCUMENTED_COMMANDS,) = read_command_blocks("docs/dialects/user-data.md")["See what an instance would get"]
+MAKE_COMMANDS = [
     "make user-data FILE=user-data.yaml",
     "make user-data FILE=user-data.ign DIALECT=ignition EtcdVersion=3.7.4",
 ]
-KEEP_TOOLS = ("make", "--old-file", ".venv/stamp")
-"""An outdated environment is not installed again under the tests that use it."""
-CONFIG = "#cloud-config\ntimezone: Europe/Zürich\nwrite_files: [{path: /etc/motd, content: hello}]\n"
-IGNITION = {"ignition": {"version": "3.4.0"}, "storage": {"files": [{"path": "/etc/motd"}]}}
+MAKE_WITHOUT_REINSTALL = ("make", "--old-file", ".venv/stamp")
+"""A ``make`` command that does not reinstall an outdated virtual environment while the tests are using it."""
+CLOUD_CONFIG = "#cloud-config\ntimezone: Europe/Zürich\nwrite_files: [{path: /etc/motd, content: hello}]\n"
+IGNITION_CONFIG = {"ignition": {"version": "3.4.0"}, "storage": {"files": [{"path": "/etc/motd"}]}}
 
 
-def run(command: str, file: Path) -> subprocess.CompletedProcess[str]:
-    typed = command.replace("user-data.", f"{file.with_suffix('')}.")
-    name, *words = typed.split()
+def run_user_data_command(command: str, file: Path) -> subprocess.CompletedProcess[str]:
+    """Run a documented command, with the path of ``file`` in place of its example file name."""
+    command_line = command.replace("user-data.", f"{file.with_suffix('')}.")
+    name, *arguments = command_line.split()
     if name == "etcd-resize":
         with redirect_stdout(io.StringIO()) as output, redirect_stderr(io.StringIO()) as errors:
-            status = main(words)
-        return subprocess.CompletedProcess(words, status, output.getvalue(), errors.getvalue())
-    return subprocess.run([*KEEP_TOOLS, *words], cwd=ROOT, capture_output=True, text=True, check=False)
+            status = main(arguments)
+        return subprocess.CompletedProcess(arguments, status, output.getvalue(), errors.getvalue())
+    return subprocess.run(
+        [*MAKE_WITHOUT_REINSTALL, *arguments], cwd=ROOT, capture_output=True, text=True, check=False
+    )
 
 
-@pytest.mark.parametrize("commands", [COMMANDS, MAKE])
-def test_the_user_s_document_is_printed_as_it_is_and_then_the_stack_s(
+@pytest.mark.parametrize("commands", [DOCUMENTED_COMMANDS, MAKE_COMMANDS])
+def test_user_document_is_printed_unchanged_before_the_stack_document(
     commands: list[str], tmp_path: Path
 ) -> None:
-    config, ignition = (tmp_path / f"user-data.{ending}" for ending in ("yaml", "ign"))
-    config.write_text(CONFIG)
-    ignition.write_text(json.dumps(IGNITION))
-    first, second = (run(command, config) for command in commands)
+    config, ignition = (tmp_path / f"user-data.{extension}" for extension in ("yaml", "ign"))
+    config.write_text(CLOUD_CONFIG)
+    ignition.write_text(json.dumps(IGNITION_CONFIG))
+    first, second = (run_user_data_command(command, config) for command in commands)
     assert (first.returncode, second.returncode) == (0, 0), first.stderr + second.stderr
-    assert first.stdout.startswith(f"{CONFIG}\n#cloud-boothook\n#!/bin/sh\n")
-    theirs, _, stack = second.stdout.partition("\n")
-    assert json.loads(theirs) == IGNITION
-    files = yaml.safe_load(stack)["storage"]["files"]
+    assert first.stdout.startswith(f"{CLOUD_CONFIG}\n#cloud-boothook\n#!/bin/sh\n")
+    user_document, _, stack_document = second.stdout.partition("\n")
+    assert json.loads(user_document) == IGNITION_CONFIG
+    files = yaml.safe_load(stack_document)["storage"]["files"]
     assert any("#!/bin/sh\n" in file["contents"].get("inline", "") for file in files)
 
 
-def test_what_a_deploy_would_refuse_is_named_line_by_line_and_the_status_says_so(tmp_path: Path) -> None:
+def test_invalid_document_fails_with_one_line_per_error(tmp_path: Path) -> None:
     file = tmp_path / "user-data.ign"
     entry = {"name": "a.service", "enable": True}
     file.write_text(json.dumps({"ignition": {"version": "3.4.0"}, "systemd": {"units": [entry, entry]}}))
-    refused = run(COMMANDS[1], file)
+    refused = run_user_data_command(DOCUMENTED_COMMANDS[1], file)
     assert refused.returncode != 0
     assert refused.stdout == ""
     assert "the key 'enable'" in refused.stderr.splitlines()[0]
@@ -72,13 +75,15 @@ def test_what_a_deploy_would_refuse_is_named_line_by_line_and_the_status_says_so
     ],
 )
 def test_the_other_settings_are_checked_as_well(command: str, sentence: str) -> None:
-    process = run(command, ROOT / "user-data.yaml")
+    process = run_user_data_command(command, ROOT / "user-data.yaml")
     assert process.returncode != 0
     assert sentence in process.stderr
 
 
-PARTS = "MIME-Version: 1.0\nContent-Type: multipart/mixed; boundary={}\n\n--parts\n\n#!/bin/sh\n\n--parts--\n"
-UNIT = {"name": "etcd.service", "contents": "[Service]\nExecStart=/opt/store\n"}
+MULTIPART_TEMPLATE = (
+    "MIME-Version: 1.0\nContent-Type: multipart/mixed; boundary={}\n\n--parts\n\n#!/bin/sh\n\n--parts--\n"
+)
+CONFLICTING_UNIT = {"name": "etcd.service", "contents": "[Service]\nExecStart=/opt/store\n"}
 
 
 @pytest.mark.parametrize(
@@ -90,27 +95,31 @@ UNIT = {"name": "etcd.service", "contents": "[Service]\nExecStart=/opt/store\n"}
         ("ignition", '{"ignition": 3}', "must be Ignition's JSON with ignition.version"),
         (
             "ignition",
-            json.dumps({**IGNITION, "systemd": {"units": [UNIT]}}),
+            json.dumps({**IGNITION_CONFIG, "systemd": {"units": [CONFLICTING_UNIT]}}),
             "a second etcd in systemd.units",
         ),
         ("cloud-init", "#!/bin/sh\n" + "echo\n" * 20_000, "document must have at most 65536 bytes"),
-        ("cloud-init", PARTS.format("“parts”"), "begins with the boundary '“parts”'"),
-        ("cloud-init", PARTS.format('"parts"\\'), "no part of BaseUserData begins with the boundary"),
-        ("cloud-init", PARTS.format('"other"'), "begins with the boundary 'other'"),
+        ("cloud-init", MULTIPART_TEMPLATE.format("“parts”"), "begins with the boundary '“parts”'"),
+        (
+            "cloud-init",
+            MULTIPART_TEMPLATE.format('"parts"\\'),
+            "no part of BaseUserData begins with the boundary",
+        ),
+        ("cloud-init", MULTIPART_TEMPLATE.format('"other"'), "begins with the boundary 'other'"),
     ],
     ids=range(9),
 )
-def test_mistakes_are_named_without_python_s_words(
+def test_errors_are_reported_without_python_exception_names(
     dialect: str, document: str, sentence: str, tmp_path: Path
 ) -> None:
     (tmp_path / "document").write_text(document, encoding="utf-8")
-    refused = run(f"etcd-resize user-data {tmp_path}/document Dialect={dialect}", tmp_path)
+    refused = run_user_data_command(f"etcd-resize user-data {tmp_path}/document Dialect={dialect}", tmp_path)
     assert (refused.returncode, sentence in refused.stderr) == (1, True), refused.stderr
     assert "Error" not in refused.stderr
 
 
 def test_a_document_is_printed_in_utf_8_whatever_the_locale(tmp_path: Path) -> None:
-    (tmp_path / "document").write_text(CONFIG, encoding="utf-8")
+    (tmp_path / "document").write_text(CLOUD_CONFIG, encoding="utf-8")
     command = [sys.executable, "-m", "etcd_resize_cli", "user-data", tmp_path / "document"]
     in_ascii = {"LC_ALL": "C", "PYTHONCOERCECLOCALE": "0", "PYTHONUTF8": "0"}
-    assert subprocess.check_output(command, cwd=ROOT, env=in_ascii).startswith(CONFIG.encode())
+    assert subprocess.check_output(command, cwd=ROOT, env=in_ascii).startswith(CLOUD_CONFIG.encode())

@@ -1,4 +1,4 @@
-"""Fixtures of the stack tests: playgrounds, and stacks that the real `sam` deploys there."""
+"""Provide playgrounds for the stack tests, and stacks that the real `sam` deploys into them."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ from playground.client.local import Playground
 from playground.load.world import World
 from playground.machines import network
 from tests.support import containers
-from tests.support.addresses import STACKS, STACKS_CONTAINERS, free_port
-from tests.support.etcd import program
+from tests.support.addresses import STACKS_CONTAINERS_NETWORK, STACKS_NETWORK, find_free_port
+from tests.support.etcd import require_etcd
 
 
 @pytest.fixture(scope="session")
 def playground(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Playground]:
-    """One playground for all tests, with one etcd. Each test gives its stacks other names.
+    """Start one playground with one etcd version for all tests. Each test uses its own stack names.
 
-    With MACHINES=container, its machines boot Debian 13.
+    With MACHINES=container, the playground's machines boot Debian 13.
     """
     if os.environ.get("MACHINES") == "container":
         yield request.getfixturevalue("playground_containers")
         return
     folder = tmp_path_factory.mktemp("playground")
-    with Playground(folder, network=STACKS, port=free_port(), etcd=program()) as running:
+    with Playground(folder, network=STACKS_NETWORK, port=find_free_port(), etcd=require_etcd()) as running:
         running.build()
         running.package()
         yield running
@@ -36,26 +36,26 @@ def playground(
 
 @pytest.fixture(scope="session")
 def playground_containers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]:
-    """A playground whose machines boot Debian 13, or Debian 12 if this is their image."""
-    containers.require()
+    """Start a playground whose machines boot Debian 13, or Debian 12 if their image says so."""
+    containers.require_containers()
     folder = tmp_path_factory.mktemp("containers")
     with Playground(
-        folder, kind="container", network=STACKS_CONTAINERS, port=free_port(), by_image=True
+        folder, kind="container", network=STACKS_CONTAINERS_NETWORK, port=find_free_port(), by_image=True
     ) as playground:
         playground.build()
         playground.package()
         yield playground
-    assert containers.remains(network.name_of(folder)) == []
+    assert containers.find_leftovers(network.derive_network_name(folder)) == []
 
 
 @pytest.fixture
 def new_world() -> Iterator[Callable[[Playground, str], World]]:
-    """Prepare a stack of this name. It is deleted after the test, even if the test fails."""
-    with ExitStack() as ending:
+    """Yield a function that prepares a named stack. The stack is deleted after the test, even if it fails."""
+    with ExitStack() as cleanup:
 
         def make(playground: Playground, stack: str) -> World:
             world = World(playground, stack)
-            ending.callback(world.end)
+            cleanup.callback(world.tear_down)
             return world
 
         yield make
@@ -63,12 +63,12 @@ def new_world() -> Iterator[Callable[[Playground, str], World]]:
 
 @pytest.fixture
 def without_endpoint(playground: Playground) -> Iterator[None]:
-    """The VPC of a new account. Later tests get their S3 endpoint back."""
-    playground.remove_endpoint()
+    """Remove the VPC's S3 endpoint, as in a new account, and recreate it after the test."""
+    playground.delete_s3_endpoint()
     yield
-    playground.remove_endpoint()
+    playground.delete_s3_endpoint()
     playground.client("ec2").create_vpc_endpoint(
         VpcId=playground.vpc_id,
         ServiceName="com.amazonaws.us-east-1.s3",
-        RouteTableIds=[playground.route_table],
+        RouteTableIds=[playground.route_table_id],
     )

@@ -1,4 +1,4 @@
-"""A certificate for each application, with the commands of docs/tls.md, real etcd and real clients."""
+"""Test per-application certificates with the commands of docs/tls.md, real etcd and real clients."""
 
 from __future__ import annotations
 
@@ -18,197 +18,253 @@ from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.connections import Connections
 from playground.load.world import World
-from tests.support.applications import accepted, files_of, in_folder, writes
-from tests.support.clients import BUNDLE, PATRONI_WRITES, Program, program
-from tests.support.desk import Desk
-from tests.support.pages import blocks, inline
-from tests.support.permissions import FUNCTIONS, Role, calls
+from tests.support.client_certificates import (
+    read_credentials,
+    read_issued_credentials,
+    try_credentials_on_each_member,
+    try_write_to_each_member,
+)
+from tests.support.clients import (
+    DOCUMENTED_BUNDLE_FOLDER,
+    PATRONI_WRITER_PATH,
+    ClientProgram,
+    require_client_program,
+)
+from tests.support.doc_pages import read_command_blocks, read_commands_inline
+from tests.support.doc_shell import DocShell
+from tests.support.permissions import FUNCTIONS_BY_ROLE, Role, read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 
 NewWorld = Callable[[Playground, str], World]
 
-PAGE = blocks("docs/tls.md")
-((ADD, LIST, RENEW, REVOKE_OLD),) = PAGE["Application certificates"]
-((REVOKE, DISCONNECT),) = PAGE["Revocation"]
-(RENEW_SHARED,) = inline("docs/tls.md", "etcd-resize client")
-(ADD_USER,), (ADD_KUBERNETES,), _, (ENABLE,) = blocks("docs/etcd-auth.md")["Enable authentication"]
+PAGE = read_command_blocks("docs/tls.md")
+((ADD_COMMAND, LIST_COMMAND, RENEW_COMMAND, REVOKE_OLD_COMMAND),) = PAGE["Application certificates"]
+((REVOKE_COMMAND, DISCONNECT_COMMAND),) = PAGE["Revocation"]
+(RENEW_SHARED_COMMAND,) = read_commands_inline("docs/tls.md", "etcd-resize client")
+(ADD_USER_COMMAND,), (ADD_KUBERNETES_COMMAND,), _, (ENABLE_AUTH_COMMAND,) = read_command_blocks(
+    "docs/etcd-auth.md"
+)["Enable authentication"]
 
 
-def listed(desk: Desk) -> list[tuple[str, str]]:
-    """The name and the state of each certificate."""
-    return [(line.split()[0], line.split()[1]) for line in desk.type([LIST]).splitlines()[1:]]
+def list_certificates(desk: DocShell) -> list[tuple[str, str]]:
+    """Return the name and the state of each certificate."""
+    return [(line.split()[0], line.split()[1]) for line in desk.run_commands([LIST_COMMAND]).splitlines()[1:]]
 
 
-def patroni(desk: Desk, playground: Playground, command: str) -> Program:
-    """Patroni's own client, with the settings that a command prints, as they are."""
-    if not playground.in_vpc:
+def build_patroni_client(desk: DocShell, playground: Playground, command: str) -> ClientProgram:
+    """Return a program that runs Patroni's own etcd client with exactly the settings that a command prints."""
+    if not playground.in_vpc_prefix:
         pytest.skip("a name server needs port 53, and so root")
-    desk.type([f"{command} > patroni.yml"])
-    words: list[str | Path] = [program("python"), "-P", PATRONI_WRITES, desk.folder / "patroni.yml"]
-    return Program(desk.folder / "patroni.log", [*playground.in_vpc, *words])
+    desk.run_commands([f"{command} > patroni.yml"])
+    arguments: list[str | Path] = [
+        require_client_program("python"),
+        "-P",
+        PATRONI_WRITER_PATH,
+        desk.folder / "patroni.yml",
+    ]
+    return ClientProgram(desk.folder / "patroni.log", [*playground.in_vpc_prefix, *arguments])
 
 
 @pytest.mark.ci
-def test_the_life_of_a_certificate_while_patroni_keeps_its_lock(
+def test_certificate_is_issued_renewed_and_revoked_while_patroni_keeps_its_lock(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
     world, begin = new_world(playground, "apps"), time.time()
     world.resize(3)
-    desk, everywhere, nowhere = Desk(world, tmp_path), [True] * 3, [False] * 3
-    bystander = patroni(
+    desk, everywhere, nowhere = DocShell(world, tmp_path), [True] * 3, [False] * 3
+    bystander = build_patroni_client(
         desk, playground, "etcd-resize user add app --prefix /app/ --certificate --folder app"
     )
-    desk.type([ADD])
-    old = files_of(desk, "orders")
-    snapshot = desk.type(["etcd-resize snapshot"]).strip()
-    with ExitStack() as ending:
-        ending.callback(bystander.end)
+    desk.run_commands([ADD_COMMAND])
+    old = read_issued_credentials(desk, "orders")
+    snapshot = desk.run_commands(["etcd-resize snapshot"]).strip()
+    with ExitStack() as cleanup:
+        cleanup.callback(bystander.tear_down)
         bystander.start()
-        desk.type([RENEW])
-        new, runs = files_of(desk, "orders"), world.frozen()
-        assert accepted(old, world) == accepted(new, world) == everywhere
-        desk.type([REVOKE_OLD])
-        assert (accepted(old, world), accepted(new, world)) == (nowhere, everywhere)
+        desk.run_commands([RENEW_COMMAND])
+        new, machines_before = read_issued_credentials(desk, "orders"), world.fingerprint_machines()
+        assert (
+            try_credentials_on_each_member(old, world)
+            == try_credentials_on_each_member(new, world)
+            == everywhere
+        )
+        desk.run_commands([REVOKE_OLD_COMMAND])
+        assert (try_credentials_on_each_member(old, world), try_credentials_on_each_member(new, world)) == (
+            nowhere,
+            everywhere,
+        )
 
-        connected = ending.enter_context(closing(Connections(lambda: new)))
-        assert writes(connected, world) == everywhere
-        assert "Open connections stay" in desk.type([REVOKE])
-        assert (accepted(new, world), writes(connected, world)) == (nowhere, everywhere)
-        assert world.frozen() == runs, "an etcd has restarted"
-        with world.written_to():  # with the shared bundle
-            desk.type([DISCONNECT])
-        assert writes(connected, world) == nowhere
-        bystander.assert_unharmed()
+        connected = cleanup.enter_context(closing(Connections(lambda: new)))
+        assert try_write_to_each_member(connected, world) == everywhere
+        assert "Open connections stay" in desk.run_commands([REVOKE_COMMAND])
+        assert (try_credentials_on_each_member(new, world), try_write_to_each_member(connected, world)) == (
+            nowhere,
+            everywhere,
+        )
+        assert world.fingerprint_machines() == machines_before, "an etcd has restarted"
+        with world.write_in_background():  # This writer uses the shared bundle.
+            desk.run_commands([DISCONNECT_COMMAND])
+        assert try_write_to_each_member(connected, world) == nowhere
+        bystander.assert_still_writing()
 
-    assert "the certificate of orders is revoked" in desk.type([f"! {RENEW}"])
-    assert_a_member_that_was_down_is_named(world, desk)
-    desk.type([f"etcd-resize restore {snapshot} --yes"])
-    desk.type([RENEW_SHARED])
-    assert (accepted(new, world), accepted(files_of(desk, "shared"), world)) == (nowhere, everywhere)
-    assert listed(desk) == [("app", "valid"), *[("orders", "revoked")] * 3, ("shared", "valid")]
-    assert_an_end_is_announced(world, desk)
+    assert "the certificate of orders is revoked" in desk.run_commands([f"! {RENEW_COMMAND}"])
+    assert_missed_crl_is_reported_and_repaired(world, desk)
+    desk.run_commands([f"etcd-resize restore {snapshot} --yes"])
+    desk.run_commands([RENEW_SHARED_COMMAND])
+    assert (
+        try_credentials_on_each_member(new, world),
+        try_credentials_on_each_member(read_issued_credentials(desk, "shared"), world),
+    ) == (nowhere, everywhere)
+    assert list_certificates(desk) == [("app", "valid"), *[("orders", "revoked")] * 3, ("shared", "valid")]
+    assert_expiry_is_reported(world, desk)
     assert_kubernetes_and_patroni_log_in(desk, bystander)
 
-    roles = [Role.of_stack(playground, "apps", name) for name in FUNCTIONS]
-    ours = [
+    roles = [Role.from_stack(playground, "apps", name) for name in FUNCTIONS_BY_ROLE]
+    certificate_calls = [
         call
-        for call in calls(playground, begin)
+        for call in read_aws_calls(playground, begin)
         if re.search("/apps/(client/|.*/clients.json)", call.resource)
     ]
-    assert ours
-    assert [call for call in ours if not any(role.granting(call) for role in roles)] == []
+    assert certificate_calls
+    assert [
+        call for call in certificate_calls if not any(role.find_allowing_grants(call) for role in roles)
+    ] == []
     key = new.key.splitlines()[-2].encode()
     stored = (path for path in playground.directory.rglob("*") if path.is_file())
     assert [path for path in stored if key in path.read_bytes()] == []
 
 
-def assert_a_member_that_was_down_is_named(world: World, desk: Desk) -> None:
-    desk.type([ADD])
-    shown, warning = files_of(desk, "orders"), "the revocation list has not reached apps-3,"
+def assert_missed_crl_is_reported_and_repaired(world: World, desk: DocShell) -> None:
+    desk.run_commands([ADD_COMMAND])
+    credentials, warning = (
+        read_issued_credentials(desk, "orders"),
+        "the revocation list has not reached apps-3,",
+    )
     world.kill(3)
-    assert warning in desk.type([f"! {REVOKE}"])
+    assert warning in desk.run_commands([f"! {REVOKE_COMMAND}"])
     world.restart(3)
-    world.wait_whole(3)
-    assert accepted(shown, world) == [False, False, True]
-    status = desk.type(["etcd-resize status"])
+    world.wait_for_healthy_voters(3)
+    assert try_credentials_on_each_member(credentials, world) == [False, False, True]
+    status = desk.run_commands(["etcd-resize status"])
     assert (warning in status, status.endswith("Next: etcd-resize --stack apps repair\n")) == (True, True), (
         status
     )
-    assert warning not in desk.type(["etcd-resize repair --yes"])
-    assert accepted(shown, world) == [False] * 3
+    assert warning not in desk.run_commands(["etcd-resize repair --yes"])
+    assert try_credentials_on_each_member(credentials, world) == [False] * 3
 
 
-def assert_an_end_is_announced(world: World, desk: Desk) -> None:
-    """The record says that a certificate ends in ten days. CloudWatch has no metrics here, but the log has them."""
+def assert_expiry_is_reported(world: World, desk: DocShell) -> None:
+    """Edit the record so that a certificate expires in ten days, and assert that this is reported.
+
+    CloudWatch has no metrics here, so the metric is read from the function's log.
+    """
     playground = world.playground
     s3 = playground.client("s3")
-    record = {"Bucket": client_bundle.bucket(playground, "apps"), "Key": "apps/stacks/apps/clients.json"}
+    record = {
+        "Bucket": client_bundle.get_bucket_name(playground, "apps"),
+        "Key": "apps/stacks/apps/clients.json",
+    }
     clients = json.loads(s3.get_object(**record)["Body"].read())
     (issued,) = (issued for issued in clients["certificates"] if issued["name"] == "app")
     issued["expires"] = time.time() + 10.2 * 86400
     s3.put_object(**record, Body=json.dumps(clients).encode())
-    assert "the certificate of app expires in 10 days" in desk.type(["etcd-resize status"])
-    playground.invoke("apps", "Watch/ClusterHealth")
+    assert "the certificate of app expires in 10 days" in desk.run_commands(["etcd-resize status"])
+    playground.invoke_function("apps", "Watch/ClusterHealth")
     logs = playground.client("logs")
 
-    def is_sent() -> bool:
+    def is_metric_logged() -> bool:
         events = logs.filter_log_events(logGroupName="/aws/lambda/apps-etcd-health")["events"]
         return any(re.search(r'"CertificateDays": ?\[10\.', event["message"]) for event in events)
 
-    wait_until(is_sent, "the metric of CertificateAlarm", 20)
-    desk.type(["etcd-resize client renew app --folder app"])
-    assert "expires" not in desk.type(["etcd-resize status"])
+    wait_until(is_metric_logged, "the metric of CertificateAlarm", 20)
+    desk.run_commands(["etcd-resize client renew app --folder app"])
+    assert "expires" not in desk.run_commands(["etcd-resize status"])
 
 
-def assert_kubernetes_and_patroni_log_in(desk: Desk, with_password: Program) -> None:
-    """etcdctl does what kube-apiserver does. One certificate is from before authentication, and one from after."""
-    desk.keep(
+def assert_kubernetes_and_patroni_log_in(desk: DocShell, with_password: ClientProgram) -> None:
+    """Assert that Kubernetes and Patroni can log in once authentication is enabled.
+
+    etcdctl stands in for kube-apiserver. One certificate is issued before authentication is enabled, and one
+    afterwards.
+    """
+    desk.run_and_keep_environment(
         [
             'eval "$(etcd-resize connect)"',
             "etcdctl put /registry/pods/one x",
             "etcd-resize client add billing",
         ]
     )
-    asked = desk.type([f"! {ENABLE}"], answers="no\n")
-    assert re.findall(r"^(\w+) would be locked out", asked, re.MULTILINE) == ["billing", "Kubernetes"]
-    desk.type([f"{ADD_KUBERNETES} --folder k8s", "etcd-resize client revoke billing"])
-    asked = desk.type([ENABLE], answers="apps\n")
-    assert ("locked out" in asked, "/registry/" in asked) == (False, False)
-    desk.type(["etcd-resize client add later --kubernetes --folder later", "etcd-resize client revoke later"])
-    (advised,) = re.findall(
-        "run (etcd-resize client add .*)", desk.type(["! etcd-resize client renew later"])
+    prompt = desk.run_commands([f"! {ENABLE_AUTH_COMMAND}"], answers="no\n")
+    assert re.findall(r"^(\w+) would be locked out", prompt, re.MULTILINE) == ["billing", "Kubernetes"]
+    desk.run_commands([f"{ADD_KUBERNETES_COMMAND} --folder k8s", "etcd-resize client revoke billing"])
+    prompt = desk.run_commands([ENABLE_AUTH_COMMAND], answers="apps\n")
+    assert ("locked out" in prompt, "/registry/" in prompt) == (False, False)
+    desk.run_commands(
+        ["etcd-resize client add later --kubernetes --folder later", "etcd-resize client revoke later"]
     )
-    desk.type([f"{advised} --folder later"])
-    assert "client later" in desk.type(["! etcd-resize client renew k8s --folder later"])
-    assert "  username: payments\n" in desk.type(["etcd-resize client add payments"])
+    (advised,) = re.findall(
+        "run (etcd-resize client add .*)", desk.run_commands(["! etcd-resize client renew later"])
+    )
+    desk.run_commands([f"{advised} --folder later"])
+    assert "client later" in desk.run_commands(["! etcd-resize client renew k8s --folder later"])
+    assert "  username: payments\n" in desk.run_commands(["etcd-resize client add payments"])
     for name in ("k8s", "later"):
         etcdctl = f"ETCDCTL_CERT={name}/client.pem ETCDCTL_KEY={name}/client-key.pem etcdctl"
-        written = json.loads(desk.type([f"{etcdctl} put /registry/pods/one {name} -w json"]))
-        assert "compacted" in desk.type([f"{etcdctl} compact {written['header']['revision']}"])
-    desk.type(["! etcdctl get /registry/pods/one"])
+        written = json.loads(desk.run_commands([f"{etcdctl} put /registry/pods/one {name} -w json"]))
+        assert "compacted" in desk.run_commands([f"{etcdctl} compact {written['header']['revision']}"])
+    desk.run_commands(["! etcdctl get /registry/pods/one"])
     try:
         with_password.start()
     finally:
-        with_password.end()
+        with_password.tear_down()
 
 
 @pytest.mark.long
-def test_an_application_with_a_secret_goes_through_a_change_of_the_authority(
+def test_application_with_a_secret_survives_a_ca_rotation(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
     if not shutil.which("jq"):
         pytest.skip("the command that reads the secret needs jq")
     world = new_world(playground, "secrets")
     world.resize(1)
-    desk = Desk(world, tmp_path)
+    desk = DocShell(world, tmp_path)
 
-    def installed(command: str) -> Credentials:
-        """Run the line that the command prints for the client's machine."""
-        (line,) = (line for line in desk.type([command]).splitlines() if line.startswith("(umask"))
-        desk.type([line], {BUNDLE: str(tmp_path)})
-        return in_folder(tmp_path)
+    def install_bundle(command: str) -> Credentials:
+        """Run the command, and then the installation line that it prints for the client's host."""
+        (line,) = (line for line in desk.run_commands([command]).splitlines() if line.startswith("(umask"))
+        desk.run_commands([line], {DOCUMENTED_BUNDLE_FOLDER: str(tmp_path)})
+        return read_credentials(tmp_path)
 
-    first = installed(f"{ADD_USER} --secret etcd/orders")
-    desk.type(["etcd-resize client add leaked", "etcd-resize client add forgotten"])
-    assert "is not that of this client" in desk.type(["! etcd-resize client add other --secret etcd/orders"])
+    first = install_bundle(f"{ADD_USER_COMMAND} --secret etcd/orders")
+    desk.run_commands(["etcd-resize client add leaked", "etcd-resize client add forgotten"])
+    assert "is not that of this client" in desk.run_commands(
+        ["! etcd-resize client add other --secret etcd/orders"]
+    )
     desk.deploy(["etcd-resize deploy TlsAuthorities=1,2"])
-    second = installed(RENEW)
-    assert accepted(first, world) == accepted(second, world) == [True]
-    desk.type(["etcd-resize client renew leaked"])
-    desk.deploy(["etcd-resize deploy TlsAuthorities=2,1"])
-    third = installed(RENEW)
+    second = install_bundle(RENEW_COMMAND)
     assert (
-        accepted(second, world)
-        == accepted(third, world)
-        == accepted(files_of(desk, "leaked"), world)
+        try_credentials_on_each_member(first, world)
+        == try_credentials_on_each_member(second, world)
         == [True]
     )
-    desk.type(["etcd-resize client revoke leaked"])  # the other authority signs the list
-    assert accepted(files_of(desk, "leaked"), world) == [False]
+    desk.run_commands(["etcd-resize client renew leaked"])
+    desk.deploy(["etcd-resize deploy TlsAuthorities=2,1"])
+    third = install_bundle(RENEW_COMMAND)
+    assert (
+        try_credentials_on_each_member(second, world)
+        == try_credentials_on_each_member(third, world)
+        == try_credentials_on_each_member(read_issued_credentials(desk, "leaked"), world)
+        == [True]
+    )
+    desk.run_commands(["etcd-resize client revoke leaked"])  # The other CA signs the CRL.
+    assert try_credentials_on_each_member(read_issued_credentials(desk, "leaked"), world) == [False]
     desk.deploy(["etcd-resize deploy TlsAuthorities=2"])
-    assert (accepted(second, world), accepted(third, world)) == ([False], [True])
-    assert "forgotten cannot connect" in desk.type(["etcd-resize status"])
+    assert (try_credentials_on_each_member(second, world), try_credentials_on_each_member(third, world)) == (
+        [False],
+        [True],
+    )
+    assert "forgotten cannot connect" in desk.run_commands(["etcd-resize status"])
     secret = playground.client("secretsmanager").get_secret_value(SecretId="etcd/orders")["SecretString"]
     assert re.fullmatch("[0-9a-f]{48}", json.loads(secret)["password"])
 
@@ -219,17 +275,21 @@ def test_bad_input_changes_nothing_and_a_new_stack_accepts_no_revoked_certificat
 ) -> None:
     world = new_world(playground, "typos")
     world.resize(1)
-    desk = Desk(world, tmp_path / "desk")
-    desk.type([ADD, "etcd-resize user add db --prefix /db/"])
-    snapshot = desk.type(["etcd-resize snapshot"]).strip()
+    desk = DocShell(world, tmp_path / "desk")
+    desk.run_commands([ADD_COMMAND, "etcd-resize user add db --prefix /db/"])
+    snapshot = desk.run_commands(["etcd-resize snapshot"]).strip()
 
-    def everything() -> object:
+    def capture_state() -> object:
         secrets = playground.client("secretsmanager").list_secrets()["SecretList"]
         folders = [path for path in tmp_path.rglob("*") if path.is_dir()]
-        return desk.type([LIST, "etcd-resize user list"]), [secret["Name"] for secret in secrets], folders
+        return (
+            desk.run_commands([LIST_COMMAND, "etcd-resize user list"]),
+            [secret["Name"] for secret in secrets],
+            folders,
+        )
 
-    before = everything()
-    for words, reason in {
+    before = capture_state()
+    for arguments, reason in {
         "client add orders --secret typo": "the client orders exists",
         "client add root": "the cluster itself uses the name root",
         "client add 'etcd-resize'": "the cluster itself uses the name etcd-resize",
@@ -241,14 +301,16 @@ def test_bad_input_changes_nothing_and_a_new_stack_accepts_no_revoked_certificat
         "user add db --prefix /db/ --certificate": "the user db exists",
         "user add new --prefix /new --certificate --secret typo": "end it with a slash",
     }.items():
-        assert reason in desk.type([f"! etcd-resize {words}"]).splitlines()[0]
-    assert everything() == before
+        assert reason in desk.run_commands([f"! etcd-resize {arguments}"]).splitlines()[0]
+    assert capture_state() == before
 
-    desk.type([REVOKE])
+    desk.run_commands([REVOKE_COMMAND])
     other = new_world(playground, "typos-2")
-    desk.type([f"etcd-resize restore {snapshot} --stack typos-2 ClusterName=typos-2 ClusterSize=1 …"])
-    trusting = other.client_bundle()
-    assert trusting
-    revoked = files_of(desk, "orders")
-    assert accepted(trusting, other) == [True]
-    assert accepted(Credentials(trusting.authority, revoked.certificate, revoked.key), other) == [False]
+    desk.run_commands([f"etcd-resize restore {snapshot} --stack typos-2 ClusterName=typos-2 ClusterSize=1 …"])
+    new_bundle = other.client_bundle()
+    assert new_bundle
+    revoked = read_issued_credentials(desk, "orders")
+    assert try_credentials_on_each_member(new_bundle, other) == [True]
+    assert try_credentials_on_each_member(
+        Credentials(new_bundle.authority, revoked.certificate, revoked.key), other
+    ) == [False]

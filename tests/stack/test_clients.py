@@ -1,4 +1,4 @@
-"""Clients with the configuration of docs/clients.md find the cluster, also after each change of its members."""
+"""Test that clients configured as in docs/clients.md find the cluster after each membership change."""
 
 from __future__ import annotations
 
@@ -12,88 +12,94 @@ import pytest
 from playground.client.local import Playground
 from playground.load.world import World
 from tests.support.clients import (
-    BUNDLE,
     BY_NAME,
     BY_SRV,
+    DOCUMENTED_BUNDLE_FOLDER,
     ETCDCTL,
     GO,
     PYTHON,
-    PYTHON_WRITES,
-    Program,
-    in_go,
-    program,
+    PYTHON_WRITER_SOURCE,
+    ClientProgram,
+    build_go_client,
+    require_client_program,
 )
-from tests.support.desk import Desk
+from tests.support.doc_shell import DocShell
 from tests.support.patroni import Primary, Settings
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
 
 class Client(Protocol):
-    """A program that needs the cluster all the time."""
+    """A program that needs the cluster continuously."""
 
     def start(self) -> None:
-        """Start it, and wait until it has found the cluster."""
+        """Start the program, and wait until it has found the cluster."""
 
     def restart(self) -> None:
-        """Kill it, and start it again with the same configuration."""
+        """Kill the program, and start it again with the same configuration."""
 
-    def assert_unharmed(self) -> None:
-        """Nothing has failed since its first start, and it goes on."""
+    def assert_still_writing(self) -> None:
+        """Assert that nothing has failed since the first start, and that the program still works."""
 
-    def end(self) -> None:
-        """End it."""
+    def tear_down(self) -> None:
+        """Stop the program."""
 
 
 @pytest.mark.ci
-def test_clients_that_were_told_once_go_on_while_the_cluster_grows_is_replaced_and_shrinks(
+def test_clients_need_no_reconfiguration_when_the_cluster_grows_is_replaced_and_shrinks(
     playground: Playground,
     new_world: Callable[[Playground, str], World],
     addresses: list[str],
     tmp_path: Path,
 ) -> None:
-    if not playground.in_vpc:
+    if not playground.in_vpc_prefix:
         pytest.skip("a name server needs port 53, and so root")
     bundle = str(tmp_path / "etcd-client")
 
-    def put_in(text: str) -> str:
-        return text.replace(BUNDLE, bundle)
+    def fill_placeholders(text: str) -> str:
+        return text.replace(DOCUMENTED_BUNDLE_FOLDER, bundle)
 
     by_srv, by_name = (
-        Primary(Settings(name, put_in(etcd), in_vpc=playground.in_vpc), tmp_path / name, address)
+        Primary(
+            Settings(name, fill_placeholders(etcd), in_vpc=playground.in_vpc_prefix), tmp_path / name, address
+        )
         for name, etcd, address in (("by-srv", BY_SRV, addresses[0]), ("by-name", BY_NAME, addresses[1]))
     )
-    go, python = in_go(tmp_path / "go", put_in(GO)), tmp_path / "client.py"
-    python.write_text(put_in(PYTHON) + PYTHON_WRITES, encoding="utf-8")
-    world = new_world(playground, "etcd")  # as on the page
+    go, python = build_go_client(tmp_path / "go", fill_placeholders(GO)), tmp_path / "client.py"
+    python.write_text(fill_placeholders(PYTHON) + PYTHON_WRITER_SOURCE, encoding="utf-8")
+    world = new_world(playground, "etcd")  # The page uses this stack name.
     world.resize(1)
-    desk = Desk(world, tmp_path)
-    desk.type([playground.outputs("etcd")["ClientBundleCommand"]])
+    desk = DocShell(world, tmp_path)
+    desk.run_commands([playground.get_outputs("etcd")["ClientBundleCommand"]])
     clients: Sequence[Client] = (
         by_srv,
         by_name,
-        Program(tmp_path / "go.log", [*playground.in_vpc, go]),
-        Program(tmp_path / "python.log", [*playground.in_vpc, program("python"), python]),
+        ClientProgram(tmp_path / "go.log", [*playground.in_vpc_prefix, go]),
+        ClientProgram(
+            tmp_path / "python.log", [*playground.in_vpc_prefix, require_client_program("python"), python]
+        ),
     )
-    with ExitStack() as ending:
+    with ExitStack() as cleanup:
         for client in clients:
-            ending.callback(client.end)
+            cleanup.callback(client.tear_down)
             client.start()
 
-        def look(*, restart: bool = False) -> None:
+        def assert_clients_work(*, restart: bool = False) -> None:
             for client in clients:
-                client.assert_unharmed()
+                client.assert_still_writing()
                 if restart:
                     client.restart()
-                    client.assert_unharmed()
-            assert desk.type(ETCDCTL, {BUNDLE: bundle}).count(", started, ") == len(world.machines)
+                    client.assert_still_writing()
+            assert desk.run_commands(ETCDCTL, {DOCUMENTED_BUNDLE_FOLDER: bundle}).count(", started, ") == len(
+                world.machines
+            )
 
         world.resize(3)
         world.resize(3, Members="green")
-        look(restart=True)
-        fall_silent = playground.cut_off if playground.kind == "container" else playground.pause
-        fall_silent(world.machines[0])  # as when an instance dies: connections stay, but it does not answer
+        assert_clients_work(restart=True)
+        make_unresponsive = playground.cut_off if playground.kind == "container" else playground.pause
+        make_unresponsive(world.machines[0])  # As when an instance dies, the connections stay open.
         world.resize(3, Replace1="green")
-        look()
+        assert_clients_work()
         world.resize(1)
-        look(restart=True)
+        assert_clients_work(restart=True)

@@ -1,4 +1,4 @@
-"""The same resizes with fakes, with real etcd, and in the playground, so that all three behave alike."""
+"""Run the same resizes with fakes, with real etcd and in the playground, so that all three behave the same."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from pathlib import Path
 import pytest
 
 from playground.load.world import World
-from tests.support.by_hand import Stack
-from tests.support.cloudformation import CloudFormation
-from tests.support.etcd import program
+from tests.support.etcd import require_etcd
+from tests.support.fake_cloudformation import FakeCloudFormation
 from tests.support.fake_stack import FakeStack
+from tests.support.process_stack import ProcessStack
 
-NO_PACKAGE = "E: Unable to locate package etcd-server"
+NO_PACKAGE_ERROR = "E: Unable to locate package etcd-server"
 
 
-Either = CloudFormation | World
+StackUnderTest = FakeCloudFormation | World
 
 
 @pytest.fixture(
@@ -29,7 +29,7 @@ Either = CloudFormation | World
 )
 def world(
     request: pytest.FixtureRequest, tmp_path: Path, addresses: list[str], monkeypatch: pytest.MonkeyPatch
-) -> Iterator[Either]:
+) -> Iterator[StackUnderTest]:
     if request.param == "playground":
         yield request.getfixturevalue("new_world")(request.getfixturevalue("playground"), "contract")
         return
@@ -37,31 +37,34 @@ def world(
     if request.param == "fake":
         yield FakeStack()
         return
-    stack = Stack(program(), tmp_path, addresses)
+    stack = ProcessStack(require_etcd(), tmp_path, addresses)
     yield stack
     stack.stop()
 
 
 @contextmanager
-def installing_fails(world: Either) -> Iterator[None]:
-    """The second instance cannot install etcd."""
+def inject_install_failure(world: StackUnderTest) -> Iterator[None]:
+    """Make the installation of etcd fail on the second instance during the block."""
     if isinstance(world, World):
-        with world.ordered("install-fails", f"{world.stack}-2 {NO_PACKAGE}"):
+        with world.inject_fault("install-fails", f"{world.stack}-2 {NO_PACKAGE_ERROR}"):
             yield
     else:
-        world.fails = NO_PACKAGE
+        world.install_error = NO_PACKAGE_ERROR
         yield
-        world.fails = ""
+        world.install_error = ""
 
 
-def numbers(names: list[str]) -> list[int]:
+def parse_member_numbers(names: list[str]) -> list[int]:
     return [int(name.rpartition("-")[2]) for name in names]
 
 
-def told(world: Either, since: int) -> list[list[str]]:
-    """The story in parts, each sorted. Between two events of ``Settings`` or ``Cluster``, the order may differ."""
+def group_events(world: StackUnderTest, since: int) -> list[list[str]]:
+    """Return the stack's events from this index on, in sorted groups.
+
+    Each event of ``Settings`` or ``Cluster`` is a group of its own. The order of the events between them may vary.
+    """
     parts: list[list[str]] = [[]]
-    for line in world.story[since:]:
+    for line in world.event_summaries[since:]:
         if line.endswith(("Settings", "Cluster")):
             parts += [[line], []]
         else:
@@ -69,44 +72,52 @@ def told(world: Either, since: int) -> list[list[str]]:
     return [sorted(part) for part in parts if part]
 
 
-def test_members_join_leave_and_are_replaced(world: Either) -> None:
+def test_members_join_leave_and_are_replaced(world: StackUnderTest) -> None:
     assert world.deploy(1).ok
-    begun = len(world.story)
+    begun = len(world.event_summaries)
     assert world.deploy(3).ok
-    assert told(world, begun) == [
+    assert group_events(world, begun) == [
         ["Update Settings"],
         ["Create Member2", "Create Member3", "start 2", "start 3"],
         ["Update Cluster"],
     ]
-    assert numbers(world.names()) == numbers(world.protected()) == [1, 2, 3]
+    assert (
+        parse_member_numbers(world.list_member_names())
+        == parse_member_numbers(world.list_protected_members())
+        == [1, 2, 3]
+    )
 
-    begun = len(world.story)
+    begun = len(world.event_summaries)
     assert world.deploy(2, Replace1="green", Replace2="green").ok
-    assert told(world, begun) == [
+    assert group_events(world, begun) == [
         ["Update Settings"],
         ["Update Member1", "Update Member2", "start 1", "start 2"],
         ["Update Cluster"],
         ["Delete Member1", "Delete Member2", "Delete Member3", "stop 1", "stop 2", "stop 3"],
     ]
-    assert numbers(world.names()) == numbers(world.protected()) == [1, 2]
+    assert (
+        parse_member_numbers(world.list_member_names())
+        == parse_member_numbers(world.list_protected_members())
+        == [1, 2]
+    )
 
-    begun = len(world.story)
+    begun = len(world.event_summaries)
     world.delete()
-    assert told(world, begun) == [
+    assert group_events(world, begun) == [
         ["Delete Cluster"],
         ["Delete Member1", "Delete Member2", "stop 1", "stop 2"],
         ["Delete Settings"],
     ]
 
 
-def test_an_instance_that_cannot_install_etcd_costs_nothing(world: Either) -> None:
+def test_failed_installation_rolls_back_without_changing_the_cluster(world: StackUnderTest) -> None:
     assert world.deploy(1).ok
-    begun = len(world.story)
-    with installing_fails(world):
+    begun = len(world.event_summaries)
+    with inject_install_failure(world):
         failed = world.deploy(2)
     assert (failed.ok, failed.status) == (False, "UPDATE_ROLLBACK_COMPLETE")
-    assert f"-2 could not install etcd: {NO_PACKAGE}" in failed.reason
-    assert told(world, begun) == [
+    assert f"-2 could not install etcd: {NO_PACKAGE_ERROR}" in failed.reason
+    assert group_events(world, begun) == [
         ["Update Settings"],
         ["Create Member2", "start 2"],
         ["Update Cluster"],
@@ -114,18 +125,22 @@ def test_an_instance_that_cannot_install_etcd_costs_nothing(world: Either) -> No
         ["Update Cluster"],
         ["Delete Member2", "stop 2"],
     ]
-    assert numbers(world.names()) == numbers(world.protected()) == [1]
+    assert (
+        parse_member_numbers(world.list_member_names())
+        == parse_member_numbers(world.list_protected_members())
+        == [1]
+    )
 
 
-def test_nobody_leaves_while_a_member_that_stays_is_down(world: Either) -> None:
+def test_no_member_is_removed_while_a_remaining_member_is_down(world: StackUnderTest) -> None:
     assert world.deploy(3).ok
     world.kill(2)
     refused = world.deploy(2)
     assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
     assert "-2 (" in refused.reason
     assert "is not healthy" in refused.reason
-    assert numbers(world.protected()) == [1, 2, 3]
+    assert parse_member_numbers(world.list_protected_members()) == [1, 2, 3]
     world.restart(2)
-    assert numbers(world.names()) == [1, 2, 3]
+    assert parse_member_numbers(world.list_member_names()) == [1, 2, 3]
     assert world.deploy(2).ok
-    assert numbers(world.names()) == [1, 2]
+    assert parse_member_numbers(world.list_member_names()) == [1, 2]

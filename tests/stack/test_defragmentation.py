@@ -1,4 +1,4 @@
-"""Large members restart before their defragmentation. That must also work when etcd refuses all writes."""
+"""Test that large members restart before their defragmentation, even while etcd refuses all writes."""
 
 from __future__ import annotations
 
@@ -9,44 +9,46 @@ import pytest
 from etcd3.exceptions import Etcd3Exception
 from grpc import RpcError
 
-from etcd_resize.etcd.client import client
-from etcd_resize.planning.housekeeping import BRIEF_BYTES
+from etcd_resize.etcd.client import create_client
+from etcd_resize.planning.housekeeping import DRAIN_THRESHOLD_BYTES
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
-from tests.support.etcd import program
+from tests.support.etcd import require_etcd
 
 pytestmark = [pytest.mark.long, pytest.mark.stack, pytest.mark.timeout(600)]
 
-VALUE = b"-" * 10**6
-STAY = BRIEF_BYTES // len(VALUE) + 5
+LARGE_VALUE = b"-" * 10**6
+KEPT_KEY_COUNT = DRAIN_THRESHOLD_BYTES // len(LARGE_VALUE) + 5
 
 
-@pytest.mark.parametrize(("version", "tls"), [(tools.SUPPORTED[0], "off"), (tools.SUPPORTED[-1], "on")])
-def test_full_members_restart_and_then_take_writes_again(
+@pytest.mark.parametrize(
+    ("version", "tls"), [(tools.SUPPORTED_ETCD_VERSIONS[0], "off"), (tools.SUPPORTED_ETCD_VERSIONS[-1], "on")]
+)
+def test_full_members_restart_and_then_accept_writes_again(
     version: str, tls: str, playground: Playground, new_world: Callable[[Playground, str], World]
 ) -> None:
-    program(version)
+    require_etcd(version)
     world = new_world(playground, f"full-{tls}")
-    quota = str(2 * BRIEF_BYTES + 50 * len(VALUE))
-    world.resize(3, EtcdVersion=playground.etcd_version(version), QuotaBackendBytes=quota, Tls=tls)
+    quota = str(2 * DRAIN_THRESHOLD_BYTES + 50 * len(LARGE_VALUE))
+    world.resize(3, EtcdVersion=playground.format_etcd_version(version), QuotaBackendBytes=quota, Tls=tls)
     credentials = world.client_bundle() if tls == "on" else None
-    with client(world.endpoints[0], credentials, timeout=30) as etcd:
-        for number in range(STAY):
-            etcd.put(f"/stay/{number}", VALUE)
-        while not world.view().alarms:
+    with create_client(world.endpoints[0], credentials, timeout=30) as etcd:
+        for number in range(KEPT_KEY_COUNT):
+            etcd.put(f"/stay/{number}", LARGE_VALUE)
+        while not world.read_view().alarms:
             with suppress(Etcd3Exception, RpcError):
                 for _ in range(10):
-                    etcd.put("/history", VALUE)
+                    etcd.put("/history", LARGE_VALUE)
         etcd.compact(etcd.get_response("/stay/0").header.revision, physical=True)
-    runs = {machine.pid for machine in world.machines}
+    old_pids = {machine.pid for machine in world.machines}
 
-    playground.invoke(world.stack, "Watch/ClusterMaintenance", {"action": "defragment"})
+    playground.invoke_function(world.stack, "Watch/ClusterMaintenance", {"action": "defragment"})
 
-    view = world.wait_whole(3)
-    assert not runs & {machine.pid for machine in world.machines}
+    view = world.wait_for_healthy_voters(3)
+    assert not old_pids & {machine.pid for machine in world.machines}
     assert not view.alarms
-    assert all(voter.health.db_size < 1.2 * BRIEF_BYTES for voter in view.voters)
-    with client(world.endpoints[0], credentials, timeout=30) as etcd:
+    assert all(voter.health.db_size < 1.2 * DRAIN_THRESHOLD_BYTES for voter in view.voters)
+    with create_client(world.endpoints[0], credentials, timeout=30) as etcd:
         etcd.put("/again", "yes")
-        assert sum(1 for _ in etcd.get_prefix("/stay/", keys_only=True)) == STAY
+        assert sum(1 for _ in etcd.get_prefix("/stay/", keys_only=True)) == KEPT_KEY_COUNT

@@ -1,4 +1,4 @@
-"""The command of ``make demo``, on a stack that is really deployed, but with fewer sizes."""
+"""Test the command behind ``make demo`` on a real deployment, but with fewer sizes."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ pytestmark = [
 ]
 
 
-class Lent:
-    """A playground that runs already. The demo does not start, build or end it."""
+class SharedPlayground:
+    """A wrapper around a running playground that keeps the demo from starting, building or stopping it."""
 
     def __init__(self, playground: Playground) -> None:
         self._playground = playground
@@ -38,15 +38,15 @@ class Lent:
     def build(self) -> None:
         pass
 
-    def provide(self) -> None:
+    def prepare_boot_source(self) -> None:
         pass
 
 
-def test_the_demo_ends_well_on_a_stack_that_is_deployed_also_behind_a_proxy(
+def test_demo_succeeds_on_a_real_deployment_behind_a_proxy(
     playground: Playground, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(demo, "Playground", lambda *_, **__: Lent(playground))
-    with socket.create_server(("127.0.0.1", 0)) as proxy:  # it answers nobody
+    monkeypatch.setattr(demo, "Playground", lambda *_, **__: SharedPlayground(playground))
+    with socket.create_server(("127.0.0.1", 0)) as proxy:  # This proxy never responds.
         for name in ("HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"):
             monkeypatch.setenv(name, f"http://127.0.0.1:{proxy.getsockname()[1]}")
         for name in ("NO_PROXY", "no_proxy"):

@@ -1,4 +1,4 @@
-"""A stack adds a fourth member to a cluster of three that was started by hand, and removes it again."""
+"""Test stacks that add members to a cluster which they did not create, and that leave it or take it over."""
 
 from __future__ import annotations
 
@@ -17,94 +17,94 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.certificates import pki
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import find
-from etcd_resize_cli.diagnosis.members import owned_instances
+from etcd_resize_cli.cloud.stacks import find_stack
+from etcd_resize_cli.diagnosis.members import list_owned_instance_ids
 from playground.client.local import Playground
-from playground.host.tools import etcd
+from playground.host.tools import find_etcd
 from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.world import World
 from playground.machines import images
 from tests.support import etcdctl_writes
-from tests.support.addresses import TESTS
-from tests.support.clients import BUNDLE, Program, Writers
-from tests.support.containers import beside
-from tests.support.desk import Desk
-from tests.support.etcd import HandMade, program
-from tests.support.names import look_up
-from tests.support.origin import Origin
-from tests.support.pages import blocks
+from tests.support.addresses import TESTS_NETWORK
+from tests.support.clients import DOCUMENTED_BUNDLE_FOLDER, ClientProgram, DocumentedClients
+from tests.support.containers import provide_host_addresses
+from tests.support.dns_lookup import resolve_records
+from tests.support.doc_pages import read_command_blocks
+from tests.support.doc_shell import DocShell
+from tests.support.etcd import UnmanagedCluster, require_etcd
+from tests.support.git_origin import OriginRepository
 from tests.support.tls import Issuer
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
 NewWorld = Callable[[Playground, str], World]
 
-PAGE = blocks("docs/existing-cluster.md")
-(JOIN,) = PAGE["Add members to an existing cluster"]
-LEAD, REMOVE, TAKE_OVER = PAGE["Migrate a cluster into a stack"]
-(JOIN_TLS,) = PAGE["With TLS"]
-(ONE_MORE,) = blocks("examples/README.md")["Add one member to another stack"]
-THEIRS = "http://10.0.0.5:2379,http://10.0.0.6:2379,http://10.0.0.7:2379"
-THEIRS_TLS = "https://10.0.0.5:2379,https://10.0.0.6:2379"
-MOVED = ["moved-1", "moved-2", "moved-3"]
+PAGE = read_command_blocks("docs/existing-cluster.md")
+(JOIN_COMMANDS,) = PAGE["Add members to an existing cluster"]
+MOVE_LEADER_COMMANDS, REMOVE_MEMBER_COMMANDS, TAKE_OVER_COMMANDS = PAGE["Migrate a cluster into a stack"]
+(JOIN_TLS_COMMANDS,) = PAGE["With TLS"]
+(ADD_ONE_MEMBER_COMMANDS,) = read_command_blocks("examples/README.md")["Add one member to another stack"]
+EXAMPLE_ENDPOINTS = "http://10.0.0.5:2379,http://10.0.0.6:2379,http://10.0.0.7:2379"
+EXAMPLE_TLS_ENDPOINTS = "https://10.0.0.5:2379,https://10.0.0.6:2379"
+MIGRATED_MEMBER_NAMES = ["moved-1", "moved-2", "moved-3"]
 
 
 @pytest.fixture
-def three(playground: Playground, tmp_path: Path) -> Iterator[HandMade]:
-    """Three members with the etcd of Debian 13's package."""
-    with beside(playground, TESTS, 3) as addresses:
+def three(playground: Playground, tmp_path: Path) -> Iterator[UnmanagedCluster]:
+    """Start three members with the etcd version of Debian 13's package."""
+    with provide_host_addresses(playground, TESTS_NETWORK, 3) as addresses:
         names = {f"instance{number}": address for number, address in enumerate(addresses, 1)}
-        cluster = HandMade(program(images.TRIXIE.etcd), tmp_path, names)
-        cluster.wait_healthy()
+        cluster = UnmanagedCluster(require_etcd(images.TRIXIE.etcd_version), tmp_path, names)
+        cluster.wait_until_healthy()
         yield cluster
         cluster.stop()
 
 
-def everything(cluster: HandMade) -> dict[str, object]:
-    """All keys with their values and revisions, and the URLs of the three members."""
+def capture_cluster_state(cluster: UnmanagedCluster) -> dict[str, object]:
+    """Return all keys with their values and revisions, and the URLs of the three original members."""
     with etcd3.client(host=cluster.endpoints[0].split("/")[2].split(":")[0]) as client:
         keys = {meta.key: (value, meta.mod_revision, meta.version) for value, meta in client.get_all()}
         members = {
             member.name: (list(member.peer_urls), list(member.client_urls)) for member in client.members
         }
-    three = {name: urls for name, urls in members.items() if name.startswith("instance")}
-    return {"keys": keys, "members": three}
+    original_members = {name: urls for name, urls in members.items() if name.startswith("instance")}
+    return {"keys": keys, "members": original_members}
 
 
-def fill(cluster: HandMade) -> None:
+def write_test_keys(cluster: UnmanagedCluster) -> None:
     with etcd3.client(host=cluster.endpoints[0].split("/")[2].split(":")[0]) as client:
         for number in range(500):
             client.put(f"/data/{number}", f"value {number}")
 
 
 @pytest.mark.ci
-def test_three_become_four_and_three_again(
-    playground: Playground, new_world: NewWorld, three: HandMade, tmp_path: Path
+def test_stack_adds_and_removes_a_fourth_member_without_changing_the_others(
+    playground: Playground, new_world: NewWorld, three: UnmanagedCluster, tmp_path: Path
 ) -> None:
-    fill(three)
-    before = everything(three)
+    write_test_keys(three)
+    before = capture_cluster_state(three)
     pids = [member.process.pid for member in three.members]
     world = new_world(playground, "fourth")
-    Desk(world, tmp_path).deploy(JOIN, {THEIRS: ",".join(three.endpoints)})
-    assert world.names(three.endpoints) == ["fourth-1", "instance1", "instance2", "instance3"]
-    assert everything(three) == before
-    outputs = playground.outputs("fourth")
+    DocShell(world, tmp_path).deploy(JOIN_COMMANDS, {EXAMPLE_ENDPOINTS: ",".join(three.endpoints)})
+    assert world.list_member_names(three.endpoints) == ["fourth-1", "instance1", "instance2", "instance3"]
+    assert capture_cluster_state(three) == before
+    outputs = playground.get_outputs("fourth")
     assert "name=fourth-1" in outputs["MemberList"]
     assert set(three.endpoints) < set(outputs["ClientEndpoints"].split(","))
 
     world.delete()
-    assert world.names(three.endpoints) == ["instance1", "instance2", "instance3"]
-    assert everything(three) == before
-    assert [member.process.pid for member in three.members if member.running] == pids
+    assert world.list_member_names(three.endpoints) == ["instance1", "instance2", "instance3"]
+    assert capture_cluster_state(three) == before
+    assert [member.process.pid for member in three.members if member.is_running] == pids
     assert world.machines == []
 
 
 @contextmanager
-def putting(world: World, environment: Mapping[str, str]) -> Iterator[None]:
-    """Let an etcdctl write during the block as often as it can. No write may fail."""
-    loop = f"while {etcd().with_name('etcdctl')} put from/etcdctl value > /dev/null; do :; done"
-    command = [*world.playground.in_vpc, "sh", "-c", loop]
+def write_with_etcdctl(world: World, environment: Mapping[str, str]) -> Iterator[None]:
+    """Run etcdctl writes in a tight loop during the block, and assert that none fails."""
+    loop = f"while {find_etcd().with_name('etcdctl')} put from/etcdctl value > /dev/null; do :; done"
+    command = [*world.playground.in_vpc_prefix, "sh", "-c", loop]
     with subprocess.Popen(command, env=environment, stderr=subprocess.PIPE, start_new_session=True) as writer:
         try:
             yield
@@ -114,89 +114,110 @@ def putting(world: World, environment: Mapping[str, str]) -> Iterator[None]:
                 os.killpg(writer.pid, signal.SIGKILL)
 
 
-def own(lines: Sequence[str]) -> list[str]:
-    """The page's commands for three members of the stack ``moved``."""
+def adapt_commands(lines: Sequence[str]) -> list[str]:
+    """Rewrite the page's commands for the stack ``moved`` with three members."""
     return [line.replace("fourth", "moved").replace("ClusterSize=1", "ClusterSize=3") for line in lines]
 
 
-def remove_all_but_the_new(desk: Desk) -> None:
-    """Let a new member lead, and remove the old ones, as the page says."""
-    connect, members, move = own(LEAD)
-    desk.keep([connect])
-    listed = [line.split(", ") for line in desk.type([members]).splitlines()]
+def remove_original_members(desk: DocShell) -> None:
+    """Move the leadership to a new member and remove the original members, as the page describes."""
+    connect, members, move = adapt_commands(MOVE_LEADER_COMMANDS)
+    desk.run_and_keep_environment([connect])
+    listed = [line.split(", ") for line in desk.run_commands([members]).splitlines()]
     identities = {name: identity for identity, _, name, *_ in listed}
-    desk.type([move], {"<new>": identities["moved-1"]})
-    for name in sorted(identities.keys() - set(MOVED)):
-        desk.type(own(REMOVE), {"<old>": identities[name]})
+    desk.run_commands([move], {"<new>": identities["moved-1"]})
+    for name in sorted(identities.keys() - set(MIGRATED_MEMBER_NAMES)):
+        desk.run_commands(adapt_commands(REMOVE_MEMBER_COMMANDS), {"<old>": identities[name]})
 
 
 @pytest.mark.long
 def test_a_cluster_moves_into_the_stack_while_a_client_writes(
-    playground: Playground, new_world: NewWorld, three: HandMade, tmp_path: Path
+    playground: Playground, new_world: NewWorld, three: UnmanagedCluster, tmp_path: Path
 ) -> None:
-    """With the commands of the page."""
-    if not playground.in_vpc:
+    """The test runs the commands of docs/existing-cluster.md."""
+    if not playground.in_vpc_prefix:
         pytest.skip("a name server needs port 53, and so root")
     world = new_world(playground, "moved")
-    desk = Desk(world, tmp_path / "desk")
-    old, new = ",".join(three.endpoints), ",".join(f"http://{name}.moved.internal:2379" for name in MOVED)
-    with putting(world, {"ETCDCTL_ENDPOINTS": old}):
-        desk.deploy(own(JOIN), {THEIRS: old})
-    with putting(world, {"ETCDCTL_ENDPOINTS": new}):
-        remove_all_but_the_new(desk)
-        desk.deploy(own(TAKE_OVER))
-    assert world.names() == MOVED
-    assert playground.outputs("moved")["ClientEndpoints"] == new
+    desk = DocShell(world, tmp_path / "desk")
+    old, new = (
+        ",".join(three.endpoints),
+        ",".join(f"http://{name}.moved.internal:2379" for name in MIGRATED_MEMBER_NAMES),
+    )
+    with write_with_etcdctl(world, {"ETCDCTL_ENDPOINTS": old}):
+        desk.deploy(adapt_commands(JOIN_COMMANDS), {EXAMPLE_ENDPOINTS: old})
+    with write_with_etcdctl(world, {"ETCDCTL_ENDPOINTS": new}):
+        remove_original_members(desk)
+        desk.deploy(adapt_commands(TAKE_OVER_COMMANDS))
+    assert world.list_member_names() == MIGRATED_MEMBER_NAMES
+    assert playground.get_outputs("moved")["ClientEndpoints"] == new
     world.delete()
     assert world.machines == []
 
 
 @pytest.mark.long
-def test_a_cluster_with_tls_moves_into_the_stack_while_the_clients_of_the_pages_write(
+def test_tls_cluster_moves_into_the_stack_while_the_documented_clients_write(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:
-    """With the commands of the page. The clients keep their certificates, and only get other names."""
-    if not playground.in_vpc:
+    """The test runs the page's commands. The clients keep their certificates, and only their endpoints change."""
+    if not playground.in_vpc_prefix:
         pytest.skip("a name server needs port 53, and so root")
     existing, bundle = Issuer("theirs", tmp_path / "theirs"), tmp_path / "bundle"
     existing.peers = ""
-    certificates = client_bundle.as_files(existing.client(pki.CLIENT), bundle)
+    certificates = client_bundle.write_bundle_files(
+        existing.issue_client_credentials(pki.CLIENT_SUBJECT), bundle
+    )
     playground.client("s3").create_bucket(Bucket="moving")
     world = new_world(playground, "moved")
-    desk = Desk(world, tmp_path / "desk")
+    desk = DocShell(world, tmp_path / "desk")
     (desk.folder / "ca.pem").write_text(existing.authority.certificate)
     (desk.folder / "ca-key.pem").write_text(existing.authority.key)
 
     @contextmanager
-    def writing(folder: Path, names: str, **where: str) -> Iterator[None]:
-        def put_in(text: str) -> str:
-            return re.sub(r"etcd-(\d|\{number\})\.etcd\.internal", names, text).replace(BUNDLE, str(bundle))
+    def run_writers(folder: Path, names: str, **endpoint_variables: str) -> Iterator[None]:
+        def fill_placeholders(text: str) -> str:
+            return re.sub(r"etcd-(\d|\{number\})\.etcd\.internal", names, text).replace(
+                DOCUMENTED_BUNDLE_FOLDER, str(bundle)
+            )
 
         folder.mkdir()
-        environment = {**certificates, **where, "PATH": f"{etcd().parent}:{os.environ['PATH']}"}
-        etcdctl = Program(folder / "etcdctl.log", [*playground.in_vpc, *etcdctl_writes.COMMAND], environment)
-        with ExitStack() as ending:
-            writers = ending.enter_context(Writers(folder, put_in, before=playground.in_vpc))
-            ending.callback(etcdctl.end)
+        environment = {
+            **certificates,
+            **endpoint_variables,
+            "PATH": f"{find_etcd().parent}:{os.environ['PATH']}",
+        }
+        etcdctl = ClientProgram(
+            folder / "etcdctl.log",
+            [*playground.in_vpc_prefix, *etcdctl_writes.WRITE_LOOP_COMMAND],
+            environment,
+        )
+        with ExitStack() as cleanup:
+            writers = cleanup.enter_context(
+                DocumentedClients(folder, fill_placeholders, command_prefix=playground.in_vpc_prefix)
+            )
+            cleanup.callback(etcdctl.tear_down)
             etcdctl.start()
             yield
-            writers.assert_unharmed()
-            etcdctl.assert_unharmed()
+            writers.assert_still_writing()
+            etcdctl.assert_still_writing()
 
-    with ExitStack() as ending:
-        addresses = ending.enter_context(beside(playground, TESTS, 3))
-        members = existing.cluster_of(program(images.TRIXIE.etcd), dict(zip("abc", addresses, strict=True)))
+    with ExitStack() as cleanup:
+        addresses = cleanup.enter_context(provide_host_addresses(playground, TESTS_NETWORK, 3))
+        members = existing.start_cluster(
+            require_etcd(images.TRIXIE.etcd_version), dict(zip("abc", addresses, strict=True))
+        )
         for member in members:
-            ending.callback(member.kill)
+            cleanup.callback(member.kill)
         old = ",".join(member.client_url for member in members)
-        with writing(tmp_path / "before", rf"{addresses[0][:-1]}\g<1>", ETCDCTL_ENDPOINTS=old):
-            desk.deploy(own(JOIN_TLS), {"my-bucket": "moving", THEIRS_TLS: old})
-        with writing(
+        with run_writers(tmp_path / "before", rf"{addresses[0][:-1]}\g<1>", ETCDCTL_ENDPOINTS=old):
+            desk.deploy(
+                adapt_commands(JOIN_TLS_COMMANDS), {"my-bucket": "moving", EXAMPLE_TLS_ENDPOINTS: old}
+            )
+        with run_writers(
             tmp_path / "after", r"moved-\g<1>.moved.internal", ETCDCTL_DISCOVERY_SRV="moved.internal"
         ):
-            remove_all_but_the_new(desk)
-            wait_until(lambda: not any(member.running for member in members), "the old members end")
-            assert world.names() == MOVED
+            remove_original_members(desk)
+            wait_until(lambda: not any(member.is_running for member in members), "the old members end")
+            assert world.list_member_names() == MIGRATED_MEMBER_NAMES
             world.resize(4)
             world.resize(3)
     world.delete()
@@ -204,15 +225,15 @@ def test_a_cluster_with_tls_moves_into_the_stack_while_the_clients_of_the_pages_
 
 @pytest.mark.long
 @pytest.mark.parametrize("tls", ["on", "off"])
-def test_a_stack_of_its_own_adds_one_more_member_by_the_function_of_another(
+def test_separate_stack_adds_a_member_through_another_stacks_function(
     playground: Playground, new_world: NewWorld, tmp_path: Path, tls: str
 ) -> None:
-    """With the commands of examples/README.md."""
-    world, more = new_world(playground, f"tls-{tls}"), new_world(playground, f"more-{tls}")
+    """The test runs the commands of examples/README.md."""
+    world, extra_stack = new_world(playground, f"tls-{tls}"), new_world(playground, f"more-{tls}")
     world.resize(1, Tls=tls)
-    outputs, before = playground.outputs(world.stack), world.frozen()
-    existing = {
-        "--stack-name more": f"--stack-name {more.stack}",
+    outputs, before = playground.get_outputs(world.stack), world.fingerprint_machines()
+    substitutions = {
+        "--stack-name more": f"--stack-name {extra_stack.stack}",
         "ClusterName=etcd": f"ClusterName={world.stack} Tls={tls}",
         "<Provider>": outputs["Provider"],
         "<ClientEndpoints>": outputs["ClientEndpoints"],
@@ -221,23 +242,23 @@ def test_a_stack_of_its_own_adds_one_more_member_by_the_function_of_another(
         "<HostedZoneId>": outputs["HostedZoneId"],
         "subnet-0aaaaaaaaaaaaaaaa": playground.subnet_ids[1],
     }
-    desk = Desk(more, tmp_path / "clone", Origin(tmp_path / "origin"))
-    with world.written_to():
-        desk.deploy(ONE_MORE, existing)
-        assert world.names() == [more.stack, f"{world.stack}-1"]
-        if playground.in_vpc:
-            members = [machine.address for stack in (world, more) for machine in stack.machines]
-            assert look_up(playground, outputs["Domain"]) == sorted(members)
-        assert [machine.protected for machine in more.machines] == [True]
+    desk = DocShell(extra_stack, tmp_path / "clone", OriginRepository(tmp_path / "origin"))
+    with world.write_in_background():
+        desk.deploy(ADD_ONE_MEMBER_COMMANDS, substitutions)
+        assert world.list_member_names() == [extra_stack.stack, f"{world.stack}-1"]
+        if playground.in_vpc_prefix:
+            members = [machine.address for stack in (world, extra_stack) for machine in stack.machines]
+            assert resolve_records(playground, outputs["Domain"]) == sorted(members)
+        assert [machine.protected for machine in extra_stack.machines] == [True]
         account = cast("Account", playground)
-        stack = find(account, world.stack)
+        stack = find_stack(account, world.stack)
         assert stack
-        assert owned_instances(account, stack) == [machine.instance for machine in world.machines]
-        with pytest.raises(ClientError, match=f"is imported by stack {more.stack}"):
-            world.delete()  # otherwise, the other stack would lose its function
+        assert list_owned_instance_ids(account, stack) == [machine.instance for machine in world.machines]
+        with pytest.raises(ClientError, match=f"is imported by stack {extra_stack.stack}"):
+            world.delete()  # The other stack would lose its function.
         world.resize(2)
-        assert world.names() == [more.stack, f"{world.stack}-1", f"{world.stack}-2"]
+        assert world.list_member_names() == [extra_stack.stack, f"{world.stack}-1", f"{world.stack}-2"]
         world.resize(1)
-        more.delete()
-    assert world.names() == [f"{world.stack}-1"]
-    assert (world.frozen(), more.machines) == (before, [])
+        extra_stack.delete()
+    assert world.list_member_names() == [f"{world.stack}-1"]
+    assert (world.fingerprint_machines(), extra_stack.machines) == (before, [])

@@ -1,4 +1,4 @@
-"""The stack repairs a dead member by itself, while clients write. Its function has only the rights that it needs."""
+"""Test that the stack heals a dead member while clients write, with only the permissions that it needs."""
 
 from __future__ import annotations
 
@@ -12,46 +12,46 @@ import pytest
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
-from tests.support.permissions import FUNCTIONS, Call, Role, calls
+from tests.support.permissions import FUNCTIONS_BY_ROLE, Call, Role, read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(500)]
 
-UNSEEN = {
+ACTIONS_USED_BY_CLOUDFORMATION = {
     "cloudformation:CreateChangeSet",
     "ec2:DescribeSubnets",
     "ec2:DescribeVpcs",
     "ssm:GetParameters",
 }
-"""Rights that the function's code never uses. CloudFormation uses them, because the function updates the stack."""
-LAMBDAS = {
+"""Permissions that the function's code never uses. CloudFormation uses them when the function updates the stack."""
+ACTIONS_USED_BY_LAMBDA = {
     *("logs:CreateLogStream", "logs:PutLogEvents"),
     *("ec2:AssignPrivateIpAddresses", "ec2:UnassignPrivateIpAddresses"),
     *("ec2:CreateNetworkInterface", "ec2:DeleteNetworkInterface", "ec2:DescribeNetworkInterfaces"),
 }
-"""Lambda itself uses these rights of the role."""
+"""Permissions of the role that Lambda itself uses."""
 
 
-def look(world: World) -> dict[str, Any]:
-    """The health report, which a schedule also requests every minute. Only one of the two begins a step."""
-    return world.playground.invoke(world.stack, "Watch/ClusterHealth")
+def fetch_health_report(world: World) -> dict[str, Any]:
+    """Request a health report. A schedule does so every minute too, but only one of the two starts a step."""
+    return world.playground.invoke_function(world.stack, "Watch/ClusterHealth")
 
 
 def wait_for_call(world: World, action: str, instance: str, since: float) -> None:
-    """Request health reports until one of them, or the scheduled one, makes this call about the instance."""
+    """Request health reports until one of them, or a scheduled one, makes this API call for the instance."""
 
-    def called() -> bool:
-        look(world)
+    def was_called() -> bool:
+        fetch_health_report(world)
         return any(
             call.action == action and call.resource.endswith(f"/{instance}")
-            for call in calls(world.playground, since)
+            for call in read_aws_calls(world.playground, since)
         )
 
-    wait_until(called, f"{action} for {instance}")
+    wait_until(was_called, f"{action} for {instance}")
 
 
-def pass_minutes(world: World, minutes: int) -> None:
-    """Change the journal, so that every outage began this much earlier."""
-    bucket = world.playground.outputs(world.stack)["SnapshotsBucket"]
+def backdate_outages(world: World, minutes: int) -> None:
+    """Edit the stored state so that every outage began this many minutes earlier."""
+    bucket = world.playground.get_outputs(world.stack)["SnapshotsBucket"]
     s3, key = world.playground.client("s3"), f"{world.stack}/stacks/{world.stack}/outages.json"
     outages = json.loads(s3.get_object(Bucket=bucket, Key=key)["Body"].read())
     for member in outages["members"]:
@@ -60,77 +60,87 @@ def pass_minutes(world: World, minutes: int) -> None:
 
 
 @pytest.mark.ci
-def test_a_member_whose_instance_is_terminated_stopped_or_hung_comes_back_without_a_person(
+def test_terminated_stopped_and_hung_members_are_healed_automatically(
     playground: Playground, new_world: Callable[[Playground, str], World]
 ) -> None:
     begin = time.time()
     world = new_world(playground, "heals")
     world.resize(3, HealAfterMinutes="5")
-    (warning,) = look(world)["warnings"]
+    (warning,) = fetch_health_report(world)["warnings"]
     assert warning.startswith("the stack has no service role")
-    world.take_role(HealAfterMinutes="10")
-    assert (look(world)["warnings"], look(world)["healing"]) == ([], "")
-    ec2, file = playground.client("ec2"), playground.given("heals")
-    with world.written_to():
+    world.attach_service_role(HealAfterMinutes="10")
+    assert (fetch_health_report(world)["warnings"], fetch_health_report(world)["healing"]) == ([], "")
+    ec2, old_parameters = playground.client("ec2"), playground.get_stack_parameters("heals")
+    with world.write_in_background():
         first, second, third = world.machines
 
-        playground.release(second.instance)
+        playground.unprotect_instances(second.instance)
         ec2.terminate_instances(InstanceIds=[second.instance])
-        wait_until(lambda: look(world) and world.replaced(second), "the stack replaces it")
-        assert world.rest() == "UPDATE_COMPLETE"
-        world.wait_whole(3)
+        wait_until(lambda: fetch_health_report(world) and world.is_replaced(second), "the stack replaces it")
+        assert world.wait_until_idle() == "UPDATE_COMPLETE"
+        world.wait_for_healthy_voters(3)
         assert [machine.instance for machine in (first, third)] == [
             world.machines[0].instance,
             world.machines[2].instance,
         ]
-        wait_until(lambda: look(world)["healing"] == "", "nobody needs help")
+        wait_until(lambda: fetch_health_report(world)["healing"] == "", "nobody needs help")
 
-        healed = world.frozen()
-        world.resize(3, **file)
-        assert world.frozen() == healed, "a deploy with the parameters from before the replacement"
+        healed = world.fingerprint_machines()
+        world.resize(3, **old_parameters)
+        assert world.fingerprint_machines() == healed, (
+            "a deploy with the parameters from before the replacement"
+        )
 
-        playground.release(first.instance)
+        playground.unprotect_instances(first.instance)
         ec2.stop_instances(InstanceIds=[first.instance])
-        wait_until(lambda: "has not been healthy" in look(world)["healing"], "it is seen to be down")
-        pass_minutes(world, 2)
+        wait_until(
+            lambda: "has not been healthy" in fetch_health_report(world)["healing"], "it is seen to be down"
+        )
+        backdate_outages(world, 2)
         wait_for_call(world, "ec2:StartInstances", first.instance, begin)
-        world.wait_whole(3)
+        world.wait_for_healthy_voters(3)
 
         playground.pause(third)
-        wait_until(lambda: "has not been healthy" in look(world)["healing"], "it is seen to hang")
-        pass_minutes(world, 2)
+        wait_until(
+            lambda: "has not been healthy" in fetch_health_report(world)["healing"], "it is seen to hang"
+        )
+        backdate_outages(world, 2)
         wait_for_call(world, "ec2:RebootInstances", third.instance, begin)
-        world.wait_whole(3)
+        world.wait_for_healthy_voters(3)
         assert [world.machines[0].instance, world.machines[2].instance] == [first.instance, third.instance]
 
-    requests = calls(playground, begin)
-    roles = {name: Role.of_stack(playground, "heals", name) for name in FUNCTIONS}
-    assert [call for call in requests if not any(role.granting(call) for role in roles.values())] == []
+    requests = read_aws_calls(playground, begin)
+    roles = {name: Role.from_stack(playground, "heals", name) for name in FUNCTIONS_BY_ROLE}
+    assert [
+        call for call in requests if not any(role.find_allowing_grants(call) for role in roles.values())
+    ] == []
     health = roles["Health"]
-    used = {grant.action for call in requests for grant in health.granting(call)}
-    assert {grant.action for grant in health.allowed} - used - LAMBDAS == UNSEEN
-    assert_a_function_gone_bad_is_refused(health, first.instance)
+    used = {grant.action for call in requests for grant in health.find_allowing_grants(call)}
+    assert {
+        grant.action for grant in health.allowed
+    } - used - ACTIONS_USED_BY_LAMBDA == ACTIONS_USED_BY_CLOUDFORMATION
+    assert_compromised_function_is_denied(health, first.instance)
 
 
-def assert_a_function_gone_bad_is_refused(role: Role, instance: str) -> None:
-    """The role must not allow other stacks, other instances, or the calls that only CloudFormation may make."""
+def assert_compromised_function_is_denied(role: Role, instance: str) -> None:
+    """Assert that the role denies other stacks, other instances, and calls that only CloudFormation may make."""
     _, partition, _, region, account, *_ = role.function.split(":")
     instances = f"arn:{partition}:ec2:{region}:{account}:instance/{instance}"
     provider = role.function.replace("etcd-health", "etcd-resize")
-    managed, remaining = (
+    own_tags, foreign_tags = (
         {"aws:ResourceTag/etcd-resize:provider": element} for element in (provider, "another's")
     )
     stacks = f"arn:{partition}:cloudformation:{region}:{account}:stack"
-    assert role.granting(Call("ec2:RebootInstances", instances, managed))
+    assert role.find_allowing_grants(Call("ec2:RebootInstances", instances, own_tags))
     hostile = [
-        Call("ec2:RebootInstances", instances, remaining),
+        Call("ec2:RebootInstances", instances, foreign_tags),
         Call("ec2:StartInstances", instances, {}),
-        Call("ec2:StopInstances", instances, managed),
-        Call("ec2:TerminateInstances", instances, managed),
+        Call("ec2:StopInstances", instances, own_tags),
+        Call("ec2:TerminateInstances", instances, own_tags),
         Call("cloudformation:UpdateStack", f"{stacks}/heals-2/1", {}),
         Call("cloudformation:DeleteStack", f"{stacks}/heals/1", {}),
         Call("ssm:GetParameters", f"arn:{partition}:ssm:{region}:{account}:parameter/secret", {}),
         Call("ec2:DescribeSubnets", "*", {}),
         Call("iam:PassRole", f"arn:{partition}:iam::{account}:role/deployer", {}),
     ]
-    assert [call for call in hostile if role.granting(call)] == []
+    assert [call for call in hostile if role.find_allowing_grants(call)] == []

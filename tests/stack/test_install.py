@@ -1,4 +1,4 @@
-"""pip installs the command, from a repository and from a release. It then creates a cluster, and needs nothing else."""
+"""Test that pip installs the command from a repository or a release, and that it alone can create a cluster."""
 
 from __future__ import annotations
 
@@ -15,30 +15,32 @@ from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
 from scripts import release
-from tests.support.addresses import COMMAND, free_port
-from tests.support.etcd import program
-from tests.support.origin import Origin
-from tests.support.pages import blocks, inline
+from tests.support.addresses import COMMAND_NETWORK, find_free_port
+from tests.support.doc_pages import read_command_blocks, read_commands_inline
+from tests.support.etcd import require_etcd
+from tests.support.git_origin import OriginRepository
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 
-(FROM_GIT, ROLE, DEPLOY), _ = blocks("README.md")["Create a cluster in your AWS account"]
-(INSTALL,) = inline("README.md", "pip install")
-(VERSION,) = inline("docs/releases.md", "etcd-resize --version")
-(RESIZE,) = inline("README.md", "etcd-resize resize")
+(INSTALL_FROM_GIT_COMMAND, ROLE_COMMAND, DEPLOY_COMMAND), _ = read_command_blocks("README.md")[
+    "Create a cluster in your AWS account"
+]
+(INSTALL_WHEEL_COMMAND,) = read_commands_inline("README.md", "pip install")
+(VERSION_COMMAND,) = read_commands_inline("docs/releases.md", "etcd-resize --version")
+(RESIZE_COMMAND,) = read_commands_inline("README.md", "etcd-resize resize")
 
 
-class Computer:
-    """A user's computer, with a new Python environment, and without files of the project."""
+class UserComputer:
+    """A user's computer, with a new Python environment and none of the project's files."""
 
     def __init__(self, folder: Path) -> None:
         self._environment, self._home = folder / "environment", folder / "home"
         self._home.mkdir(parents=True)
         python = ["--python", sys.executable, str(self._environment)]
-        subprocess.run([tools.uv(), "venv", "--quiet", "--seed", *python], check=True)
+        subprocess.run([tools.find_uv(), "venv", "--quiet", "--seed", *python], check=True)
 
-    def type(self, line: str, settings: Mapping[str, str] | None = None) -> str:
-        """Type a line, which must succeed. Return what it prints."""
+    def run(self, line: str, settings: Mapping[str, str] | None = None) -> str:
+        """Run a command line, which must succeed, and return its output."""
         path = os.pathsep.join([str(self._environment / "bin"), os.environ["PATH"]])
         process = subprocess.run(
             ["sh", "-euc", line],
@@ -53,8 +55,8 @@ class Computer:
         assert process.returncode == 0, f"{line} ended with {process.returncode}:\n{process.stdout}"
         return process.stdout
 
-    def installed(self) -> dict[str, str]:
-        """The hashes of the project's own files."""
+    def hash_installed_files(self) -> dict[str, str]:
+        """Return the SHA-256 of each installed file of the project, by path."""
         (packages,) = self._environment.glob("lib/python*/site-packages")
         return {
             str(file.relative_to(packages)): hashlib.sha256(file.read_bytes()).hexdigest()
@@ -66,53 +68,68 @@ class Computer:
 
 @pytest.fixture(scope="module")
 def published(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """What `make release` writes."""
+    """Write a release as `make release` does, and return its folder."""
     folder = tmp_path_factory.mktemp("published") / "release"
-    release.publish(folder)
+    release.build_release(folder)
     return folder
 
 
 @pytest.fixture(scope="module")
-def computer(published: Path, tmp_path_factory: pytest.TempPathFactory) -> Computer:
-    """A computer with the release, installed as the README says."""
-    actual = Computer(tmp_path_factory.mktemp("computer"))
+def computer(published: Path, tmp_path_factory: pytest.TempPathFactory) -> UserComputer:
+    """Return a computer on which the release is installed as the README describes."""
+    user_computer = UserComputer(tmp_path_factory.mktemp("computer"))
     (wheel,) = published.glob("*.whl")
-    named = f"./{wheel.name}"
-    assert named in INSTALL
-    actual.type(INSTALL.replace(named, str(wheel)))
-    return actual
+    wheel_path = f"./{wheel.name}"
+    assert wheel_path in INSTALL_WHEEL_COMMAND
+    user_computer.run(INSTALL_WHEEL_COMMAND.replace(wheel_path, str(wheel)))
+    return user_computer
 
 
 @pytest.mark.long
-def test_a_repository_installs_the_same_as_its_release(
-    published: Path, computer: Computer, tmp_path: Path
+def test_repository_and_release_install_the_same_files(
+    published: Path, computer: UserComputer, tmp_path: Path
 ) -> None:
     subprocess.run(["sha256sum", "--quiet", "--check", "SHA256SUMS"], cwd=published, check=True)
-    versions = computer.installed()
-    inside = {name.removeprefix(release.INSTALLED) for name in versions if name.startswith(release.INSTALLED)}
-    assert inside == {
+    checksums = computer.hash_installed_files()
+    bundled_files = {
+        name.removeprefix(release.WHEEL_RELEASE_FOLDER)
+        for name in checksums
+        if name.startswith(release.WHEEL_RELEASE_FOLDER)
+    }
+    assert bundled_files == {
         file.name for file in published.iterdir() if file.suffix != ".whl" and file.name != "SHA256SUMS"
     }
-    computer.type("etcd-resize user-data")  # it runs code of the functions, without their packages
-    other, origin = Computer(tmp_path / "other"), Origin(tmp_path / "origin")
-    other.type(FROM_GIT.replace("<URL>", f"file://{origin.folder}"))
-    assert other.type(VERSION) == f"etcd-resize {release.version()} (build {release.checksum()})\n"
-    assert other.installed() == versions
+    computer.run("etcd-resize user-data")  # This runs the functions' code without their packages.
+    other, origin = UserComputer(tmp_path / "other"), OriginRepository(tmp_path / "origin")
+    other.run(INSTALL_FROM_GIT_COMMAND.replace("<URL>", f"file://{origin.folder}"))
+    assert (
+        other.run(VERSION_COMMAND)
+        == f"etcd-resize {release.read_version()} (build {release.compute_source_checksum()})\n"
+    )
+    assert other.hash_installed_files() == checksums
 
 
 def test_the_installed_command_creates_a_cluster_and_changes_its_size(
-    computer: Computer, tmp_path: Path
+    computer: UserComputer, tmp_path: Path
 ) -> None:
-    assert computer.type(VERSION) == f"etcd-resize {release.version()} (build {release.checksum()})\n"
-    with Playground(tmp_path, network=COMMAND, port=free_port(), etcd=program()) as playground:
+    assert (
+        computer.run(VERSION_COMMAND)
+        == f"etcd-resize {release.read_version()} (build {release.compute_source_checksum()})\n"
+    )
+    with Playground(
+        tmp_path, network=COMMAND_NETWORK, port=find_free_port(), etcd=require_etcd()
+    ) as playground:
         world = World(playground, "etcd")
-        parameters = {**world.patience, "EtcdVersion": playground.parameters()["EtcdVersion"]}
-        computer.type(ROLE, playground.settings)
-        computer.type(
-            " ".join([DEPLOY, *(f"{name}={value}" for name, value in parameters.items())]),
-            playground.settings,
+        parameters = {
+            **world.timeout_parameters,
+            "EtcdVersion": playground.get_required_parameters()["EtcdVersion"],
+        }
+        computer.run(ROLE_COMMAND, playground.aws_variables)
+        computer.run(
+            " ".join([DEPLOY_COMMAND, *(f"{name}={value}" for name, value in parameters.items())]),
+            playground.aws_variables,
         )
-        assert world.names() == ["etcd-1", "etcd-2", "etcd-3"]
-        assert (playground.describe("etcd") or {})["RoleARN"].endswith(":role/etcd-resize")
-        computer.type(RESIZE, playground.settings)
-        assert world.names() == [f"etcd-{number}" for number in range(1, 6)]
+        assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]
+        assert (playground.describe_stack("etcd") or {})["RoleARN"].endswith(":role/etcd-resize")
+        computer.run(RESIZE_COMMAND, playground.aws_variables)
+        assert world.list_member_names() == [f"etcd-{number}" for number in range(1, 6)]

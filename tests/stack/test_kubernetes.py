@@ -1,4 +1,4 @@
-"""A real kube-apiserver and a service registry with short leases run on a stack while it changes.
+"""Run a real kube-apiserver and a service registry with short leases against a stack while it changes.
 
 With ``-s``, these tests print the figures of docs/kubernetes.md.
 """
@@ -15,166 +15,197 @@ from pathlib import Path
 import pytest
 import yaml
 
-from etcd_resize.etcd.client import client
-from etcd_resize.planning.housekeeping import BRIEF_BYTES
+from etcd_resize.etcd.client import create_client
+from etcd_resize.planning.housekeeping import DRAIN_THRESHOLD_BYTES
 from playground.client.local import Playground
 from playground.host import tools
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from tests.support import kubernetes
-from tests.support.clients import BUNDLE, BY_NAME, GO, GO_LEASES, Program, in_go
-from tests.support.desk import Desk
-from tests.support.etcd import program
+from tests.support.clients import (
+    BY_NAME,
+    DOCUMENTED_BUNDLE_FOLDER,
+    GO,
+    GO_LEASE_KEEPER_SOURCE,
+    ClientProgram,
+    build_go_client,
+)
+from tests.support.doc_pages import read_code_samples, read_command_blocks
+from tests.support.doc_shell import DocShell
+from tests.support.etcd import require_etcd
 from tests.support.kubernetes import ApiServer, Traffic
-from tests.support.pages import blocks, texts
 from tests.support.patroni import Primary, Settings
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(2400)]
 
-(KUBEADM,) = texts("docs/kubernetes.md", "yaml")
-(ADD,) = blocks("docs/kubernetes.md")["Configure kubeadm"]
-(RENEW,) = blocks("docs/kubernetes.md")["Change the certificate authority"]
-OF_LEADERS = re.compile("request timed out|leader changed|proposal dropped")
-"""etcd's errors for a write that it loses while the leadership moves."""
+(KUBEADM_CONFIG,) = read_code_samples("docs/kubernetes.md", "yaml")
+(ADD_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/kubernetes.md")["Configure kubeadm"]
+(RENEW_CERTIFICATE_COMMANDS,) = read_command_blocks("docs/kubernetes.md")["Change the certificate authority"]
+LEADER_CHANGE_ERROR_PATTERN = re.compile("request timed out|leader changed|proposal dropped")
+"""etcd's errors for a write that it drops while the leadership moves."""
 
 
-class Cluster:
-    """The stack ``etcd`` of the pages, with Kubernetes and a service registry."""
+class KubernetesStack:
+    """The stack ``etcd`` of the documentation, with Kubernetes and a service registry as its clients."""
 
-    def __init__(self, world: World, folder: Path, addresses: list[str], ending: ExitStack) -> None:
-        self.world, self.desk, self._addresses, self._ending = world, Desk(world, folder), addresses, ending
-        self._shared, self._own = str(folder / "etcd-client"), str(folder / "k8s")
-        """The folders with the shared bundle, and with the certificate of Kubernetes."""
-        in_vpc = world.playground.in_vpc
-        self._kubeadm = KUBEADM.replace(BUNDLE, self._own)
+    def __init__(self, world: World, folder: Path, addresses: list[str], cleanup: ExitStack) -> None:
+        self.world, self.desk, self._addresses, self._cleanup = (
+            world,
+            DocShell(world, folder),
+            addresses,
+            cleanup,
+        )
+        self._shared_bundle_folder, self._kubernetes_bundle_folder = (
+            str(folder / "etcd-client"),
+            str(folder / "k8s"),
+        )
+        """The folders that contain the shared bundle and the certificate of Kubernetes."""
+        in_vpc = world.playground.in_vpc_prefix
+        self._kubeadm = KUBEADM_CONFIG.replace(DOCUMENTED_BUNDLE_FOLDER, self._kubernetes_bundle_folder)
         self.server = ApiServer(self._kubeadm, folder / "kubernetes", addresses.pop(), in_vpc)
-        self._leases = folder / "leases.log"
-        registry = in_go(folder / "go", GO.replace(BUNDLE, self._shared), GO_LEASES)
-        self.registry = Program(self._leases, [*in_vpc, registry])
-        ending.callback(self.server.end)
-        ending.callback(self.registry.end)
-        self._changes = 0
+        self._lease_log = folder / "leases.log"
+        registry = build_go_client(
+            folder / "go",
+            GO.replace(DOCUMENTED_BUNDLE_FOLDER, self._shared_bundle_folder),
+            GO_LEASE_KEEPER_SOURCE,
+        )
+        self.registry = ClientProgram(self._lease_log, [*in_vpc, registry])
+        cleanup.callback(self.server.kill)
+        cleanup.callback(self.registry.tear_down)
+        self._change_count = 0
 
     def create(self, **parameters: str) -> None:
-        self.world.resize(3, StabilizationSeconds="5", TimeoutSeconds="600", **parameters)  # the defaults
-        self.start_clients(ADD)
+        # Use the defaults.
+        self.world.resize(3, StabilizationSeconds="5", TimeoutSeconds="600", **parameters)
+        self.start_clients(ADD_CERTIFICATE_COMMANDS)
 
-    def start_clients(self, lines: list[str], **registry: str) -> None:
-        """Give both clients their files, and start them again. ``lines``: the command for those of Kubernetes."""
-        self.desk.type([self.world.playground.outputs("etcd")["ClientBundleCommand"]])
-        printed = self.desk.type(["exec 2>notes", *lines], {BUNDLE: self._own})
+    def start_clients(self, commands: list[str], **registry: str) -> None:
+        """Write the certificates of both clients and restart them. ``commands`` write those of Kubernetes."""
+        self.desk.run_commands([self.world.playground.get_outputs("etcd")["ClientBundleCommand"]])
+        printed = self.desk.run_commands(
+            ["exec 2>notes", *commands], {DOCUMENTED_BUNDLE_FOLDER: self._kubernetes_bundle_folder}
+        )
         assert yaml.safe_load(printed)["etcd"] == yaml.safe_load(self._kubeadm)["etcd"]
         self.registry.restart(**registry)
         self.server.start()
 
-    def enable_users_with_patroni(self) -> Primary:
-        """Kubernetes logs in by its certificate, and still compacts. Patroni and the registry have passwords."""
+    def enable_auth_and_start_patroni(self) -> Primary:
+        """Enable authentication, start a Patroni, and check that Kubernetes still compacts.
+
+        Kubernetes logs in with its certificate. Patroni and the registry use passwords.
+        """
         login = self._add_user("orders", "/service/orders/")
-        etcd = BY_NAME.replace(BUNDLE, self._shared) + f"  username: orders\n  password: {login}\n"
-        settings = Settings("orders", etcd, in_vpc=self.world.playground.in_vpc)
+        etcd = (
+            BY_NAME.replace(DOCUMENTED_BUNDLE_FOLDER, self._shared_bundle_folder)
+            + f"  username: orders\n  password: {login}\n"
+        )
+        settings = Settings("orders", etcd, in_vpc=self.world.playground.in_vpc_prefix)
         patroni = Primary(settings, self.desk.folder / "orders", self._addresses.pop())
-        self._ending.callback(patroni.end)
+        self._cleanup.callback(patroni.tear_down)
         password = self._add_user("registry", "/services/")
         self.registry.restart(LEASES="continue", ETCD_USER="registry", ETCD_PASSWORD=password)
-        with self.losing_nothing("user enable-auth") as traffic:
-            self.desk.type(["etcd-resize user enable-auth"], answers="etcd\n")
-            compactions = self._compactions
+        with self.assert_nothing_lost("user enable-auth") as traffic:
+            self.desk.run_commands(["etcd-resize user enable-auth"], answers="etcd\n")
+            compactions = self._compaction_count
             patroni.start()
-            wait_until(lambda: self._compactions > compactions, "Kubernetes compacts")
+            wait_until(lambda: self._compaction_count > compactions, "Kubernetes compacts")
         assert traffic.failed == []
         return patroni
 
     def _add_user(self, name: str, prefix: str) -> str:
-        printed = self.desk.type([f"etcd-resize user add {name} --prefix {prefix}"])
+        printed = self.desk.run_commands([f"etcd-resize user add {name} --prefix {prefix}"])
         (password,) = re.findall(r"^  password: (.*)", printed, re.MULTILINE)
         return str(password)
 
     @property
-    def _compactions(self) -> int:
+    def _compaction_count(self) -> int:
         return (
-            (self.world.machine(1).folder / "etcd.log")
+            (self.world.get_machine(1).folder / "etcd.log")
             .read_text(encoding="utf-8")
             .count("compact tree index")
         )
 
     @contextmanager
-    def traffic(self, change: str) -> Iterator[Traffic]:
-        """Write and watch during the block. Afterwards, the watcher has exactly what etcd has."""
-        self._changes += 1
-        renewals, begin = len(self._renewals), time.monotonic()
-        with Traffic(self.server, f"change{self._changes}") as traffic:
+    def generate_traffic(self, change: str) -> Iterator[Traffic]:
+        """Write and watch during the block. Afterwards, the watcher's state must equal etcd's."""
+        self._change_count += 1
+        renewals, begin = len(self._renewal_delays), time.monotonic()
+        with Traffic(self.server, f"change{self._change_count}") as traffic:
             yield traffic
         print(  # noqa: T201
             f"\n{change}, {time.monotonic() - begin:.0f} s: {traffic}; {self.server.compacted_watches} compacted"
-            f" watches so far; a lease waited {max(self._renewals[renewals:], default=0)} s"
+            f" watches so far; a lease waited {max(self._renewal_delays[renewals:], default=0)} s"
         )
 
     @property
-    def _renewals(self) -> list[float]:
-        return [*map(float, re.findall(r"renewed after (\S+)\n", self._leases.read_text(encoding="utf-8")))]
+    def _renewal_delays(self) -> list[float]:
+        return [
+            *map(float, re.findall(r"renewed after (\S+)\n", self._lease_log.read_text(encoding="utf-8")))
+        ]
 
     @contextmanager
-    def losing_nothing(self, change: str) -> Iterator[Traffic]:
-        """No write, no event and no lease is lost during the block, and no write fails with the page's retries."""
-        with self.traffic(change) as traffic:
+    def assert_nothing_lost(self, change: str) -> Iterator[Traffic]:
+        """Assert that the block loses no write, event or lease, and that the documented retries hide all failures."""
+        with self.generate_traffic(change) as traffic:
             yield traffic
         assert traffic.given_up == []
-        assert [name for name in traffic.acknowledged if traffic.seen[name] != 1] == []
-        assert (traffic.lists, self.server.compacted_watches) == (1, 0)
-        self.registry.assert_unharmed()
+        assert [name for name in traffic.acknowledged if traffic.watched_counts[name] != 1] == []
+        assert (traffic.list_count, self.server.compacted_watches) == (1, 0)
+        self.registry.assert_still_writing()
 
-    def change(self, *commands: str) -> None:
-        """Type commands. Without retries, only a move of the leadership may cost a write."""
-        with self.losing_nothing(", ".join(commands)) as traffic:
-            self.desk.type([f"etcd-resize {command}" for command in commands])
-        assert [error for error in traffic.failed if not OF_LEADERS.search(error)] == []
+    def run_changes(self, *commands: str) -> None:
+        """Run etcd-resize commands under traffic. Without retries, only a leader change may fail a write."""
+        with self.assert_nothing_lost(", ".join(commands)) as traffic:
+            self.desk.run_commands([f"etcd-resize {command}" for command in commands])
+        assert [error for error in traffic.failed if not LEADER_CHANGE_ERROR_PATTERN.search(error)] == []
 
     @contextmanager
-    def filled(self, megabytes: int) -> Iterator[None]:
-        """etcd has so much more during the block."""
-        with client(self.world.endpoints[0], self.world.client_bundle(), timeout=30) as etcd:
+    def add_ballast(self, megabytes: int) -> Iterator[None]:
+        """Add this many megabytes of data to etcd during the block."""
+        with create_client(self.world.endpoints[0], self.world.client_bundle(), timeout=30) as etcd:
             for number in range(megabytes):
                 etcd.put(f"/ballast/{number}", b"-" * 10**6)
                 if number % 20 == 0:
-                    os.sync()  # all members share one disk, and must not wait for it later
+                    os.sync()  # All members share one disk, and must not wait for it later.
         yield
-        with client(self.world.endpoints[0], self.world.client_bundle(), timeout=30) as etcd:
+        with create_client(self.world.endpoints[0], self.world.client_bundle(), timeout=30) as etcd:
             etcd.delete_prefix("/ballast/")
 
     def defragment(self) -> None:
-        """With a large database. Each member has restarted before its turn, and has not led since then."""
-        self.change("defragment")
+        """Defragment a large database, and assert that each member restarted first and has not led since."""
+        self.run_changes("defragment")
         for number in (1, 2, 3):
-            log = (self.world.machine(number).folder / "etcd.log").read_text(encoding="utf-8")
-            story = re.findall('received signal|became leader|"defragmenting"', log)
-            assert story[story.index('"defragmenting"') - 1] == "received signal"
+            log = (self.world.get_machine(number).folder / "etcd.log").read_text(encoding="utf-8")
+            log_events = re.findall('received signal|became leader|"defragmenting"', log)
+            assert log_events[log_events.index('"defragmenting"') - 1] == "received signal"
 
-    def lose_leader(self) -> None:
-        leader = self.world.wait_whole(3).leader
+    def kill_and_restart_leader(self) -> None:
+        leader = self.world.wait_for_healthy_voters(3).leader
         assert leader
         number = int(leader.name.rpartition("-")[2])
-        with self.losing_nothing("the leader is killed") as traffic:
+        with self.assert_nothing_lost("the leader is killed") as traffic:
             self.world.kill(number)
-            wait_until(lambda: self.world.view().has_quorum, "there is another leader")
-            traffic.go_on()
+            wait_until(lambda: self.world.read_view().has_quorum, "there is another leader")
+            traffic.wait_for_more_writes()
             self.world.restart(number)
-            self.world.wait_whole(3)
+            self.world.wait_for_healthy_voters(3)
 
-    def restore(self) -> None:
-        """Go back to a snapshot. Without a restart, Kubernetes forgets what the restore discards, and only that."""
-        self.registry.end()  # a restore revokes short leases
-        with self.traffic("restore") as traffic:
+    def restore_snapshot(self) -> None:
+        """Restore a snapshot, and assert that Kubernetes forgets exactly the discarded writes without a restart."""
+        self.registry.tear_down()  # A restore revokes short leases.
+        with self.generate_traffic("restore") as traffic:
             kept = set(traffic.acknowledged)
-            (snapshot,) = self.desk.type(["etcd-resize snapshot"]).split()
-            traffic.go_on()
-            discarded = set(traffic.acknowledged[-kubernetes.WRITERS :])
-            self.desk.type([f"etcd-resize restore {snapshot}"], answers="etcd\n")
-            traffic.go_on()
+            (snapshot,) = self.desk.run_commands(["etcd-resize snapshot"]).split()
+            traffic.wait_for_more_writes()
+            discarded = set(traffic.acknowledged[-kubernetes.WRITER_COUNT :])
+            self.desk.run_commands([f"etcd-resize restore {snapshot}"], answers="etcd\n")
+            traffic.wait_for_more_writes()
             restored = len(traffic.acknowledged)
-        assert kept | set(traffic.acknowledged[restored:]) <= set(traffic.seen)
-        assert not discarded & set(traffic.seen)
-        assert traffic.lists > 1
-        assert self.server.compacted_watches  # so the count of the other changes can be above 0
+        assert kept | set(traffic.acknowledged[restored:]) <= set(traffic.watched_counts)
+        assert not discarded & set(traffic.watched_counts)
+        assert traffic.list_count > 1
+        # This proves that the counter works for the other changes.
+        assert self.server.compacted_watches
 
 
 @pytest.fixture
@@ -183,48 +214,49 @@ def cluster(
     new_world: Callable[[Playground, str], World],
     addresses: list[str],
     tmp_path: Path,
-) -> Iterator[Cluster]:
-    if not playground.in_vpc:
+) -> Iterator[KubernetesStack]:
+    if not playground.in_vpc_prefix:
         pytest.skip("a name server needs port 53, and so root")
     world = new_world(playground, "etcd")
-    with ExitStack() as ending:
-        yield Cluster(world, tmp_path, addresses, ending)
+    with ExitStack() as cleanup:
+        yield KubernetesStack(world, tmp_path, addresses, cleanup)
 
 
 @pytest.mark.ci
-def test_kubernetes_and_short_leases_lose_nothing_while_members_change(cluster: Cluster) -> None:
+def test_kubernetes_and_short_leases_lose_nothing_while_members_change(cluster: KubernetesStack) -> None:
     cluster.create()
-    cluster.change("resize 5", "resize 3")
-    with cluster.filled(BRIEF_BYTES // 10**6 + 1):
+    cluster.run_changes("resize 5", "resize 3")
+    with cluster.add_ballast(DRAIN_THRESHOLD_BYTES // 10**6 + 1):
         cluster.defragment()
-    patroni = cluster.enable_users_with_patroni()
-    cluster.change("defragment")
-    cluster.change("replace --all")
-    cluster.lose_leader()
+    patroni = cluster.enable_auth_and_start_patroni()
+    cluster.run_changes("defragment")
+    cluster.run_changes("replace --all")
+    cluster.kill_and_restart_leader()
     patroni.wait_for_renewal()
-    patroni.assert_unharmed()
-    patroni.end()  # docs/patroni.md has the order for a restore
-    cluster.restore()
+    patroni.assert_still_writing()
+    patroni.tear_down()  # docs/patroni.md describes the safe order for a restore.
+    cluster.restore_snapshot()
 
 
 @pytest.mark.long
-def test_kubernetes_and_short_leases_lose_nothing_in_upgrades_and_with_another_authority(
-    cluster: Cluster,
+def test_kubernetes_and_short_leases_lose_nothing_in_upgrades_and_ca_rotation(
+    cluster: KubernetesStack,
 ) -> None:
-    for version in tools.SUPPORTED:
-        program(version)
-    first, *newer = map(cluster.world.playground.etcd_version, tools.SUPPORTED)
+    for version in tools.SUPPORTED_ETCD_VERSIONS:
+        require_etcd(version)
+    first, *newer = map(cluster.world.playground.format_etcd_version, tools.SUPPORTED_ETCD_VERSIONS)
     cluster.create(EtcdVersion=first)
     for version in newer:
-        cluster.change(f"upgrade {version}")
+        cluster.run_changes(f"upgrade {version}")
     for authorities in ("1,2", "2,1", "2"):
-        cluster.change(f"deploy TlsAuthorities={authorities}")
-        cluster.start_clients(RENEW, LEASES="continue")
-    cluster.change("client add other", "client revoke other --disconnect")  # it restarts each member
+        cluster.run_changes(f"deploy TlsAuthorities={authorities}")
+        cluster.start_clients(RENEW_CERTIFICATE_COMMANDS, LEASES="continue")
+    # This restarts each member.
+    cluster.run_changes("client add other", "client revoke other --disconnect")
 
 
 @pytest.mark.long
-def test_short_leases_outlast_the_defragmentation_of_a_large_database(cluster: Cluster) -> None:
+def test_short_leases_outlast_the_defragmentation_of_a_large_database(cluster: KubernetesStack) -> None:
     cluster.create()
-    with cluster.filled(1000):
+    with cluster.add_ballast(1000):
         cluster.defragment()

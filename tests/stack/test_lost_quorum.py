@@ -1,4 +1,4 @@
-"""Repairs a lost quorum by hand, as docs/lost-quorum.md says for members of older releases."""
+"""Repair a lost quorum by hand, as docs/lost-quorum.md describes for members of older releases."""
 
 from __future__ import annotations
 
@@ -9,123 +9,140 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.model.membership import client_url
+from etcd_resize.model.membership import build_client_url
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.connections import Connections
 from playground.load.world import World
-from playground.machines import machines, tree
-from playground.machines.containers import enter
+from playground.machines import machines, rootfs
+from playground.machines.containers import build_nsenter_command
 from playground.machines.machines import Machine
-from tests.support.desk import Desk
-from tests.support.pages import blocks, inline
+from tests.support.doc_pages import read_command_blocks, read_commands_inline
+from tests.support.doc_shell import DocShell
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
-PAGE = blocks("docs/lost-quorum.md")
-COPY, ALONE, REPLACE, _ = PAGE["Members of older releases"]
-LOGIN, GIVE = PAGE["Log in to an instance"]
-(DOWN,) = inline("docs/lost-quorum.md", "systemctl disable")
+PAGE = read_command_blocks("docs/lost-quorum.md")
+COPY_DATA_COMMANDS, FORCE_NEW_CLUSTER_COMMANDS, REPLACE_COMMANDS, _ = PAGE["Members of older releases"]
+WRITE_LOGIN_COMMANDS, SET_USER_DATA_COMMANDS = PAGE["Log in to an instance"]
+(DISABLE_ETCD_COMMAND,) = read_commands_inline("docs/lost-quorum.md", "systemctl disable")
 
 
 @pytest.fixture
 def somewhere(request: pytest.FixtureRequest) -> Playground:
-    """Machines that boot, because the page uses ``systemctl``. If none can boot here, the machines are processes."""
-    expected = "playground" if tree.missing() else "playground_containers"
-    playground: Playground = request.getfixturevalue(expected)
+    """Return a playground whose machines boot, because the page uses ``systemctl``.
+
+    If no machine can boot on this computer, return a playground whose machines are processes.
+    """
+    fixture_name = "playground" if rootfs.describe_missing_requirement() else "playground_containers"
+    playground: Playground = request.getfixturevalue(fixture_name)
     return playground
 
 
-def state(world: World) -> str:
-    """The cluster's state in the health report."""
-    return str(world.playground.invoke(world.stack, "Watch/ClusterHealth")["state"])
+def fetch_cluster_state(world: World) -> str:
+    """Return the cluster's state from the health report."""
+    return str(world.playground.invoke_function(world.stack, "Watch/ClusterHealth")["state"])
 
 
-def type_on(machine: Machine, *lines: str) -> None:
+def run_on_machine(machine: Machine, *lines: str) -> None:
     """Run these lines on the machine, as root in a login shell."""
     assert machine.pid
     script = "\n".join(("set -eux", *lines))
     subprocess.run(
-        enter(machine.pid, "bash", "-lc", script), check=True, capture_output=True, text=True, timeout=60
+        build_nsenter_command(machine.pid, "bash", "-lc", script),
+        check=True,
+        capture_output=True,
+        text=True,
+        timeout=60,
     )
 
 
-def make_alone(world: World, machine: Machine) -> None:
-    """Do what the page says on the machine. Without systemd, do the same with the etcd process."""
+def force_new_cluster(world: World, machine: Machine) -> None:
+    """Make this machine the only member, as the page describes. Without systemd, act on the etcd process."""
     if machine.kind == "process":
-        make_process_alone(world, machine)
+        force_new_cluster_without_systemd(world, machine)
     else:
-        type_on(machine, *COPY)
-        type_on(machine, *ALONE)
+        run_on_machine(machine, *COPY_DATA_COMMANDS)
+        run_on_machine(machine, *FORCE_NEW_CLUSTER_COMMANDS)
 
 
-def take_down(world: World, machine: Machine) -> None:
-    """Stop the member for good, as the page says. Without systemd, turn off the machine."""
+def disable_member(world: World, machine: Machine) -> None:
+    """Stop the member permanently, as the page describes. Without systemd, turn off the machine."""
     if machine.kind == "process":
         world.playground.kill(machine)
     else:
-        type_on(machine, DOWN)
+        run_on_machine(machine, DISABLE_ETCD_COMMAND)
 
 
-def make_process_alone(world: World, machine: Machine) -> None:
+def force_new_cluster_without_systemd(world: World, machine: Machine) -> None:
     process = Path(f"/proc/{machine.pid}")
     program = (process / "exe").readlink()
     pairs = (process / "environ").read_text().rstrip("\0").split("\0")
     environment = dict(pair.split("=", 1) for pair in pairs)
-    machines.order(machine.folder, running=False)
-    machines.send(
+    machines.write_run_request(machine.folder, running=False)
+    machines.send_signal(
         machine, signal.SIGTERM
-    )  # as systemd does: after SIGKILL, etcd could forget which entries are committed
+    )  # Use SIGTERM as systemd does. After SIGKILL, etcd could forget which entries are committed.
     wait_until(lambda: not process.exists(), "its etcd ends")
     url = environment["ETCD_ADVERTISE_CLIENT_URLS"]
     with (machine.folder / "alone.log").open("wb") as log:
         etcd = subprocess.Popen([program, "--force-new-cluster"], env=environment, stdout=log, stderr=log)
     try:
-        wait_until(lambda: len(world.view([url]).voters) == 1, "it is the only member")
+        wait_until(lambda: len(world.read_view([url]).voters) == 1, "it is the only member")
     finally:
         etcd.terminate()
         etcd.wait(20)
-    world.playground.restart(next(one for one in world.machines if one.instance == machine.instance))
+    world.playground.restart(
+        next(candidate for candidate in world.machines if candidate.instance == machine.instance)
+    )
 
 
 @pytest.mark.ci
-def test_a_stack_that_lost_its_quorum_is_healthy_again_with_its_data(
+def test_manual_repair_restores_the_quorum_and_keeps_the_data(
     somewhere: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     playground, world = somewhere, new_world(somewhere, "lost")
     world.resize(3)
-    first, stays, last = world.machines
-    url = client_url(stays.address, tls=True)
+    first, survivor, last = world.machines
+    url = build_client_url(survivor.address, tls=True)
     connections = Connections(world.client_bundle)
     connections.put(url, b"kept", b"value", 5)
-    take_down(world, last)
+    disable_member(world, last)
     playground.kill(first)
-    assert state(world) == "unavailable"
-    desk = Desk(world, tmp_path)
-    desk.type([*LOGIN, *GIVE], {"AAAA…": "AAAA", "etcd-2": "lost-1"})
+    assert fetch_cluster_state(world) == "unavailable"
+    desk = DocShell(world, tmp_path)
+    desk.run_commands([*WRITE_LOGIN_COMMANDS, *SET_USER_DATA_COMMANDS], {"AAAA…": "AAAA", "etcd-2": "lost-1"})
     assert world.machines[0].user_data == (tmp_path / "login.txt").read_bytes()
     world.kill(1)
-    desk.type(["etcd-resize restart lost-1"])
-    wait_until(lambda: state(world) == "degraded", "two of three are a quorum")
+    desk.run_commands(["etcd-resize restart lost-1"])
+    wait_until(lambda: fetch_cluster_state(world) == "degraded", "two of three are a quorum")
     world.kill(1)
 
-    make_alone(world, stays)
+    force_new_cluster(world, survivor)
     wait_until(
-        lambda: [member.health.serving for member in world.view([url]).members] == [True], "it serves alone"
+        lambda: [member.health.serving for member in world.read_view([url]).members] == [True],
+        "it serves alone",
     )
-    desk.deploy(REPLACE, {"etcd-1 etcd-3": "lost-1 lost-3"})
+    desk.deploy(REPLACE_COMMANDS, {"etcd-1 etcd-3": "lost-1 lost-3"})
 
-    world.wait_whole(3)
+    world.wait_for_healthy_voters(3)
     assert connections.read(world.endpoints[-1], b"kept", b"kepu", 5) == {b"kept": b"value"}
     connections.close()
-    now = {machine.name: machine for machine in world.machines}
-    assert sorted(now) == ["lost-1", "lost-2", "lost-3"]
-    assert (now["lost-2"].instance, now["lost-2"].user_data) == (stays.instance, stays.user_data)
-    assert not {first.instance, last.instance} & {replacement.instance for replacement in now.values()}
-    assert [replacement.protected for replacement in now.values()] == [True] * 3
-    assert state(world) == "healthy"
-    answer = playground.invoke("lost", "Watch/ClusterMaintenance", {"action": "defragment"})["Defragmented"]
-    assert sorted(replacement.split()[0] for replacement in answer.split("; ")) == [
+    machines_by_name = {machine.name: machine for machine in world.machines}
+    assert sorted(machines_by_name) == ["lost-1", "lost-2", "lost-3"]
+    assert (machines_by_name["lost-2"].instance, machines_by_name["lost-2"].user_data) == (
+        survivor.instance,
+        survivor.user_data,
+    )
+    assert not {first.instance, last.instance} & {
+        replacement.instance for replacement in machines_by_name.values()
+    }
+    assert [replacement.protected for replacement in machines_by_name.values()] == [True] * 3
+    assert fetch_cluster_state(world) == "healthy"
+    summary = playground.invoke_function("lost", "Watch/ClusterMaintenance", {"action": "defragment"})[
+        "Defragmented"
+    ]
+    assert sorted(replacement.split()[0] for replacement in summary.split("; ")) == [
         "lost-1",
         "lost-2",
         "lost-3",

@@ -1,4 +1,4 @@
-"""A region is lost. Its cluster is created again in another one, and clients keep certificates and names."""
+"""Test that a cluster is recreated in another region, and that clients keep their certificates and DNS names."""
 
 from __future__ import annotations
 
@@ -10,47 +10,47 @@ from pathlib import Path
 import pytest
 
 from playground.client.local import Playground
-from playground.host.tools import etcd
+from playground.host.tools import find_etcd
 from playground.load import client_bundle
 from playground.load.world import World
-from tests.support.applications import accepted, in_folder
-from tests.support.desk import Desk
-from tests.support.pages import blocks
-from tests.support.permissions import Role, calls
+from tests.support.client_certificates import read_credentials, try_credentials_on_each_member
+from tests.support.doc_pages import read_command_blocks
+from tests.support.doc_shell import DocShell
+from tests.support.permissions import Role, read_aws_calls
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 
-PAGE = blocks("docs/lost-region.md")
-((*CREATE_BUCKET, DEPLOY, SNAPSHOT),) = PAGE["Copy snapshots to another region"]
-(ALLOW,) = PAGE["A bucket in another account"]
-(RESTORE,) = PAGE["Create the cluster again"]
+PAGE = read_command_blocks("docs/lost-region.md")
+((*CREATE_BUCKET_COMMANDS, DEPLOY_COMMAND, SNAPSHOT_COMMAND),) = PAGE["Copy snapshots to another region"]
+(BUCKET_POLICY_COMMANDS,) = PAGE["A bucket in another account"]
+(RESTORE_COMMANDS,) = PAGE["Create the cluster again"]
 ROLES = ("Provider", "Maintenance", "Inside", "Health", "Network")
 
 
-class Client:
-    """A client that never changes: the certificate that it has once downloaded, and one name in DNS."""
+class StaticClient:
+    """A client that is never reconfigured. It keeps the certificate that it downloaded, and one DNS name."""
 
     def __init__(self, world: World, folder: Path) -> None:
         bundle = world.client_bundle()
         assert bundle
         self._playground = world.playground
-        self._environment = world.playground.environment | client_bundle.as_files(bundle, folder)
+        self._environment = world.playground.environment | client_bundle.write_bundle_files(bundle, folder)
 
-    def etcdctl(self, world: World, *words: str) -> str:
-        """Run etcdctl. Without a name server, it needs the addresses of the world."""
-        in_vpc = self._playground.in_vpc
+    def run_etcdctl(self, world: World, *arguments: str) -> str:
+        """Run etcdctl. If there is no name server, use the addresses of this stack's members."""
+        in_vpc = self._playground.in_vpc_prefix
         url = f"https://{world.stack}.internal:2379" if in_vpc else ",".join(world.endpoints)
-        command = [*in_vpc, str(etcd().with_name("etcdctl")), "--endpoints", url, *words]
+        command = [*in_vpc, str(find_etcd().with_name("etcdctl")), "--endpoints", url, *arguments]
         return subprocess.run(
             command, env=self._environment, check=True, capture_output=True, text=True
         ).stdout
 
 
-def lose(world: World) -> None:
-    """Lose the region: its machines, and the names that only its VPC has."""
+def simulate_region_loss(world: World) -> None:
+    """Turn off the stack's machines, and delete the DNS records that exist only in its VPC."""
     for machine in world.machines:
         world.playground.kill(machine)
-    dns, zone = world.playground.client("route53"), world.playground.outputs(world.stack)["HostedZoneId"]
+    dns, zone = world.playground.client("route53"), world.playground.get_outputs(world.stack)["HostedZoneId"]
     records = dns.list_resource_record_sets(HostedZoneId=zone)["ResourceRecordSets"]
     changes = [
         {"Action": "DELETE", "ResourceRecordSet": record}
@@ -64,36 +64,40 @@ def test_a_client_keeps_its_certificate_and_names_when_the_cluster_moves_to_anot
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     lost = new_world(playground, "far")
-    desk = Desk(lost, tmp_path / "desk")
-    of_stack = {"123456789012": playground.client("sts").get_caller_identity()["Account"]}
-    desk.type(["export AWS_ACCESS_KEY_ID=222222222222", *CREATE_BUCKET, *ALLOW], of_stack)
+    desk = DocShell(lost, tmp_path / "desk")
+    substitutions = {"123456789012": playground.client("sts").get_caller_identity()["Account"]}
+    desk.run_commands(
+        ["export AWS_ACCESS_KEY_ID=222222222222", *CREATE_BUCKET_COMMANDS, *BUCKET_POLICY_COMMANDS],
+        substitutions,
+    )
     begin = time.time()
     lost.resize(1)
-    desk.type([DEPLOY])
-    client = Client(lost, tmp_path / "client")
-    client.etcdctl(lost, "put", "k", "before")
-    desk.type([SNAPSHOT])
-    desk.type([f"etcd-resize client add {name} --folder {name}" for name in ("orders", "leaked")])
-    desk.type(["etcd-resize client revoke leaked"])
-    assert "The newest copy of a snapshot in another region or account is 0" in desk.type(
+    desk.run_commands([DEPLOY_COMMAND])
+    client = StaticClient(lost, tmp_path / "client")
+    client.run_etcdctl(lost, "put", "k", "before")
+    desk.run_commands([SNAPSHOT_COMMAND])
+    desk.run_commands([f"etcd-resize client add {name} --folder {name}" for name in ("orders", "leaked")])
+    desk.run_commands(["etcd-resize client revoke leaked"])
+    assert "The newest copy of a snapshot in another region or account is 0" in desk.run_commands(
         ["etcd-resize status"]
     )
-    roles = [Role.of_stack(playground, "far", name) for name in ROLES]
-    requests = calls(playground, begin)
-    denied = {call.action for call in requests if not any(role.granting(call) for role in roles)}
-    assert denied == {"s3:ListBucket"}  # HeadBucket, whose refusal says in which region the bucket is
-    lose(lost)
+    roles = [Role.from_stack(playground, "far", name) for name in ROLES]
+    requests = read_aws_calls(playground, begin)
+    denied = {call.action for call in requests if not any(role.find_allowing_grants(call) for role in roles)}
+    # This is HeadBucket, whose error reveals the bucket's region.
+    assert denied == {"s3:ListBucket"}
+    simulate_region_loss(lost)
 
-    restored = new_world(playground.in_region("eu-west-1"), "far")
-    desk.type(RESTORE)
-    assert client.etcdctl(restored, "get", "k", "--print-value-only") == "before\n"
-    client.etcdctl(restored, "put", "k", "after")
-    restored.resize(2)  # the second member gets its certificate from the same authority
-    assert client.etcdctl(restored, "get", "k", "--print-value-only") == "after\n"
+    restored = new_world(playground.with_region("eu-west-1"), "far")
+    desk.run_commands(RESTORE_COMMANDS)
+    assert client.run_etcdctl(restored, "get", "k", "--print-value-only") == "before\n"
+    client.run_etcdctl(restored, "put", "k", "after")
+    restored.resize(2)  # The same CA issues the second member's certificate.
+    assert client.run_etcdctl(restored, "get", "k", "--print-value-only") == "after\n"
 
     def is_accepted(name: str) -> bool:
-        return any(accepted(in_folder(desk.folder / name), restored))
+        return any(try_credentials_on_each_member(read_credentials(desk.folder / name), restored))
 
     assert (is_accepted("orders"), is_accepted("leaked")) == (True, False)
-    desk.type(["etcd-resize client revoke orders --region eu-west-1"])
+    desk.run_commands(["etcd-resize client revoke orders --region eu-west-1"])
     assert not is_accepted("orders")

@@ -10,14 +10,14 @@ import pytest
 from playground.client.local import Playground
 from playground.client.profiles import apply_profile
 from playground.load.world import World
-from tests.support.desk import Desk
+from tests.support.doc_shell import DocShell
 
 pytestmark = [pytest.mark.stack, pytest.mark.ci, pytest.mark.timeout(900)]
 
 
 @pytest.fixture
 def new_account(playground: Playground) -> Iterator[Playground]:
-    with apply_profile(playground.control, "new"):
+    with apply_profile(playground.control_dir, "new"):
         yield playground
 
 
@@ -25,23 +25,23 @@ def test_cluster_is_created_grown_replaced_and_checked_in_a_new_account(
     new_account: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     world = new_world(new_account, "novice")
-    desk, functions = Desk(world, tmp_path / "desk"), new_account.client("lambda")
-    etcd = new_account.etcd_version(new_account.version)
+    desk, functions = DocShell(world, tmp_path / "desk"), new_account.client("lambda")
+    etcd = new_account.format_etcd_version(new_account.default_etcd_version)
     world.resize(1, InstanceType="c6g.medium", EtcdVersion=etcd)
     assert functions.get_function_configuration(FunctionName="novice-etcd-check")["MemorySize"] == 512
 
-    with world.written_to():
-        desk.type(["etcd-resize resize 3"])
-        old = world.machine(2)
-        desk.type(["etcd-resize replace novice-2"])
-    assert world.replaced(old)
-    assert world.is_whole(3)
+    with world.write_in_background():
+        desk.run_commands(["etcd-resize resize 3"])
+        old = world.get_machine(2)
+        desk.run_commands(["etcd-resize replace novice-2"])
+    assert world.is_replaced(old)
+    assert world.has_healthy_voters(3)
 
-    with world.ordered("throttle", "novice-etcd-check"):
-        assert "Checked: s3://" in desk.type(["etcd-resize snapshot --check"])
+    with world.inject_fault("throttle", "novice-etcd-check"):
+        assert "Checked: s3://" in desk.run_commands(["etcd-resize snapshot --check"])
 
     refused = world.deploy(3, SnapshotCheckMemory="1024")
     assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
-    explanation = " ".join(desk.type(["etcd-resize why || true"]).split())
+    explanation = " ".join(desk.run_commands(["etcd-resize why || true"]).split())
     assert "Member must have value less than or equal to 512" in explanation
     assert "Deploy again with SnapshotCheckMemory=512" in explanation

@@ -1,4 +1,4 @@
-"""Somebody is woken at night, and follows ``etcd-resize status`` word for word until all is well."""
+"""Test that an on-call engineer can end each outage by following the advice of ``etcd-resize status`` literally."""
 
 from __future__ import annotations
 
@@ -16,61 +16,61 @@ import pytest
 
 from etcd_resize.certificates import pki
 from etcd_resize.errors import EtcdResizeError, Retryable
-from etcd_resize.etcd.client import client
+from etcd_resize.etcd.client import create_client
 from playground.client.local import Playground
-from playground.faults.rows.refreshing import this_hour
+from playground.faults.rows.image_refresh import get_current_refresh_hour
 from playground.host.tools import ROOT
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from playground.machines import images
-from tests.stack.test_auth import printed_password
-from tests.support.desk import Desk
+from tests.stack.test_authentication import parse_printed_password
+from tests.support.doc_shell import DocShell
 
 from etcd3 import etcdrpc  # isort: skip # etcd_resize makes it loadable
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 
-MOST = 3
-"""How many commands a repair may take."""
+MAX_REPAIR_COMMANDS = 3
+"""The maximum number of commands that a repair may take."""
 DAY_SECONDS = 86400
-STATE = "stacks/night/state.json"
-QUOTA = 100_000_000
+STATE_KEY = "stacks/night/state.json"
+QUOTA_BYTES = 100_000_000
 """The smallest quota that the template accepts."""
-VALUE = "-" * 10**6
-SLOW = ["strace", "-f", "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=900000"]
-"""Makes each write to the volume of a process take 0.9 seconds."""
+LARGE_VALUE = "-" * 10**6
+SLOW_DISK_COMMAND = ["strace", "-f", "-e", "trace=fdatasync", "-e", "inject=fdatasync:delay_enter=900000"]
+"""A command that delays each fdatasync of a process by 0.9 seconds."""
 
 
-class Night:
-    """A healthy cluster of three, and somebody who knows only one command."""
+class OnCallSession:
+    """A healthy cluster of three, and an operator who knows only the command ``status``."""
 
     def __init__(self, playground: Playground, folder: Path) -> None:
         self.world = World(playground, "night")
-        self.world.resize(3, QuotaBackendBytes=str(QUOTA))
-        self.ending = ExitStack()
-        self.desk = Desk(self.world, folder / "desk")
-        self.desk.keep(['eval "$(etcd-resize connect)"'])
+        self.world.resize(3, QuotaBackendBytes=str(QUOTA_BYTES))
+        self.cleanup = ExitStack()
+        self.desk = DocShell(self.world, folder / "desk")
+        self.desk.run_and_keep_environment(['eval "$(etcd-resize connect)"'])
 
-        self._s3, self._bucket = playground.client("s3"), playground.outputs("night")["SnapshotsBucket"]
+        self._s3, self._bucket = playground.client("s3"), playground.get_outputs("night")["SnapshotsBucket"]
 
-    def stored(self, name: str) -> dict[str, Any]:
-        """An object of the cluster in the bucket."""
-        answer = self._s3.get_object(Bucket=self._bucket, Key=f"night/{name}")
-        return dict(json.loads(answer["Body"].read()))
+    def read_object(self, name: str) -> dict[str, Any]:
+        """Read one of the cluster's JSON objects from the bucket."""
+        response = self._s3.get_object(Bucket=self._bucket, Key=f"night/{name}")
+        return dict(json.loads(response["Body"].read()))
 
-    def store(self, name: str, record: Mapping[str, Any]) -> None:
-        """Write an object."""
+    def write_object(self, name: str, record: Mapping[str, Any]) -> None:
+        """Write one of the cluster's JSON objects to the bucket."""
         self._s3.put_object(Bucket=self._bucket, Key=f"night/{name}", Body=json.dumps(record).encode())
 
-    def delete(self, prefix: str) -> None:
-        """Delete the objects whose names begin so."""
+    def delete_objects(self, prefix: str) -> None:
+        """Delete the cluster's objects whose names start with this prefix."""
         for stored in self._s3.list_objects_v2(Bucket=self._bucket, Prefix=f"night/{prefix}").get(
             "Contents", ()
         ):
             self._s3.delete_object(Bucket=self._bucket, Key=stored["Key"])
 
     def set_alarms(self, names: str, state: str) -> None:
-        """Let CloudWatch say this of these alarms, which has no metrics here."""
+        """Set the state of these CloudWatch alarms, which have no metrics here."""
         cloudwatch = self.world.playground.client("cloudwatch")
         alarms = [
             alarm["AlarmName"]
@@ -80,296 +80,310 @@ class Night:
             (alarm,) = (alarm for alarm in alarms if f"-{name}Alarm" in alarm)
             cloudwatch.set_alarm_state(AlarmName=alarm, StateValue=state, StateReason="a test")
 
-    def status(self) -> str:
-        return self.desk.type(["etcd-resize status || true"])
+    def run_status(self) -> str:
+        return self.desk.run_commands(["etcd-resize status || true"])
 
-    def next_command(self) -> str:
-        """The last line of ``status``."""
-        match = re.search(r"^Next: (.+)$", self.status(), re.MULTILINE)
+    def get_next_command(self) -> str:
+        """Return the command that ``status`` suggests, or an empty string if it suggests none."""
+        match = re.search(r"^Next: (.+)$", self.run_status(), re.MULTILINE)
         return match[1] if match else ""
 
-    def mend(self, answers: str = MOST * "night\n") -> list[str]:
-        """Do what ``status`` says until it says nothing more. Returns the commands."""
+    def follow_advice(self, answers: str = MAX_REPAIR_COMMANDS * "night\n") -> list[str]:
+        """Run the commands that ``status`` suggests until it suggests none, and return them."""
         commands, printed = list[str](), ""
-        while command := self.next_command():
+        while command := self.get_next_command():
             commands.append(command.replace(" --stack night", ""))
-            assert len(commands) <= MOST, printed
-            # it asks for the name of the stack, and returns 1 if there is more to do
-            printed = self.desk.type([f"{command} || true"], answers=answers)
+            assert len(commands) <= MAX_REPAIR_COMMANDS, printed
+            # The command asks for the stack's name, and exits with status 1 if more work remains.
+            printed = self.desk.run_commands([f"{command} || true"], answers=answers)
         return commands
 
 
 @pytest.fixture(scope="module")
-def night(playground: Playground, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Night]:
-    created = Night(playground, tmp_path_factory.mktemp("night"))
-    with created.ending:
+def night(playground: Playground, tmp_path_factory: pytest.TempPathFactory) -> Iterator[OnCallSession]:
+    created = OnCallSession(playground, tmp_path_factory.mktemp("night"))
+    with created.cleanup:
         yield created
-    created.world.end()
+    created.world.tear_down()
 
 
-def loses_power(night: Night) -> None:
+def cut_power(night: OnCallSession) -> None:
     night.world.kill(2)
 
 
-def is_stopped(night: Night) -> None:
-    instance = night.world.machine(2).instance
-    night.world.playground.release(instance)
+def stop_instance(night: OnCallSession) -> None:
+    instance = night.world.get_machine(2).instance
+    night.world.playground.unprotect_instances(instance)
     night.world.playground.client("ec2").stop_instances(InstanceIds=[instance])
 
 
-def is_terminated(night: Night) -> None:
-    instance = night.world.machine(2).instance
-    night.world.playground.release(instance)
+def terminate_instance(night: OnCallSession) -> None:
+    instance = night.world.get_machine(2).instance
+    night.world.playground.unprotect_instances(instance)
     night.world.playground.client("ec2").terminate_instances(InstanceIds=[instance])
 
 
-def all_are_stopped(night: Night) -> None:
+def stop_all_instances(night: OnCallSession) -> None:
     instances = [machine.instance for machine in night.world.machines]
-    night.world.playground.release(*instances)
+    night.world.playground.unprotect_instances(*instances)
     night.world.playground.client("ec2").stop_instances(InstanceIds=instances)
 
 
-def two_are_terminated(night: Night) -> None:
-    instances = [night.world.machine(number).instance for number in (1, 3)]
-    night.world.playground.release(*instances)
+def terminate_two_instances(night: OnCallSession) -> None:
+    instances = [night.world.get_machine(number).instance for number in (1, 3)]
+    night.world.playground.unprotect_instances(*instances)
     night.world.playground.client("ec2").terminate_instances(InstanceIds=instances)
 
 
-def two_are_removed(night: Night) -> None:
+def remove_two_members(night: OnCallSession) -> None:
     for name in ("night-1", "night-3"):
 
         def is_removed(name: str = name) -> bool:
-            with suppress(Retryable), night.world.gateway() as gateway:
-                gateway.remove(next(member for member in gateway.view().members if member.name == name))
-            return name not in night.world.names()
+            with suppress(Retryable), night.world.connect() as gateway:
+                gateway.remove(
+                    next(member for member in gateway.observe_cluster().members if member.name == name)
+                )
+            return name not in night.world.list_member_names()
 
         wait_until(is_removed, f"somebody removes {name}")
 
 
-def others_add_a_member(night: Night) -> None:
-    """etcd refuses that until all members have been connected for five seconds."""
-    night.desk.type(
+def add_unmanaged_member(night: OnCallSession) -> None:
+    """Add a member by hand. Retry, because etcd refuses until all members have been connected for 5 seconds."""
+    night.desk.run_commands(
         ["until etcdctl member add by-hand --peer-urls=https://127.0.0.254:2380; do sleep 1; done"]
     )
 
 
-def a_tag_is_removed(night: Night) -> None:
-    instance = night.world.machine(2).instance
+def remove_provider_tag(night: OnCallSession) -> None:
+    instance = night.world.get_machine(2).instance
     tags = [{"Key": "etcd-resize:provider"}]
     night.world.playground.client("ec2").delete_tags(Resources=[instance], Tags=tags)
 
 
-def an_object_is_deleted(night: Night) -> None:
-    night.delete(STATE)
+def delete_state(night: OnCallSession) -> None:
+    night.delete_objects(STATE_KEY)
 
 
-def the_authority_is_deleted(night: Night) -> None:
-    """No certificate can be renewed then."""
-    night.delete("pki/authority")
+def delete_ca(night: OnCallSession) -> None:
+    """Delete the certificate authority, without which no certificate can be renewed."""
+    night.delete_objects("pki/authority")
 
 
-def a_schedule_is_disabled(night: Night) -> None:
+def disable_health_schedule(night: OnCallSession) -> None:
     night.world.playground.client("events").disable_rule(Name="night-etcd-health")
 
 
-def raise_alarm(night: Night, kind: int) -> None:
-    """Let the second member raise one of etcd's alarms, by its number."""
-    member = next(member for member in night.world.view().members if member.name == "night-2")
+def raise_alarm(night: OnCallSession, kind: int) -> None:
+    """Raise the etcd alarm with this number for the second member."""
+    member = next(member for member in night.world.read_view().members if member.name == "night-2")
     request = etcdrpc.AlarmRequest(action=etcdrpc.AlarmRequest.ACTIVATE, memberID=member.id, alarm=kind)
-    with client(night.world.endpoints[0], night.world.client_bundle(), timeout=5) as connection:
+    with create_client(night.world.endpoints[0], night.world.client_bundle(), timeout=5) as connection:
         connection.maintenancestub.Alarm(request, 5)
 
 
-def was_full(night: Night) -> None:
-    """Somebody has deleted keys and defragmented, but the alarm stays."""
+def leave_stale_nospace_alarm(night: OnCallSession) -> None:
+    """Raise the alarm NOSPACE, as it remains after an operator has deleted keys and defragmented."""
     raise_alarm(night, 1)
 
 
-def data_differ(night: Night) -> None:
+def raise_corruption_alarm(night: OnCallSession) -> None:
     raise_alarm(night, 2)
 
 
-def is_full(night: Night) -> None:
-    with night.world.gateway() as gateway:
-        for number in range(2 * QUOTA // len(VALUE)):
+def fill_database(night: OnCallSession) -> None:
+    with night.world.connect() as gateway:
+        for number in range(2 * QUOTA_BYTES // len(LARGE_VALUE)):
             with suppress(EtcdResizeError):
-                if (view := gateway.view()).alarms:
+                if (view := gateway.observe_cluster()).alarms:
                     break
-                gateway.write(view.voters[0], f"/full/{number}", VALUE)
-        wait_until(lambda: gateway.view().alarms, "it is full")
+                gateway.measure_write(view.voters[0], f"/full/{number}", LARGE_VALUE)
+        wait_until(lambda: gateway.observe_cluster().alarms, "it is full")
 
 
-def has_a_slow_volume(night: Night) -> None:
-    """The leader, while clients write. No read is answered in time."""
-    if not shutil.which(SLOW[0]):
-        pytest.skip(f"there is no {SLOW[0]} here")
-    leader = night.world.view().leader
+def slow_down_leader_disk(night: OnCallSession) -> None:
+    """Slow down the leader's disk while clients write, so that every read times out."""
+    if not shutil.which(SLOW_DISK_COMMAND[0]):
+        pytest.skip(f"there is no {SLOW_DISK_COMMAND[0]} here")
+    leader = night.world.read_view().leader
     machine = next(machine for machine in night.world.machines if leader and machine.name == leader.name)
     writes = "timeout 120 sh -c 'while :; do etcdctl put load now || :; done' >writes 2>&1 &"
-    night.desk.type([writes])
+    night.desk.run_commands([writes])
     wait_until((night.desk.folder / "writes").read_text, "clients write")
-    slowing = subprocess.Popen([*SLOW, "-p", str(machine.pid)], stderr=subprocess.DEVNULL)
-    for end in (slowing.wait, slowing.kill):  # it also ends with etcd
-        night.ending.callback(end)
+    slowing = subprocess.Popen([*SLOW_DISK_COMMAND, "-p", str(machine.pid)], stderr=subprocess.DEVNULL)
+    for end in (slowing.wait, slowing.kill):  # strace also exits when etcd does.
+        night.cleanup.callback(end)
     status = Path(f"/proc/{machine.pid}/status")
     wait_until(lambda: f"TracerPid:\t{slowing.pid}\n" in status.read_text(), "its volume is slow")
 
 
-def an_update_fails(night: Night) -> None:
-    """It is rolled back, so there is nothing to mend."""
+def fail_update(night: OnCallSession) -> None:
+    """Make an update fail. It is rolled back, so there is nothing to repair."""
     refused = night.world.deploy(3, EtcdVersion="3.6.71")
     assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
 
 
-def a_rollback_fails(night: Night) -> None:
-    with night.world.ordered("hold", "Update Custom::EtcdCluster"):
-        night.world.begin(4)
-        wait_until(lambda: len(night.world.machines) > 3, "the new instance runs", patience=60)
-        an_object_is_deleted(night)
-    assert night.world.rest() == "UPDATE_ROLLBACK_FAILED"
+def fail_rollback(night: OnCallSession) -> None:
+    with night.world.inject_fault("hold", "Update Custom::EtcdCluster"):
+        night.world.start_deploy(4)
+        wait_until(lambda: len(night.world.machines) > 3, "the new instance runs", timeout=60)
+        delete_state(night)
+    assert night.world.wait_until_idle() == "UPDATE_ROLLBACK_FAILED"
 
 
-def a_snapshot_is_bad(night: Night) -> None:
+def record_failed_snapshot_check(night: OnCallSession) -> None:
     checked = {"at": time.time(), "snapshot": "s3://b/night/snapshots/1", "problem": "does not restore it"}
-    night.store("stacks/night/checked.json", checked)
+    night.write_object("stacks/night/checked.json", checked)
 
 
-def snapshots_fail(night: Night) -> None:
-    """There is none, and the cluster is three days old."""
-    night.delete("snapshots/")
-    state = night.stored(STATE)
+def simulate_missing_snapshots(night: OnCallSession) -> None:
+    """Delete all snapshots, and make the cluster appear three days old."""
+    night.delete_objects("snapshots/")
+    state = night.read_object(STATE_KEY)
     state["turn"]["since"] -= 3 * DAY_SECONDS
-    night.store(STATE, state)
+    night.write_object(STATE_KEY, state)
 
 
-def a_certificate_expires(night: Night) -> None:
-    """That of the functions, in twenty days."""
-    authority = night.stored("pki/authority")
-    signed_at = time.time() - (pki.CERTIFICATE_DAYS - 20) * DAY_SECONDS
-    expiring = pki.for_client(
-        pki.Authority(authority["certificate"], authority["key"]), pki.FUNCTION, signed_at
+def install_expiring_certificate(night: OnCallSession) -> None:
+    """Give the functions a certificate that expires in twenty days."""
+    authority = night.read_object("pki/authority")
+    signed_at = time.time() - (pki.CERTIFICATE_VALIDITY_DAYS - 20) * DAY_SECONDS
+    expiring = pki.issue_client_certificate(
+        pki.CaKeyPair(authority["certificate"], authority["key"]), pki.FUNCTION_SUBJECT, signed_at
     )
-    shown = {"certificate": expiring.certificate, "key": expiring.key, "expires": str(expiring.expires)}
-    night.store("pki/function", night.stored("pki/function") | shown)
+    certificate_fields = {
+        "certificate": expiring.certificate,
+        "key": expiring.key,
+        "expires": str(expiring.expires),
+    }
+    night.write_object("pki/function", night.read_object("pki/function") | certificate_fields)
 
 
-def nobody_may_heal(night: Night) -> None:
-    """Healing needs a service role, and the stack has none."""
+def enable_healing_without_role(night: OnCallSession) -> None:
+    """Enable healing, although it needs a service role and the stack has none."""
     night.world.resize(3, HealAfterMinutes="60")
 
 
-def a_newer_image_does_not_boot(night: Night) -> None:
-    """A mistake in the image, which is corrected later."""
-    newest = {images.TRIXIE.parameter(): "ami-0fedcba9876543210"}
-    for order, text in (("cold", "night-etcd-health"), ("images.json", json.dumps(newest))):
-        night.ending.enter_context(night.world.ordered(order, text))
-    with night.world.ordered("never-boot"):
-        night.world.take_role(RefreshDays="1", RefreshHour=this_hour())
-        wait_until(lambda: "ROLLBACK" in night.world.status, "the stack has tried it", patience=200)
-        night.world.rest()
+def publish_unbootable_image(night: OnCallSession) -> None:
+    """Publish a newer image that fails to boot at first, and that is fixed after the stack has tried it."""
+    newest = {images.TRIXIE.get_ssm_parameter(): "ami-0fedcba9876543210"}
+    for control_file, text in (("cold", "night-etcd-health"), ("images.json", json.dumps(newest))):
+        night.cleanup.enter_context(night.world.inject_fault(control_file, text))
+    with night.world.inject_fault("never-boot"):
+        night.world.attach_service_role(RefreshDays="1", RefreshHour=get_current_refresh_hour())
+        wait_until(lambda: "ROLLBACK" in night.world.status, "the stack has tried it", timeout=200)
+        night.world.wait_until_idle()
 
 
-def nothing(_: Night) -> None:
-    """An alarm goes on for minutes after its cause is over."""
+def do_nothing(_: OnCallSession) -> None:
+    """Change nothing. An alarm keeps firing for minutes after its cause is gone."""
 
 
-TROUBLES: dict[Callable[[Night], None], tuple[str, list[str]]] = {
-    is_terminated: ("UnhealthyMembers", ["etcd-resize replace night-2"]),
-    others_add_a_member: ("MembersOff", ["etcd-resize repair"]),
-    a_tag_is_removed: ("", ["etcd-resize repair"]),
-    data_differ: ("Etcd", ["etcd-resize repair", "etcd-resize replace night-2"]),
-    two_are_terminated: ("NoLeader UnhealthyMembers", ["etcd-resize repair"]),
-    an_update_fails: ("FailedResize", []),
-    loses_power: ("UnhealthyMembers", ["etcd-resize restart night-2"]),
-    is_stopped: ("UnhealthyMembers", ["etcd-resize restart night-2"]),
-    all_are_stopped: ("NoLeader", ["etcd-resize repair"]),
-    two_are_removed: ("MembersOff", ["etcd-resize replace night-1 night-3"]),
-    an_object_is_deleted: ("HealthErrors", ["etcd-resize repair"]),
-    the_authority_is_deleted: ("ProviderErrors", ["etcd-resize repair"]),
-    a_schedule_is_disabled: ("HealthSilent", ["etcd-resize repair"]),
-    was_full: ("Etcd", ["etcd-resize repair"]),
-    a_rollback_fails: ("FailedResize", ["etcd-resize repair"]),
-    snapshots_fail: (
+OUTAGE_SCENARIOS: dict[Callable[[OnCallSession], None], tuple[str, list[str]]] = {
+    terminate_instance: ("UnhealthyMembers", ["etcd-resize replace night-2"]),
+    add_unmanaged_member: ("MembersOff", ["etcd-resize repair"]),
+    remove_provider_tag: ("", ["etcd-resize repair"]),
+    raise_corruption_alarm: ("Etcd", ["etcd-resize repair", "etcd-resize replace night-2"]),
+    terminate_two_instances: ("NoLeader UnhealthyMembers", ["etcd-resize repair"]),
+    fail_update: ("FailedResize", []),
+    cut_power: ("UnhealthyMembers", ["etcd-resize restart night-2"]),
+    stop_instance: ("UnhealthyMembers", ["etcd-resize restart night-2"]),
+    stop_all_instances: ("NoLeader", ["etcd-resize repair"]),
+    remove_two_members: ("MembersOff", ["etcd-resize replace night-1 night-3"]),
+    delete_state: ("HealthErrors", ["etcd-resize repair"]),
+    delete_ca: ("ProviderErrors", ["etcd-resize repair"]),
+    disable_health_schedule: ("HealthSilent", ["etcd-resize repair"]),
+    leave_stale_nospace_alarm: ("Etcd", ["etcd-resize repair"]),
+    fail_rollback: ("FailedResize", ["etcd-resize repair"]),
+    simulate_missing_snapshots: (
         "SnapshotAge MaintenanceErrors",
         ["etcd-resize snapshot", "etcd-resize snapshot --check"],
     ),
-    a_snapshot_is_bad: ("SnapshotCheck", ["etcd-resize snapshot --check"]),
-    a_certificate_expires: ("Certificate", ["etcd-resize repair"]),
-    nothing: ("UnhealthyMembers", []),
-    has_a_slow_volume: ("", ["(etcd-resize repair; )?etcd-resize replace night-."]),
-    is_full: ("Quota Etcd", [f"etcd-resize replace --all QuotaBackendBytes={2 * QUOTA}"]),
-    nobody_may_heal: ("HealingOff", ["etcd-resize role && etcd-resize deploy HealAfterMinutes=120"]),
-    a_newer_image_does_not_boot: (
+    record_failed_snapshot_check: ("SnapshotCheck", ["etcd-resize snapshot --check"]),
+    install_expiring_certificate: ("Certificate", ["etcd-resize repair"]),
+    do_nothing: ("UnhealthyMembers", []),
+    slow_down_leader_disk: ("", ["(etcd-resize repair; )?etcd-resize replace night-."]),
+    fill_database: ("Quota Etcd", [f"etcd-resize replace --all QuotaBackendBytes={2 * QUOTA_BYTES}"]),
+    enable_healing_without_role: (
+        "HealingOff",
+        ["etcd-resize role && etcd-resize deploy HealAfterMinutes=120"],
+    ),
+    publish_unbootable_image: (
         "RefreshFailed",
         ["etcd-resize deploy (HealAfterMinutes=240|RefreshDays=2)", "etcd-resize replace --all"],
     ),
 }
-"""What happens, the alarms that fire, and the commands that follow."""
-OF_EACH_KIND = 6
-"""So many of them, the first ones, run in CI."""
+"""The alarms that fire and the commands that ``status`` suggests, for each function that causes an outage."""
+CI_SCENARIO_COUNT = 6
+"""The number of scenarios, counted from the first, that run in CI."""
 
 
-def test_each_alarm_has_its_trouble() -> None:
+def test_each_alarm_has_an_outage_scenario() -> None:
     alarms = re.findall(r"^  (\w+)Alarm:$", (ROOT / "watch.yaml").read_text(encoding="utf-8"), re.MULTILINE)
     assert alarms
-    assert set(alarms) == {alarm for names, _ in TROUBLES.values() for alarm in names.split()}
+    assert set(alarms) == {alarm for names, _ in OUTAGE_SCENARIOS.values() for alarm in names.split()}
 
 
 @pytest.mark.parametrize(
     "cause",
     [
         pytest.param(
-            cause, marks=pytest.mark.ci if number < OF_EACH_KIND else pytest.mark.long, id=cause.__name__
+            cause, marks=pytest.mark.ci if number < CI_SCENARIO_COUNT else pytest.mark.long, id=cause.__name__
         )
-        for number, cause in enumerate(TROUBLES)
+        for number, cause in enumerate(OUTAGE_SCENARIOS)
     ],
 )
-def test_each_trouble_ends_with_the_commands_that_status_says(
-    cause: Callable[[Night], None], night: Night
+def test_commands_that_status_suggests_end_the_outage(
+    cause: Callable[[OnCallSession], None], night: OnCallSession
 ) -> None:
-    alarms, expected = TROUBLES[cause]
+    alarms, expected = OUTAGE_SCENARIOS[cause]
     cause(night)
     night.set_alarms(alarms, "ALARM")
-    commands = night.mend()
+    commands = night.follow_advice()
     assert re.fullmatch("; ".join(expected), "; ".join(commands)), commands
-    night.world.wait_whole(3)
+    night.world.wait_for_healthy_voters(3)
     night.set_alarms(alarms, "OK")
 
 
 @pytest.mark.long
-def test_advice_ends_if_the_service_role_lacks_a_permission(night: Night) -> None:
-    """``status`` named ``repair`` again and again. After the rollback, it advised to replace a healthy member."""
-    night.desk.type(["etcd-resize role", "etcd-resize deploy --role-arn etcd-resize HealAfterMinutes=30"])
+def test_advice_does_not_loop_if_the_service_role_lacks_a_permission(night: OnCallSession) -> None:
+    """This is a regression test: ``status`` used to suggest ``repair`` endlessly.
+
+    After the rollback, it also advised replacing a healthy member.
+    """
+    night.desk.run_commands(
+        ["etcd-resize role", "etcd-resize deploy --role-arn etcd-resize HealAfterMinutes=30"]
+    )
     iam, policy = night.world.playground.client("iam"), {"RoleName": "etcd-resize", "PolicyName": "lacking"}
     denied = {"Effect": "Deny", "Action": "ec2:DescribeVpcs", "Resource": "*"}
     iam.put_role_policy(**policy, PolicyDocument=json.dumps({"Version": "2012-10-17", "Statement": denied}))
-    members = night.world.frozen()
-    night.desk.type(["! etcd-resize resize 4"])
+    members = night.world.fingerprint_machines()
+    night.desk.run_commands(["! etcd-resize resize 4"])
     assert night.world.status == "UPDATE_ROLLBACK_FAILED"
 
-    assert night.mend() == ["etcd-resize role && etcd-resize repair"]
-    _, ran_into = night.status().split("etcd-resize repair was run at")
-    assert "is not authorized to perform: ec2:DescribeVpcs" in ran_into
+    assert night.follow_advice() == ["etcd-resize role && etcd-resize repair"]
+    _, last_failure = night.run_status().split("etcd-resize repair was run at")
+    assert "is not authorized to perform: ec2:DescribeVpcs" in last_failure
 
     iam.delete_role_policy(**policy)
-    night.desk.type(["etcd-resize repair --yes"])
-    assert night.mend() == ["etcd-resize role && etcd-resize deploy HealAfterMinutes=45"]
-    assert (night.world.status, night.world.frozen()) == ("UPDATE_COMPLETE", members)
+    night.desk.run_commands(["etcd-resize repair --yes"])
+    assert night.follow_advice() == ["etcd-resize role && etcd-resize deploy HealAfterMinutes=45"]
+    assert (night.world.status, night.world.fingerprint_machines()) == ("UPDATE_COMPLETE", members)
 
 
 @pytest.mark.ci
-def test_advice_ends_with_a_wrong_password_and_a_dead_member(night: Night) -> None:
-    """``status`` named no command."""
+def test_advice_fixes_a_wrong_password_and_a_dead_member(night: OnCallSession) -> None:
+    """This is a regression test: ``status`` used to suggest no command here."""
     secrets = night.world.playground.client("secretsmanager")
     secrets.create_secret(Name="night/resizer", SecretString="the old one")
-    night.desk.type(["etcd-resize deploy EtcdUser=resizer EtcdPasswordSecret=night/resizer"])
-    admin = printed_password(night.desk.type(["etcd-resize user add admin --root"]))
-    night.desk.type(["etcd-resize user enable-auth --yes"])
+    night.desk.run_commands(["etcd-resize deploy EtcdUser=resizer EtcdPasswordSecret=night/resizer"])
+    admin = parse_printed_password(night.desk.run_commands(["etcd-resize user add admin --root"]))
+    night.desk.run_commands(["etcd-resize user enable-auth --yes"])
     secrets.put_secret_value(SecretId="night/resizer", SecretString="rotated")
     night.world.kill(2)
-    assert night.mend(answers=f"rotated\nrotated\n{admin}\n") == [
+    assert night.follow_advice(answers=f"rotated\nrotated\n{admin}\n") == [
         "etcdctl --user admin user passwd resizer",
         "etcd-resize restart night-2",
     ]
-    assert night.status().startswith("night is fine: 3 of 3")
-    night.desk.type(["etcd-resize user disable-auth --yes"])
+    assert night.run_status().startswith("night is fine: 3 of 3")
+    night.desk.run_commands(["etcd-resize user disable-auth --yes"])

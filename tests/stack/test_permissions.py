@@ -1,4 +1,4 @@
-"""Each function's role allows the calls that the function makes in a whole run, and nothing else."""
+"""Test that each function's role allows the calls that the function makes in a full run, and nothing else."""
 
 from __future__ import annotations
 
@@ -9,23 +9,25 @@ import pytest
 
 from playground.client.local import Playground
 from playground.load.world import World
-from tests.support.permissions import FUNCTIONS, Call, Grant, Role, calls
+from tests.support.permissions import FUNCTIONS_BY_ROLE, Call, Grant, Role, read_aws_calls
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(400)]
 
-EARLIER = "only in a stack that release 0.4 or an earlier one has created"
-RECOVERY = "only for etcd-resize restore and repair; test_recovery.py compares their calls"
-LAMBDA = "Lambda does it with the role, to put the function into its subnets; the function's code may not"
-UNSEEN = {
+ONLY_FOR_OLD_STACKS = "only in a stack that release 0.4 or an earlier one has created"
+ONLY_FOR_RECOVERY = "only for etcd-resize restore and repair; test_recovery.py compares their calls"
+USED_BY_LAMBDA = (
+    "Lambda does it with the role, to put the function into its subnets; the function's code may not"
+)
+UNUSED_PERMISSIONS = {
     ("logs:CreateLogStream", ""): "Lambda writes the log with the role, not by a call of the function",
     ("logs:PutLogEvents", ""): "the same",
     ("s3:AbortMultipartUpload", "/*/snapshots/*"): "only when an upload of more than 8 MiB breaks off",
     ("s3:AbortMultipartUpload", "/may/snapshots/*"): "the same",
-    ("s3:GetObject", "/*/restore/*"): RECOVERY,
-    ("s3:PutObject", "/*/restore/*"): RECOVERY,
-    ("s3:AbortMultipartUpload", "/*/restore/*"): RECOVERY,
-    ("s3:GetObject", "/*/snapshots/*"): RECOVERY,
-    ("s3:AbortMultipartUpload", "/*/snapshots/last-*"): RECOVERY,
+    ("s3:GetObject", "/*/restore/*"): ONLY_FOR_RECOVERY,
+    ("s3:PutObject", "/*/restore/*"): ONLY_FOR_RECOVERY,
+    ("s3:AbortMultipartUpload", "/*/restore/*"): ONLY_FOR_RECOVERY,
+    ("s3:GetObject", "/*/snapshots/*"): ONLY_FOR_RECOVERY,
+    ("s3:AbortMultipartUpload", "/*/snapshots/last-*"): ONLY_FOR_RECOVERY,
     ("s3:PutObject", "/may/stacks/may/restarts.json"): "only for a large database, as in test_kubernetes.py",
     ("s3:ListBucket", ""): "without it S3 answers a read of what is not there as if it were forbidden",
     ("cloudformation:DescribeStackEvents", ""): "only if a stack of this name was deleted before",
@@ -36,107 +38,121 @@ UNSEEN = {
         "cloudformation:DescribeStacks",
         "-Member*",
     ): "only in the first update from release 0.4 or an earlier one",
-    ("cloudformation:ListStackResources", ""): EARLIER,
-    ("cloudformation:ListStackResources", "-Member*"): EARLIER,
+    ("cloudformation:ListStackResources", ""): ONLY_FOR_OLD_STACKS,
+    ("cloudformation:ListStackResources", "-Member*"): ONLY_FOR_OLD_STACKS,
     (
         "ec2:ModifyNetworkInterfaceAttribute",
         "",
     ): "on the instance: AWS may ask for it once the interface is attached",
     ("ec2:DescribeVpcEndpoints", ""): "only with RouteTableIds",
-    ("ec2:AssignPrivateIpAddresses", ""): LAMBDA,
-    ("ec2:CreateNetworkInterface", ""): LAMBDA,
-    ("ec2:DeleteNetworkInterface", ""): LAMBDA,
-    ("ec2:DescribeNetworkInterfaces", ""): LAMBDA,
-    ("ec2:DescribeSubnets", ""): LAMBDA,
-    ("ec2:UnassignPrivateIpAddresses", ""): LAMBDA,
+    ("ec2:AssignPrivateIpAddresses", ""): USED_BY_LAMBDA,
+    ("ec2:CreateNetworkInterface", ""): USED_BY_LAMBDA,
+    ("ec2:DeleteNetworkInterface", ""): USED_BY_LAMBDA,
+    ("ec2:DescribeNetworkInterfaces", ""): USED_BY_LAMBDA,
+    ("ec2:DescribeSubnets", ""): USED_BY_LAMBDA,
+    ("ec2:UnassignPrivateIpAddresses", ""): USED_BY_LAMBDA,
 }
-"""Rights that a run from 1 member to 2, to 1, to none does not use: the action, the objects, the reason."""
+"""The reason for each permission that a run from 1 member to 2, to 1 and to none does not use.
+
+Each key is an action and the objects to which it applies.
+"""
 
 
-def test_each_role_allows_what_a_whole_run_asks_for_and_nothing_else(
+def test_each_role_allows_exactly_the_calls_of_a_full_run(
     playground: Playground, new_world: Callable[[Playground, str], World]
 ) -> None:
     begin = time.time()
     world = new_world(playground, "may")
     world.resize(1)
-    names = FUNCTIONS.keys() - {"Check"}  # test_snapshots.py tests that role
-    roles = {name: Role.of_stack(playground, "may", name) for name in names}
-    bucket = playground.outputs("may")["SnapshotsBucket"]
+    names = FUNCTIONS_BY_ROLE.keys() - {"Check"}  # test_snapshots.py tests that role.
+    roles = {name: Role.from_stack(playground, "may", name) for name in names}
+    bucket = playground.get_outputs("may")["SnapshotsBucket"]
     instance = world.machines[0].instance
     world.resize(2)
-    playground.invoke("may", "Provider", {"renew": True})
-    before, requests = calls(playground, begin), {}
+    playground.invoke_function("may", "Provider", {"renew": True})
+    before, requests = read_aws_calls(playground, begin), {}
     for name, actions in {"Health": [""], "Maintenance": ["snapshot", "defragment"]}.items():
         since = time.time()
-        with world.ordered(
+        with world.inject_fault(
             "cold", "may-etcd-health"
-        ):  # a warm function keeps what it has read about images for an hour
+        ):  # A warm function caches image information for an hour.
             for action in actions:
-                playground.invoke("may", f"Watch/Cluster{name}", {"action": action})
-        requests[name] = calls(playground, since)
+                playground.invoke_function("may", f"Watch/Cluster{name}", {"action": action})
+        requests[name] = read_aws_calls(playground, since)
     since = time.time()
-    playground.invoke("may", "ClusterHealth")
-    pass_on = Role.of_stack(playground, "may", "PassOn")
-    assert len([call for call in calls(playground, since) if pass_on.granting(call)]) == 1
+    playground.invoke_function("may", "ClusterHealth")
+    pass_on = Role.from_stack(playground, "may", "PassOn")
+    assert (
+        len([call for call in read_aws_calls(playground, since) if pass_on.find_allowing_grants(call)]) == 1
+    )
     since = time.time()
     world.resize(1)
     world.delete()
-    requests["Provider"] = [*before, *calls(playground, since)]
+    requests["Provider"] = [*before, *read_aws_calls(playground, since)]
     requests["Network"] = requests["Provider"]
-    requests["Inside"] = [call for call in requests["Maintenance"] if not roles["Maintenance"].granting(call)]
+    requests["Inside"] = [
+        call for call in requests["Maintenance"] if not roles["Maintenance"].find_allowing_grants(call)
+    ]
     for name, role in roles.items():
-        # the record also has the calls of Inside, which the others invoke, and of a scheduled health report
-        remaining = (
+        # The recorded calls include those of Inside, which the others invoke, and of scheduled health reports.
+        other_roles = (
             "Health",
             "Inside",
             *(("Provider", "Network") if name in {"Provider", "Network"} else ()),
         )
-        allowing = (role, *(roles[other] for other in remaining))
+        candidate_roles = (role, *(roles[other] for other in other_roles))
         assert [
-            call for call in requests[name] if not any(statement.granting(call) for statement in allowing)
+            call
+            for call in requests[name]
+            if not any(statement.find_allowing_grants(call) for statement in candidate_roles)
         ] == [], name
-        used = {grant for call in requests[name] for grant in role.granting(call)}
-        unseen = {(grant.action, _objects(grant, bucket)) for grant in role.allowed if grant not in used}
-        spoken_of = {(grant.action, _objects(grant, bucket)) for grant in role.allowed}
-        # Health needs this for the age of the newest snapshot, and Provider for the stacks whose certificates it renews
-        lists = {("s3:ListBucket", "")} if name in {"Health", "Provider"} else set()
-        assert unseen == (UNSEEN.keys() & spoken_of) - lists, name
-    assert_no_wildcard_but_where_there_is_no_resource(roles["Provider"])
-    assert_a_function_gone_bad_is_refused(roles["Provider"], bucket, instance)
+        used = {grant for call in requests[name] for grant in role.find_allowing_grants(call)}
+        unused = {
+            (grant.action, _get_grant_scope(grant, bucket)) for grant in role.allowed if grant not in used
+        }
+        granted = {(grant.action, _get_grant_scope(grant, bucket)) for grant in role.allowed}
+        # Health lists the bucket to find the newest snapshot, and Provider to find stacks for certificate renewal.
+        used_listings = {("s3:ListBucket", "")} if name in {"Health", "Provider"} else set()
+        assert unused == (UNUSED_PERMISSIONS.keys() & granted) - used_listings, name
+    assert_wildcards_only_where_unavoidable(roles["Provider"])
+    assert_compromised_function_is_denied(roles["Provider"], bucket, instance)
 
 
-def assert_no_wildcard_but_where_there_is_no_resource(role: Role) -> None:
+def assert_wildcards_only_where_unavoidable(role: Role) -> None:
     assert not [grant for grant in role.allowed if "*" in grant.action]
     all_actions = {grant.action for grant in role.allowed if grant.resource == "*"}
     assert all_actions == {
         "cloudformation:ListStacks",
         *("ec2:DescribeImages", "ec2:DescribeInstances", "ec2:DescribeInstanceStatus"),
         *("ec2:DescribeNetworkInterfaces", "ec2:DescribeSubnets"),
-        *("kms:Decrypt", "kms:GenerateDataKey"),  # the key's own policy limits this
+        *("kms:Decrypt", "kms:GenerateDataKey"),  # The key's own policy limits these.
     }
 
 
-def assert_a_function_gone_bad_is_refused(role: Role, bucket: str, instance: str) -> None:
+def assert_compromised_function_is_denied(role: Role, bucket: str, instance: str) -> None:
     objects = f"arn:aws:s3:::{bucket}"
-    managed = {"aws:ResourceTag/etcd-resize:provider": role.function}
+    own_tags = {"aws:ResourceTag/etcd-resize:provider": role.function}
     protection = {"ec2:Attribute/DisableApiTermination": "true"}
     stop = {"ec2:Attribute/DisableApiStop": "true"}
-    own_call = Call("ec2:ModifyInstanceAttribute", _machine_of(role, instance), {**managed, **protection})
-    assert role.granting(own_call)
-    assert role.granting(Call(own_call.action, own_call.resource, {**managed, **stop}))
+    own_call = Call(
+        "ec2:ModifyInstanceAttribute", _build_instance_arn(role, instance), {**own_tags, **protection}
+    )
+    assert role.find_allowing_grants(own_call)
+    assert role.find_allowing_grants(Call(own_call.action, own_call.resource, {**own_tags, **stop}))
     hostile = [
-        Call(own_call.action, own_call.resource, {**managed, "ec2:Attribute/UserData": "IyEvYmluL3No"}),
+        Call(own_call.action, own_call.resource, {**own_tags, "ec2:Attribute/UserData": "IyEvYmluL3No"}),
         Call(own_call.action, own_call.resource, protection),
         Call(
             own_call.action,
             own_call.resource,
             {"aws:ResourceTag/etcd-resize:provider": "another's", **protection},
         ),
-        Call("ec2:DescribeInstanceAttribute", own_call.resource, {}),  # the UserData is an attribute
+        # The UserData is an attribute.
+        Call("ec2:DescribeInstanceAttribute", own_call.resource, {}),
         Call(
             "ec2:GetConsoleOutput", own_call.resource, {"aws:ResourceTag/etcd-resize:provider": "another's"}
         ),
-        Call("ec2:TerminateInstances", own_call.resource, managed),
+        Call("ec2:TerminateInstances", own_call.resource, own_tags),
         Call("ec2:CreateNetworkInterface", own_call.resource.replace("instance", "subnet"), {}),
         Call("ec2:DescribeSubnets", "*", {}),
         Call("s3:PutObject", f"{objects}/may/snapshots/20260101T000000Z-may-1.db", {}),
@@ -152,17 +168,17 @@ def assert_a_function_gone_bad_is_refused(role: Role, bucket: str, instance: str
         Call("iam:PassRole", "arn:aws:iam::000000000000:role/any", {}),
         Call("lambda:UpdateFunctionCode", role.function, {}),
     ]
-    assert [call for call in hostile if role.granting(call)] == []
+    assert [call for call in hostile if role.find_allowing_grants(call)] == []
 
 
-def _machine_of(role: Role, instance: str) -> str:
-    """The instance's ARN, in the function's account and region."""
+def _build_instance_arn(role: Role, instance: str) -> str:
+    """Build the instance's ARN in the function's account and region."""
     _, partition, _, region, account, *_ = role.function.split(":")
     return f"arn:{partition}:ec2:{region}:{account}:instance/{instance}"
 
 
-def _objects(grant: Grant, bucket: str) -> str:
-    """The objects of the bucket, or the nested stacks, for which the right is; empty for all else."""
+def _get_grant_scope(grant: Grant, bucket: str) -> str:
+    """Return the bucket objects or nested stacks to which a permission applies, or else an empty string."""
     if "-Member*" in grant.resource:
         return "-Member*"
     return grant.resource.removeprefix(f"arn:aws:s3:::{bucket}") if grant.action.startswith("s3:") else ""

@@ -1,4 +1,7 @@
-"""A new account: what can be known before the first instance is said then, and AWS refuses what is tried anyway."""
+"""Test that the problems of a new account are reported before the first instance if they can be detected.
+
+If a deployment is attempted anyway, AWS refuses it and the command explains why.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +17,9 @@ from rich.console import Console
 from etcd_resize_cli import __main__ as command
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.deployment import preflight, service_roles
-from etcd_resize_cli.deployment.changing import Changer
-from etcd_resize_cli.deployment.explaining import explained
-from etcd_resize_cli.problem import Failed
+from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.deployment.failure_report import explain_last_failure
+from etcd_resize_cli.errors import CommandError
 from playground.client.local import Playground
 from playground.load.world import World
 from playground.machines import images
@@ -30,48 +33,54 @@ def account(playground: Playground) -> Iterator[Account]:
         yield Account()
 
 
-def refusal(account: Account, playground: Playground, name: str, **requested: str) -> str:
-    """What ``etcd-resize deploy`` says before it has created anything."""
-    with pytest.raises(Failed) as problem:
-        Changer(account, name, Console(file=io.StringIO())).deploy(
-            lambda: pytest.fail("the release was uploaded"), playground.parameters() | requested, ()
+def get_deploy_error(account: Account, playground: Playground, name: str, **requested: str) -> str:
+    """Return the error that ``etcd-resize deploy`` raises before it has created anything."""
+    with pytest.raises(CommandError) as problem:
+        StackChanger(account, name, Console(file=io.StringIO())).deploy(
+            lambda: pytest.fail("the release was uploaded"),
+            playground.get_required_parameters() | requested,
+            (),
         )
-    assert not playground.status(name)
+    assert not playground.get_stack_status(name)
     return str(problem.value)
 
 
-def test_quota_and_zones_are_refused_in_one_message_and_sam_s_line_warns(
+def test_deploy_reports_quota_and_zone_together_and_vpc_and_role_warn(
     account: Account, playground: Playground, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    world, had_role = World(playground, "limited"), service_roles.look_up(account)
-    with world.ordered("vcpus", "5"), world.ordered("not-offered", "t4g.small us-east-1b"):
-        zone, quota, *_ = refusal(account, playground, "limited").splitlines()
+    world, had_role = World(playground, "limited"), service_roles.find_service_role(account)
+    with world.inject_fault("vcpus", "5"), world.inject_fault("not-offered", "t4g.small us-east-1b"):
+        zone, quota, *_ = get_deploy_error(account, playground, "limited").splitlines()
         assert quota.startswith(
             "ClusterSize=3 with t4g.small needs 6 vCPUs, and this account's quota in us-east-1"
         )
         assert zone.startswith(f"AWS has no t4g.small in us-east-1b ({playground.subnet_ids[1]})")
-        for words in (["vpc"], ["role", "--tag", "team=data"]):
-            assert command.main(["--stack", "limited", *words]) == 0
+        for arguments in (["vpc"], ["role", "--tag", "team=data"]):
+            assert command.main(["--stack", "limited", *arguments]) == 0
             printed = capsys.readouterr()
             assert f"Warning: {quota}\n" in printed.err
             assert "vCPU" not in printed.out
     (role,) = playground.client("cloudformation").describe_stacks(StackName="etcd-resize-role")["Stacks"]
     assert role["Tags"] == [{"Key": "team", "Value": "data"}]
     if not had_role:
-        service_roles.delete(account)
+        service_roles.delete_role(account)
 
 
-def test_without_permissions_nothing_is_refused(account: Account, playground: Playground) -> None:
+def test_checks_are_skipped_without_permissions(account: Account, playground: Playground) -> None:
     def deny(**_: object) -> None:
         raise ClientError({"Error": {"Code": "AccessDenied"}}, "any")
 
     for service in ("service-quotas", "ec2", "ssm", "route53"):
         account.client(service).meta.events.register("before-call", deny)
-    with World(playground, "denied").ordered("vcpus", "1"):
-        preflight.check(account, "denied", playground.parameters(), {}, pytest.fail)
+    with World(playground, "denied").inject_fault("vcpus", "1"):
+        preflight.run_preflight_checks(
+            account, "denied", playground.get_required_parameters(), {}, pytest.fail
+        )
 
 
-def test_a_zone_that_would_hide_names_is_refused(account: Account, playground: Playground) -> None:
+def test_hosted_zone_that_would_shadow_existing_names_is_refused(
+    account: Account, playground: Playground
+) -> None:
     route53, vpc = playground.client("route53"), {"VPCRegion": "us-east-1", "VPCId": playground.vpc_id}
     zone = route53.create_hosted_zone(Name="internal", CallerReference="hides", VPC=vpc)["HostedZone"]["Id"]
     record = {"Name": "db.prod.internal", "Type": "A", "TTL": 60, "ResourceRecords": [{"Value": "127.0.0.9"}]}
@@ -82,13 +91,15 @@ def test_a_zone_that_would_hide_names_is_refused(account: Account, playground: P
 
     change("CREATE")
     try:
-        assert "prod.internal would hide db.prod.internal" in refusal(account, playground, "prod")
-        for name, more in (
+        assert "prod.internal would hide db.prod.internal" in get_deploy_error(account, playground, "prod")
+        for name, overrides in (
             ("prod", {"Domain": "etcd.prod.internal"}),
             ("prod", {"Domain": "off"}),
             ("pro", {}),
         ):
-            preflight.check(account, name, playground.parameters() | more, {}, pytest.fail)
+            preflight.run_preflight_checks(
+                account, name, playground.get_required_parameters() | overrides, {}, pytest.fail
+            )
     finally:
         change("DELETE")
         route53.delete_hosted_zone(Id=zone)
@@ -96,14 +107,14 @@ def test_a_zone_that_would_hide_names_is_refused(account: Account, playground: P
 
 @pytest.mark.ci
 @pytest.mark.usefixtures("without_endpoint")
-def test_first_deploy_over_the_quota_says_why_and_the_next_one_fits_its_volume_and_tags_its_endpoint(
+def test_quota_failure_is_explained_and_next_deploy_enlarges_volume_and_tags_endpoint(
     account: Account,
     playground: Playground,
     new_world: Callable[[Playground, str], World],
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     world = new_world(playground, "fresh")
-    with world.ordered("vcpus", "1"):
+    with world.inject_fault("vcpus", "1"):
         assert world.deploy(1).status == "ROLLBACK_COMPLETE"
     assert command.main(["--stack", "fresh", "why"]) == 0
     why = capsys.readouterr().out
@@ -112,18 +123,27 @@ def test_first_deploy_over_the_quota_says_why_and_the_next_one_fits_its_volume_a
     assert "is left. It has no snapshot" in why
     world.delete()
 
-    ec2, said = playground.client("ec2"), list[str]()
-    image = playground.client("ssm").get_parameter(Name=images.TRIXIE.parameter())["Parameter"]["Value"]
-    with world.ordered("image-sizes", f"{image} 30"):
-        preflight.check(account, "fresh", playground.parameters(), {}, said.append)
-        values = {**playground.parameters(), **world.patience, "ClusterName": "fresh", "ClusterSize": "1"}
-        deploy = playground.deploy_command("fresh", values, playground.built_template)
-        playground.run(*deploy, "--tags", "team=data", timeout=600)
-    assert said == [playground.outputs("fresh")["Warnings"]]
-    assert "set VolumeSize=30" in said[0]
-    attached = [{"Name": "attachment.instance-id", "Values": [world.machine(1).instance]}]
+    ec2, warnings = playground.client("ec2"), list[str]()
+    image = playground.client("ssm").get_parameter(Name=images.TRIXIE.get_ssm_parameter())["Parameter"][
+        "Value"
+    ]
+    with world.inject_fault("image-sizes", f"{image} 30"):
+        preflight.run_preflight_checks(
+            account, "fresh", playground.get_required_parameters(), {}, warnings.append
+        )
+        values = {
+            **playground.get_required_parameters(),
+            **world.timeout_parameters,
+            "ClusterName": "fresh",
+            "ClusterSize": "1",
+        }
+        deploy = playground.build_deploy_command("fresh", values, playground.built_template)
+        playground.run_command(*deploy, "--tags", "team=data", timeout=600)
+    assert warnings == [playground.get_outputs("fresh")["Warnings"]]
+    assert "set VolumeSize=30" in warnings[0]
+    attached = [{"Name": "attachment.instance-id", "Values": [world.get_machine(1).instance]}]
     assert [volume["Size"] for volume in ec2.describe_volumes(Filters=attached)["Volumes"]] == [30]
-    (endpoint,) = playground._endpoints()
+    (endpoint,) = playground._list_vpc_endpoints()
     assert {"Key": "team", "Value": "data"} in endpoint["Tags"]
 
 
@@ -145,6 +165,6 @@ def test_first_deploy_that_aws_refuses_rolls_back_and_has_advice(
     new_world: Callable[[Playground, str], World],
 ) -> None:
     world = new_world(playground, "refused")
-    with world.ordered(order, text):
+    with world.inject_fault(order, text):
         assert world.deploy(1).status == "ROLLBACK_COMPLETE"
-    assert remedy in explained(account, "refused")
+    assert remedy in explain_last_failure(account, "refused")

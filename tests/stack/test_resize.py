@@ -1,4 +1,4 @@
-"""What this project is for: the real `sam deploy` changes ClusterSize, and a real etcd cluster follows."""
+"""Test the project's main purpose: the real `sam deploy` changes ClusterSize, and a real etcd cluster follows."""
 
 from __future__ import annotations
 
@@ -9,153 +9,183 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.network import HANDLERS
+from etcd_resize.handlers.network import HANDLERS
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
-from playground.machines import tree
-from playground.machines.containers import SEED
-from tests.support.containers import time_to_boot
-from tests.support.desk import Desk
-from tests.support.etcd import VERSIONS, program
-from tests.support.names import endpoint_addresses
-from tests.support.pages import blocks
-from tests.support.uploads import uploaded
+from playground.machines import rootfs
+from playground.machines.containers import CLOUD_INIT_SEED_DIR
+from tests.support.containers import compute_boot_timeout
+from tests.support.dns_lookup import resolve_endpoint_addresses
+from tests.support.doc_pages import read_command_blocks
+from tests.support.doc_shell import DocShell
+from tests.support.etcd import ETCD_VERSION_PARAMS, require_etcd
+from tests.support.sam_uploads import list_uploaded_objects
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
-ANNOUNCED_SECONDS = 7.0
-"""A new member may lose its first announcement while it applies the leader's snapshot. The next one comes after this
-time. Until then, the member does not answer (``failed to publish local member`` in its log)."""
+PUBLISH_RETRY_SECONDS = 7.0
+"""The time after which a new member announces itself again.
+
+A new member may lose its first announcement while it applies the leader's snapshot. Until the next one, it does not
+respond, and logs ``failed to publish local member``.
+"""
 NewWorld = Callable[[Playground, str], World]
 
-(RESIZE,) = blocks("README.md")["Resize the cluster"]
+(RESIZE_COMMANDS,) = read_command_blocks("README.md")["Resize the cluster"]
 
 
-@pytest.mark.parametrize("version", [*VERSIONS[:-1], pytest.param(tools.SUPPORTED[-1], marks=pytest.mark.ci)])
-def test_from_one_to_three_to_one_to_nothing(
+@pytest.mark.parametrize(
+    "version",
+    [*ETCD_VERSION_PARAMS[:-1], pytest.param(tools.SUPPORTED_ETCD_VERSIONS[-1], marks=pytest.mark.ci)],
+)
+def test_cluster_grows_to_three_shrinks_to_one_and_is_deleted(
     version: str, request: pytest.FixtureRequest, new_world: NewWorld, tmp_path: Path
 ) -> None:
-    """The newest etcd runs on machines that boot, if this computer can have them. All others run as processes."""
-    program(version)
-    boots = version == tools.SUPPORTED[-1] and not tree.missing()
+    """The newest etcd runs on machines that boot, if this computer supports them. All others run as processes."""
+    require_etcd(version)
+    boots = version == tools.SUPPORTED_ETCD_VERSIONS[-1] and not rootfs.describe_missing_requirement()
     playground = request.getfixturevalue("playground_containers" if boots else "playground")
     world = new_world(playground, "main")
-    desk = Desk(world, tmp_path)
+    desk = DocShell(world, tmp_path)
     (playground.control / "images.json").unlink(missing_ok=True)
-    playground.remove_endpoint()  # as in a new account: the stack creates it
+    playground.remove_endpoint()  # As in a new account, the stack must create the endpoint.
     world.resize(1, EtcdVersion=playground.etcd_version(version))
-    assert world.story == ["Create Settings", "Create Member1", "start 1", "Create Cluster"]
-    first = world.frozen()
-    with world.written_to() as writer:
-        grow(world, desk, version, first)
-        shrink(world, first)
-        acknowledged = len(writer.ledger.numbers)
+    assert world.event_summaries == ["Create Settings", "Create Member1", "start 1", "Create Cluster"]
+    first = world.fingerprint_machines()
+    with world.write_in_background() as writer:
+        grow_and_verify(world, desk, version, first)
+        shrink_and_verify(world, first)
+        acknowledged = len(writer.ledger.acked_numbers)
     assert acknowledged > 1000
-    delete(world, desk)
+    delete_and_verify(world, desk)
 
 
-def grow(world: World, desk: Desk, version: str, first: dict[str, tuple[str, str, int | None]]) -> None:
-    result = len(world.story)
+def grow_and_verify(
+    world: World, desk: DocShell, version: str, initial_machines: dict[str, tuple[str, str, int | None]]
+) -> None:
+    event_count = len(world.event_summaries)
     publish_a_newer_image(world.playground)
-    with world.ordered("idle"):  # for weeks: a schedule keeps the function active
-        desk.deploy(RESIZE, {"ClusterSize=5": "ClusterSize=3"})
-    events = world.story[result:]
+    # Simulate weeks of idleness, in which a schedule keeps the function active.
+    with world.inject_fault("idle"):
+        desk.deploy(RESIZE_COMMANDS, {"ClusterSize=5": "ClusterSize=3"})
+    events = world.event_summaries[event_count:]
     assert (events[0], events[-1]) == ("Update Settings", "Update Cluster")
     assert sorted(events[1:-1]) == ["Create Member2", "Create Member3", "start 2", "start 3"]
-    assert_the_instances_booted_at_the_same_time(world)
-    view = world.wait_whole(3)
+    assert_instances_booted_in_parallel(world)
+    view = world.wait_for_healthy_voters(3)
     assert [machine.protected for machine in world.machines] == [True, True, True]
-    assert world.frozen()["main-1"] == first["main-1"]  # same UserData, same image, same process
-    assert world.machines[1].image != world.machines[0].image  # the new ones took the newer image
-    outputs = world.playground.outputs(world.stack)
-    assert endpoint_addresses(world.playground, world.stack) == {
+    # The UserData, image and process are unchanged.
+    assert world.fingerprint_machines()["main-1"] == initial_machines["main-1"]
+    assert world.machines[1].image != world.machines[0].image  # New instances use the newer image.
+    outputs = world.playground.get_outputs(world.stack)
+    assert resolve_endpoint_addresses(world.playground, world.stack) == {
         machine.address for machine in world.machines
     }
     assert outputs["EtcdVersion"] == view.version == version
     assert outputs["MemberList"].count("isLeader=true") == 1
-    assert_the_machines_booted_from_what_was_answered(world)
+    assert_machines_booted_from_returned_user_data(world)
 
 
-def assert_the_machines_booted_from_what_was_answered(world: World) -> None:
-    """Each machine has exactly the UserData of the function's answer, and became a member in time."""
+def assert_machines_booted_from_returned_user_data(world: World) -> None:
+    """Assert that each machine has exactly the UserData that the function returned, and joined in time."""
     data = {
         (record["stack"], record["logical"]): record["data"]
-        for record in world.records
+        for record in world.journal_records
         if record["kind"] == "answer" and record["resource"] == "Custom::EtcdMember"
     }
-    answered = {
-        answer["Name"]: base64.b64decode(
+    user_data_by_name = {
+        response["Name"]: base64.b64decode(
             "".join(data[stack, part]["UserData"] for part in ("Member", "UserData1", "UserData2"))
         )
-        for (stack, logical), answer in data.items()
+        for (stack, logical), response in data.items()
         if logical == "Member"
     }
-    started = {record["name"]: record["at"] for record in world.records if record.get("what") == "start"}
-    member = {record["name"]: record["at"] for record in world.records if record.get("what") == "protect"}
+    started_at = {
+        record["name"]: record["at"] for record in world.journal_records if record.get("what") == "start"
+    }
+    protected_at = {
+        record["name"]: record["at"] for record in world.journal_records if record.get("what") == "protect"
+    }
     for machine in world.machines:
-        assert machine.user_data == answered[machine.name]
+        assert machine.user_data == user_data_by_name[machine.name]
         if machine.kind == "container":
-            assert (machine.folder / "upper" / SEED / "user-data").read_bytes() == answered[machine.name]
-    boots = {name: round(at - started[name], 1) for name, at in member.items()}  # it was healthy before that
-    print("seconds from a machine's start to its promotion:", boots)  # noqa: T201 - shown by pytest -rP
-    assert max(boots.values()) < time_to_boot() + ANNOUNCED_SECONDS * (len(boots) - 1)
+            assert (
+                machine.folder / "upper" / CLOUD_INIT_SEED_DIR / "user-data"
+            ).read_bytes() == user_data_by_name[machine.name]
+    # A member is healthy before it is protected.
+    join_seconds = {name: round(at - started_at[name], 1) for name, at in protected_at.items()}
+    print("seconds from a machine's start to its promotion:", join_seconds)  # noqa: T201 - shown by pytest -rP
+    assert max(join_seconds.values()) < compute_boot_timeout() + PUBLISH_RETRY_SECONDS * (
+        len(join_seconds) - 1
+    )
 
 
 def publish_a_newer_image(playground: Playground) -> None:
     newer = {"/aws/service/debian/release/13/latest/arm64": "ami-0fedcba9876543210"}
-    (playground.control / "images.json").write_text(json.dumps(newer), encoding="utf-8")
+    (playground.control_dir / "images.json").write_text(json.dumps(newer), encoding="utf-8")
 
 
-def assert_the_instances_booted_at_the_same_time(world: World) -> None:
-    """No instance waits for another one's etcd."""
-    started = [record["at"] for record in world.records if record.get("what") == "start"][1:]
-    protected = [record["at"] for record in world.records if record.get("what") == "protect"][1:]
+def assert_instances_booted_in_parallel(world: World) -> None:
+    """Assert that no instance waited for another instance's etcd."""
+    started = [record["at"] for record in world.journal_records if record.get("what") == "start"][1:]
+    protected = [record["at"] for record in world.journal_records if record.get("what") == "protect"][1:]
     assert max(started) < min(protected)
 
 
-def shrink(world: World, first: dict[str, tuple[str, str, int | None]]) -> None:
-    result = len(world.story)
+def shrink_and_verify(world: World, initial_machines: dict[str, tuple[str, str, int | None]]) -> None:
+    event_count = len(world.event_summaries)
     world.resize(1)
-    events = world.story[result:]
+    events = world.event_summaries[event_count:]
     assert events[:2] == ["Update Settings", "Update Cluster"]
     assert sorted(events[2:]) == ["Delete Member2", "Delete Member3", "stop 2", "stop 3"]
-    world.wait_whole(1)
-    assert world.frozen() == first
-    assert endpoint_addresses(world.playground, world.stack) == {world.machines[0].address}
-    lifted = [record["name"] for record in world.records if record.get("what") == "unprotect"]
-    assert sorted(lifted) == ["main-2", "main-3"]
-    assert not {"reboot 1", "refused 2", "refused 3"} & {*world.story}
+    world.wait_for_healthy_voters(1)
+    assert world.fingerprint_machines() == initial_machines
+    assert resolve_endpoint_addresses(world.playground, world.stack) == {world.machines[0].address}
+    unprotected = [record["name"] for record in world.journal_records if record.get("what") == "unprotect"]
+    assert sorted(unprotected) == ["main-2", "main-3"]
+    assert not {"reboot 1", "refused 2", "refused 3"} & {*world.event_summaries}
 
 
-def delete(world: World, desk: Desk) -> None:
-    bucket = world.playground.outputs(world.stack)["SnapshotsBucket"]
-    result, uploads = len(world.story), uploaded(world.playground)
-    desk.type(["sam delete"], answers="y\n" * 3)
-    assert uploaded(world.playground) == uploads, "other stacks may use these files"
-    assert world.story[result:] == ["Delete Cluster", "stop 1", "Delete Member1", "Delete Settings"]
+def delete_and_verify(world: World, desk: DocShell) -> None:
+    bucket = world.playground.get_outputs(world.stack)["SnapshotsBucket"]
+    event_count, uploads = len(world.event_summaries), list_uploaded_objects(world.playground)
+    desk.run_commands(["sam delete"], answers="y\n" * 3)
+    assert list_uploaded_objects(world.playground) == uploads, "other stacks may use these files"
+    assert world.event_summaries[event_count:] == [
+        "Delete Cluster",
+        "stop 1",
+        "Delete Member1",
+        "Delete Settings",
+    ]
     assert world.machines == []
-    assert_the_function_outlived_its_last_delete(world)
+    assert_functions_outlived_their_last_event(world)
     stored = world.playground.client("s3").list_objects_v2(Bucket=bucket)["Contents"]
     assert any("/snapshots/last-" in element["Key"] and element["Size"] > 0 for element in stored)
 
 
-def assert_the_function_outlived_its_last_delete(world: World) -> None:
-    """Each function must exist until its last answer, and reach the members until its last call."""
-    answers = {record["resource"]: record["at"] for record in world.records if record["kind"] == "answer"}
-    of_network = {resource: answers.pop(resource) for resource in HANDLERS if resource in answers}
+def assert_functions_outlived_their_last_event(world: World) -> None:
+    """Assert that each function existed until its last response, and could reach the members until then."""
+    response_times = {
+        record["resource"]: record["at"] for record in world.journal_records if record["kind"] == "answer"
+    }
+    network_response_times = {
+        resource: response_times.pop(resource) for resource in HANDLERS if resource in response_times
+    }
     deleted = {
         record["logical"]: record["at"]
-        for record in world.records
+        for record in world.journal_records
         if record["kind"] == "resource" and record["what"] == "delete" and record["stack"] == world.stack
         and record["phase"] == "begin"
     }  # fmt: skip
     functions = {f"{name}{part}" for name in ("Provider", "Inside") for part in ("", "Role", "Log")}
     needed = functions | {"ProviderSecurityGroup"}
-    assert min(deleted[name] for name in needed) > max(answers.values())
-    assert deleted["NetworkProvider"] > max(of_network.values())
-    assert deleted["MemberSecurityGroup"] > answers["Custom::EtcdCluster"]
-    assert "MembersReachMembers" not in deleted  # it is deleted with the group
-    left = of_network["Custom::EtcdS3Endpoint"]
-    assert deleted["Inside"] < left, "it stores the last snapshot through the endpoint"
-    assert "RouteTableIds" in world.playground.parameters(), "the last stack deletes the endpoint"
+    assert min(deleted[name] for name in needed) > max(response_times.values())
+    assert deleted["NetworkProvider"] > max(network_response_times.values())
+    assert deleted["MemberSecurityGroup"] > response_times["Custom::EtcdCluster"]
+    assert "MembersReachMembers" not in deleted  # This rule is deleted with the security group.
+    endpoint_released_at = network_response_times["Custom::EtcdS3Endpoint"]
+    assert deleted["Inside"] < endpoint_released_at, "it stores the last snapshot through the endpoint"
+    assert "RouteTableIds" in world.playground.get_required_parameters(), (
+        "the last stack deletes the endpoint"
+    )

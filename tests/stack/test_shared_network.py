@@ -1,4 +1,4 @@
-"""What stacks of one VPC share, and what an update from an earlier release keeps."""
+"""Test the network resources that the stacks of a VPC share, and those that an update from an old release keeps."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from playground.load.world import World
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 
 
-def public(world: World) -> list[bool]:
-    """Whether the instance of each member has a public address."""
+def list_public_address_flags(world: World) -> list[bool]:
+    """Return, for each member, whether its instance has a public address."""
     instances = [machine.instance for machine in world.machines]
     response = world.playground.client("ec2").describe_instances(InstanceIds=instances)["Reservations"]
     return [
@@ -27,22 +27,24 @@ def public(world: World) -> list[bool]:
 def test_stacks_of_a_vpc_share_its_s3_endpoint_in_any_order(
     playground: Playground, new_world: Callable[[Playground, str], World]
 ) -> None:
-    playground.remove_endpoint()
-    tables = {"RouteTableIds": playground.route_table}
+    playground.delete_s3_endpoint()
+    tables = {"RouteTableIds": playground.route_table_id}
     first, second = new_world(playground, "first"), new_world(playground, "second")
     first.resize(1, **tables)
     second.resize(3, **tables)
-    assert public(second) == [False] * 3
+    assert list_public_address_flags(second) == [False] * 3
     names = playground.client("route53").list_resource_record_sets(
-        HostedZoneId=playground.outputs("second")["HostedZoneId"]
+        HostedZoneId=playground.get_outputs("second")["HostedZoneId"]
     )["ResourceRecordSets"]
     assert len([name for name in names if name["Type"] in {"A", "SRV"}]) == 3 * 4, (
         "Route 53 refuses some at first"
     )
     first.delete()
-    assert playground.invoke("second", "Watch/ClusterMaintenance", {"action": "snapshot"})["Snapshot"]
+    assert playground.invoke_function("second", "Watch/ClusterMaintenance", {"action": "snapshot"})[
+        "Snapshot"
+    ]
     second.delete()
-    assert playground._endpoints() == [], "a template that makes the VPC can delete it"
+    assert playground._list_vpc_endpoints() == [], "a template that makes the VPC can delete it"
     second.resize(1, **tables)
 
 
@@ -54,28 +56,30 @@ def test_members_with_public_addresses_need_no_nat_gateway_to_get_etcd_from_the_
     assert "private subnets with a NAT gateway, or PublicAddresses=on in public ones" in refused.reason
     world.delete()
     world.resize(1, Dialect="ignition", PublicAddresses="on")
-    assert public(world) == [True]
+    assert list_public_address_flags(world) == [True]
 
 
 @pytest.mark.long
-def test_update_from_an_earlier_release_keeps_the_way_to_s3_and_to_the_internet(
+def test_update_from_an_earlier_release_keeps_s3_and_internet_access(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
-    """Release 0.3 would delete its endpoint in the update."""
+    """Release 0.3 would delete its S3 endpoint during the update."""
     subprocess.run(["tar", "-xf", ROOT / "tests/releases/0.4.0.tar.gz", "-C", tmp_path], check=True)
     template, build = str(tmp_path / "template.yaml"), tmp_path / "build"
-    playground.run("sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300)
-    playground.remove_endpoint()
+    playground.run_command(
+        "sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300
+    )
+    playground.delete_s3_endpoint()
     world = new_world(playground, "third")
-    subnet, *_ = playground.subnets_with_nat  # release 0.3 calls AWS from there
+    subnet, *_ = playground.nat_subnet_ids  # Release 0.3 calls AWS from this subnet.
     playground.client("ec2").modify_subnet_attribute(SubnetId=subnet, MapPublicIpOnLaunch={"Value": True})
     parameters = {"ClusterName": "third", "ClusterSize": "1", "SubnetIds": subnet, "TimeoutSeconds": "120"}
-    parameters["RouteTableIds"] = playground.route_table
+    parameters["RouteTableIds"] = playground.route_table_id
     deployment = playground.deploy("third", parameters, template=build / "template.yaml")
     assert deployment.ok, deployment.reason
-    before = world.frozen()
+    before = world.fingerprint_machines()
     updated = playground.deploy("third", {"ClusterSize": "1"})
     assert updated.ok, updated.reason
-    assert (world.frozen(), public(world)) == (before, [True])
-    (endpoint,) = [endpoint for endpoint in playground._endpoints() if endpoint["RouteTableIds"]]
-    assert endpoint["RouteTableIds"] == [playground.route_table]
+    assert (world.fingerprint_machines(), list_public_address_flags(world)) == (before, [True])
+    (endpoint,) = [endpoint for endpoint in playground._list_vpc_endpoints() if endpoint["RouteTableIds"]]
+    assert endpoint["RouteTableIds"] == [playground.route_table_id]

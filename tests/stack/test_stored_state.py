@@ -1,4 +1,4 @@
-"""Objects of the stored state are deleted. Nothing is lost because of that, and one command brings them back."""
+"""Test that deleting objects of the stored state loses no data, and that one command restores them."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ import pytest
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.world import World
-from tests.support.desk import Desk
+from tests.support.doc_shell import DocShell
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(900)]
 
-REPAIR = ["etcd-resize repair --yes"]
+REPAIR_COMMANDS = ["etcd-resize repair --yes"]
 
 
-class Objects:
+class StackBucket:
     """The stack's bucket, as its owner sees it."""
 
     def __init__(self, world: World) -> None:
         self._s3 = world.playground.client("s3")
-        self._bucket = world.playground.outputs(world.stack)["SnapshotsBucket"]
+        self._bucket = world.playground.get_outputs(world.stack)["SnapshotsBucket"]
 
     def keys(self) -> set[str]:
         return {
@@ -31,56 +31,58 @@ class Objects:
         }
 
     def delete(self, keys: Iterable[str]) -> None:
-        """As ``aws s3 rm`` and lifecycle rules do: the versions stay."""
+        """Delete objects but keep their versions, as ``aws s3 rm`` and lifecycle rules do."""
         for key in keys:
             self._s3.delete_object(Bucket=self._bucket, Key=key)
 
-    def destroy(self, *ends: str) -> None:
-        """Delete all versions of the objects whose keys end so, as **Empty** in the console does with all objects."""
+    def delete_all_versions(self, *suffixes: str) -> None:
+        """Delete all versions of the objects with these key suffixes, as **Empty** in the console does for all."""
         listed: dict[str, Any] = self._s3.list_object_versions(Bucket=self._bucket)
         for element in [*listed.get("Versions", []), *listed.get("DeleteMarkers", [])]:
-            if element["Key"].endswith(ends):
+            if element["Key"].endswith(suffixes):
                 self._s3.delete_object(
                     Bucket=self._bucket, Key=element["Key"], VersionId=element["VersionId"]
                 )
 
 
-def test_a_cluster_whose_bucket_was_emptied_is_neither_changed_nor_deleted_until_it_is_repaired(
+def test_emptied_bucket_blocks_changes_and_deletion_until_it_is_repaired(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     world = new_world(playground, "forgotten")
     world.resize(1)
-    objects, desk = Objects(world), Desk(world, tmp_path / "desk")
+    objects, desk = StackBucket(world), DocShell(world, tmp_path / "desk")
     before = objects.keys()
-    with world.written_to():
+    with world.write_in_background():
         objects.delete(before)
         refused = world.deploy(2)
         assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
         assert "forgotten/stacks/forgotten/state.json: run etcd-resize repair" in refused.reason
         assert objects.keys() == set(), "nothing was written in place of what is missing"
         for command in ("snapshot", "status"):
-            printed = desk.type([f"! etcd-resize {command}"])
+            printed = desk.run_commands([f"! etcd-resize {command}"])
             assert "forgotten/stacks/forgotten/state.json: run etcd-resize repair" in printed
-        assert "undelete forgotten/" in desk.type(REPAIR)
+        assert "undelete forgotten/" in desk.run_commands(REPAIR_COMMANDS)
         assert objects.keys() >= before
-        assert "nothing to repair" in desk.type(REPAIR)
+        assert "nothing to repair" in desk.run_commands(REPAIR_COMMANDS)
         world.resize(2)
 
-        objects.destroy("state.json", "settings.json", "forgotten-2@" + world.machine(2).address + ".json")
-        printed = desk.type(REPAIR)
+        objects.delete_all_versions(
+            "state.json", "settings.json", "forgotten-2@" + world.get_machine(2).address + ".json"
+        )
+        printed = desk.run_commands(REPAIR_COMMANDS)
         assert printed.count(" again, from ") == 3
         world.resize(3)
-        assert "s3://" in desk.type(["etcd-resize snapshot"])
+        assert "s3://" in desk.run_commands(["etcd-resize snapshot"])
     objects.delete(objects.keys())
-    assert "nothing was deleted" in desk.type(["! etcd-resize delete --yes"])
-    assert world.protected() == ["forgotten-1", "forgotten-2", "forgotten-3"]
-    desk.type([*REPAIR, "etcd-resize delete --yes"])
+    assert "nothing was deleted" in desk.run_commands(["! etcd-resize delete --yes"])
+    assert world.list_protected_members() == ["forgotten-1", "forgotten-2", "forgotten-3"]
+    desk.run_commands([*REPAIR_COMMANDS, "etcd-resize delete --yes"])
     assert not world.exists
     assert [key for key in sorted(objects.keys()) if "/snapshots/last-" in key]
 
 
-def created(world: World, resource: str) -> bool:
-    """Whether the running update has created this resource of the stack."""
+def is_resource_created(world: World, resource: str) -> bool:
+    """Return whether the running update has created this resource of the stack."""
     response = world.playground.client("cloudformation").describe_stack_resources(StackName=world.stack)
     status = {
         stack_resource["LogicalResourceId"]: stack_resource["ResourceStatus"]
@@ -90,25 +92,25 @@ def created(world: World, resource: str) -> bool:
 
 
 @pytest.mark.long
-def test_an_update_during_which_the_bucket_is_emptied_is_rolled_back_by_the_repair(
+def test_repair_rolls_back_an_update_during_which_the_bucket_was_emptied(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
-    """The instance of the new member runs already. The second time, all versions of the state are deleted, too."""
+    """The new member's instance is already running. The second round also deletes all versions of the state."""
     world = new_world(playground, "halfway")
     world.resize(1)
-    objects, desk = Objects(world), Desk(world, tmp_path / "desk")
-    with world.written_to():
+    objects, desk = StackBucket(world), DocShell(world, tmp_path / "desk")
+    with world.write_in_background():
         for destroyed in ((), ("state.json", "settings.json")):
-            with world.ordered("hold", "Update Custom::EtcdCluster"):
-                world.begin(2)
-                wait_until(lambda: created(world, "Member2"), "the new instance runs", patience=60)
+            with world.inject_fault("hold", "Update Custom::EtcdCluster"):
+                world.start_deploy(2)
+                wait_until(lambda: is_resource_created(world, "Member2"), "the new instance runs", timeout=60)
                 objects.delete(objects.keys())
-                objects.destroy(*destroyed)
-            assert world.rest() == "UPDATE_ROLLBACK_FAILED"
-            assert "run etcd-resize repair" in world.reason
-            assert "run etcd-resize repair, which continues" in desk.type(["! etcd-resize resize 2"])
-            assert "halfway is fine" in desk.type(REPAIR)
+                objects.delete_all_versions(*destroyed)
+            assert world.wait_until_idle() == "UPDATE_ROLLBACK_FAILED"
+            assert "run etcd-resize repair" in world.failure_reason
+            assert "run etcd-resize repair, which continues" in desk.run_commands(["! etcd-resize resize 2"])
+            assert "halfway is fine" in desk.run_commands(REPAIR_COMMANDS)
             assert world.status == "UPDATE_ROLLBACK_COMPLETE"
-            assert world.names() == ["halfway-1"]
-            world.mark()
+            assert world.list_member_names() == ["halfway-1"]
+            world.skip_past_records()
         world.resize(2)

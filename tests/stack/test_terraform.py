@@ -1,4 +1,4 @@
-"""The real Terraform or OpenTofu, with the real AWS provider, does what docs/terraform.md says."""
+"""Test docs/terraform.md with the real Terraform or OpenTofu and the real AWS provider."""
 
 from __future__ import annotations
 
@@ -12,32 +12,36 @@ import pytest
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
-from scripts.release import version
-from tests.support.addresses import COMMAND, free_port
-from tests.support.desk import Desk
-from tests.support.etcd import program
-from tests.support.installed import installed
-from tests.support.pages import blocks, inline, texts
+from scripts.release import read_version
+from tests.support.addresses import COMMAND_NETWORK, find_free_port
+from tests.support.doc_pages import read_code_samples, read_command_blocks, read_commands_inline
+from tests.support.doc_shell import DocShell
+from tests.support.etcd import require_etcd
+from tests.support.installed_cli import install_cli
 from tests.support.terraform import Terraform
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(1500)]
 
-((ROLE, PRINT, _, APPLY),) = blocks("docs/terraform.md")["Create or import a cluster"]
-(SNIPPET,) = texts("docs/terraform.md", "hcl")
-(DESTROY,) = inline("docs/terraform.md", "terraform destroy")
-(LIST,) = blocks("docs/production.md")["List all clusters"]
-PROVIDER = 'provider "aws" {\n  skip_metadata_api_check = true\n}\n'
-"""The variables of the playground give it its region and its endpoint."""
-IDS = re.compile(r'(?<== )"(?:https:|arn:|vpc-|subnet-|rtb-|[0-9.]+/).*"|(?<=a provider in ).*')
+((ROLE_COMMAND, GENERATE_COMMAND, _, APPLY_COMMAND),) = read_command_blocks("docs/terraform.md")[
+    "Create or import a cluster"
+]
+(DOCUMENTED_CONFIGURATION,) = read_code_samples("docs/terraform.md", "hcl")
+(DESTROY_COMMAND,) = read_commands_inline("docs/terraform.md", "terraform destroy")
+(LIST_COMMANDS,) = read_command_blocks("docs/production.md")["List all clusters"]
+PROVIDER_BLOCK = 'provider "aws" {\n  skip_metadata_api_check = true\n}\n'
+"""The provider gets its region and endpoint from the playground's environment variables."""
+RESOURCE_ID_PATTERN = re.compile(
+    r'(?<== )"(?:https:|arn:|vpc-|subnet-|rtb-|[0-9.]+/).*"|(?<=a provider in ).*'
+)
 
 
-class Configuration:
-    """The file that `etcd-resize terraform` prints, in a working directory of Terraform."""
+class TerraformConfiguration:
+    """The file that `etcd-resize terraform` prints, in a Terraform working directory."""
 
     def __init__(self, world: World, folder: Path) -> None:
-        self.terraform = Terraform(folder, world.playground.settings)
-        self.desk, self._file = Desk(world, folder), folder / "etcd.tf"
-        (folder / "provider.tf").write_text(PROVIDER, encoding="utf-8")
+        self.terraform = Terraform(folder, world.playground.aws_variables)
+        self.desk, self._file = DocShell(world, folder), folder / "etcd.tf"
+        (folder / "provider.tf").write_text(PROVIDER_BLOCK, encoding="utf-8")
 
     @property
     def text(self) -> str:
@@ -47,7 +51,7 @@ class Configuration:
         assert old in self.text
         self._file.write_text(self.text.replace(old, new, 1), encoding="utf-8")
 
-    def set(self, **parameters: object) -> None:
+    def set_parameters(self, **parameters: object) -> None:
         for name, value in parameters.items():
             line = re.search(rf"    {name} += .*\n", self.text)
             new = f'    {name} = "{value}"\n'
@@ -60,115 +64,137 @@ class Configuration:
         assert "No changes." in self.terraform.run("plan", "-detailed-exitcode")
 
 
-def instances(world: World) -> list[str]:
+def list_instance_ids(world: World) -> list[str]:
     return [machine.instance for machine in world.machines]
 
 
 @pytest.fixture
 def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]:
-    """A new account: other tests must not find its service role."""
+    """Start a separate playground, because other tests must not find this account's service role."""
     folder = tmp_path_factory.mktemp("account")
-    with Playground(folder, network=COMMAND, port=free_port(), etcd=program(tools.ETCD)) as running:
+    with Playground(
+        folder, network=COMMAND_NETWORK, port=find_free_port(), etcd=require_etcd(tools.DEFAULT_ETCD_VERSION)
+    ) as running:
         running.build()
-        running.remove_endpoint()
+        running.delete_s3_endpoint()
         yield running
 
 
 def test_terraform_creates_changes_imports_and_deletes_a_cluster(
     playground: Playground, tmp_path: Path
 ) -> None:
-    newer = tools.SUPPORTED[-1]
-    program(newer)
+    newer = tools.SUPPORTED_ETCD_VERSIONS[-1]
+    require_etcd(newer)
     world = World(playground, "etcd")
-    first = Configuration(world, tmp_path / "first")
+    first = TerraformConfiguration(world, tmp_path / "first")
     with pytest.raises(AssertionError, match="run etcd-resize role"):
-        first.desk.type([PRINT])
-    first.desk.type([ROLE, PRINT])
-    assert IDS.sub("", first.text) == IDS.sub("", SNIPPET), "the page has what the command prints"
+        first.desk.run_commands([GENERATE_COMMAND])
+    first.desk.run_commands([ROLE_COMMAND, GENERATE_COMMAND])
+    assert RESOURCE_ID_PATTERN.sub("", first.text) == RESOURCE_ID_PATTERN.sub("", DOCUMENTED_CONFIGURATION), (
+        "the page has what the command prints"
+    )
     first.terraform.run("fmt", "-check", "etcd.tf")
-    printed = first.run(APPLY)
-    assert playground.outputs("etcd")["ClientEndpoints"] in printed
-    assert (playground.given("etcd")["EtcdVersion"], playground.outputs("etcd")["EtcdVersion"]) == (
+    printed = first.run(APPLY_COMMAND)
+    assert playground.get_outputs("etcd")["ClientEndpoints"] in printed
+    assert (
+        playground.get_stack_parameters("etcd")["EtcdVersion"],
+        playground.get_outputs("etcd")["EtcdVersion"],
+    ) == (
         "",
-        tools.ETCD,
+        tools.DEFAULT_ETCD_VERSION,
     )
     first.assert_empty_plan()
-    row = first.desk.type(LIST).splitlines()[1].split()
-    assert row[:6] == ["etcd", playground.region, "3", "healthy", tools.ETCD, version()]
-    (data,) = json.loads(first.desk.type(["etcd-resize list --all-regions --json"]))
+    row = first.desk.run_commands(LIST_COMMANDS).splitlines()[1].split()
+    assert row[:6] == ["etcd", playground.region, "3", "healthy", tools.DEFAULT_ETCD_VERSION, read_version()]
+    (data,) = json.loads(first.desk.run_commands(["etcd-resize list --all-regions --json"]))
     assert (data["stack"], data["health"], data["next"]) == ("etcd", "healthy", "")
 
-    with world.written_to():
+    with world.write_in_background():
         for size in (5, 3):
-            first.set(ClusterSize=size, StabilizationSeconds=0)
-            first.run(APPLY)
-            assert world.is_whole(size)
-    change_with_the_command_and_import(world, first, second := Configuration(world, tmp_path / "second"))
-    replace_upgrade_and_release(world, second, newer)
-    delete(world, second)
+            first.set_parameters(ClusterSize=size, StabilizationSeconds=0)
+            first.run(APPLY_COMMAND)
+            assert world.has_healthy_voters(size)
+    change_with_cli_and_import(world, first, second := TerraformConfiguration(world, tmp_path / "second"))
+    replace_upgrade_and_change_release(world, second, newer)
+    destroy_and_verify(world, second)
 
 
-def change_with_the_command_and_import(world: World, first: Configuration, second: Configuration) -> None:
-    """One member is left, which shows all the rest faster."""
-    printed = first.desk.type(["etcd-resize resize 1 --tag cost:center=a+b"])
+def change_with_cli_and_import(
+    world: World, first: TerraformConfiguration, second: TerraformConfiguration
+) -> None:
+    """Change the stack with the command, and then import it into a second configuration.
+
+    The cluster shrinks to one member, which makes the remaining steps faster.
+    """
+    printed = first.desk.run_commands(["etcd-resize resize 1 --tag cost:center=a+b"])
     warning, _, update = printed.partition("UPDATE_")
     assert "its next apply will undo this change" in warning
     assert 'parameters = {\n    ClusterSize = 1\n  }\n  tags = {\n    "cost:center" = "a+b"\n' in warning
     assert update
-    printed = first.desk.type(["etcd-resize replace --all AutoCompactionRetention=1m"])
+    printed = first.desk.run_commands(["etcd-resize replace --all AutoCompactionRetention=1m"])
     assert 'parameters = {\n    AutoCompactionRetention = "1m"\n  }' in printed
 
     assert world.playground.deploy("etcd", {"ManagedBy": ""}).ok, "now it is a stack of sam"
-    before, machines = world.playground.given("etcd"), world.frozen()
-    second.desk.type([PRINT])
-    assert "1 imported, 0 added, 1 changed, 0 destroyed" in second.run(APPLY)
-    assert world.playground.given("etcd") == before | {"ManagedBy": "terraform", "AutomaticReplacement": ""}
-    assert (world.playground.describe("etcd") or {})["Tags"] == [{"Key": "cost:center", "Value": "a+b"}]
-    assert world.frozen() == machines
+    before, machines = world.playground.get_stack_parameters("etcd"), world.fingerprint_machines()
+    second.desk.run_commands([GENERATE_COMMAND])
+    assert "1 imported, 0 added, 1 changed, 0 destroyed" in second.run(APPLY_COMMAND)
+    assert world.playground.get_stack_parameters("etcd") == before | {
+        "ManagedBy": "terraform",
+        "AutomaticReplacement": "",
+    }
+    assert (world.playground.describe_stack("etcd") or {})["Tags"] == [{"Key": "cost:center", "Value": "a+b"}]
+    assert world.fingerprint_machines() == machines
     second.assert_empty_plan()
 
 
-def replace_upgrade_and_release(world: World, configuration: Configuration, newer: str) -> None:
-    before = instances(world)
-    configuration.set(Replace1="green")
-    configuration.run(APPLY)
-    assert instances(world) != before
-    configuration.set(EtcdVersion=world.playground.etcd_version(newer), Members="green")
-    configuration.run(APPLY)
-    assert world.playground.outputs("etcd")["EtcdVersion"] == newer
-    assert world.names() == ["etcd-1"]
+def replace_upgrade_and_change_release(
+    world: World, configuration: TerraformConfiguration, newer: str
+) -> None:
+    before = list_instance_ids(world)
+    configuration.set_parameters(Replace1="green")
+    configuration.run(APPLY_COMMAND)
+    assert list_instance_ids(world) != before
+    configuration.set_parameters(EtcdVersion=world.playground.format_etcd_version(newer), Members="green")
+    configuration.run(APPLY_COMMAND)
+    assert world.playground.get_outputs("etcd")["EtcdVersion"] == newer
+    assert world.list_member_names() == ["etcd-1"]
 
-    machines, template = world.frozen(), installed(world.playground) / "etcd_resize_cli/release/template.yaml"
+    machines, template = (
+        world.fingerprint_machines(),
+        install_cli(world.playground) / "etcd_resize_cli/release/template.yaml",
+    )
     template.write_text(
         template.read_text(encoding="utf-8").replace("An etcd cluster", "A new release", 1), "utf-8"
     )
     url = re.compile(r"template_url = .*")
-    configuration.edit(*url.findall(configuration.text + configuration.desk.type(["etcd-resize terraform"])))
-    configuration.run(APPLY)
+    configuration.edit(
+        *url.findall(configuration.text + configuration.desk.run_commands(["etcd-resize terraform"]))
+    )
+    configuration.run(APPLY_COMMAND)
     deployed = world.playground.client("cloudformation").get_template(StackName="etcd")["TemplateBody"]
     assert "A new release" in str(deployed)
 
-    configuration.set(Tls="off")
-    configuration.run(APPLY, status=1)
-    assert "Tls" in configuration.desk.type(["etcd-resize why"])
-    assert world.frozen() == machines
-    configuration.set(Tls="on")
+    configuration.set_parameters(Tls="off")
+    configuration.run(APPLY_COMMAND, status=1)
+    assert "Tls" in configuration.desk.run_commands(["etcd-resize why"])
+    assert world.fingerprint_machines() == machines
+    configuration.set_parameters(Tls="on")
 
 
-def delete(world: World, configuration: Configuration) -> None:
-    s3, bucket = world.playground.client("s3"), world.playground.outputs("etcd")["SnapshotsBucket"]
+def destroy_and_verify(world: World, configuration: TerraformConfiguration) -> None:
+    s3, bucket = world.playground.client("s3"), world.playground.get_outputs("etcd")["SnapshotsBucket"]
 
-    def snapshots() -> set[str]:
+    def list_snapshots() -> set[str]:
         return {
             entry["Key"]
             for entry in s3.list_objects_v2(Bucket=bucket)["Contents"]
             if entry["Key"].endswith(".db")
         }
 
-    before = snapshots()
-    assert "prevent_destroy" in configuration.run(DESTROY, status=1)
-    assert world.is_whole(1)
+    before = list_snapshots()
+    assert "prevent_destroy" in configuration.run(DESTROY_COMMAND, status=1)
+    assert world.has_healthy_voters(1)
     configuration.edit("prevent_destroy = true", "prevent_destroy = false")
-    configuration.run(DESTROY)
+    configuration.run(DESTROY_COMMAND)
     assert (world.exists, world.machines) == (False, [])
-    assert snapshots() - before, "there is a last snapshot"
+    assert list_snapshots() - before, "there is a last snapshot"

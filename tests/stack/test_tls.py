@@ -1,4 +1,4 @@
-"""A stack with TLS: client certificates, a new certificate authority under writes, and no private key in logs."""
+"""Test stacks with TLS: client certificates, a CA rotation under writes, and that no private key leaks."""
 
 from __future__ import annotations
 
@@ -14,212 +14,223 @@ import pytest
 from cryptography import x509
 
 from etcd_resize.certificates import pki
-from etcd_resize.certificates.authority import CLIENT_FILES
-from etcd_resize.cloudformation.request import CLUSTER
+from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES
+from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.instance.instance_files import PORT
-from etcd_resize.model.membership import Credentials, client_url
-from etcd_resize.model.specs import FOLDER, REVOKED_FILE, REVOKED_KEY
+from etcd_resize.instance.instance_files import AGENT_PORT
+from etcd_resize.model.membership import Credentials, build_client_url
+from etcd_resize.model.specs import CRL_ETCD_KEY, CRL_FILE, INSTANCE_CONFIG_DIR
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load import client_bundle
 from playground.load.connections import Connections
 from playground.load.world import World
-from tests.support.addresses import TESTS
-from tests.support.clients import BUNDLE as BUNDLE_FOLDER
-from tests.support.clients import Writers
-from tests.support.containers import beside
-from tests.support.desk import Desk
-from tests.support.etcd import program
-from tests.support.events import cluster_properties
-from tests.support.fake_stack import public_key
-from tests.support.pages import blocks
+from tests.support.addresses import TESTS_NETWORK
+from tests.support.clients import DOCUMENTED_BUNDLE_FOLDER as BUNDLE_FOLDER
+from tests.support.clients import DocumentedClients
+from tests.support.containers import provide_host_addresses
+from tests.support.doc_pages import read_command_blocks
+from tests.support.doc_shell import DocShell
+from tests.support.etcd import require_etcd
+from tests.support.events import build_cluster_properties
+from tests.support.fake_stack import get_instance_public_key
 from tests.support.tls import Issuer
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
-FORGER = f"{TESTS}.220.11"
-PAGE = blocks("docs/tls.md")
-(BUNDLE,) = PAGE["Client certificate"]
-AUTHORITY = PAGE["Change the certificate authority"]
-(JOIN,) = blocks("docs/existing-cluster.md")["With TLS"]
+FORGED_ADDRESS = f"{TESTS_NETWORK}.220.11"
+PAGE = read_command_blocks("docs/tls.md")
+(CLIENT_BUNDLE_COMMANDS,) = PAGE["Client certificate"]
+CA_ROTATION_STEPS = PAGE["Change the certificate authority"]
+(JOIN_COMMANDS,) = read_command_blocks("docs/existing-cluster.md")["With TLS"]
 
 
 @pytest.mark.ci
-def test_the_authority_is_changed_under_writes_and_no_key_is_seen_anywhere(
+def test_ca_is_rotated_under_writes_without_leaking_a_private_key(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     world = new_world(playground, "sealed")
     world.resize(4)
-    desk, bucket = Desk(world, tmp_path), client_bundle.bucket(playground, "sealed")
-    assert ", sealed-1, " in desk.type(BUNDLE)
-    (authority,) = desk.settings.rglob("ca.pem")
-    bundle = fetched(authority.parent)
+    desk, bucket = DocShell(world, tmp_path), client_bundle.get_bucket_name(playground, "sealed")
+    assert ", sealed-1, " in desk.run_commands(CLIENT_BUNDLE_COMMANDS)
+    (authority,) = desk.config_folder.rglob("ca.pem")
+    bundle = read_bundle(authority.parent)
     s3 = playground.client("s3")
 
-    def stored(name: str) -> str:
+    def read_object(name: str) -> str:
         return str(s3.get_object(Bucket=bucket, Key=f"sealed/{name}")["Body"].read().decode())
 
     assert_a_forged_event_gets_no_certificate(world)
-    with world.written_to():
+    with world.write_in_background():
         world.resize(3)
-    runs = world.frozen()
-    change_authority(world, desk)
-    assert playground.invoke("sealed", "Provider", {"renew": True})["sealed/stacks/sealed"] == "", (
+    machines_before = world.fingerprint_machines()
+    rotate_ca(world, desk)
+    assert playground.invoke_function("sealed", "Provider", {"renew": True})["sealed/stacks/sealed"] == "", (
         "all is done"
     )
-    renewed = fetched(desk.folder / "etcd-client")
+    renewed = read_bundle(desk.folder / "etcd-client")
     world.client_bundle = lambda: renewed
-    world.wait_whole(3)
-    restarted = {name for name, now in world.frozen().items() if now != runs[name]}
+    world.wait_for_healthy_voters(3)
+    restarted = {name for name, now in world.fingerprint_machines().items() if now != machines_before[name]}
     assert restarted == {"sealed-1", "sealed-2", "sealed-3"}
     assert renewed.authority != bundle.authority
     with pytest.raises(
         Retryable, match="TLS: the member's certificate is from another certificate authority"
     ):
-        seen_by(bundle, world)
+        view_with_credentials(bundle, world)
     with pytest.raises(Retryable, match="TLS: the member does not accept the function's certificate"):
-        seen_by(Credentials(renewed.authority, bundle.certificate, bundle.key), world)
-    revoked = set(json.loads(stored("pki/revoked")))
+        view_with_credentials(Credentials(renewed.authority, bundle.certificate, bundle.key), world)
+    revoked = set(json.loads(read_object("pki/revoked")))
     connections = Connections(lambda: renewed)
-    end = REVOKED_KEY.encode() + b"\0"
-    output = connections.read(world.endpoints[0], REVOKED_KEY.encode(), end, 5)[REVOKED_KEY.encode()]
+    end = CRL_ETCD_KEY.encode() + b"\0"
+    published_crl = connections.read(world.endpoints[0], CRL_ETCD_KEY.encode(), end, 5)[CRL_ETCD_KEY.encode()]
     connections.close()
-    snapshot = (world.machines[0].folder / "root" / FOLDER.lstrip("/") / REVOKED_FILE).read_bytes()
-    for listed in (x509.load_pem_x509_crl(output), x509.load_der_x509_crl(snapshot)):
-        assert {f"{element.serial_number:x}" for element in listed} == revoked
+    crl_on_disk = (
+        world.machines[0].folder / "root" / INSTANCE_CONFIG_DIR.lstrip("/") / CRL_FILE
+    ).read_bytes()
+    for crl in (x509.load_pem_x509_crl(published_crl), x509.load_der_x509_crl(crl_on_disk)):
+        assert {f"{element.serial_number:x}" for element in crl} == revoked
     assert revoked
 
     encrypted = s3.head_object(Bucket=bucket, Key="sealed/pki/authority")
     assert encrypted["ServerSideEncryption"] == "aws:kms"
 
-    authorities = json.loads(stored("pki/authority"))["authorities"].values()
-    keys = [secret_of(authority["key"]) for authority in authorities]
+    authorities = json.loads(read_object("pki/authority"))["authorities"].values()
+    keys = [get_unique_key_line(authority["key"]) for authority in authorities]
     assert len(keys) == 2
-    remaining = [secret_of(json.loads(stored("pki/function"))["key"]), secret_of(renewed.key)]
+    client_keys = [
+        get_unique_key_line(json.loads(read_object("pki/function"))["key"]),
+        get_unique_key_line(renewed.key),
+    ]
     world.delete()
-    observed = everything_that_was_written(playground, world)
+    observed = collect_logs_and_events(playground, world)
     assert all(observed.values()), "nothing to look through"
-    for secret in (*keys, *remaining):
+    for secret in (*keys, *client_keys):
         assert [place for place, text in observed.items() if secret in text] == []
 
 
 @pytest.mark.long
-def test_a_cluster_with_tls_that_others_have_made_is_joined_with_its_authority(
+def test_stack_joins_an_existing_tls_cluster_with_that_clusters_ca(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
-    existing, strangers = Issuer("theirs", tmp_path / "theirs"), Issuer("theirs", tmp_path / "strangers")
+    existing, wrong_issuer = Issuer("theirs", tmp_path / "theirs"), Issuer("theirs", tmp_path / "strangers")
     existing.peers = ""
     bucket = "my-bucket"
     playground.client("s3").create_bucket(Bucket=bucket)
-    texts = {"certificate": strangers.authority.certificate, "key": strangers.authority.key}
+    texts = {"certificate": wrong_issuer.authority.certificate, "key": wrong_issuer.authority.key}
     playground.client("s3").put_object(Bucket=bucket, Key="wrong.json", Body=json.dumps(texts).encode())
-    with beside(playground, TESTS, 1) as (address,):
-        (there,) = existing.cluster_of(program(tools.SUPPORTED[0]), {"theirs-1": address})
+    with provide_host_addresses(playground, TESTS_NETWORK, 1) as (address,):
+        (existing_member,) = existing.start_cluster(
+            require_etcd(tools.SUPPORTED_ETCD_VERSIONS[0]), {"theirs-1": address}
+        )
         try:
-            seed = client_url(address, tls=True)
+            seed = build_client_url(address, tls=True)
             invalid = new_world(playground, "guest")
             refused = invalid.deploy(
                 1, ExistingTlsBucketKey=f"{bucket}/wrong.json", TimeoutSeconds="5", ExistingEndpoints=seed
             )
             assert refused.status == "ROLLBACK_COMPLETE"
             assert "TLS: the member's certificate is from another certificate authority" in refused.reason
-            invalid.end()
+            invalid.tear_down()
             valid = new_world(playground, "fourth")
-            valid.client_bundle = lambda: existing.client(pki.CLIENT)
-            desk = Desk(valid, tmp_path / "desk")
+            valid.client_bundle = lambda: existing.issue_client_credentials(pki.CLIENT_SUBJECT)
+            desk = DocShell(valid, tmp_path / "desk")
             (desk.folder / "ca.pem").write_text(existing.authority.certificate)
             (desk.folder / "ca-key.pem").write_text(existing.authority.key)
-            desk.deploy(JOIN, {"https://10.0.0.5:2379,https://10.0.0.6:2379": seed})
-            assert valid.names([seed]) == ["fourth-1", "theirs-1"]
+            desk.deploy(JOIN_COMMANDS, {"https://10.0.0.5:2379,https://10.0.0.6:2379": seed})
+            assert valid.list_member_names([seed]) == ["fourth-1", "theirs-1"]
             valid.delete()
-            assert valid.names([seed]) == ["theirs-1"]
+            assert valid.list_member_names([seed]) == ["theirs-1"]
         finally:
-            there.kill()
+            existing_member.kill()
 
 
-def change_authority(world: World, desk: Desk) -> None:
-    """Type the page's three updates while clients write. They update their bundles after each, as the page says."""
+def rotate_ca(world: World, desk: DocShell) -> None:
+    """Run the page's three updates while clients write. The clients download a new bundle after each update."""
     playground = world.playground
-    if not playground.in_vpc:
+    if not playground.in_vpc_prefix:
         pytest.skip("a name server needs port 53, and so root")
-    outputs = playground.outputs(world.stack)
+    outputs = playground.get_outputs(world.stack)
     download = [outputs["ClientBundleCommand"]]
 
-    def put_in(text: str) -> str:
+    def fill_placeholders(text: str) -> str:
         text = text.replace(BUNDLE_FOLDER, str(desk.folder / "etcd-client"))
         names = rf"{world.stack}-\g<1>.{outputs['Domain']}"
         return re.sub(r"etcd-(\d|\{number\})\.etcd\.internal", names, text)
 
-    desk.type(download)
-    with Writers(desk.folder, put_in, before=playground.in_vpc) as writers:
-        for update in AUTHORITY:
-            world.client_bundle = client_bundle.of_stack(playground, world.stack)
-            with world.written_to():
+    desk.run_commands(download)
+    with DocumentedClients(
+        desk.folder, fill_placeholders, command_prefix=playground.in_vpc_prefix
+    ) as writers:
+        for update in CA_ROTATION_STEPS:
+            world.client_bundle = client_bundle.create_bundle_loader(playground, world.stack)
+            with world.write_in_background():
                 desk.deploy(update)
-            writers.assert_unharmed()
-            desk.type(download)
+            writers.assert_still_writing()
+            desk.run_commands(download)
             writers.go.restart()
-        writers.assert_unharmed()
+        writers.assert_still_writing()
 
 
 def assert_a_forged_event_gets_no_certificate(world: World) -> None:
-    """Somebody who may invoke the function sends their own address, with an instance of this stack."""
-    playground, got = world.playground, bytearray()
-    s3, provider = playground.client("s3"), playground.outputs(world.stack)["Provider"]
+    """Assert that a caller who pairs their own address with an instance of this stack gets no certificate."""
+    playground, received = world.playground, bytearray()
+    s3, provider = playground.client("s3"), playground.get_outputs(world.stack)["Provider"]
     s3.create_bucket(Bucket="forger")
-    answer = {"Bucket": "forger", "Key": "answer"}
+    response_object = {"Bucket": "forger", "Key": "answer"}
     event = {
         "RequestType": "Update",
-        "ResourceType": CLUSTER,
-        "StackId": playground.identity(world.stack),
+        "ResourceType": CLUSTER_RESOURCE_TYPE,
+        "StackId": playground.get_stack_id(world.stack),
         "RequestId": "forged",
         "LogicalResourceId": "Cluster",
         "PhysicalResourceId": f"{world.stack}/cluster",
-        "ResponseURL": s3.generate_presigned_url("put_object", answer),
+        "ResponseURL": s3.generate_presigned_url("put_object", response_object),
         "ResourceProperties": {
             "ServiceToken": provider,
-            **cluster_properties([f"forger@{FORGER}/{world.machines[0].instance}"], ClusterName=world.stack),
+            **build_cluster_properties(
+                [f"forger@{FORGED_ADDRESS}/{world.machines[0].instance}"], ClusterName=world.stack
+            ),
         },
     }
 
     class Listener(StreamRequestHandler):
         def handle(self) -> None:
-            self.wfile.write(f"ready 3.6.17\netcd: \n{public_key()}".encode())
-            got.extend(self.rfile.read())
+            self.wfile.write(f"ready 3.6.17\netcd: \n{get_instance_public_key()}".encode())
+            received.extend(self.rfile.read())
 
-    before = world.identities()
-    with ThreadingTCPServer((FORGER, PORT), Listener) as listener:
+    before = world.describe_members_by_id()
+    with ThreadingTCPServer((FORGED_ADDRESS, AGENT_PORT), Listener) as listener:
         Thread(target=listener.serve_forever, daemon=True).start()
         playground.client("lambda").invoke(FunctionName=provider, Payload=json.dumps(event))
         listener.shutdown()
-    output = json.loads(s3.get_object(**answer)["Body"].read())
-    assert (output["Status"], bytes(got)) == ("FAILED", b"")
+    output = json.loads(s3.get_object(**response_object)["Body"].read())
+    assert (output["Status"], bytes(received)) == ("FAILED", b"")
     assert "but EC2 shows another address for that instance" in output["Reason"]
-    assert world.identities() == before
+    assert world.describe_members_by_id() == before
 
 
-def fetched(folder: Path) -> Credentials:
-    """The certificates and the key in this folder."""
-    assert {path.name for path in folder.iterdir()} - {"account"} == {*CLIENT_FILES}
-    return Credentials(*((folder / name).read_text() for name in CLIENT_FILES))
+def read_bundle(folder: Path) -> Credentials:
+    """Read the certificates and the key in this folder."""
+    assert {path.name for path in folder.iterdir()} - {"account"} == {*CLIENT_BUNDLE_FILES}
+    return Credentials(*((folder / name).read_text() for name in CLIENT_BUNDLE_FILES))
 
 
-def seen_by(credentials: Credentials, world: World) -> None:
+def view_with_credentials(credentials: Credentials, world: World) -> None:
     """Read the cluster's state with these credentials."""
     with closing(EtcdClient(world.endpoints, credentials)) as gateway:
-        gateway.view()
+        gateway.observe_cluster()
 
 
-def secret_of(key: str) -> str:
-    """A line that only this PEM key has: the last but one, because it contains nothing of the curve's name."""
+def get_unique_key_line(key: str) -> str:
+    """Return a line that only this PEM key has: the second to last, which has no part of the curve's name."""
     return key.strip().splitlines()[-2]
 
 
-def everything_that_was_written(playground: Playground, world: World) -> dict[str, str]:
-    """Logs, events, answers, UserData and stack events, by file or stack. The files in the bucket are not here."""
-    places = {
+def collect_logs_and_events(playground: Playground, world: World) -> dict[str, str]:
+    """Return the logs, events, responses, UserData and stack events by file or stack, but no bucket objects."""
+    texts = {
         str(path.relative_to(playground.directory)): path.read_text(errors="replace")
         for pattern in (
             "logs/*",
@@ -233,11 +244,11 @@ def everything_that_was_written(playground: Playground, world: World) -> dict[st
     client = playground.client("cloudformation")
     for stack in client.list_stacks()["StackSummaries"]:
         if stack["StackName"].startswith(world.stack):
-            places[stack["StackName"]] = json.dumps(
+            texts[stack["StackName"]] = json.dumps(
                 [
                     client.describe_stacks(StackName=stack["StackId"])["Stacks"],
                     client.describe_stack_events(StackName=stack["StackId"])["StackEvents"],
                 ],
                 default=str,
             )
-    return places
+    return texts

@@ -1,4 +1,4 @@
-"""Two clusters with the same name in one account and one VPC. What happens to one must not change the other."""
+"""Test that two clusters with the same name in one account and one VPC do not affect each other."""
 
 from __future__ import annotations
 
@@ -10,75 +10,86 @@ import pytest
 
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
-from tests.support.namesake import Namesake
+from tests.support.same_name_stack import SameNameWorld
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
 
-NAMES = ["etcd-1", "etcd-2", "etcd-3"]
+MEMBER_NAMES = ["etcd-1", "etcd-2", "etcd-3"]
 
 
 @pytest.fixture
-def two(playground: Playground) -> Iterator[tuple[Namesake, Namesake]]:
-    """Production and staging, with three members each, created at the same time. Their functions have similar names."""
-    with ExitStack() as ending:
-        pair = Namesake(playground, "etcd"), Namesake(playground, "etcd-etcd")
+def two(playground: Playground) -> Iterator[tuple[SameNameWorld, SameNameWorld]]:
+    """Create production and staging at the same time, with three members each and similar function names."""
+    with ExitStack() as cleanup:
+        pair = SameNameWorld(playground, "etcd"), SameNameWorld(playground, "etcd-etcd")
         for stack in pair:
-            ending.callback(stack.end)
+            cleanup.callback(stack.tear_down)
         production, staging = pair
-        playground.remove_endpoint()
-        production.begin(3, CloudWatchMetrics="all", RouteTableIds=playground.route_table)
-        staging.begin(3, CloudWatchMetrics="all", RouteTableIds=playground.route_table)
-        assert [stack.rest() for stack in pair] == ["CREATE_COMPLETE"] * 2, [stack.reason for stack in pair]
+        playground.delete_s3_endpoint()
+        production.start_deploy(3, CloudWatchMetrics="all", RouteTableIds=playground.route_table_id)
+        staging.start_deploy(3, CloudWatchMetrics="all", RouteTableIds=playground.route_table_id)
+        assert [stack.wait_until_idle() for stack in pair] == ["CREATE_COMPLETE"] * 2, [
+            stack.failure_reason for stack in pair
+        ]
         yield pair
 
 
-def look(world: Namesake) -> dict[str, Any]:
-    return world.playground.invoke(world.stack, "Watch/ClusterHealth")
+def fetch_health_report(world: SameNameWorld) -> dict[str, Any]:
+    return world.playground.invoke_function(world.stack, "Watch/ClusterHealth")
 
 
 @pytest.mark.long
-def test_two_clusters_of_one_name_are_watched_healed_and_deleted_apart(
-    playground: Playground, two: tuple[Namesake, Namesake]
+def test_clusters_with_the_same_name_are_monitored_healed_and_deleted_independently(
+    playground: Playground, two: tuple[SameNameWorld, SameNameWorld]
 ) -> None:
     production, staging = two
-    resources_of_both = [playground.resources(stack.stack) for stack in two]
+    resources_of_both = [playground.get_physical_ids(stack.stack) for stack in two]
     shared = set(resources_of_both[0].values()) & set(resources_of_both[1].values())
-    own = {
+    custom_resources = {
         resources_of_both[0][name]
         for name in ("Cluster", "SharedEndpoint", "NetworkDefaults")
         if name in resources_of_both[0]
     }
-    assert shared == own, "only custom resources"
+    assert shared == custom_resources, "only custom resources"
     for stack, resources in zip(two, resources_of_both, strict=True):
-        report = look(stack)
+        report = fetch_health_report(stack)
         endpoints = {member["name"]: member["endpoint"] for member in report["members"]}
-        assert (report["state"], endpoints) == ("healthy", dict(zip(NAMES, stack.endpoints, strict=True)))
-        assert_its_alarms_watch_nobody_else(stack, resources)
+        assert (report["state"], endpoints) == (
+            "healthy",
+            dict(zip(MEMBER_NAMES, stack.endpoints, strict=True)),
+        )
+        assert_alarms_watch_only_this_stack(stack, resources)
 
-    production.take_role(HealAfterMinutes="5")
-    dead, left_alone = production.machine(2), staging.machine(2)
+    production.attach_service_role(HealAfterMinutes="5")
+    dead, left_alone = production.get_machine(2), staging.get_machine(2)
     playground.kill(left_alone)
-    before = staging.frozen()
-    playground.release(dead.instance)
+    before = staging.fingerprint_machines()
+    playground.unprotect_instances(dead.instance)
     playground.client("ec2").terminate_instances(InstanceIds=[dead.instance])
-    wait_until(lambda: look(production) and production.replaced(dead), "it replaces its own member")
-    assert production.rest() == "UPDATE_COMPLETE"
-    production.wait_whole(3)
-    assert staging.frozen() == before
-    assert [member["name"] for member in look(staging)["members"] if not member["healthy"]] == ["etcd-2"]
+    wait_until(
+        lambda: fetch_health_report(production) and production.is_replaced(dead), "it replaces its own member"
+    )
+    assert production.wait_until_idle() == "UPDATE_COMPLETE"
+    production.wait_for_healthy_voters(3)
+    assert staging.fingerprint_machines() == before
+    assert [
+        member["name"] for member in fetch_health_report(staging)["members"] if not member["healthy"]
+    ] == ["etcd-2"]
 
     playground.restart(left_alone)
-    staging.wait_whole(3)
-    before = staging.frozen()
+    staging.wait_for_healthy_voters(3)
+    before = staging.fingerprint_machines()
     production.delete()
-    assert (staging.frozen(), staging.protected()) == (before, NAMES)
-    staging.resize(4)  # the S3 endpoint that production has created still exists
-    staging.wait_whole(4)
-    assert playground.invoke(staging.stack, "Watch/ClusterMaintenance", {"action": "snapshot"})["Snapshot"]
+    assert (staging.fingerprint_machines(), staging.list_protected_members()) == (before, MEMBER_NAMES)
+    staging.resize(4)  # The S3 endpoint that production created must still exist.
+    staging.wait_for_healthy_voters(4)
+    assert playground.invoke_function(staging.stack, "Watch/ClusterMaintenance", {"action": "snapshot"})[
+        "Snapshot"
+    ]
 
 
-def assert_its_alarms_watch_nobody_else(world: Namesake, resources: dict[str, str]) -> None:
-    """Each alarm watches a metric of this stack, or of one of its functions."""
+def assert_alarms_watch_only_this_stack(world: SameNameWorld, resources: dict[str, str]) -> None:
+    """Assert that each alarm watches a metric of this stack or of one of its functions."""
     names = [name for logical, name in resources.items() if logical.endswith("Alarm")]
     alarms = world.playground.client("cloudwatch").describe_alarms(AlarmNames=names)["MetricAlarms"]
     assert len(alarms) == len(names) > 10

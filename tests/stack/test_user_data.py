@@ -1,4 +1,4 @@
-"""What a machine that really boots does with its UserData: with the user's own part, and with the archive of etcd."""
+"""Test how a machine that really boots handles the user's part of its UserData, and the etcd archive."""
 
 from __future__ import annotations
 
@@ -13,16 +13,18 @@ import pytest
 from playground.client.local import Playground
 from playground.load.world import World
 from playground.machines import containers
-from tests.support.permissions import Role, calls
+from tests.support.permissions import Role, read_aws_calls
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
-PARAMETER_LIMIT = 4096
-"""Bytes of a parameter's value
-(https://docs.aws.amazon.com/AWSCloudFormation/latest/UserGuide/parameters-section-structure.html)."""
-WRONG = "0" * 64
+PARAMETER_LIMIT_BYTES = 4096
+"""The maximum size of a parameter's value.
+
+See https://docs.aws.amazon.com/AWSCloudFormation/latest/UserGuide/parameters-section-structure.html
+"""
+WRONG_CHECKSUM = "0" * 64
 PADDING = "".join(hashlib.sha256(bytes([number])).hexdigest() for number in range(79))
-BASE = f"""\
+BASE_USER_DATA = f"""\
 #cloud-config
 write_files:
 - {{path: /etc/hello, content: héllo}}
@@ -31,47 +33,47 @@ write_files:
 
 
 @pytest.mark.long
-def test_a_base_too_large_for_the_answer_comes_from_the_bucket_and_an_archive_needs_its_sum(
+def test_large_user_data_is_fetched_from_the_bucket_and_archive_checksum_is_verified(
     playground_containers: Playground, new_world: Callable[[Playground, str], World]
 ) -> None:
     world = new_world(playground_containers, "large")
-    packed = (gzip.compress(f"{BASE}{'#' * number}".encode(), mtime=0) for number in range(99))
+    packed = (gzip.compress(f"{BASE_USER_DATA}{'#' * number}".encode(), mtime=0) for number in range(99))
     encoded = (base64.b64encode(document).decode() for document in packed)
     base = next(
         text for text in encoded if text.endswith("=")
-    )  # sam must not take this for another parameter
-    assert len(base) < PARAMETER_LIMIT
+    )  # sam must not mistake the trailing "=" for another parameter.
+    assert len(base) < PARAMETER_LIMIT_BYTES
     world.resize(1, BaseUserData=base)
     (machine,) = world.machines
     short = machine.user_data
     short = gzip.decompress(short) if short.startswith(b"\x1f\x8b") else short
-    handler, order = parts(short)
+    handler, order = list_content_types(short)
     assert handler == "text/part-handler"
     assert order == "text/x-etcd-resize"
     assert PADDING.encode() not in short
     assert (machine.folder / "upper/etc/hello").read_text() == "héllo"
     assert PADDING in (machine.folder / "upper/etc/padding").read_text()
-    role = Role.of_stack(playground_containers, "large")
-    requests = [call for call in calls(playground_containers) if "/large/userdata/" in call.resource]
+    role = Role.from_stack(playground_containers, "large")
+    requests = [call for call in read_aws_calls(playground_containers) if "/large/userdata/" in call.resource]
     assert {call.action for call in requests} == {"s3:PutObject", "s3:GetObject"}
-    assert all(role.granting(call) for call in requests)
-    version = playground_containers.version
-    printed = containers.run(machine.pid or 0, "/usr/local/bin/etcd", "--version")
+    assert all(role.find_allowing_grants(call) for call in requests)
+    version = playground_containers.default_etcd_version
+    printed = containers.run_in_container(machine.pid or 0, "/usr/local/bin/etcd", "--version")
     assert f"etcd Version: {version}\n" in printed
 
-    before = world.frozen()
-    refused = world.deploy(2, EtcdVersion=f"{version}#sha256={WRONG}")
+    before = world.fingerprint_machines()
+    refused = world.deploy(2, EtcdVersion=f"{version}#sha256={WRONG_CHECKSUM}")
     assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
     assert refused.reason.startswith("large-2 could not install etcd: https://github.com/")
     assert ": its sha256 is " in refused.reason
-    assert world.names() == ["large-1"]
-    world.resize(2, EtcdVersion=playground_containers.etcd_version(version))
-    world.wait_whole(2)
-    assert world.frozen()["large-1"] == before["large-1"]
+    assert world.list_member_names() == ["large-1"]
+    world.resize(2, EtcdVersion=playground_containers.format_etcd_version(version))
+    world.wait_for_healthy_voters(2)
+    assert world.fingerprint_machines()["large-1"] == before["large-1"]
 
 
-def parts(document: bytes) -> list[str]:
-    """The content types of the document's parts."""
+def list_content_types(document: bytes) -> list[str]:
+    """Return the content types of the document's parts."""
     return [
         part.get_content_type()
         for part in email.message_from_bytes(document).walk()

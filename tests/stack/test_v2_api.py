@@ -1,4 +1,7 @@
-"""A cluster of one that has served the v2 API is upgraded to etcd 3.6. Its machines read the user's document."""
+"""Test the upgrade to etcd 3.6 of a single-member cluster that has served the v2 API.
+
+The machines really boot, so that they apply the user's document.
+"""
 
 from __future__ import annotations
 
@@ -10,70 +13,82 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.planning.v2_api import SKIP_CHECK
+from etcd_resize.planning.v2_api import SKIP_CHECK_SETTING
 from playground.client.local import Playground
 from playground.load import client_bundle
 from playground.load.world import World
-from tests.support.desk import Desk
-from tests.support.etcd import program
-from tests.support.pages import blocks
+from tests.support.doc_pages import read_command_blocks
+from tests.support.doc_shell import DocShell
+from tests.support.etcd import require_etcd
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 
-(UPGRADE,) = blocks("docs/replacing.md")["The v2 API"]
-OLD, NEW = "3.5.36", "3.6.17"
-SERVED = "etcd 3.6 has no v2 API, which is served by legacy-1"
+(UPGRADE_COMMANDS,) = read_command_blocks("docs/replacing.md")["The v2 API"]
+OLD_VERSION, NEW_VERSION = "3.5.36", "3.6.17"
+V2_SERVED_MESSAGE = "etcd 3.6 has no v2 API, which is served by legacy-1"
 
 
-def document(*variables: str) -> str:
+def build_user_document(*variables: str) -> str:
     content = r"\n".join(variables)
     return f'#cloud-config\nwrite_files:\n- path: /etc/default/etcd\n  content: "{content}"\n'
 
 
-def encoded(*variables: str) -> str:
-    return base64.b64encode(document(*variables).encode()).decode()
+def encode_user_document(*variables: str) -> str:
+    return base64.b64encode(build_user_document(*variables).encode()).decode()
 
 
-def use_v2(world: World, folder: Path) -> None:
-    """Write a v2 key, and so many others after it that the request leaves the log."""
-    files = client_bundle.as_files(world.client_bundle(), folder)
+def write_v2_key(world: World, folder: Path) -> None:
+    """Write a v2 key, followed by enough other writes to push the v2 request out of the log."""
+    files = client_bundle.write_bundle_files(world.client_bundle(), folder)
     context = ssl.create_default_context(cafile=files["ETCDCTL_CACERT"])
     context.load_cert_chain(files["ETCDCTL_CERT"], files["ETCDCTL_KEY"])
     request = urllib.request.Request(f"{world.endpoints[0]}/v2/keys/old", b"value=1", method="PUT")  # noqa: S310 - https
     urllib.request.urlopen(request, timeout=5, context=context).close()  # noqa: S310 - the same
-    with world.gateway() as gateway:
-        (member,) = gateway.view().voters
+    with world.connect() as gateway:
+        (member,) = gateway.observe_cluster().voters
         for number in range(2600):
-            gateway.write(member, "key", str(number))
+            gateway.measure_write(member, "key", str(number))
 
 
 @pytest.mark.long
-def test_an_upgrade_is_refused_while_v2_is_served_and_passes_old_keys_only_with_the_setting(
+def test_upgrade_is_refused_while_v2_is_served_or_v2_keys_are_not_skipped(
     playground_containers: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
-    program(OLD)
+    require_etcd(OLD_VERSION)
     playground = playground_containers
-    world, new = new_world(playground, "legacy"), playground.etcd_version(NEW)
-    world.resize(1, EtcdVersion=playground.etcd_version(OLD), BaseUserData=encoded("ETCD_ENABLE_V2=true"))
-    use_v2(world, tmp_path / "bundle")
-    desk, machines, parameters = Desk(world, tmp_path / "desk"), world.frozen(), playground.given("legacy")
+    world, new = new_world(playground, "legacy"), playground.format_etcd_version(NEW_VERSION)
+    world.resize(
+        1,
+        EtcdVersion=playground.format_etcd_version(OLD_VERSION),
+        BaseUserData=encode_user_document("ETCD_ENABLE_V2=true"),
+    )
+    write_v2_key(world, tmp_path / "bundle")
+    desk, machines, parameters = (
+        DocShell(world, tmp_path / "desk"),
+        world.fingerprint_machines(),
+        playground.get_stack_parameters("legacy"),
+    )
     for command in (f"etcd-resize upgrade {new} --dry-run", f"etcd-resize upgrade {new}"):
-        assert f"nothing was changed, because {SERVED}" in desk.type([f"{command} || true"])
-    world.mark()
-    assert SERVED in world.deploy(1, EtcdVersion=new, Members="green").reason
-    assert set(world.story) == {"Update Settings"}
-    assert (world.frozen(), playground.given("legacy")) == (machines, parameters)
+        assert f"nothing was changed, because {V2_SERVED_MESSAGE}" in desk.run_commands(
+            [f"{command} || true"]
+        )
+    world.skip_past_records()
+    assert V2_SERVED_MESSAGE in world.deploy(1, EtcdVersion=new, Members="green").reason
+    assert set(world.event_summaries) == {"Update Settings"}
+    assert (world.fingerprint_machines(), playground.get_stack_parameters("legacy")) == (machines, parameters)
 
-    replaced = desk.deploy([f"etcd-resize replace --all BaseUserData={encoded()}"])
+    replaced = desk.deploy([f"etcd-resize replace --all BaseUserData={encode_user_document()}"])
     assert "Warning: new members do not serve the v2 API, unlike legacy-1" in replaced
-    members = world.identities()
-    with world.written_to():
-        assert f"set {SKIP_CHECK} in BaseUserData" in desk.type([f"etcd-resize upgrade {new} || true"])
-    assert (world.status, world.identities()) == ("UPDATE_ROLLBACK_COMPLETE", members)
+    members = world.describe_members_by_id()
+    with world.write_in_background():
+        assert f"set {SKIP_CHECK_SETTING} in BaseUserData" in desk.run_commands(
+            [f"etcd-resize upgrade {new} || true"]
+        )
+    assert (world.status, world.describe_members_by_id()) == ("UPDATE_ROLLBACK_COMPLETE", members)
 
-    (desk.folder / "user-data.yaml").write_text(document(SKIP_CHECK))
-    with world.written_to():
-        desk.deploy(UPGRADE, {NEW: new})
-        assert playground.outputs("legacy")["EtcdVersion"] == NEW
-        desk.deploy([f"etcd-resize replace --all BaseUserData={encoded()}"])
-    assert playground.outputs("legacy")["Warnings"] == "none"
+    (desk.folder / "user-data.yaml").write_text(build_user_document(SKIP_CHECK_SETTING))
+    with world.write_in_background():
+        desk.deploy(UPGRADE_COMMANDS, {NEW_VERSION: new})
+        assert playground.get_outputs("legacy")["EtcdVersion"] == NEW_VERSION
+        desk.deploy([f"etcd-resize replace --all BaseUserData={encode_user_document()}"])
+    assert playground.get_outputs("legacy")["Warnings"] == "none"

@@ -1,1 +1,1 @@
-"""What several tests share: real etcd processes, and fakes of AWS."""
+"""Provide the helpers that several tests share, such as real etcd processes and fakes of AWS."""

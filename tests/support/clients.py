@@ -1,4 +1,4 @@
-"""Programs that use etcd with the configuration of docs/clients.md, and write until a write fails."""
+"""Run client programs that use the configuration from docs/clients.md, and write until a write fails."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ import pytest
 
 from playground.host import tools
 from playground.host.waiting import wait_until
-from scripts.tools.debian import Unavailable
-from scripts.tools.etcd import go, go_build
-from tests.support.pages import blocks, texts
+from scripts.tools.debian import UnavailableError
+from scripts.tools.etcd import ensure_go_installed, run_go_build
+from tests.support.doc_pages import read_code_samples, read_command_blocks
 
-(ETCDCTL,) = blocks("docs/clients.md")["etcdctl"]
-BY_NAME, BY_SRV, RECOMMENDED = texts("docs/clients.md", "yaml")
-(GO,) = texts("docs/clients.md", "go")
-(PYTHON,) = texts("docs/clients.md", "python")
-BUNDLE = "/etc/etcd-client"
-"""The page has the certificates in this folder."""
+(ETCDCTL,) = read_command_blocks("docs/clients.md")["etcdctl"]
+BY_NAME, BY_SRV, RECOMMENDED = read_code_samples("docs/clients.md", "yaml")
+(GO,) = read_code_samples("docs/clients.md", "go")
+(PYTHON,) = read_code_samples("docs/clients.md", "python")
+DOCUMENTED_BUNDLE_FOLDER = "/etc/etcd-client"
+"""The folder in which the page expects the certificates."""
 
-GO_WRITES = """package main
+GO_WRITER_SOURCE = """package main
 
 import (
 	"fmt"
@@ -44,7 +44,7 @@ func main() {
 	panic(err)
 }
 """
-GO_LEASES = """package main
+GO_LEASE_KEEPER_SOURCE = """package main
 
 import (
 	"context"
@@ -86,41 +86,41 @@ func main() {
 	select {}
 }
 """
-"""A service registry: it keeps 50 leases of 10 seconds alive on one stream, and ends when one is lost."""
-PYTHON_WRITES = """
+"""A service registry that keeps 50 leases of 10 seconds alive on one stream, and exits when it loses one."""
+PYTHON_WRITER_SOURCE = """
 while True:
     put("/app/python", str(time.time()))
     print("written", flush=True)
     time.sleep(0.01)
 """
-OTHER_AUTHORITY = {"REQUESTS_CA_BUNDLE": os.devnull, "CURL_CA_BUNDLE": os.devnull}
-"""Variables of a company's computers. Python's requests prefers them to the certificate authority that it is given."""
-PATRONI_WRITES = Path(__file__).with_name("patroni_writes.py")
+CORPORATE_CA_ENVIRONMENT = {"REQUESTS_CA_BUNDLE": os.devnull, "CURL_CA_BUNDLE": os.devnull}
+"""Variables that are common on corporate computers. Python's requests prefers them to the CA that it is given."""
+PATRONI_WRITER_PATH = Path(__file__).with_name("patroni_writes.py")
 
 
-def program(name: str, patroni: str = tools.PATRONI) -> Path:
-    """A program that uses etcd. If it is not on this machine, the test is skipped."""
+def require_client_program(name: str, patroni: str = tools.DEFAULT_PATRONI_VERSION) -> Path:
+    """Return the path of a client program, or skip the test if it is not installed."""
     try:
-        return tools.client(name, patroni)
+        return tools.find_client_program(name, patroni)
     except tools.ToolMissing as reason:
         pytest.skip(str(reason))
 
 
-def in_go(folder: Path, text: str, main: str = GO_WRITES) -> Path:
-    """Build the page's Go code with this main program. If Go cannot be installed, the test is skipped."""
+def build_go_client(folder: Path, text: str, main: str = GO_WRITER_SOURCE) -> Path:
+    """Build the page's Go code with the given main program, or skip the test if Go cannot be installed."""
     shutil.copytree(tools.ROOT / "requirements/etcd-client", folder)
     (folder / "client.go").write_text(text, encoding="utf-8")
     (folder / "main.go").write_text(main, encoding="utf-8")
     try:
-        go()
-    except Unavailable as reason:
+        ensure_go_installed()
+    except UnavailableError as reason:
         pytest.skip(str(reason))
-    go_build(folder, "-o", "client", ".")
+    run_go_build(folder, "-o", "client", ".")
     return folder / "client"
 
 
-class Program:
-    """A program that prints a line after each write, and ends when a write fails."""
+class ClientProgram:
+    """A client process that prints a line after each write, and exits when a write fails."""
 
     def __init__(
         self, log: Path, command: Sequence[str | Path], environment: Mapping[str, str] = MappingProxyType({})
@@ -129,68 +129,77 @@ class Program:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self, **environment: str) -> None:
-        """Start it with more variables, and wait until it writes."""
+        """Start the process with additional environment variables, and wait until it writes."""
         self._environment = {**self._environment, **environment}
         with self._log.open("ab") as log:
             self._process = subprocess.Popen(
                 self._command,
-                env={**os.environ, **OTHER_AUTHORITY, **self._environment},
+                env={**os.environ, **CORPORATE_CA_ENVIRONMENT, **self._environment},
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
             )
-        self.assert_unharmed()
+        self.assert_still_writing()
 
     def restart(self, **environment: str) -> None:
-        """End it, and start it again with more variables."""
-        self.end()
+        """Kill the process, and start it again with additional environment variables."""
+        self.tear_down()
         self.start(**environment)
 
-    def assert_unharmed(self) -> None:
-        """No write has failed so far, and it still writes."""
-        before = self._written()
-        wait_until(lambda: self._written() > before or not self._runs, f"a write, see {self._log}")
-        assert self._runs, self._log.read_text(encoding="utf-8")[-2000:]
+    def assert_still_writing(self) -> None:
+        """Assert that no write has failed so far, and that the process is still writing."""
+        before = self._count_writes()
+        wait_until(lambda: self._count_writes() > before or not self._is_running, f"a write, see {self._log}")
+        assert self._is_running, self._log.read_text(encoding="utf-8")[-2000:]
 
-    def signal(self, number: int) -> None:
-        """Send it a signal, for example to reload its configuration."""
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the process, for example to make it reload its configuration."""
         assert self._process
         self._process.send_signal(number)
 
-    def end(self) -> None:
-        """End it."""
+    def tear_down(self) -> None:
+        """Kill the process, and wait until it has exited."""
         if self._process:
             self._process.kill()
             self._process.wait()
 
     @property
-    def _runs(self) -> bool:
+    def _is_running(self) -> bool:
         return self._process is not None and self._process.poll() is None
 
-    def _written(self) -> int:
+    def _count_writes(self) -> int:
         return len(re.findall(b"^written$", self._log.read_bytes(), re.MULTILINE))
 
 
-class Writers:
-    """The page's clients in Go and Python, and Patroni's own client, each of which writes all the time.
+class DocumentedClients:
+    """The page's Go and Python clients and Patroni's own client, all of which write continuously.
 
-    ``put_in`` replaces the page's names and paths. ``before`` is the beginning of each command.
+    ``substitute`` replaces the page's names and paths. ``command_prefix`` is prepended to each command.
     """
 
     def __init__(
         self,
         folder: Path,
-        put_in: Callable[[str], str],
+        substitute: Callable[[str], str],
         environment: Mapping[str, str] = MappingProxyType({}),
-        before: Sequence[str] = (),
+        command_prefix: Sequence[str] = (),
     ) -> None:
-        python, self._patroni, self._etcd3 = folder / "client.py", folder / "patroni.yml", put_in(BY_NAME)
-        python.write_text(put_in(PYTHON) + PYTHON_WRITES, encoding="utf-8")
+        python, self._patroni, self._etcd3 = folder / "client.py", folder / "patroni.yml", substitute(BY_NAME)
+        python.write_text(substitute(PYTHON) + PYTHON_WRITER_SOURCE, encoding="utf-8")
         self._patroni.write_text(self._etcd3, encoding="utf-8")
-        self.go = Program(folder / "go.log", [*before, in_go(folder / "go", put_in(GO))], environment)
-        self.python = Program(folder / "python.log", [*before, program("python"), python], environment)
-        patroni: Sequence[str | Path] = (program("python"), "-P", PATRONI_WRITES, self._patroni)
-        self.patroni = Program(folder / "patroni.log", [*before, *patroni], environment)
+        self.go = ClientProgram(
+            folder / "go.log", [*command_prefix, build_go_client(folder / "go", substitute(GO))], environment
+        )
+        self.python = ClientProgram(
+            folder / "python.log", [*command_prefix, require_client_program("python"), python], environment
+        )
+        patroni: Sequence[str | Path] = (
+            require_client_program("python"),
+            "-P",
+            PATRONI_WRITER_PATH,
+            self._patroni,
+        )
+        self.patroni = ClientProgram(folder / "patroni.log", [*command_prefix, *patroni], environment)
         self._all = self.go, self.python, self.patroni
 
     def __enter__(self) -> Self:
@@ -204,21 +213,21 @@ class Writers:
 
     def __exit__(self, *_: object) -> None:
         for client in self._all:
-            client.end()
+            client.tear_down()
 
-    def assert_unharmed(self) -> None:
-        """No write has failed so far, and all go on."""
+    def assert_still_writing(self) -> None:
+        """Assert that no write has failed so far, and that all clients are still writing."""
         for client in self._all:
-            client.assert_unharmed()
+            client.assert_still_writing()
 
     def log_in(self, user: str, password: str) -> None:
-        """Give all their user, as the page says: Patroni reloads, the others start again."""
+        """Give all clients a user as the page describes: Patroni reloads its configuration, and the others restart."""
         for client in (self.go, self.python):
             client.restart(ETCD_USER=user, ETCD_PASSWORD=password)
         self.log_in_patroni(user, password)
 
     def log_in_patroni(self, user: str, password: str) -> None:
-        """Give Patroni another user."""
+        """Write another user into Patroni's configuration, and make Patroni reload it."""
         login = f"  username: {user}\n  password: {password}\n"
         self._patroni.write_text(self._etcd3 + login, encoding="utf-8")
-        self.patroni.signal(signal.SIGHUP)
+        self.patroni.send_signal(signal.SIGHUP)

@@ -1,4 +1,4 @@
-"""Real etcd processes on loopback addresses, with the variables that an instance would give them."""
+"""Run real etcd processes on loopback addresses, with the variables that an instance would set."""
 
 from __future__ import annotations
 
@@ -12,29 +12,29 @@ import pytest
 
 from etcd_resize.errors import Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.model.membership import ClusterView, Identity, client_url, peer_url
+from etcd_resize.model.membership import ClusterView, Identity, build_client_url, build_peer_url
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
 from playground.host.processes import is_stopped
 from playground.host.waiting import wait_until
 
-VERSIONS = [
-    pytest.param(version, marks=() if version == tools.ETCD else pytest.mark.long)
-    for version in tools.SUPPORTED
+ETCD_VERSION_PARAMS = [
+    pytest.param(version, marks=() if version == tools.DEFAULT_ETCD_VERSION else pytest.mark.long)
+    for version in tools.SUPPORTED_ETCD_VERSIONS
 ]
-"""All supported versions. They seldom differ, so most run only in the long tests."""
+"""All supported versions as pytest parameters. They rarely differ, so most run only in the long tests."""
 
 
-def program(version: str = "default") -> Path:
-    """The etcd of that version. If it is not installed, the test is skipped with the reason."""
+def require_etcd(version: str = "default") -> Path:
+    """Return the path of this etcd version, or skip the test if it is not installed."""
     try:
-        return tools.etcd(version)
+        return tools.find_etcd(version)
     except tools.ToolMissing as reason:
         pytest.skip(str(reason))
 
 
-class Etcd:
-    """One etcd process. Its data and its log are in ``folder``."""
+class EtcdProcess:
+    """One etcd process, with its data and its log in ``folder``."""
 
     def __init__(self, binary: Path, folder: Path, environment: Mapping[str, str]) -> None:
         self.name = environment["ETCD_NAME"]
@@ -45,26 +45,26 @@ class Etcd:
         self.start()
 
     def start(self) -> None:
-        """Start it, or start it again with its data."""
+        """Start the process, with its existing data if it has run before."""
         with (self._folder / f"{self.name}.log").open("ab") as log:
             self.process = subprocess.Popen(
-                self._command(), env={**os.environ, **self._environment}, stdout=log, stderr=log
+                self._build_command(), env={**os.environ, **self._environment}, stdout=log, stderr=log
             )
 
-    def _command(self) -> list[str]:
+    def _build_command(self) -> list[str]:
         return [str(self._binary)]
 
     @property
-    def running(self) -> bool:
+    def is_running(self) -> bool:
         return self.process.poll() is None
 
     def kill(self) -> None:
-        """Kill it, as a power cut does."""
+        """Kill the process, as a power failure would."""
         self.process.kill()
         self.process.wait()
 
     def pause(self) -> None:
-        """Freeze it: connections stay open, but it does not answer."""
+        """Freeze the process, so that its connections stay open but it does not respond."""
         os.kill(self.process.pid, signal.SIGSTOP)
         wait_until(lambda: is_stopped(self.process.pid), f"{self.name} hangs")
 
@@ -72,33 +72,35 @@ class Etcd:
         os.kill(self.process.pid, signal.SIGCONT)
 
 
-def started_with(spec: MemberSpec, initial: Mapping[str, str], state: str = "new") -> dict[str, str]:
-    """The variables with which an instance starts etcd. ``initial`` has the names and peer URLs of the cluster."""
+def build_etcd_environment(
+    spec: MemberSpec, initial: Mapping[str, str], state: str = "new"
+) -> dict[str, str]:
+    """Return the variables with which an instance starts etcd. ``initial`` maps member names to peer URLs."""
     cluster = ",".join(f"{name}={url}" for name, url in initial.items())
-    return {**spec.environment(), "ETCD_INITIAL_CLUSTER": cluster, "ETCD_INITIAL_CLUSTER_STATE": state}
+    return {**spec.build_environment(), "ETCD_INITIAL_CLUSTER": cluster, "ETCD_INITIAL_CLUSTER_STATE": state}
 
 
-class HandMade:
-    """A cluster that was started without this project. All its members bootstrapped it together."""
+class UnmanagedCluster:
+    """A cluster that was started without this project, and that all its members bootstrapped together."""
 
     def __init__(self, binary: Path, folder: Path, members: Mapping[str, str], token: str = "hand") -> None:
-        """``members``: names and addresses."""
-        initial = {name: peer_url(address) for name, address in members.items()}
+        """Start one etcd for each entry of ``members``, which maps names to addresses."""
+        initial = {name: build_peer_url(address) for name, address in members.items()}
         self.members = [
-            Etcd(
+            EtcdProcess(
                 binary,
                 folder,
-                started_with(MemberSpec(Identity("hand", name, address), token), initial),
+                build_etcd_environment(MemberSpec(Identity("hand", name, address), token), initial),
             )
             for name, address in members.items()
         ]
-        self.endpoints = tuple(client_url(address) for address in members.values())
+        self.endpoints = tuple(build_client_url(address) for address in members.values())
 
-    def wait_healthy(self) -> ClusterView:
-        """Wait until all members are healthy. Return the view."""
-        return wait_healthy(self.endpoints, len(self.members))
+    def wait_until_healthy(self) -> ClusterView:
+        """Wait until all members are healthy, and return the cluster's view."""
+        return wait_for_healthy_cluster(self.endpoints, len(self.members))
 
-    def named(self, name: str) -> Etcd:
+    def get_member(self, name: str) -> EtcdProcess:
         return next(member for member in self.members if member.name == name)
 
     def stop(self) -> None:
@@ -106,33 +108,33 @@ class HandMade:
             member.kill()
 
 
-def view(endpoints: Sequence[str]) -> ClusterView:
-    """The current state of the cluster."""
-    gateway = EtcdClient(endpoints)
+def read_cluster_view(endpoints: Sequence[str]) -> ClusterView:
+    """Read the current state of the cluster behind these endpoints."""
+    client = EtcdClient(endpoints)
     try:
-        return gateway.view()
+        return client.observe_cluster()
     finally:
-        gateway.close()
+        client.close()
 
 
-def wait_healthy(endpoints: Sequence[str], voters: int) -> ClusterView:
-    """Wait until the cluster has exactly so many voters, and all are healthy. Return the view."""
-    looks: list[ClusterView] = []
+def wait_for_healthy_cluster(endpoints: Sequence[str], voters: int) -> ClusterView:
+    """Wait until the cluster has exactly ``voters`` voters and all are healthy, and return its view."""
+    views: list[ClusterView] = []
 
-    def healthy() -> bool:
+    def is_healthy() -> bool:
         try:
-            looks.append(view(endpoints))
+            views.append(read_cluster_view(endpoints))
         except Exception:  # noqa: BLE001 — it is not there yet, whatever it says
             return False
-        return len(looks[-1].voters) == voters and all(member.health.serving for member in looks[-1].voters)
+        return len(views[-1].voters) == voters and all(member.health.serving for member in views[-1].voters)
 
-    wait_until(healthy, f"{voters} healthy voters behind {', '.join(endpoints)}")
-    return looks[-1]
+    wait_until(is_healthy, f"{voters} healthy voters behind {', '.join(endpoints)}")
+    return views[-1]
 
 
-def seen(gateway: EtcdClient) -> ClusterView | None:
-    """The cluster now; None if no member answers."""
+def try_read_view(client: EtcdClient) -> ClusterView | None:
+    """Return the current state of the cluster, or None if no member responds."""
     try:
-        return gateway.view()
+        return client.observe_cluster()
     except Retryable:
         return None

@@ -1,8 +1,8 @@
-"""A client that writes with ``etcdctl``, for ``tests.support.clients.Program``."""
+"""Define a client that writes with ``etcdctl``, to be run as a ``ClientProgram``."""
 
 from __future__ import annotations
 
-COMMAND = (
+WRITE_LOOP_COMMAND = (
     "sh",
     "-c",
     """
@@ -10,4 +10,4 @@ put() { for try in 1 2 3 4; do etcdctl --command-timeout=2s put "$@" && return; 
 while put /app/etcdctl written > /dev/null; do echo written; sleep 0.2; done
 """,
 )
-"""It ends when a write has failed four times."""
+"""A shell loop that writes continuously, and exits when a write has failed four times."""

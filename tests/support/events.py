@@ -1,4 +1,4 @@
-"""The events of CloudFormation, as the function gets them: each property is a string, or a list of strings."""
+"""Build CloudFormation events as the function receives them: each property is a string or a list of strings."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from uuid import uuid4
 from etcd_resize.model.membership import Identity
 
 _ARN = "arn:aws:cloudformation:eu-west-1:000000000000:stack"
-STACK = f"{_ARN}/etcd/4f2f7e10-0000-0000-0000-000000000000"
-FUNCTION = "arn:aws:lambda:eu-west-1:000000000000:function:etcd-etcd-resize"
-IMAGE = "ami-0123456789abcdef0"
-PREFIX = "etcd/stacks/etcd"
-"""Where the journal keeps the files of STACK."""
+STACK_ID = f"{_ARN}/etcd/4f2f7e10-0000-0000-0000-000000000000"
+FUNCTION_ARN = "arn:aws:lambda:eu-west-1:000000000000:function:etcd-etcd-resize"
+IMAGE_ID = "ami-0123456789abcdef0"
+STATE_PREFIX = "etcd/stacks/etcd"
+"""The key prefix under which the state store keeps the stack's files."""
 
 SETTINGS = {
     "Release": "0.3.0",
@@ -32,7 +32,7 @@ SETTINGS = {
     "EtcdVersion": "distribution",
     "EtcdRelease": "",
     "EtcdImage": "",
-    "ImageId": IMAGE,
+    "ImageId": IMAGE_ID,
     "InstanceType": "t4g.small",
     "VolumeSize": "20",
     "AutoCompactionMode": "periodic",
@@ -50,51 +50,54 @@ SETTINGS = {
 }
 """The properties of a ``Custom::EtcdSettings``."""
 
-TUNED = (
+DEFAULT_TUNING_VARIABLES = (
     ("ETCD_AUTO_COMPACTION_MODE", "periodic"),
     ("ETCD_AUTO_COMPACTION_RETENTION", "1h"),
     ("ETCD_QUOTA_BACKEND_BYTES", "2147483648"),
     ("ETCD_HEARTBEAT_INTERVAL", "100"),
     ("ETCD_ELECTION_TIMEOUT", "1000"),
 )
-"""The variables of etcd from the default parameters of the stack."""
+"""The etcd variables that result from the stack's default parameters."""
 
 
-def nested(number: int) -> str:
-    """The ID of the nested stack in STACK for the member with that number."""
+def build_nested_stack_id(number: int) -> str:
+    """Return the ID of the nested stack for the member with this number."""
     return f"{_ARN}/etcd-Member{number}-1DM7D6502JCM8/4f2f7e10-0000-0000-0000-00000000000{number}"
 
 
-def member_properties(identity: Identity, **changes: str) -> dict[str, Any]:
-    """The properties of a ``Custom::EtcdMember``."""
+def build_member_properties(identity: Identity, **changes: str) -> dict[str, Any]:
+    """Build the properties of a ``Custom::EtcdMember``."""
     return {
         "ClusterName": identity.cluster,
         "Name": identity.name,
         "Address": identity.address,
-        "Settings": PREFIX,
+        "Settings": STATE_PREFIX,
         **changes,
     }
 
 
-def cluster_properties(members: Sequence[str], **changes: str) -> dict[str, Any]:
-    """The properties of a ``Custom::EtcdCluster``. A member looks like ``etcd-1@10.0.0.5/i-0123456789abcdef0``."""
+def build_cluster_properties(members: Sequence[str], **changes: str) -> dict[str, Any]:
+    """Build the properties of a ``Custom::EtcdCluster``.
+
+    A member looks like ``etcd-1@10.0.0.5/i-0123456789abcdef0``.
+    """
     return {"ClusterName": "etcd", "Members": [*members], "SettingsDigest": "0" * 16, **changes}
 
 
-def event(
+def build_event(
     action: str,
     resource: str,
     properties: dict[str, Any],
     *,
     physical_id: str | None = None,
     old: dict[str, Any] | None = None,
-    stack_id: str = STACK,
+    stack_id: str = STACK_ID,
 ) -> dict[str, Any]:
-    """One event, with a ResponseURL of its own."""
+    """Build a custom resource event with a unique ResponseURL."""
     request: dict[str, Any] = {
         "RequestType": action,
         "ResourceType": resource,
-        "ResourceProperties": {"ServiceToken": FUNCTION, "ServiceTimeout": "930", **properties},
+        "ResourceProperties": {"ServiceToken": FUNCTION_ARN, "ServiceTimeout": "930", **properties},
         "StackId": stack_id,
         "RequestId": str(uuid4()),
         "LogicalResourceId": resource.removeprefix("Custom::Etcd"),

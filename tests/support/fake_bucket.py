@@ -1,4 +1,4 @@
-"""The stack's bucket in memory. For unit tests."""
+"""Provide an in-memory fake of the stack's bucket for unit tests."""
 
 from __future__ import annotations
 
@@ -8,235 +8,244 @@ from itertools import count
 from typing import Any
 
 from etcd_resize.errors import Overtaken, Refused
-from etcd_resize.model.issued import Clients
+from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.outlook import KEEP, Survey
 from etcd_resize.model.records import (
-    Checked,
-    Contents,
-    Copied,
-    KeptSettings,
+    KeyspaceSummary,
     MemberRecord,
     Outages,
-    Refresh,
+    RefreshRecord,
+    SnapshotCheckResult,
+    SnapshotCopyRecord,
     State,
-    Stored,
+    StoredSettings,
+    StoredSnapshot,
 )
-from etcd_resize.model.specs import Restoration
+from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
+from etcd_resize.model.specs import RestoreSnapshot
 
 
 @dataclass
 class FakeBucket:
-    """The journal, the snapshots and the vault. If ``broken`` is set, S3 answers with this error message."""
+    """A fake of the state store, the snapshot store and the key store.
+
+    If ``broken`` is set, calls fail with that error message.
+    """
 
     states: dict[str, tuple[State, str]] = field(default_factory=dict)
-    kept_settings: dict[str, KeptSettings] = field(default_factory=dict)
-    settings_read: dict[str, KeptSettings | None] = field(default_factory=dict)
-    """The settings that were read or written last. They are only replaced if no other event has changed them since."""
+    kept_settings: dict[str, StoredSettings] = field(default_factory=dict)
+    settings_read: dict[str, StoredSettings | None] = field(default_factory=dict)
+    """The settings that were last read or written. A write succeeds only if no other event has changed them since."""
     members: dict[str, MemberRecord] = field(default_factory=dict)
-    before: tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]] | None = None
-    """What release 0.2 wrote, see ``Journal.earlier``."""
+    legacy_records: tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]] | None = None
+    """The records that release 0.2 wrote."""
     snapshots: list[str] = field(default_factory=list)
     stored_at: float = 1000.0
-    stored: dict[str, Stored] = field(default_factory=dict)
-    """The last snapshot of each cluster."""
-    checks: dict[str, Checked] = field(default_factory=dict)
-    copies: dict[str, Copied] = field(default_factory=dict)
-    down: dict[str, Outages] = field(default_factory=dict)
-    looked: dict[str, Outages] = field(default_factory=dict)
-    """The outages that were read last. They are only replaced if nobody has changed them since."""
-    refreshes: dict[str, Refresh] = field(default_factory=dict)
-    issued: dict[str, Clients] = field(default_factory=dict)
-    restarting: dict[str, float] = field(default_factory=dict)
-    issued_read: dict[str, Clients | None] = field(default_factory=dict)
+    stored: dict[str, StoredSnapshot] = field(default_factory=dict)
+    """The newest snapshot of each cluster."""
+    checks: dict[str, SnapshotCheckResult] = field(default_factory=dict)
+    copies: dict[str, SnapshotCopyRecord] = field(default_factory=dict)
+    stored_outages: dict[str, Outages] = field(default_factory=dict)
+    outages_read: dict[str, Outages] = field(default_factory=dict)
+    """The outages that were last read. A write succeeds only if they have not changed since."""
+    refreshes: dict[str, RefreshRecord] = field(default_factory=dict)
+    issued: dict[str, ClientRegistry] = field(default_factory=dict)
+    restart_locks: dict[str, float] = field(default_factory=dict)
+    issued_read: dict[str, ClientRegistry | None] = field(default_factory=dict)
     members_read: dict[str, MemberRecord | None] = field(default_factory=dict)
-    refreshes_read: dict[str, Refresh] = field(default_factory=dict)
+    refreshes_read: dict[str, RefreshRecord] = field(default_factory=dict)
     documents: dict[str, bytes] = field(default_factory=dict)
-    """UserData that was too large for an answer, by its signed URL."""
-    restorations: dict[str, Restoration] = field(default_factory=dict)
+    """The UserData that was too large for a response, by its presigned URL."""
+    restorations: dict[str, RestoreSnapshot] = field(default_factory=dict)
     """The snapshots that can be restored, by URI."""
-    surveys: dict[str, Survey] = field(default_factory=dict)
-    """What is in some of them, by URI."""
+    surveys: dict[str, LeaseSummary] = field(default_factory=dict)
+    """The lease summaries of some of those snapshots, by URI."""
     archives: dict[str, bytes] = field(default_factory=dict)
-    """Archives of etcd, by cluster and name."""
-    brought: dict[str, bytes] = field(default_factory=dict)
-    """Documents of the user, by URI."""
+    """The etcd archives, by cluster and name."""
+    user_documents: dict[str, bytes] = field(default_factory=dict)
+    """The documents that users have uploaded, by URI."""
     key_store: dict[str, bytes] = field(default_factory=dict)
     """Keys and certificates, by cluster and name."""
-    vault_reads: dict[str, bytes | None] = field(default_factory=dict)
+    key_store_read: dict[str, bytes | None] = field(default_factory=dict)
     numbers: Iterator[int] = field(default_factory=count)
     broken: str = ""
 
-    # --- the journal ---
+    # --- The state store ---
 
-    def prefixes(self) -> list[str]:
-        self._answer()
+    def list_stack_prefixes(self) -> list[str]:
+        self._raise_if_broken()
         return [*self.states]
 
-    def state(self, prefix: str) -> tuple[State, str]:
-        self._answer()
+    def read_state(self, prefix: str) -> tuple[State, str]:
+        self._raise_if_broken()
         return self.states.get(prefix, (State(), ""))
 
     def write_state(self, prefix: str, state: State, version: str) -> str:
-        if self.state(prefix)[1] != version:
+        if self.read_state(prefix)[1] != version:
             raise Overtaken("another one has written")
         written = f"v{next(self.numbers)}"
         self.states[prefix] = (state, written)
         return written
 
-    def settings(self, prefix: str) -> KeptSettings | None:
-        self._answer()
+    def read_settings(self, prefix: str) -> StoredSettings | None:
+        self._raise_if_broken()
         self.settings_read[prefix] = self.kept_settings.get(prefix)
         return self.settings_read[prefix]
 
-    def write_settings(self, prefix: str, settings: KeptSettings) -> bool:
-        self._answer()
+    def write_settings(self, prefix: str, settings: StoredSettings) -> bool:
+        self._raise_if_broken()
         if self.kept_settings.get(prefix) != self.settings_read.get(prefix):
             return False
         self.kept_settings[prefix] = self.settings_read[prefix] = settings
         return True
 
-    def clients(self, prefix: str) -> Clients:
-        self._answer()
+    def read_clients(self, prefix: str) -> ClientRegistry:
+        self._raise_if_broken()
         self.issued_read[prefix] = self.issued.get(prefix)
-        return self.issued.get(prefix, Clients())
+        return self.issued.get(prefix, ClientRegistry())
 
-    def write_clients(self, prefix: str, clients: Clients) -> bool:
-        self._answer()
+    def write_clients(self, prefix: str, clients: ClientRegistry) -> bool:
+        self._raise_if_broken()
         if self.issued.get(prefix) != self.issued_read.get(prefix):
             return False
         self.issued[prefix] = self.issued_read[prefix] = clients
         return True
 
-    def restarts(self, prefix: str) -> float:
-        self._answer()
-        return self.restarting.get(prefix, 0.0)
+    def read_restart_lock(self, prefix: str) -> float:
+        self._raise_if_broken()
+        return self.restart_locks.get(prefix, 0.0)
 
-    def write_restarts(self, prefix: str, until: float) -> bool:
-        self._answer()
-        self.restarting[prefix] = until
+    def write_restart_lock(self, prefix: str, until: float) -> bool:
+        self._raise_if_broken()
+        self.restart_locks[prefix] = until
         return True
 
-    def checked(self, prefix: str) -> Checked | None:
-        self._answer()
+    def read_snapshot_check(self, prefix: str) -> SnapshotCheckResult | None:
+        self._raise_if_broken()
         return self.checks.get(prefix)
 
-    def write_checked(self, prefix: str, checked: Checked) -> None:
-        self._answer()
-        self.checks[prefix] = checked
+    def write_snapshot_check(self, prefix: str, result: SnapshotCheckResult) -> None:
+        self._raise_if_broken()
+        self.checks[prefix] = result
 
-    def copied(self, prefix: str, bucket: str) -> Copied:
-        self._answer()
-        copied = self.copies.get(prefix, Copied())
-        return copied if copied.bucket == bucket else Copied(bucket)
+    def read_copy_status(self, prefix: str, bucket: str) -> SnapshotCopyRecord:
+        self._raise_if_broken()
+        copied = self.copies.get(prefix, SnapshotCopyRecord())
+        return copied if copied.bucket == bucket else SnapshotCopyRecord(bucket)
 
-    def write_copied(self, prefix: str, copied: Copied) -> None:
-        self._answer()
-        self.copies[prefix] = copied
+    def write_copy_status(self, prefix: str, status: SnapshotCopyRecord) -> None:
+        self._raise_if_broken()
+        self.copies[prefix] = status
 
-    def outages(self, prefix: str) -> Outages:
-        self._answer()
-        self.looked[prefix] = self.down.get(prefix, Outages())
-        return self.looked[prefix]
+    def read_outages(self, prefix: str) -> Outages:
+        self._raise_if_broken()
+        self.outages_read[prefix] = self.stored_outages.get(prefix, Outages())
+        return self.outages_read[prefix]
 
     def write_outages(self, prefix: str, outages: Outages) -> bool:
-        self._answer()
-        if self.down.get(prefix, Outages()) != self.looked.get(prefix):
+        self._raise_if_broken()
+        if self.stored_outages.get(prefix, Outages()) != self.outages_read.get(prefix):
             return False
-        self.down[prefix] = outages
+        self.stored_outages[prefix] = outages
         return True
 
-    def refresh(self, prefix: str) -> Refresh:
-        self._answer()
-        self.refreshes_read[prefix] = self.refreshes.get(prefix, Refresh())
+    def read_last_refresh(self, prefix: str) -> RefreshRecord:
+        self._raise_if_broken()
+        self.refreshes_read[prefix] = self.refreshes.get(prefix, RefreshRecord())
         return self.refreshes_read[prefix]
 
-    def write_refresh(self, prefix: str, refresh: Refresh) -> bool:
-        self._answer()
-        if self.refreshes.get(prefix, Refresh()) != self.refreshes_read.get(prefix):
+    def write_last_refresh(self, prefix: str, refresh: RefreshRecord) -> bool:
+        self._raise_if_broken()
+        if self.refreshes.get(prefix, RefreshRecord()) != self.refreshes_read.get(prefix):
             return False
         self.refreshes[prefix] = refresh
         return True
 
-    def member(self, identity: Identity) -> MemberRecord | None:
-        self._answer()
+    def read_member_record(self, identity: Identity) -> MemberRecord | None:
+        self._raise_if_broken()
         self.members_read[str(identity)] = self.members.get(str(identity))
         return self.members_read[str(identity)]
 
-    def add_member(self, identity: Identity, record: MemberRecord) -> bool:
+    def write_member_record(self, identity: Identity, record: MemberRecord) -> bool:
         unchanged = self.members.get(str(identity)) == self.members_read.get(str(identity))
         if unchanged:
-            self.record_member(identity, record)
+            self.overwrite_member_record(identity, record)
         return unchanged
 
-    def record_member(self, identity: Identity, record: MemberRecord) -> None:
-        self._answer()
+    def overwrite_member_record(self, identity: Identity, record: MemberRecord) -> None:
+        self._raise_if_broken()
         self.members[str(identity)] = record
 
-    def earlier(self, cluster: str) -> tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]] | None:
-        self._answer()
-        return self.before
+    def read_legacy_records(
+        self, cluster: str
+    ) -> tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]] | None:
+        self._raise_if_broken()
+        return self.legacy_records
 
-    # --- the snapshots ---
+    # --- The snapshot store ---
 
-    def store(
+    def upload_snapshot(
         self,
         cluster: str,
         name: str,
         chunks: Iterable[bytes],
         version: str = "",
-        contents: Contents | None = None,
+        contents: KeyspaceSummary | None = None,
     ) -> str:
-        self._answer()
+        self._raise_if_broken()
         size = sum(len(chunk) for chunk in chunks)
         assert size, "an empty snapshot"
         self.snapshots.append(f"{cluster}/{name}")
-        self.stored[cluster] = Stored(self.snapshots[-1], size, version, contents)
+        self.stored[cluster] = StoredSnapshot(self.snapshots[-1], size, version, contents)
         return self.snapshots[-1]
 
-    def newest(self, cluster: str) -> tuple[float, str] | None:
-        self._answer()
+    def find_newest_snapshot(self, cluster: str) -> tuple[float, str] | None:
+        self._raise_if_broken()
         return next(
-            ((self.stored_at, name) for name in reversed(self.snapshots) if name in self.all_uris(cluster)),
+            (
+                (self.stored_at, name)
+                for name in reversed(self.snapshots)
+                if name in self.list_snapshot_uris(cluster)
+            ),
             None,
         )
 
-    def all_uris(self, cluster: str) -> list[str]:
-        self._answer()
+    def list_snapshot_uris(self, cluster: str) -> list[str]:
+        self._raise_if_broken()
         return [
             name for name in self.snapshots if name.removeprefix("s3://bucket/").startswith(f"{cluster}/")
         ]
 
-    def last(self, cluster: str) -> Stored | None:
-        self._answer()
+    def describe_newest_snapshot(self, cluster: str) -> StoredSnapshot | None:
+        self._raise_if_broken()
         return self.stored.get(cluster)
 
-    def fetch(self, stored: Stored, path: str) -> None:
-        raise NotImplementedError(f"{stored.uri} to {path}")
+    def download_snapshot(self, snapshot: StoredSnapshot, path: str) -> None:
+        raise NotImplementedError(f"{snapshot.uri} to {path}")
 
-    def keep(self, identity: Identity, document: bytes) -> str:
-        self._answer()
+    def publish_user_data(self, identity: Identity, document: bytes) -> str:
+        self._raise_if_broken()
         url = f"https://bucket/{identity}?signed={next(self.numbers)}"
         self.documents[url] = document
         return url
 
-    def document(self, uri: str, size: int) -> bytes:
-        self._answer()
-        if uri not in self.brought:
+    def read_user_document(self, uri: str, max_bytes: int) -> bytes:
+        self._raise_if_broken()
+        if uri not in self.user_documents:
             raise Refused(f"cannot read {uri}: NoSuchKey", remedy="")
-        return self.brought[uri][:size]
+        return self.user_documents[uri][:max_bytes]
 
-    def described(self, uri: str) -> Restoration:
-        self._answer()
+    def describe_snapshot(self, uri: str) -> RestoreSnapshot:
+        self._raise_if_broken()
         if uri not in self.restorations:
             raise Refused(f"cannot read {uri}: NoSuchKey", remedy="")
         return self.restorations[uri]
 
-    def prepared(
-        self, cluster: str, uris: list[str], leases: str, *, surveys: bool
-    ) -> tuple[Restoration, Survey]:
-        restoration, survey = self.described(uris[0]), self.surveys.get(uris[0], Survey())
-        if leases == KEEP or not survey.revoked:
+    def prepare_snapshot(
+        self, cluster: str, uris: list[str], leases: str, *, summarize: bool
+    ) -> tuple[RestoreSnapshot, LeaseSummary]:
+        restoration, survey = self.describe_snapshot(uris[0]), self.surveys.get(uris[0], LeaseSummary())
+        if leases == LEASES_KEEP or not survey.revoked:
             return restoration, replace(survey, revoked=0)
         without = replace(
             restoration, uri=f"s3://bucket/{cluster}/restore/revoked/{uris[0].rpartition('/')[2]}"
@@ -244,80 +253,80 @@ class FakeBucket:
         self.restorations[without.uri] = without
         return without, survey
 
-    def uploads(self, cluster: str) -> str:
+    def get_upload_url_prefix(self, cluster: str) -> str:
         return f"https://bucket/{cluster}/restore/"
 
     def check_writable(self, cluster: str) -> None:
-        self._answer()
+        self._raise_if_broken()
 
-    def invite(self, cluster: str, name: str) -> list[tuple[str, str]]:
-        return [(f"s3://bucket/{cluster}/restore/{name}.0", f"{self.uploads(cluster)}{name}.0")]
+    def presign_upload(self, cluster: str, name: str) -> list[tuple[str, str]]:
+        return [(f"s3://bucket/{cluster}/restore/{name}.0", f"{self.get_upload_url_prefix(cluster)}{name}.0")]
 
-    def joined(self, uris: list[str]) -> Iterator[bytes]:
-        yield self.described(uris[0]).uri.encode()
+    def stream_joined_parts(self, uris: list[str]) -> Iterator[bytes]:
+        yield self.describe_snapshot(uris[0]).uri.encode()
 
-    def archived(self, cluster: str, name: str) -> str:
-        self._answer()
+    def find_etcd_archive(self, cluster: str, name: str) -> str:
+        self._raise_if_broken()
         return f"s3://bucket/{cluster}/etcd/{name}" if f"{cluster}/{name}" in self.archives else ""
 
-    def archive(self, cluster: str, name: str, data: bytes) -> str:
-        assert not self.archived(cluster, name), "downloaded twice"
+    def upload_etcd_archive(self, cluster: str, name: str, data: bytes) -> str:
+        assert not self.find_etcd_archive(cluster, name), "downloaded twice"
         self.archives[f"{cluster}/{name}"] = data
-        return self.archived(cluster, name)
+        return self.find_etcd_archive(cluster, name)
 
-    def lend(self, uri: str) -> str:
-        self._answer()
+    def presign_get(self, uri: str) -> str:
+        self._raise_if_broken()
         return f"https://archive/{uri.removeprefix('s3://')}?signed={next(self.numbers)}"
 
-    # --- the vault ---
+    # --- The key store ---
 
-    def read(self, cluster: str, name: str) -> bytes | None:
+    def read_document(self, cluster: str, name: str) -> bytes | None:
         key = f"{cluster}/{name}"
-        self.vault_reads[key] = self.adopted(key)
-        return self.vault_reads[key]
+        self.key_store_read[key] = self.read_external_document(key)
+        return self.key_store_read[key]
 
-    def write(self, cluster: str, name: str, document: bytes) -> None:
-        self._answer()
+    def write_document(self, cluster: str, name: str, document: bytes) -> None:
+        self._raise_if_broken()
         self.key_store[f"{cluster}/{name}"] = document
 
-    def replace(self, cluster: str, name: str, document: bytes) -> bool:
+    def replace_document(self, cluster: str, name: str, document: bytes) -> bool:
         key = f"{cluster}/{name}"
-        if self.key_store.get(key) is not self.vault_reads.get(key):
+        if self.key_store.get(key) is not self.key_store_read.get(key):
             return False
-        self.write(cluster, name, document)
+        self.write_document(cluster, name, document)
         return True
 
-    def adopted(self, where: str) -> bytes | None:
-        self._answer()
-        return self.key_store.get(where)
+    def read_external_document(self, location: str) -> bytes | None:
+        self._raise_if_broken()
+        return self.key_store.get(location)
 
-    def _answer(self) -> None:
+    def _raise_if_broken(self) -> None:
         if self.broken:
             raise Refused(self.broken, remedy="")
 
 
 @dataclass
 class FakeCopyBucket:
-    """The bucket in another region. If ``broken`` is set, S3 answers with this error message."""
+    """A fake of the bucket in another region. If ``broken`` is set, calls fail with that error message."""
 
     documents: dict[str, bytes] = field(default_factory=dict)
-    """What the functions have written, by key."""
+    """The objects that the functions have written, by key."""
     copied: dict[str, str] = field(default_factory=dict)
-    """The URI of the snapshot that was copied, by key."""
+    """The source URI of each copied snapshot, by key."""
     broken: str = ""
 
-    def check(self, account: str) -> None:
+    def check_durability(self, account: str) -> None:
         assert account == "000000000000"
-        self._answer()
+        self._raise_if_broken()
 
-    def write(self, key: str, body: bytes) -> None:
-        self._answer()
+    def write_object(self, key: str, body: bytes) -> None:
+        self._raise_if_broken()
         self.documents[key] = body
 
-    def copy(self, uri: str, key: str) -> None:
-        self._answer()
+    def copy_object(self, uri: str, key: str) -> None:
+        self._raise_if_broken()
         self.copied[key] = uri
 
-    def _answer(self) -> None:
+    def _raise_if_broken(self) -> None:
         if self.broken:
             raise Refused(self.broken, remedy="")

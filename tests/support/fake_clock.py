@@ -1,4 +1,4 @@
-"""A clock for unit tests."""
+"""Provide a fake clock for unit tests."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 @dataclass
 class FakeClock:
-    """Time passes only during ``sleep``, which also calls all ``ticks``."""
+    """A clock that advances only during ``sleep``, which also calls every callback in ``ticks``."""
 
     now: float = 1000.0
     ticks: list[Callable[[], None]] = field(default_factory=list)

@@ -1,6 +1,6 @@
-"""All that the function talks to, in memory: CloudFormation, the bucket, and instances that install etcd and join.
+"""Simulate everything around the function in memory: CloudFormation, the bucket, etcd and the instances.
 
-The events go through the whole function, except for crhelper. For unit tests.
+Events pass through the whole function, except for crhelper. This module is meant for unit tests.
 """
 
 from __future__ import annotations
@@ -16,94 +16,102 @@ from functools import cache
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from etcd_resize.engine.services import Attributes, ProxyClient, Services
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.releases import DISTRIBUTION
-from etcd_resize.inside import Inside
-from etcd_resize.model.membership import DesiredMember, Identity, client_url
-from etcd_resize.model.outlook import Survey
-from etcd_resize.model.specs import FAILED, INSTALLING, READY, Archives, InstanceStatus, Restoration, Upload
-from etcd_resize.services import Answer, Members, Services
-from tests.support.cloudformation import CloudFormation, instance_of
+from etcd_resize.handlers.etcd_proxy import EtcdProxy
+from etcd_resize.model.membership import DesiredMember, Identity, build_client_url
+from etcd_resize.model.recovery_preview import LeaseSummary
+from etcd_resize.model.specs import (
+    FAILED,
+    INSTALLING,
+    READY,
+    ArchiveChecksums,
+    InstanceStatus,
+    RestoreSnapshot,
+    UploadResult,
+)
 from tests.support.fake_bucket import FakeCopyBucket
 from tests.support.fake_clock import FakeClock
+from tests.support.fake_cloudformation import FakeCloudFormation, get_entry_instance
 from tests.support.fake_etcd import SERVING, FakeCluster
-from tests.support.inside import invoked
+from tests.support.in_process_proxy import create_invoker
 
-STABILIZATION = 5
+STABILIZATION_SECONDS = 5
 RESTART_SECONDS = 2.0
 DRAIN_SECONDS = 7.0
 
 
 @cache
-def public_key() -> str:
-    """The public key of every instance in these tests."""
+def get_instance_public_key() -> str:
+    """Return the public key that all fake instances share."""
     key = ec.generate_private_key(ec.SECP256R1()).public_key()
     form = serialization.PublicFormat.SubjectPublicKeyInfo
     return key.public_bytes(serialization.Encoding.PEM, form).decode()
 
 
 @dataclass
-class Etcd:
-    """The etcd of an instance."""
+class FakeMachine:
+    """The state of one simulated instance and its etcd."""
 
     identity: Identity
     ready_at: float
     version: str = SERVING.version
     initial_size: int = 0
-    """How many members its initial cluster has."""
+    """The number of members in its initial cluster."""
     has_data: bool = False
-    data_of: int = 0
+    data_member_id: int = 0
     """The ID of the only member that can use its data."""
     joined_at: float | None = None
-    """When it joined its cluster."""
-    order: str = ""
+    """The time at which it joined its cluster."""
+    join_command: str = ""
     certificate: str = ""
     revoked: str = ""
     authorities: str = ""
-    resting: bool = False
-    """An order has stopped it."""
+    stopped: bool = False
+    """Whether a command has stopped its etcd."""
     revision: int = 100
     """The revision of its data."""
     unrestorable: bool = False
-    """Its disk is full, so it cannot begin with restored data."""
-    upload: Upload | None = field(default_factory=Upload)
-    """None on an instance of release 0.5."""
+    """Whether its disk is full, so that it cannot start from restored data."""
+    upload: UploadResult | None = field(default_factory=UploadResult)
+    """The state of its database upload, or None for an instance of release 0.5."""
     unsendable: bool = False
-    """It cannot reach the bucket."""
-    survey: Survey = field(default_factory=Survey)
-    """What is in its data."""
+    """Whether uploads fail because it cannot reach the bucket."""
+    survey: LeaseSummary = field(default_factory=LeaseSummary)
+    """The summary of the leases in its data."""
     restarts_until: float = 0.0
-    """Until then, it restarts to trust other certificate authorities, and its member is down."""
+    """The time until which its member is down, because it restarts to trust other certificate authorities."""
     drains: bool = True
-    """False on an instance of release 0.6."""
+    """Whether it supports the drain command. An instance of release 0.6 does not."""
     drained_at: list[float] = field(default_factory=list)
-    """When it got the order to send its clients away. For DRAIN_SECONDS, its member then votes, but does not answer."""
+    """The times of its drain commands. For DRAIN_SECONDS after each, its member votes but does not respond."""
     draining: int = 0
-    """The ID of that member, during this time."""
+    """The ID of its member while it is draining, and otherwise 0."""
 
 
 @dataclass
-class FakeStack(CloudFormation):
-    """All that the function talks to. An instance needs ``boot_seconds`` until etcd is installed."""
+class FakeStack(FakeCloudFormation):
+    """A stack that is simulated entirely in memory. An instance takes ``boot_seconds`` to install etcd."""
 
     clock: FakeClock = field(default_factory=FakeClock)
     etcd: FakeCluster = field(init=False)
-    machines: dict[str, Etcd] = field(default_factory=dict)
-    """The etcd of each instance, by instance ID."""
+    machines: dict[str, FakeMachine] = field(default_factory=dict)
+    """The simulated instances, by instance ID."""
     copy_bucket: FakeCopyBucket = field(default_factory=FakeCopyBucket)
     boot_seconds: float = 10.0
     data_seconds: float = 0.0
     """How long an instance takes to receive the data of its cluster."""
     existing: Mapping[str, str] = field(default_factory=dict)
-    """The members of an existing cluster that the stack joins: addresses by name."""
+    """The addresses by member name of an existing cluster that the stack joins."""
     numbers: Iterable[int] = field(default_factory=lambda: itertools.count(1))
     broken: dict[str, str] = field(default_factory=dict)
-    """Why an instance could not install etcd, by instance ID."""
-    out_of_reach: tuple[str, ...] = ()
+    """The error with which an instance failed to install etcd, by instance ID."""
+    unreachable_url_parts: tuple[str, ...] = ()
     """The members' subnets cannot reach a URL that contains one of these."""
-    published: Archives = field(default_factory=dict)
-    """The releases of etcd that are on GitHub, and not in the table."""
-    finds_names: bool = True
+    published: ArchiveChecksums = field(default_factory=dict)
+    """The etcd releases that are on GitHub but not in the built-in table."""
+    resolves_domain: bool = True
     """Whether the VPC's name server knows the cluster's domain."""
     longest_unstarted: float = 0.0
     _unstarted: dict[int, float] = field(default_factory=dict)
@@ -112,25 +120,32 @@ class FakeStack(CloudFormation):
         self.etcd = FakeCluster(self.clock)
         if self.existing:
             addresses = [*self.existing.values()]
-            self.etcd = FakeCluster.bootstrapped(self.clock, addresses, tls=self.tls)
+            self.etcd = FakeCluster.bootstrap(self.clock, addresses, tls=self.tls)
             self.etcd.members = [
                 replace(member, name=name)
                 for member, name in zip(self.etcd.members, self.existing, strict=True)
             ]
             self.settings["ExistingEndpoints"] = ",".join(
-                client_url(address, tls=self.tls) for address in addresses
+                build_client_url(address, tls=self.tls) for address in addresses
             )
         self.clock.ticks.append(self.tick)
-        self.set("Create")
+        self.send_settings_event("Create")
 
     @property
     def tls(self) -> bool:
         return self.settings.get("Tls") == "on"
 
-    def services(self) -> Services:
-        inside = Inside(self.etcd.connect, self, self.bucket.store, self.clock, self.reach, self.resolves)
+    def create_services(self) -> Services:
+        inside = EtcdProxy(
+            self.etcd.connect,
+            self,
+            self.bucket.upload_snapshot,
+            self.clock,
+            self.check_urls_reachable,
+            self.can_resolve,
+        )
         return Services(
-            members=Members(invoked(lambda: inside), self.clock),
+            proxy=ProxyClient(create_invoker(lambda: inside), self.clock),
             state_store=self.bucket,
             snapshots=self.bucket,
             restore_folder=self.bucket,
@@ -140,79 +155,79 @@ class FakeStack(CloudFormation):
             stacks=self.stacks,
             secrets=self.secrets,
             clock=self.clock,
-            published=lambda _: self.published,
+            find_published_releases=lambda _: self.published,
             download=self.download,
-            copies=lambda _: self.copy_bucket,  # type: ignore[arg-type, return-value]
+            open_copy_bucket=lambda _: self.copy_bucket,  # type: ignore[arg-type, return-value]
         )
 
-    def reach(self, urls: Iterable[str]) -> None:
+    def check_urls_reachable(self, urls: Iterable[str]) -> None:
         for url in urls:
-            if any(blocked in url for blocked in self.out_of_reach):
+            if any(blocked in url for blocked in self.unreachable_url_parts):
                 raise Refused(f"new instances cannot reach {url}", remedy="")
 
-    def resolves(self, _: str) -> bool:
-        return self.finds_names
+    def can_resolve(self, _: str) -> bool:
+        return self.resolves_domain
 
-    def download(self, url: str, sums: Iterable[str]) -> bytes:
-        """Get a file from the internet, which has every file."""
-        return f"{url} {[*sums]}".encode()
+    def download(self, url: str, checksums: Iterable[str]) -> bytes:
+        """Return fake content for any URL, as if every file existed on the internet."""
+        return f"{url} {[*checksums]}".encode()
 
-    # --- instances ---
+    # --- Instances ---
 
-    def identity(self, name: str) -> Identity:
+    def allocate_identity(self, name: str) -> Identity:
         number = next(iter(self.numbers))
         return Identity("etcd", name, f"10.0.{number // 250}.{number % 250 + 1}", self.tls)
 
-    def run(self, identity: Identity, answer: Answer) -> str:
-        del answer
+    def start_instance(self, identity: Identity, attributes: Attributes) -> str:
+        del attributes
         _, _, high, low = map(int, identity.address.split("."))
         instance = f"i-{high * 250 + low - 1:017x}"
-        machine = self.machines[instance] = Etcd(identity, self.clock.now + self.boot_seconds)
+        machine = self.machines[instance] = FakeMachine(identity, self.clock.now + self.boot_seconds)
         record = self.bucket.members.get(str(identity))
         version = dict(record.settings).get("EtcdVersion", DISTRIBUTION) if record else DISTRIBUTION
         if version != DISTRIBUTION:
             machine.version = version
-        if self.tls:  # as in its UserData
-            machine.authorities = self.stack().authority.certificate()  # type: ignore[union-attr]
-        if self.fails:
-            self.broken[instance] = self.fails
+        if self.tls:  # A real instance gets this certificate from its UserData.
+            machine.authorities = self.stack().authority.get_ca_bundle()  # type: ignore[union-attr]
+        if self.install_error:
+            self.broken[instance] = self.install_error
         return str(DesiredMember(identity, instance))
 
-    def launch(self, name: str) -> str:
-        """Start an instance with the function's answer to ``Custom::EtcdMember``. Return its entry for the list."""
-        identity = self.identity(name)
-        return self.run(identity, self.member(identity))
+    def launch_member(self, name: str) -> str:
+        """Send the event for ``Custom::EtcdMember``, start the instance, and return its member entry."""
+        identity = self.allocate_identity(name)
+        return self.start_instance(identity, self.send_member_event(identity))
 
-    def user_data(self, identity: Identity) -> str:
-        """The UserData of a new instance, with all that it fetches."""
-        answered = base64.b64decode(self.member(identity)["UserData"])
-        own = gzip.decompress(answered) if answered.startswith(b"\x1f\x8b") else answered
-        return b"".join([own, *self.bucket.documents.values()]).decode()
+    def render_user_data(self, identity: Identity) -> str:
+        """Return the UserData of a new instance, together with everything that it downloads."""
+        document = base64.b64decode(self.send_member_event(identity)["UserData"])
+        inline = gzip.decompress(document) if document.startswith(b"\x1f\x8b") else document
+        return b"".join([inline, *self.bucket.documents.values()]).decode()
 
-    def grown(self, size: int) -> list[str]:
-        """Create a cluster of that size with one event. Return its list."""
-        self.reach_list([self.launch(f"etcd-{number}") for number in range(1, size + 1)])
-        return self.listed
+    def create_cluster(self, size: int) -> list[str]:
+        """Create a cluster of this size with a single event, and return its member entries."""
+        self.reconcile([self.launch_member(f"etcd-{number}") for number in range(1, size + 1)])
+        return self.member_entries
 
-    def after(self, change: str, happens: Callable[[], object]) -> None:
-        """Call ``happens`` right after a change of the cluster, which is a line in ``FakeCluster.history``."""
+    def call_after_change(self, change: str, callback: Callable[[], object]) -> None:
+        """Call ``callback`` right after the given change, which is a line in ``FakeCluster.history``."""
 
         class History(list[str]):
             def append(self, line: str) -> None:
                 super().append(line)
                 if line == change:
-                    happens()
+                    callback()
 
         self.etcd.history = History()
 
     def terminate(self, entry: str) -> None:
-        instance = instance_of(entry)
+        instance = get_entry_instance(entry)
         if instance in self.instances.protected:
             return
         self.instances.terminated.add(instance)
         identity = self.machines.pop(instance).identity
         voting = {member.id for member in self.etcd.voters if identity.peer_url in member.peer_urls}
-        assert not voting or "Delete Cluster" in self.story, (
+        assert not voting or "Delete Cluster" in self.event_summaries, (
             f"the instance of a voter was terminated: {entry}"
         )
         self.etcd.down |= {member.id for member in self.etcd.members if identity.peer_url in member.peer_urls}
@@ -223,24 +238,24 @@ class FakeStack(CloudFormation):
     def restart(self, number: int) -> None:
         self.etcd.down -= {voter.id for voter in self.etcd.voters if voter.name == f"etcd-{number}"}
 
-    def names(self) -> list[str]:
+    def list_member_names(self) -> list[str]:
         return sorted(member.name for member in self.etcd.voters)
 
-    # --- the instances' answers to the function ---
+    # --- The agents' responses to the function ---
 
-    def ask(self, identities: Iterable[Identity]) -> Mapping[Identity, InstanceStatus]:
-        return {identity: self._status(identity) for identity in identities}
+    def get_statuses(self, identities: Iterable[Identity]) -> Mapping[Identity, InstanceStatus]:
+        return {identity: self._build_status(identity) for identity in identities}
 
-    def order(self, identity: Identity, text: str) -> None:
-        machine = self._at(identity)
+    def send_command(self, identity: Identity, text: str) -> None:
+        machine = self._find_machine(identity)
         if machine is None:
             raise Retryable(f"cannot configure {identity.name}: no answer in time")
-        if text.startswith("START\n"):  # in `tick`, it starts by itself
+        if text.startswith("START\n"):  # The instance starts by itself when time passes.
             assert text == f"START\n{machine.certificate}{machine.revoked}"
             return
         if text.startswith("DRAIN\n"):
             assert machine.drains, "an older instance does not know this order"
-            shown = self.etcd.shown[-1]
+            shown = self.etcd.presented_credentials[-1]
             assert text == f"DRAIN\n{shown.certificate if shown else ''}"
             (machine.draining,) = (
                 voter.id for voter in self.etcd.voters if identity.peer_url in voter.peer_urls
@@ -249,7 +264,9 @@ class FakeStack(CloudFormation):
             self.etcd.hidden.add(machine.draining)
             return
         if text.startswith(("SEND=", "WAKE\n")):
-            self._send_or_wake(machine, *text.partition("\n")[0].removeprefix("SEND=").split())
+            self._handle_upload_or_wake_command(
+                machine, *text.partition("\n")[0].removeprefix("SEND=").split()
+            )
             return
         if self.tls:
             machine.certificate, machine.revoked = (
@@ -257,18 +274,18 @@ class FakeStack(CloudFormation):
                 for kind in ("CERTIFICATE", "X509 CRL")
             )
         if self.tls and text.startswith(machine.certificate + machine.revoked):
-            self._trust(machine, text.removeprefix(machine.certificate + machine.revoked))
+            self._handle_trust_command(machine, text.removeprefix(machine.certificate + machine.revoked))
             return
         if text.startswith("REST\n"):
-            machine.resting = True
+            machine.stopped = True
             self.etcd.down |= {
                 member.id for member in self.etcd.members if identity.peer_url in member.peer_urls
             }
             self.etcd.history.append(f"rest {identity.name}")
         else:
-            self._join(machine, text)
+            self._handle_join_command(machine, text)
 
-    def _join(self, machine: Etcd, text: str) -> None:
+    def _handle_join_command(self, machine: FakeMachine, text: str) -> None:
         identity = machine.identity
         initial = re.match(
             r"ETCD_INITIAL_CLUSTER=([A-Za-z0-9_.:/=,-]+)\nETCD_INITIAL_CLUSTER_STATE=(new|existing)\n", text
@@ -277,15 +294,15 @@ class FakeStack(CloudFormation):
         assert self.tls == ("BEGIN CERTIFICATE" in text) == ("BEGIN X509 CRL" in text), text
         if initial[2] == "new":
             restored = re.search(r"^RESTORE=(data -|https:\S+ \w{64})(?: (\d+))?$", text, re.MULTILINE)
-            if machine.has_data and not (machine.resting and restored):
+            if machine.has_data and not (machine.stopped and restored):
                 raise Retryable(f"cannot configure {identity.name}: refused: it has data")
             if machine.unrestorable:
-                machine.order = text
+                machine.join_command = text
                 return
             others = [other for other in self.machines.values() if other is not machine and other.has_data]
-            assert all(other.resting for other in others), "two clusters"
+            assert all(other.stopped for other in others), "two clusters"
             token = re.search(r"^ETCD_INITIAL_CLUSTER_TOKEN=(\S+)$", text, re.MULTILINE)
-            fresh = FakeCluster.bootstrapped(
+            fresh = FakeCluster.bootstrap(
                 self.clock, [identity.address], token[1] if token else "t", tls=self.tls
             )
             if restored:
@@ -296,62 +313,66 @@ class FakeStack(CloudFormation):
             self.etcd.started_at = fresh.started_at
             self.etcd.versions = {fresh.leader: machine.version}
             machine.has_data = True
-        machine.initial_size, machine.order, machine.joined_at = initial[1].count("="), text, None
-        machine.data_of, machine.resting = 0, False
+        machine.initial_size, machine.join_command, machine.joined_at = initial[1].count("="), text, None
+        machine.data_member_id, machine.stopped = 0, False
 
-    def _send_or_wake(self, machine: Etcd, name: str, _: str = "", url: str = "") -> None:
+    def _handle_upload_or_wake_command(
+        self, machine: FakeMachine, name: str, _: str = "", url: str = ""
+    ) -> None:
         assert machine.upload, "an older instance does not know this order"
         if name == "WAKE":
-            assert machine.resting or "RESTORE=" not in machine.order, (
+            assert machine.stopped or "RESTORE=" not in machine.join_command, (
                 "the old cluster wakes beside a new one"
             )
-            machine.resting, machine.order = False, ""
+            machine.stopped, machine.join_command = False, ""
             self.etcd.down -= {
                 member.id for member in self.etcd.members if member.name == machine.identity.name
             }
             self.etcd.history.append(f"wake {machine.identity.name}")
             return
         revision, sends = machine.revision * machine.has_data, bool(url) and not machine.unsendable
-        machine.upload = Upload(
+        machine.upload = UploadResult(
             name, revision, int(sends), "curl: (28) Connection timed out" * machine.unsendable
         )
         if sends:
             uri = url.replace("https://", "s3://")
-            self.bucket.restorations[uri] = Restoration(uri, "1" * 64, 1000, revision=revision)
+            self.bucket.restorations[uri] = RestoreSnapshot(uri, "1" * 64, 1000, revision=revision)
             self.bucket.surveys[uri] = machine.survey
 
-    def _status(self, identity: Identity) -> InstanceStatus:
-        machine = self._at(identity)
+    def _build_status(self, identity: Identity) -> InstanceStatus:
+        machine = self._find_machine(identity)
         if machine is None:
             return InstanceStatus()
         if self.clock.now < machine.ready_at:
             return InstanceStatus(INSTALLING)
         instance = next(name for name, candidate in self.machines.items() if candidate is machine)
         if instance in self.broken:
-            return InstanceStatus(FAILED, words=self.broken[instance])
-        # after it has joined, an instance still says why its etcd ended before that
-        reaches = machine.initial_size > len(self.etcd.members) or machine.data_of > 0
-        words = "member count is unequal" if reaches else "cannot fetch cluster info"
-        if machine.data_of and all(machine.data_of != member.id for member in self.etcd.members):
-            words = "the member has been permanently removed from the cluster"
-        if machine.unrestorable and "RESTORE=" in machine.order:
-            words = "cannot restore: no space left on device"
-        key = public_key() if self.tls else ""
+            return InstanceStatus(FAILED, last_message=self.broken[instance])
+        # After joining, an instance still reports why its etcd exited earlier.
+        reaches = machine.initial_size > len(self.etcd.members) or machine.data_member_id > 0
+        last_message = "member count is unequal" if reaches else "cannot fetch cluster info"
+        if machine.data_member_id and all(
+            machine.data_member_id != member.id for member in self.etcd.members
+        ):
+            last_message = "the member has been permanently removed from the cluster"
+        if machine.unrestorable and "RESTORE=" in machine.join_command:
+            last_message = "cannot restore: no space left on device"
+        key = get_instance_public_key() if self.tls else ""
         certificates = (key, machine.certificate, machine.authorities)
         return InstanceStatus(
             READY,
             machine.version,
-            words,
+            last_message,
             *certificates,
             joined=machine.joined_at is not None or (machine.has_data and machine.initial_size == 1),
-            resting=machine.resting,
+            stopped=machine.stopped,
             upload=machine.upload,
-            drains=machine.drains,
-            revision=machine.revision if machine.resting and machine.has_data else 0,
+            supports_drain=machine.drains,
+            revision=machine.revision if machine.stopped and machine.has_data else 0,
         )
 
-    def _trust(self, machine: Etcd, text: str) -> None:
-        """Trust other certificate authorities, and restart etcd for that."""
+    def _handle_trust_command(self, machine: FakeMachine, text: str) -> None:
+        """Make the instance trust other certificate authorities and restart etcd, if the command has a voucher."""
         authorities, voucher, rest = text.partition("-----BEGIN VOUCHER-----")
         if voucher:
             assert rest.count("BEGIN") == 0, text
@@ -364,11 +385,15 @@ class FakeStack(CloudFormation):
             self.etcd.down.add(member.id)
             self.etcd.history.append(f"restart {member.name}")
 
-    def _at(self, identity: Identity) -> Etcd | None:
+    def _find_machine(self, identity: Identity) -> FakeMachine | None:
         return next((machine for machine in self.machines.values() if machine.identity == identity), None)
 
     def tick(self) -> None:
-        """Time passes. An etcd joins if its order has as many members as the cluster. Restarts end when it is time."""
+        """Advance the simulation to the current time.
+
+        Drains and restarts end when their time is up. An etcd joins if its join command lists as many members as
+        the cluster has.
+        """
         for restarting in self.machines.values():
             if restarting.draining and self.clock.now >= restarting.drained_at[-1] + DRAIN_SECONDS:
                 self.etcd.hidden.discard(restarting.draining)
@@ -393,13 +418,13 @@ class FakeStack(CloudFormation):
                 self._unstarted.pop(member.id, None)
             elif (
                 machine
-                and machine.data_of in {0, member.id}
+                and machine.data_member_id in {0, member.id}
                 and (machine.joined_at is not None or machine.initial_size == len(self.etcd.members))
             ):
-                machine.data_of = member.id
+                machine.data_member_id = member.id
                 machine.joined_at = self.clock.now if machine.joined_at is None else machine.joined_at
                 if self.clock.now - machine.joined_at >= self.data_seconds:
-                    self.etcd.boot(machine.identity.address, machine.identity.name, machine.version)
+                    self.etcd.start_member(machine.identity.address, machine.identity.name, machine.version)
                     machine.has_data = True
             else:
                 since = self._unstarted.setdefault(member.id, self.clock.now)

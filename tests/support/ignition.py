@@ -1,4 +1,4 @@
-"""Finds the programs of Ignition and podman that judge documents for instances, and runs Ignition."""
+"""Find the Ignition and podman programs that validate instance documents, and run Ignition."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ import pytest
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
-from tests.support.events import TUNED
+from tests.support.events import DEFAULT_TUNING_VARIABLES
 
-GOLDEN = tools.ROOT / "tests/unit/golden"
-BASE = (GOLDEN / "ignition-base.json").read_bytes()
-"""A document of the user."""
-FLATCAR = MemberSpec(Identity("etcd", "etcd-2", "10.0.0.2"), "etcd", settings=TUNED)
-FEDORA = replace(FLATCAR, image=f"registry.example/coreos/etcd@sha256:{'0123456789abcdef' * 4}")
-SETFILES = '#!/bin/sh\nexec cat > "$RELABELED"\n'
-"""Replaces the program that labels files for SELinux. It writes down the paths that Ignition gives it."""
-OWN = {"etc/selinux", "etc/selinux/config", "etc/.ignition-result.json"}
-"""Files that the stage ``files`` needs, or writes about itself."""
+GOLDEN_FOLDER = tools.ROOT / "tests/unit/golden"
+BASE_DOCUMENT = (GOLDEN_FOLDER / "ignition-base.json").read_bytes()
+"""A sample Ignition document of a user."""
+FLATCAR_SPEC = MemberSpec(Identity("etcd", "etcd-2", "10.0.0.2"), "etcd", settings=DEFAULT_TUNING_VARIABLES)
+FEDORA_SPEC = replace(FLATCAR_SPEC, image=f"registry.example/coreos/etcd@sha256:{'0123456789abcdef' * 4}")
+SETFILES_STUB = '#!/bin/sh\nexec cat > "$RELABELED"\n'
+"""A stub for the program that labels files for SELinux. It records the paths that Ignition passes to it."""
+IGNITION_INTERNAL_PATHS = {"etc/selinux", "etc/selinux/config", "etc/.ignition-result.json"}
+"""The files that Ignition's stage ``files`` requires, or writes for its own bookkeeping."""
 
 FLATCAR_UNIT = """\
 [Unit]
@@ -49,25 +49,25 @@ WantedBy=multi-user.target
 """The settings in Flatcar's own ``etcd-member.service``, from its etcd-wrapper for 3.5."""
 
 
-def ignition(program: str) -> str:
-    """The path of a program of Ignition. If it is not installed, the test is skipped with the reason."""
-    return _path(lambda: tools.ignition(program))
+def require_ignition_program(program: str) -> str:
+    """Return the path of an Ignition program, or skip the test if it is not installed."""
+    return _find_or_skip(lambda: tools.find_ignition_program(program))
 
 
-def podman(program: str) -> str:
-    """The same for a program of podman."""
-    return _path(lambda: tools.podman(program))
+def require_podman_program(program: str) -> str:
+    """Return the path of a podman program, or skip the test if it is not installed."""
+    return _find_or_skip(lambda: tools.find_podman_program(program))
 
 
-def _path(find: Callable[[], Path]) -> str:
+def _find_or_skip(find: Callable[[], Path]) -> str:
     try:
         return str(find())
     except tools.ToolMissing as reason:
         pytest.skip(str(reason))
 
 
-class Machine:
-    """A machine that Ignition sets up. ``root`` has its files, and ``folder`` the files that Ignition itself needs."""
+class IgnitionMachine:
+    """A machine that Ignition provisions. ``root`` holds its files, and ``folder`` holds Ignition's working files."""
 
     def __init__(self, folder: Path, root: Path | None = None) -> None:
         if os.geteuid():
@@ -77,57 +77,57 @@ class Machine:
         self.folder.mkdir(parents=True, exist_ok=True)
         self.log = folder / "ignition.log"
 
-    def fetch(self, document: bytes) -> bool:
-        """Run the stage that reads the document, and what it refers to. Return whether Ignition accepts it."""
+    def run_fetch_stage(self, document: bytes) -> bool:
+        """Run the stage that reads the document and its references, and return whether Ignition accepts it."""
         (self.folder / "config.ign").write_bytes(document)
-        return self._stage("fetch")
+        return self._run_stage("fetch")
 
     def apply(self, document: bytes) -> None:
-        """Run both stages. Afterwards, ``root`` has the files that the document describes."""
+        """Run the fetch and files stages, so that ``root`` contains the files that the document describes."""
         selinux = self.root / "etc/selinux"
         selinux.mkdir(parents=True, exist_ok=True)
         (selinux / "config").write_text("SELINUXTYPE=targeted\n")
-        assert self.fetch(document), self.log.read_text()
-        assert self._stage("files"), self.log.read_text()
+        assert self.run_fetch_stage(document), self.log.read_text()
+        assert self._run_stage("files"), self.log.read_text()
 
     @property
     def config(self) -> dict[str, Any]:
-        """The document as Ignition reads it, merged with all that it refers to."""
-        actual: dict[str, Any] = json.loads((self.folder / "config.json").read_bytes())
-        return actual
+        """Return the document as Ignition read it, merged with everything that it refers to."""
+        merged: dict[str, Any] = json.loads((self.folder / "config.json").read_bytes())
+        return merged
 
     @property
-    def relabeled(self) -> set[str]:
-        """The paths for which Ignition asked for SELinux labels."""
+    def relabeled_paths(self) -> set[str]:
+        """Return the paths for which Ignition requested SELinux labels."""
         patterns = (self.folder / "relabeled").read_text().split("\0")
         return {pattern.removeprefix(str(self.root)) for pattern in patterns}
 
-    def tree(self) -> dict[str, str]:
-        """All that is in ``root``, by path: a text with the mode, the owner, and the content or the link's target."""
+    def describe_files(self) -> dict[str, str]:
+        """Map each path in ``root`` to a text with its mode, its owner, and its content or link target."""
         files = {}
         for path in sorted(self.root.rglob("*")):
             name, status = str(path.relative_to(self.root)), path.lstat()
-            if name in OWN:
+            if name in IGNITION_INTERNAL_PATHS:
                 continue
-            inside = (
+            content = (
                 f" -> {path.readlink()}"
                 if path.is_symlink()
                 else f" {path.read_bytes().decode()}"
                 if path.is_file()
                 else ""
             )
-            files[name] = f"{status.st_mode:o} {status.st_uid}:{status.st_gid}{inside}"
+            files[name] = f"{status.st_mode:o} {status.st_uid}:{status.st_gid}{content}"
         return files
 
-    def _stage(self, stage: str) -> bool:
+    def _run_stage(self, stage: str) -> bool:
         programs = self.folder / "programs"
         programs.mkdir(exist_ok=True)
-        (programs / "setfiles").write_text(SETFILES)
+        (programs / "setfiles").write_text(SETFILES_STUB)
         (programs / "setfiles").chmod(0o755)
         with self.log.open("ab") as log:
             process = subprocess.run(
                 [
-                    ignition("usr/lib/dracut/modules.d/30ignition/ignition"),
+                    require_ignition_program("usr/lib/dracut/modules.d/30ignition/ignition"),
                     *("--platform", "file", "--stage", stage, "--root", str(self.root), "--log-to-stdout"),
                     *("--config-cache", str(self.folder / "config.json")),
                     *("--state-file", str(self.folder / "state"), "--fetch-timeout", "10s"),

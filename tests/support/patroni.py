@@ -1,4 +1,4 @@
-"""Real nodes of Patroni, each with its PostgreSQL."""
+"""Run real Patroni nodes, each with its own PostgreSQL."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ import yaml
 
 from playground.host import tools
 from playground.host.waiting import wait_until
-from tests.support.clients import program
+from tests.support.clients import require_client_program
 
-USER = "postgres"
-"""PostgreSQL refuses to run as root. Debian's package makes this user."""
-AS_USER = (
-    *("setpriv", f"--reuid={USER}", f"--regid={USER}", "--clear-groups"),
+POSTGRES_USER = "postgres"
+"""The user that Debian's package creates. It is needed because PostgreSQL refuses to run as root."""
+RUN_AS_POSTGRES = (
+    *("setpriv", f"--reuid={POSTGRES_USER}", f"--regid={POSTGRES_USER}", "--clear-groups"),
     *("--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search"),
 )
-"""This user may read all files, because it needs the checkout, the certificates and the test's folder."""
-CONFIGURATION = """
+"""A command prefix for that user. It allows reading all files: the checkout, the certificates and the test's folder."""
+CONFIGURATION_TEMPLATE = """
 name: {name}
 restapi: {{listen: '{address}:8008', connect_address: '{address}:8008'}}
 bootstrap:
@@ -42,57 +42,62 @@ postgresql:
   pg_hba: [{refused}host all all 127.0.0.0/8 trust, host replication all 127.0.0.0/8 trust]
   parameters: {{unix_socket_directories: '', fsync: 'off'}}
 """
-"""Each node replicates as a role of its own name, so that another node can refuse it."""
-VERSIONS = [
-    pytest.param(version, marks=pytest.mark.ci if version == tools.PATRONI else pytest.mark.long)
-    for version in tools.PATRONIS
+"""The template of patroni.yml. Each node replicates as a role with its own name, so that another node can reject it."""
+PATRONI_VERSION_PARAMS = [
+    pytest.param(
+        version, marks=pytest.mark.ci if version == tools.DEFAULT_PATRONI_VERSION else pytest.mark.long
+    )
+    for version in tools.TESTED_PATRONI_VERSIONS
 ]
-QUICK = {"ttl": 30, "loop_wait": 2, "retry_timeout": 5}
-"""For tests that wait for many of Patroni's loops."""
-RENEWED = "the leader with the lock"
-WRITES = "insert into beats select clock_timestamp() \\watch 0.05\n"
-GAP_SECONDS = 2.0
-"""How long a write may take. If PostgreSQL loses the leadership, it restarts, and the writer ends."""
-LONGEST_GAP = (
+FAST_LOOP_SETTINGS = {"ttl": 30, "loop_wait": 2, "retry_timeout": 5}
+"""The dynamic configuration for tests that wait for many iterations of Patroni's loop."""
+LOCK_RENEWED_MESSAGE = "the leader with the lock"
+WRITE_LOOP_SQL = "insert into beats select clock_timestamp() \\watch 0.05\n"
+MAX_WRITE_GAP_SECONDS = 2.0
+"""How long a write may take. If PostgreSQL loses the leadership, it restarts and the writer exits."""
+LONGEST_GAP_SQL = (
     "select max(gap) from (select extract(epoch from at - lag(at) over (order by at)) as gap from beats) gaps"
 )
 
 
-def postgresql() -> Path:
-    """The folder of PostgreSQL's programs. If they are not on this machine, the test is skipped."""
-    if actual := sorted(Path("/usr/lib/postgresql").glob("*/bin/postgres")):
-        return actual[-1].parent
+def require_postgresql() -> Path:
+    """Return the folder of PostgreSQL's programs, or skip the test if they are not installed."""
+    if executables := sorted(Path("/usr/lib/postgresql").glob("*/bin/postgres")):
+        return executables[-1].parent
     pytest.skip("PostgreSQL is not here: apt install postgresql")
 
 
 @dataclass(frozen=True)
 class Settings:
-    """What all nodes of a Patroni cluster have in common."""
+    """The settings that all nodes of a Patroni cluster share."""
 
     scope: str
     etcd: str
-    """The part of patroni.yml that says where etcd is."""
-    version: str = tools.PATRONI
+    """The section of patroni.yml that describes how to reach etcd."""
+    version: str = tools.DEFAULT_PATRONI_VERSION
     dynamic: Mapping[str, object] = field(default_factory=dict)
-    """What ``patronictl edit-config`` shows in a new cluster."""
+    """The dynamic configuration of a new cluster, as ``patronictl edit-config`` shows it."""
     in_vpc: Sequence[str] = ()
-    """The beginning of each command."""
+    """The prefix that runs each command inside the VPC."""
 
 
 class Node:
-    """One node of Patroni. It has the name of its folder."""
+    """One Patroni node, named after its folder."""
 
     def __init__(self, settings: Settings, folder: Path, address: str) -> None:
         self.name, self.settings, self._folder, self._address = folder.name, settings, folder, address
-        self._program, self._programs = program("patroni", settings.version), postgresql()
+        self._program, self._programs = (
+            require_client_program("patroni", settings.version),
+            require_postgresql(),
+        )
         folder.mkdir(parents=True)
-        subprocess.run(["chown", USER, folder], check=True)
-        self.configure(settings)
+        subprocess.run(["chown", POSTGRES_USER, folder], check=True)
+        self.write_configuration(settings)
         self._process: subprocess.Popen[bytes] | None = None
 
-    def configuration(self, settings: Settings, refused: str = "") -> str:
-        """This node's patroni.yml. ``refused``: a node that may not replicate from this one."""
-        configuration = CONFIGURATION.format(
+    def render_configuration(self, settings: Settings, refused: str = "") -> str:
+        """Render this node's patroni.yml. ``refused`` names a node that may not replicate from this one."""
+        configuration = CONFIGURATION_TEMPLATE.format(
             name=self.name,
             address=self._address,
             folder=self._folder,
@@ -102,23 +107,25 @@ class Node:
         )
         return f"{settings.etcd}scope: {settings.scope}{configuration}"
 
-    def configure(self, settings: Settings, refused: str = "") -> None:
+    def write_configuration(self, settings: Settings, refused: str = "") -> None:
         """Write patroni.yml."""
         self.settings = settings
-        (self._folder / "patroni.yml").write_text(self.configuration(settings, refused), encoding="utf-8")
+        (self._folder / "patroni.yml").write_text(
+            self.render_configuration(settings, refused), encoding="utf-8"
+        )
 
     def launch(self) -> None:
-        """Start Patroni, and do not wait."""
+        """Start Patroni without waiting for it to become ready."""
         with self._open_log() as log:
             self._process = subprocess.Popen(
-                [*self.settings.in_vpc, *AS_USER, self._program, self._folder / "patroni.yml"],
+                [*self.settings.in_vpc, *RUN_AS_POSTGRES, self._program, self._folder / "patroni.yml"],
                 cwd=self._folder,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
             )
 
-    def signal(self, number: int) -> None:
+    def send_signal(self, number: int) -> None:
         """Send a signal to Patroni."""
         assert self._process
         self._process.send_signal(number)
@@ -130,30 +137,33 @@ class Node:
         self._process.wait(60)
 
     def kill(self) -> None:
-        """Kill Patroni. PostgreSQL goes on."""
+        """Kill Patroni, and leave PostgreSQL running."""
         if self._process:
             self._process.kill()
             self._process.wait()
 
-    def end(self) -> None:
-        """End Patroni and PostgreSQL at once."""
+    def tear_down(self) -> None:
+        """Stop Patroni and PostgreSQL immediately."""
         self.kill()
         stop = f"{self._programs}/pg_ctl", "stop", "--mode=immediate", f"--pgdata={self._folder}/data"
-        subprocess.run([*AS_USER, *stop], capture_output=True, check=False)
-        wait_until(lambda: not self._kill_the_rest(), f"no process runs in {self._folder}")
+        subprocess.run([*RUN_AS_POSTGRES, *stop], capture_output=True, check=False)
+        wait_until(lambda: not self._kill_remaining_processes(), f"no process runs in {self._folder}")
 
-    def _kill_the_rest(self) -> bool:
-        """pg_ctl misses what Patroni was just starting. Return whether there was such a process."""
+    def _kill_remaining_processes(self) -> bool:
+        """Kill the processes that still run in the node's folder, and return whether there were any.
+
+        pg_ctl misses the processes that Patroni was just starting.
+        """
         killed = False
         for directory in Path("/proc").glob("[0-9]*/cwd"):
-            with suppress(OSError):  # it has ended
+            with suppress(OSError):  # The process has already exited.
                 if directory.readlink().is_relative_to(self._folder):
                     os.kill(int(directory.parent.name), signal.SIGKILL)
                     killed = True
         return killed
 
-    def type(self, lines: Sequence[str], answers: str = "") -> str:
-        """Run these lines in a shell that has this node's patronictl, and return what they print."""
+    def run_commands(self, lines: Sequence[str], answers: str = "") -> str:
+        """Run these lines in a shell with this node's patronictl, and return their output."""
         process = subprocess.run(
             [*self.settings.in_vpc, "sh", "-euc", "\n".join(lines)],
             env={
@@ -173,100 +183,104 @@ class Node:
 
     @property
     def log(self) -> str:
-        """What Patroni and PostgreSQL have logged."""
+        """Return the combined log of Patroni and PostgreSQL."""
         return (self._folder / "log").read_text(encoding="utf-8")
 
     def wait_for_log(self, text: str, times: int = 1) -> None:
-        """Wait until the log has a text so often."""
+        """Wait until the log contains ``text`` at least ``times`` times."""
         wait_until(lambda: self.log.count(text) >= times, f"{text}, see {self._folder / 'log'}")
 
     def _open_log(self) -> IO[bytes]:
         return (self._folder / "log").open("ab")
 
     def has_role(self, role: str) -> bool:
-        """Whether Patroni's REST API confirms a role: ``primary`` (with the lock), ``replica`` or ``sync``."""
+        """Return whether Patroni's REST API confirms a role: ``primary`` (with the lock), ``replica`` or ``sync``."""
         try:
             with urllib.request.urlopen(f"http://{self._address}:8008/{role}", timeout=5):
                 return True
-        except OSError:  # it has another role, or does not answer yet
+        except OSError:  # The node has another role, or does not respond yet.
             return False
 
     def wait_for_role(self, role: str) -> None:
-        """Wait until ``has_role``."""
-        wait_until(lambda: self.has_role(role), f"the role {role}, see {self._folder / 'log'}", patience=120)
+        """Wait until Patroni's REST API confirms the role."""
+        wait_until(lambda: self.has_role(role), f"the role {role}, see {self._folder / 'log'}", timeout=120)
 
-    def ask(self, question: str) -> str:
-        """PostgreSQL's answer to a query."""
-        command = [*self._psql(), "--command", question]
+    def run_query(self, query: str) -> str:
+        """Run an SQL query, and return its output."""
+        command = [*self._build_psql_command(), "--command", query]
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
-    def wait_for_answer(self, question: str, answer: str) -> None:
-        """Wait until PostgreSQL gives this answer to a query."""
+    def wait_for_query_result(self, query: str, expected: str) -> None:
+        """Wait until an SQL query returns the expected output."""
 
-        def answers() -> bool:
-            with suppress(subprocess.CalledProcessError):  # it restarts
-                return self.ask(question) == answer
+        def has_expected_result() -> bool:
+            with suppress(subprocess.CalledProcessError):  # PostgreSQL is restarting.
+                return self.run_query(query) == expected
             return False
 
-        wait_until(answers, f"{answer} for {question}, see {self._folder / 'log'}", patience=120)
+        wait_until(has_expected_result, f"{expected} for {query}, see {self._folder / 'log'}", timeout=120)
 
     def add_replica(self, replica: Node) -> None:
         """Start another node for the first time, and wait until it streams from this one."""
-        self.ask(f'create role "{replica.name}" replication login')
+        self.run_query(f'create role "{replica.name}" replication login')
         replica.launch()
-        replica.wait_for_answer("select status from pg_stat_wal_receiver", "streaming")
+        replica.wait_for_query_result("select status from pg_stat_wal_receiver", "streaming")
         replica.wait_for_role("replica")
 
-    def _psql(self) -> list[str]:
+    def _build_psql_command(self) -> list[str]:
         options = ["--no-psqlrc", "--quiet", "--no-align", "--tuples-only", "--set=ON_ERROR_STOP=1"]
         return ["psql", *options, f"--host={self._address}", "--username=postgres", "postgres"]
 
 
 class Primary(Node):
-    """A node that must stay the primary. A client writes to its PostgreSQL all the time."""
+    """A node that must remain the primary, with a client that writes to its PostgreSQL continuously."""
 
     _writer: subprocess.Popen[str] | None = None
 
     def start(self) -> None:
-        """Start Patroni unless it runs, and wait until it has the leader's lock."""
+        """Start Patroni if it is not running, wait until it holds the leader lock, and start the writing client."""
         if not self._process or self._process.poll() is not None:
             self.launch()
         self.wait_for_role("primary")
         if not self._writer:
-            self.ask("create table beats (at timestamptz)")
+            self.run_query("create table beats (at timestamptz)")
             with self._open_log() as log:
                 self._writer = subprocess.Popen(
-                    self._psql(), stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=log, text=True
+                    self._build_psql_command(),
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.DEVNULL,
+                    stderr=log,
+                    text=True,
                 )
             assert self._writer.stdin
-            self._writer.stdin.write(WRITES)
+            self._writer.stdin.write(WRITE_LOOP_SQL)
             self._writer.stdin.close()
 
     def restart(self) -> None:
-        """Kill Patroni, and start it again. PostgreSQL goes on."""
+        """Kill Patroni and start it again, while PostgreSQL keeps running."""
         self.kill()
         self.start()
 
     def wait_for_renewal(self) -> None:
         """Wait until Patroni has renewed its lock once more."""
-        self.wait_for_log(RENEWED, self.log.count(RENEWED) + 1)
+        self.wait_for_log(LOCK_RENEWED_MESSAGE, self.log.count(LOCK_RENEWED_MESSAGE) + 1)
 
     def was_demoted(self) -> bool:
-        """Whether PostgreSQL was stopped, which ends the client that writes, or was promoted again."""
+        """Return whether PostgreSQL was stopped, which ends the writing client, or was promoted again."""
         assert self._writer
         return (
             self._writer.poll() is not None
-            or self.ask("select timeline_id from pg_control_checkpoint()") != "1"
+            or self.run_query("select timeline_id from pg_control_checkpoint()") != "1"
         )
 
-    def assert_unharmed(self) -> None:
-        """PostgreSQL was never demoted, and took each write in time."""
+    def assert_still_writing(self) -> None:
+        """Assert that PostgreSQL was never demoted, and that it accepted each write in time."""
         assert not self.was_demoted(), f"see {self._folder / 'log'}"
         assert self.has_role("primary"), f"see {self._folder / 'log'}"
-        assert float(self.ask(LONGEST_GAP)) < GAP_SECONDS
+        assert float(self.run_query(LONGEST_GAP_SQL)) < MAX_WRITE_GAP_SECONDS
 
-    def end(self) -> None:
-        """End Patroni and PostgreSQL. This also ends the client that writes."""
-        super().end()
+    def tear_down(self) -> None:
+        """Stop Patroni and PostgreSQL, and wait until the writing client has exited."""
+        super().tear_down()
         if self._writer:
             self._writer.wait()

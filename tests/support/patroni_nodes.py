@@ -1,7 +1,8 @@
-"""Runs the nodes of many Patroni clusters in one process: Patroni's own code, with a stand-in for PostgreSQL.
+"""Run the nodes of many Patroni clusters in one process, with Patroni's own code and a stub for PostgreSQL.
 
-Needs .tools/clients' Python. Its argument is a JSON file, which ``bench.patroni.Load`` writes. It prints a line of JSON
-for each renewal of a leader's lock, for each demotion, and for each lock that a running primary had lost and got back.
+This program needs the Python in .tools/clients. Its argument is a JSON file that ``bench.patroni.Load`` writes. It
+prints a line of JSON for each renewal of a leader lock, for each demotion, and for each lock that a running primary
+lost and then regained.
 """
 
 import json
@@ -25,21 +26,23 @@ from patroni.ha import Ha  # type: ignore[import-not-found]
 from patroni.watchdog import Watchdog  # type: ignore[import-not-found]
 from urllib3.util.ssl_ import create_urllib3_context
 
-NODES = 3
-"""The nodes of each cluster. The first one is the primary at the start."""
+NODES_PER_CLUSTER = 3
+"""The number of nodes in each cluster. The first node starts as the primary."""
 WAL_BYTES = 1_000_000
-"""How much a primary writes between two looks at its position, so that each node has something new to tell etcd."""
+"""How much a primary writes between two reads of its position, so that each node has an update for etcd."""
 nodes: dict[str, "Node"] = {}
 """All nodes of this process, by the URL of their REST API."""
 
 
-def tell(node: str, what: str, **values: object) -> None:
+def print_record(node: str, what: str, **values: object) -> None:
+    """Print an event of a node as one line of JSON."""
     record = {"at": time.time(), "cluster": node.rpartition("-")[0], "node": node, "what": what, **values}
     os.write(1, f"{json.dumps(record)}\n".encode())
 
 
 @lru_cache(maxsize=2)
-def credentials(_changed: tuple[int, ...], authority: str, certificate: str, key: str) -> ssl.SSLContext:
+def load_ssl_context(_changed: tuple[int, ...], authority: str, certificate: str, key: str) -> ssl.SSLContext:
+    """Load an SSL context from the files. The files' modification times are passed only as a cache key."""
     context = create_urllib3_context()
     context.load_verify_locations(authority)
     context.load_cert_chain(certificate, key)
@@ -48,21 +51,22 @@ def credentials(_changed: tuple[int, ...], authority: str, certificate: str, key
 
 
 def wrap_socket(sock: Any, *, ca_certs: str, certfile: str, keyfile: str, **options: Any) -> ssl.SSLSocket:
-    """What urllib3 does, but the files are read only when they have changed.
+    """Wrap a socket in TLS as urllib3 does, but read the certificate files only when they have changed.
 
-    On a machine of its own, a node may spend 3 ms on that for each connection. Here, hundreds connect at once.
+    Reading them takes 3 ms for each connection. That is acceptable on a node's own machine, but here hundreds of
+    nodes connect at once.
     """
     files = ca_certs, certfile, keyfile
     changed = tuple(Path(file).stat().st_mtime_ns for file in files)
-    return credentials(changed, *files).wrap_socket(sock, server_hostname=options["server_hostname"])
+    return load_ssl_context(changed, *files).wrap_socket(sock, server_hostname=options["server_hostname"])
 
 
 urllib3.connection.ssl_wrap_socket = wrap_socket
 urllib3.connection.create_urllib3_context = cache(create_urllib3_context)
 
 
-class Nothing:
-    """Has every attribute and method. Each of them is false."""
+class NullObject:
+    """An object that has every attribute and method, all of which evaluate to false."""
 
     def __getattr__(self, name: str) -> Any:
         return self
@@ -75,19 +79,19 @@ class Nothing:
 
 
 class Database:
-    """What the nodes of a cluster have in common: the write-ahead log."""
+    """The write-ahead log that the nodes of one cluster share."""
 
     def __init__(self) -> None:
         self.position, self.timeline = WAL_BYTES, 1
 
 
-class Settings(Nothing):
+class Settings(NullObject):
     def check_recovery_conf(self, _leader: object) -> tuple[bool, bool]:
         return False, False
 
 
-class Postgresql(Nothing):
-    """A PostgreSQL that is always up, and changes its role at once."""
+class Postgresql(NullObject):
+    """A PostgreSQL stub that is always running and changes its role immediately."""
 
     sysid, state, cb_called, config = "7000000000000000000", "running", True, Settings()
 
@@ -140,11 +144,11 @@ class Postgresql(Nothing):
         ]
 
 
-class CountingHa(Ha):
-    """Patroni's decisions, and a record of those that matter here."""
+class RecordingHa(Ha):
+    """Patroni's high-availability loop, extended to print its lock renewals, promotions and demotions."""
 
     def demote(self, mode: str) -> Any:
-        tell(self.state_handler.name, "demoted", mode=mode)
+        print_record(self.state_handler.name, "demoted", mode=mode)
         return super().demote(mode)
 
     def update_lock(self, update_status: bool = False) -> Any:  # noqa: FBT001, FBT002 - as in Patroni
@@ -153,15 +157,17 @@ class CountingHa(Ha):
             held = super().update_lock(update_status)
         finally:
             seconds, late = round(time.time() - begun, 3), round(self.patroni.late, 3)
-            tell(self.state_handler.name, "renewed" if held else "refused", seconds=seconds, late=late)
+            print_record(
+                self.state_handler.name, "renewed" if held else "refused", seconds=seconds, late=late
+            )
         if held and self.dcs._lease != lease:
-            tell(self.state_handler.name, "regained")
+            print_record(self.state_handler.name, "regained")
         return held
 
     def acquire_lock(self) -> Any:
         primary, acquired = self.state_handler.is_primary(), super().acquire_lock()
         if acquired:
-            tell(self.state_handler.name, "regained" if primary else "promoted")
+            print_record(self.state_handler.name, "regained" if primary else "promoted")
         return acquired
 
 
@@ -170,7 +176,7 @@ class Config(dict[str, Any]):
 
 
 class Node(Patroni):
-    """A node with Patroni's main loop. The nodes of a cluster ask each other without a network."""
+    """A node that runs Patroni's main loop. The nodes of a cluster call each other directly, without a network."""
 
     def __init__(self, cluster: str, number: int, database: Database, load: dict[str, Any]) -> None:
         name = f"{cluster}-{number}"
@@ -181,19 +187,19 @@ class Node(Patroni):
         self.version, self.scheduled_restart, self._tags, self.late = "4.1", {}, {}, 0.0
         self.dcs, self.watchdog = get_dcs(self.config), Watchdog(self.config)
         self.postgresql = Postgresql(name, "replica" if number else "primary", database)
-        self.ha = CountingHa(self)
-        self.ha._rewind = Nothing()
+        self.ha = RecordingHa(self)
+        self.ha._rewind = NullObject()
         nodes[self.api.connection_string] = self
 
     def request(
         self, member: Any, _method: str = "get", endpoint: str = "", data: Any = None, **_: object
     ) -> SimpleNamespace:
-        """The answer of another node's REST API."""
+        """Return the response that another node's REST API would give."""
         other = nodes[member.api_url]
         if endpoint == "failsafe":
-            answer = other.ha.update_failsafe(data)
-            text = answer if isinstance(answer, str) else "Accepted"
-            headers = {} if isinstance(answer, str) else {"lsn": str(answer)}
+            result = other.ha.update_failsafe(data)
+            text = result if isinstance(result, str) else "Accepted"
+            headers = {} if isinstance(result, str) else {"lsn": str(result)}
             return SimpleNamespace(
                 status=200 if text == "Accepted" else 500, data=text.encode(), headers=headers
             )
@@ -202,8 +208,8 @@ class Node(Patroni):
         status = {"role": other.postgresql.role, "timeline": other.postgresql.replica_cached_timeline(None)}
         return SimpleNamespace(status=200, data=json.dumps({**status, "wal": wal}).encode())
 
-    def go_on(self, offset: float) -> None:
-        """Run Patroni's main loop for ever. It begins ``offset`` seconds after a multiple of its interval."""
+    def run_loop_forever(self, offset: float) -> None:
+        """Run Patroni's main loop forever, starting ``offset`` seconds after a multiple of its interval."""
         time.sleep((offset - time.time()) % self.dcs.loop_wait)
         self.next_run = time.time()
         while True:
@@ -221,13 +227,16 @@ def main() -> None:
     threads = list[threading.Thread]()
     for cluster, offset in load["clusters"].items():
         database = Database()
-        for number in range(NODES):
+        for number in range(NODES_PER_CLUSTER):
             node = Node(cluster, number, database, load)
-            node.ha.run_cycle()  # the primary has the lock before another node can ask for it
-            begin = offset + number * load["dynamic"]["loop_wait"] / NODES
-            threads.append(threading.Thread(target=node.go_on, args=[begin], name=node.postgresql.name))
+            # The primary must take the lock before another node can request it.
+            node.ha.run_cycle()
+            begin = offset + number * load["dynamic"]["loop_wait"] / NODES_PER_CLUSTER
+            threads.append(
+                threading.Thread(target=node.run_loop_forever, args=[begin], name=node.postgresql.name)
+            )
             threads[-1].start()
-    for thread in threads:  # when the main thread ends, Python closes Patroni's thread pool
+    for thread in threads:  # Python shuts down Patroni's thread pool when the main thread exits.
         thread.join()
 
 

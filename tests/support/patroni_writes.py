@@ -1,6 +1,7 @@
-"""Keeps the leader's lock with Patroni's own client, as Patroni does, but all the time. Needs .tools/clients' Python.
+"""Renew the leader lock with Patroni's own client as Patroni does, but continuously.
 
-Its argument is Patroni's configuration file, which it reads again after SIGHUP.
+This program needs the Python in .tools/clients. Its argument is Patroni's configuration file, which it reloads on
+SIGHUP.
 """
 
 import logging
@@ -14,18 +15,18 @@ from typing import Any
 import yaml
 from patroni.dcs import get_dcs  # type: ignore[import-not-found]
 
-TIMES = {"ttl": 30, "loop_wait": 1, "retry_timeout": 10}
-"""``loop_wait`` is also how often it renews its lease."""
+TIMING_SETTINGS = {"ttl": 30, "loop_wait": 1, "retry_timeout": 10}
+"""Patroni's timing in seconds. ``loop_wait`` is also the interval at which it renews its lease."""
 
 
-def configuration() -> Any:
+def load_configuration() -> Any:
     config = yaml.safe_load(Path(sys.argv[1]).read_text(encoding="utf-8"))
-    return config | TIMES | {"scope": "batman", "name": "robin", "namespace": "/app/"}
+    return config | TIMING_SETTINGS | {"scope": "batman", "name": "robin", "namespace": "/app/"}
 
 
 logging.basicConfig(level=logging.INFO)
-dcs = get_dcs(configuration())
-signal.signal(signal.SIGHUP, lambda *_: dcs.reload_config(configuration()))
+dcs = get_dcs(load_configuration())
+signal.signal(signal.SIGHUP, lambda *_: dcs.reload_config(load_configuration()))
 if dcs.get_cluster().is_unlocked():
     dcs.attempt_to_acquire_leader()
 for position in count(1):

@@ -1,9 +1,9 @@
-"""Finds out whether a function's role allows the calls of the function, as IAM does.
+"""Evaluate whether a function's role allows the function's calls, as IAM does.
 
-For some objects, S3 uses the stack's key in the name of the function. So the policy of this key counts, too.
+For some objects, S3 uses the stack's KMS key on behalf of the function, so that key's policy is evaluated too.
 
-This module knows only the rules that the policies of this project use. Anything else in a policy is an error. See
-https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_evaluation-logic.html.
+This module knows only the rules that this project's policies use, and treats anything else in a policy as an error.
+See https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_policies_evaluation-logic.html.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from playground.host.journal import Journal
 
 Context = Mapping[str, str]
 
-SEALED = re.compile(r"arn:aws:s3:::[^/]+/[^/]+/(pki|client)/")
-"""Objects that S3 encrypts with the stack's key."""
+ENCRYPTED_OBJECT_PATTERN = re.compile(r"arn:aws:s3:::[^/]+/[^/]+/(pki|client)/")
+"""The ARNs of the objects that S3 encrypts with the stack's key."""
 KEY_ACTIONS = {"s3:GetObject": "kms:Decrypt", "s3:PutObject": "kms:GenerateDataKey"}
 """The action on the key that S3 needs for each action on such an object
 (https://docs.aws.amazon.com/AmazonS3/latest/userguide/UsingKMSEncryption.html)."""
 
 
-FUNCTIONS = {
+FUNCTIONS_BY_ROLE = {
     "Provider": "etcd-resize",
     "Inside": "etcd-inside",
     "Health": "etcd-health",
@@ -34,9 +34,9 @@ FUNCTIONS = {
     "Check": "etcd-check",
     "Network": "etcd-net",
 }
-"""The function that has each role. The names are without that of the stack."""
-OLDER = {"PassOn": "health"}
-"""The same for release 0.2. Two functions have this role, and this is one of them."""
+"""The name of the function that has each role, without the stack's name as a prefix."""
+LEGACY_FUNCTIONS_BY_ROLE = {"PassOn": "health"}
+"""The role of release 0.2, with one of the two functions that share it."""
 
 
 @dataclass(frozen=True)
@@ -55,22 +55,23 @@ class Grant:
     action: str
     resource: str
     conditions: tuple[tuple[str, str, tuple[str, ...]], ...] = ()
-    """Operator, key and values. All conditions must hold, each for one of its values."""
+    """The operator, key and values of each condition. Every condition must hold for at least one of its values."""
 
     def covers(self, call: Call) -> bool:
-        """Whether the statement applies to the call."""
+        """Return whether the statement applies to the call."""
         return (
             call.action == self.action
-            and _like(call.resource, self.resource)
+            and _matches_wildcard(call.resource, self.resource)
             and all(
-                _holds(operator, call.context.get(key), values) for operator, key, values in self.conditions
+                _evaluate_condition(operator, call.context.get(key), values)
+                for operator, key, values in self.conditions
             )
         )
 
 
 @dataclass(frozen=True)
 class Role:
-    """The policies of a role, and what the stack's key allows it."""
+    """The grants of a role's policies, including those from the policy of the stack's key."""
 
     function: str
     """The ARN of the function with this role."""
@@ -78,9 +79,9 @@ class Role:
     denied: tuple[Grant, ...]
 
     @classmethod
-    def of_stack(cls, playground: Playground, stack: str, name: str = "Provider") -> Self:
-        """A role of the stack. ``name`` is a key of ``FUNCTIONS`` or ``OLDER``."""
-        physical = playground.resources(stack)
+    def from_stack(cls, playground: Playground, stack: str, name: str = "Provider") -> Self:
+        """Load a role of the stack. ``name`` is a key of ``FUNCTIONS_BY_ROLE`` or ``LEGACY_FUNCTIONS_BY_ROLE``."""
+        physical = playground.get_physical_ids(stack)
         role = physical.get(f"{name}Role") or physical[f"Watch/{name}Role"]
         iam = playground.client("iam")
         documents = [
@@ -91,17 +92,20 @@ class Role:
             version = iam.get_policy(PolicyArn=attached["PolicyArn"])["Policy"]["DefaultVersionId"]
             managed = iam.get_policy_version(PolicyArn=attached["PolicyArn"], VersionId=version)
             documents.append(managed["PolicyVersion"]["Document"])
-        statements = [statement for document in documents for statement in _read(document)["Statement"]]
+        statements = [
+            statement for document in documents for statement in _parse_policy(document)["Statement"]
+        ]
         if "CertificatesKey" in physical:
             policy = playground.client("kms").get_key_policy(
                 KeyId=physical["CertificatesKey"], PolicyName="default"
             )["Policy"]
             arn = iam.get_role(RoleName=role)["Role"]["Arn"]
             by_iam = [statement for statement in statements if statement["Action"] == "kms:Decrypt"]
-            account = arn.replace(f":role/{role}", ":root")  # the key's policy can leave the decision to IAM
+            # The key's policy can delegate the decision to IAM.
+            account = arn.replace(f":role/{role}", ":root")
             statements = [statement for statement in statements if statement not in by_iam] + [
                 statement
-                for statement in _read(policy)["Statement"]
+                for statement in _parse_policy(policy)["Statement"]
                 if (principal := statement.pop("Principal")["AWS"]) == arn
                 or (by_iam and principal == account and statement["Action"] == "kms:Decrypt")
             ]
@@ -110,17 +114,18 @@ class Role:
                 grant
                 for statement in statements
                 if statement["Effect"] == effect
-                for grant in _grants(statement)
+                for grant in _expand_statement(statement)
             )
             for effect in ("Allow", "Deny")
         }
         function = (
-            playground.outputs(stack)["Provider"].removesuffix("etcd-resize") + (FUNCTIONS | OLDER)[name]
+            playground.get_outputs(stack)["Provider"].removesuffix("etcd-resize")
+            + (FUNCTIONS_BY_ROLE | LEGACY_FUNCTIONS_BY_ROLE)[name]
         )
         return cls(function, grants["Allow"], grants["Deny"])
 
-    def granting(self, call: Call) -> list[Grant]:
-        """The grants that allow the call; empty if it is denied, or if nothing allows it."""
+    def find_allowing_grants(self, call: Call) -> list[Grant]:
+        """Return the grants that allow the call, or an empty list if it is denied or nothing allows it."""
         by_code = {"lambda:SourceFunctionArn": self.function, "aws:ViaAWSService": "false"}
         from_code = Call(call.action, call.resource, {**call.context, **by_code})
         if any(grant.covers(from_code) for grant in self.denied):
@@ -128,42 +133,45 @@ class Role:
         return [grant for grant in self.allowed if grant.covers(from_code)]
 
 
-def calls(playground: Playground, since: float = 0) -> list[Call]:
-    """The calls of the functions to AWS, and those of S3 to the key. ``since`` is in seconds since the epoch."""
-    records = Journal(playground.directory / "cloud/calls.jsonl").records()
+def read_aws_calls(playground: Playground, since: float = 0) -> list[Call]:
+    """Return the functions' calls to AWS, and the KMS calls that S3 makes for them.
+
+    ``since`` is in seconds since the epoch.
+    """
+    records = Journal(playground.directory / "cloud/calls.jsonl").read_records()
     by_functions = [
         Call(record["action"] or record["what"], record["resource"], record["context"])
         for record in records
         if record["at"] >= since
     ]
-    sealed = [
+    kms_calls = [
         Call(KEY_ACTIONS[call.action], "*", {"kms:EncryptionContext:aws:s3:arn": call.resource})
         for call in by_functions
-        if SEALED.match(call.resource) and call.action in KEY_ACTIONS
+        if ENCRYPTED_OBJECT_PATTERN.match(call.resource) and call.action in KEY_ACTIONS
     ]
-    return by_functions + sealed
+    return by_functions + kms_calls
 
 
-def _read(document: Any) -> Any:
+def _parse_policy(document: Any) -> Any:
     return json.loads(document) if isinstance(document, str) else document
 
 
-def _grants(statement: Mapping[str, Any]) -> list[Grant]:
+def _expand_statement(statement: Mapping[str, Any]) -> list[Grant]:
     unknown = set(statement) - {"Sid", "Effect", "Action", "Resource", "Condition"}
     assert not unknown, unknown
     conditions = tuple(
-        (operator, key, tuple(_list(values)))
+        (operator, key, tuple(_ensure_list(values)))
         for operator, tests in statement.get("Condition", {}).items()
         for key, values in tests.items()
     )
     return [
         Grant(action, resource, conditions)
-        for action in _list(statement["Action"])
-        for resource in _list(statement["Resource"])
+        for action in _ensure_list(statement["Action"])
+        for resource in _ensure_list(statement["Resource"])
     ]
 
 
-def _holds(operator: str, actual: str | None, expected: tuple[str, ...]) -> bool:
+def _evaluate_condition(operator: str, actual: str | None, expected: tuple[str, ...]) -> bool:
     if operator == "Null":
         return (actual is None) == (expected == ("true",))
     if operator == "ForAllValues:StringEquals" and actual is None:
@@ -174,12 +182,12 @@ def _holds(operator: str, actual: str | None, expected: tuple[str, ...]) -> bool
     }
     assert operator in operators, operator
     assert operator == "StringLike" or "*" not in expected, expected
-    return actual is not None and any(_like(actual, pattern) for pattern in expected)
+    return actual is not None and any(_matches_wildcard(actual, pattern) for pattern in expected)
 
 
-def _like(actual: str, pattern: str) -> bool:
+def _matches_wildcard(actual: str, pattern: str) -> bool:
     return bool(re.fullmatch(re.escape(pattern).replace(r"\*", ".*").replace(r"\?", "."), actual))
 
 
-def _list(value: str | list[str]) -> list[str]:
+def _ensure_list(value: str | list[str]) -> list[str]:
     return [value] if isinstance(value, str) else value

@@ -1,49 +1,50 @@
-"""Makes snapshots like those that etcd sends: a database of four pages, and then its sha256."""
+"""Build snapshots like those that etcd sends: a bolt database of four pages, followed by its SHA-256 checksum."""
 
 from __future__ import annotations
 
 import hashlib
 import struct
 
-PAGE = 4096
+PAGE_BYTES = 4096
 
 
-def fnv1a(data: bytes) -> int:
+def compute_fnv1a(data: bytes) -> int:
     value = 0xCBF29CE484222325
     for byte in data:
         value = ((value ^ byte) * 0x100000001B3) % 2**64
     return value
 
 
-def meta(number: int, transaction: int, root: int, pages: int) -> bytes:
-    body = struct.pack("<IIIIQQQQQ", 0xED0CDAED, 2, PAGE, 0, root, 0, 2, pages, transaction)
-    page = struct.pack("<QHHI", number, 0x04, 0, 0) + body + struct.pack("<Q", fnv1a(body))
-    return page.ljust(PAGE, b"\0")
+def build_meta_page(number: int, transaction: int, root: int, pages: int) -> bytes:
+    body = struct.pack("<IIIIQQQQQ", 0xED0CDAED, 2, PAGE_BYTES, 0, root, 0, 2, pages, transaction)
+    page = struct.pack("<QHHI", number, 0x04, 0, 0) + body + struct.pack("<Q", compute_fnv1a(body))
+    return page.ljust(PAGE_BYTES, b"\0")
 
 
-def leaf(number: int, elements: dict[bytes, bytes]) -> bytes:
-    """A page as bolt writes it: first a header for each element, then each key with its value."""
-    heads, contents = b"", b""
-    for place, (key, value) in enumerate(elements.items()):
-        position = (len(elements) - place) * 16 + len(contents)
-        heads += struct.pack("<IIII", 1, position, len(key), len(value))
+def build_leaf_page(number: int, elements: dict[bytes, bytes]) -> bytes:
+    """Build a leaf page as bolt writes it: first a header for each element, and then each key with its value."""
+    headers, contents = b"", b""
+    for index, (key, value) in enumerate(elements.items()):
+        position = (len(elements) - index) * 16 + len(contents)
+        headers += struct.pack("<IIII", 1, position, len(key), len(value))
         contents += key + value
-    return struct.pack("<QHHI", number, 0x02, len(elements), 0) + heads + contents
+    return struct.pack("<QHHI", number, 0x02, len(elements), 0) + headers + contents
 
 
-def snapshot(
+def build_snapshot(
     buckets: tuple[bytes, ...] = (b"alarm", b"cluster", b"key", b"members", b"meta"),
     version: bytes = b"",
     *,
     inline: bool = True,
 ) -> bytes:
-    """A database of four pages, with its sha256. Of its two meta pages, the second is newer.
+    """Build a database of four pages, followed by its checksum. The second of its two meta pages is the newer.
 
-    ``version`` is that of the data, which etcd writes since 3.6. It is ``inline`` in the root page, or in page 2.
+    ``version`` is the storage version, which etcd writes since 3.6. It is stored in the root page if ``inline`` is
+    true, and otherwise in page 2.
     """
-    described = leaf(0 if inline else 2, {b"storageVersion": version} if version else {})
-    inside = struct.pack("<QQ", 0, 0) + described if inline else struct.pack("<QQ", 2, 0)
-    old, new = meta(0, 1, root=2, pages=4), meta(1, 2, root=3, pages=4)
-    root = leaf(3, {bucket: inside if bucket == b"meta" else b"" for bucket in buckets})
-    database = old + new + described.ljust(PAGE, b"\0") + root.ljust(PAGE, b"\0")
+    version_page = build_leaf_page(0 if inline else 2, {b"storageVersion": version} if version else {})
+    meta_bucket = struct.pack("<QQ", 0, 0) + version_page if inline else struct.pack("<QQ", 2, 0)
+    old, new = build_meta_page(0, 1, root=2, pages=4), build_meta_page(1, 2, root=3, pages=4)
+    root = build_leaf_page(3, {bucket: meta_bucket if bucket == b"meta" else b"" for bucket in buckets})
+    database = old + new + version_page.ljust(PAGE_BYTES, b"\0") + root.ljust(PAGE_BYTES, b"\0")
     return database + hashlib.sha256(database).digest()

@@ -1,4 +1,4 @@
-"""Runs the real OpenTofu or Terraform with the real AWS provider, which comes from a folder and not from a registry."""
+"""Run the real OpenTofu or Terraform with the real AWS provider, loaded from a folder instead of a registry."""
 
 from __future__ import annotations
 
@@ -10,41 +10,46 @@ from pathlib import Path
 
 import pytest
 
-from playground.client.account import USERS_OWN
-from playground.host.tools import TOOLS
+from playground.client.account import REAL_ACCOUNT_VARIABLES
+from playground.host.tools import TOOLS_DIR
 
-AWS = "registry.terraform.io/hashicorp/aws"
-REQUIRED = 'terraform {\n  required_providers {\n    aws = { source = "' + AWS + '" }\n  }\n}\n'
-SECONDS = 600
+AWS_PROVIDER_SOURCE = "registry.terraform.io/hashicorp/aws"
+REQUIRED_PROVIDERS_BLOCK = (
+    'terraform {\n  required_providers {\n    aws = { source = "' + AWS_PROVIDER_SOURCE + '" }\n  }\n}\n'
+)
+COMMAND_TIMEOUT_SECONDS = 600
 
 
-def programs() -> tuple[str, Path]:
-    """The program and the folder with its providers: those of `make terraform`, or else those of this machine."""
-    if (TOOLS / "terraform/stamp").exists():
-        return str(TOOLS / "terraform/bin/tofu"), TOOLS / "terraform/plugins"
+def require_terraform() -> tuple[str, Path]:
+    """Return the executable and its provider folder, or skip the test if either is missing.
+
+    The installation from `make terraform` is preferred to the host's own.
+    """
+    if (TOOLS_DIR / "terraform/stamp").exists():
+        return str(TOOLS_DIR / "terraform/bin/tofu"), TOOLS_DIR / "terraform/plugins"
     program = shutil.which("tofu") or shutil.which("terraform")
     mirrors = [
         Path.home() / ".terraform.d/plugins",
         Path("/usr/share/terraform/plugins"),
         *Path("/opt").glob("*"),
     ]
-    mirror = next((folder for folder in mirrors if os.path.isdir(folder / AWS)), None)  # noqa: PTH112 - Path raises without permission
+    mirror = next((folder for folder in mirrors if os.path.isdir(folder / AWS_PROVIDER_SOURCE)), None)  # noqa: PTH112 - Path raises without permission
     if not program or not mirror:
         pytest.skip("Terraform or its AWS provider is missing: install micromamba, and run make terraform")
     return program, mirror
 
 
 class Terraform:
-    """A working directory. ``settings``: the variables with which the provider finds its AWS."""
+    """A Terraform working directory. ``settings`` holds the environment variables that point the provider to AWS."""
 
     def __init__(self, folder: Path, settings: Mapping[str, str] | None = None) -> None:
-        self._program, mirror = programs()
+        self._program, mirror = require_terraform()
         self.folder = folder
         folder.mkdir(exist_ok=True)
-        (folder / "required.tf").write_text(REQUIRED, encoding="utf-8")
-        own = {name: value for name, value in os.environ.items() if name not in USERS_OWN}
-        self._environment = own | {
-            "CHECKPOINT_DISABLE": "1",  # or it looks for new versions
+        (folder / "required.tf").write_text(REQUIRED_PROVIDERS_BLOCK, encoding="utf-8")
+        inherited = {name: value for name, value in os.environ.items() if name not in REAL_ACCOUNT_VARIABLES}
+        self._environment = inherited | {
+            "CHECKPOINT_DISABLE": "1",  # Do not check for new versions.
             "AWS_EC2_METADATA_DISABLED": "true",
             "TF_CLI_CONFIG_FILE": os.devnull,
             "TF_CLI_ARGS": "-no-color",
@@ -53,18 +58,18 @@ class Terraform:
         }
         self.run("init", f"-plugin-dir={mirror}")
 
-    def run(self, *words: str, status: int = 0) -> str:
-        """Run a command, which must end with this status. Returns what it prints."""
+    def run(self, *arguments: str, status: int = 0) -> str:
+        """Run a Terraform command, assert that it exits with ``status``, and return its output."""
         process = subprocess.run(
-            [self._program, *words],
+            [self._program, *arguments],
             cwd=self.folder,
             env=self._environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
-            timeout=SECONDS,
+            timeout=COMMAND_TIMEOUT_SECONDS,
             check=False,
         )
-        assert process.returncode == status, f"{words} ended with {process.returncode}:\n{process.stdout}"
+        assert process.returncode == status, f"{arguments} ended with {process.returncode}:\n{process.stdout}"
         return process.stdout

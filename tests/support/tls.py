@@ -1,4 +1,4 @@
-"""Certificates for tests: a certificate authority, the files of members, and real etcd that uses them."""
+"""Issue certificates for tests, and start real etcd processes that use them."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from etcd_resize.certificates import pki
 from etcd_resize.model.membership import Credentials, Identity
 from etcd_resize.model.specs import (
-    AUTHORITY_FILE,
+    CA_FILE,
     CERTIFICATE_FILE,
-    FOLDER,
+    CRL_FILE,
+    INSTANCE_CONFIG_DIR,
     KEY_FILE,
-    REVOKED_FILE,
     MemberSpec,
 )
-from tests.support.etcd import Etcd, started_with
+from tests.support.etcd import EtcdProcess, build_etcd_environment
 
-LONG_AGO = time.time() - (pki.CERTIFICATE_DAYS + 1) * 86400
-"""A certificate that was signed then has expired."""
-LATER = time.time() + pki.CERTIFICATE_DAYS * 86400
-"""A certificate that is revoked now stays in the revocation list until then."""
+EXPIRED_SIGNING_TIME = time.time() - (pki.CERTIFICATE_VALIDITY_DAYS + 1) * 86400
+"""A time so long ago that a certificate signed then has expired."""
+REVOCATION_EXPIRY_TIME = time.time() + pki.CERTIFICATE_VALIDITY_DAYS * 86400
+"""The time until which a certificate that is revoked now stays in the revocation list."""
 
 
-def new_key() -> tuple[str, str]:
-    """The public and the private key of a new member, in PEM."""
+def generate_key_pair() -> tuple[str, str]:
+    """Generate a member's public and private key, in PEM format."""
     key = ec.generate_private_key(ec.SECP256R1())
     public = key.public_key().public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
@@ -43,67 +43,83 @@ def new_key() -> tuple[str, str]:
     return public.decode(), private.decode()
 
 
-def as_der(revoked: str) -> bytes:
-    """The revocation list in the format that etcd reads."""
-    return x509.load_pem_x509_crl(revoked.encode()).public_bytes(serialization.Encoding.DER)
+def convert_crl_to_der(crl: str) -> bytes:
+    """Convert a revocation list from PEM to DER, which is the format that etcd reads."""
+    return x509.load_pem_x509_crl(crl.encode()).public_bytes(serialization.Encoding.DER)
 
 
 class Issuer:
-    """A certificate authority, and all that it has signed. ``folder`` is for the members' files."""
+    """A certificate authority and the member certificates that it has signed. Members' files go into ``folder``."""
 
     def __init__(self, cluster: str, folder: Path, *, since: float | None = None) -> None:
         self.cluster, self.folder = cluster, folder
-        self.peers = pki.peers_of(cluster)
-        """The common name that a peer's certificate must have; empty for any."""
-        self.authority = pki.new_authority(cluster, since or time.time())
-        self.members: dict[str, pki.Signed] = {}
+        self.peers = pki.build_peer_common_name(cluster)
+        """The common name that a peer's certificate must have, or an empty string to accept any."""
+        self.authority = pki.create_ca(cluster, since or time.time())
+        self.members: dict[str, pki.SignedCertificate] = {}
 
-    def client(self, subject: x509.Name = pki.FUNCTION, *, at: float | None = None) -> Credentials:
-        """The certificate and the key of a client."""
-        signed = pki.for_client(self.authority, subject, at or time.time())
+    def issue_client_credentials(
+        self, subject: x509.Name = pki.FUNCTION_SUBJECT, *, at: float | None = None
+    ) -> Credentials:
+        """Issue a certificate and a key for a client."""
+        signed = pki.issue_client_certificate(self.authority, subject, at or time.time())
         return Credentials(self.authority.certificate, signed.certificate, signed.key)
 
-    def shown_by(self, name: str) -> Credentials:
-        """A member's certificate and key, for a client that has stolen them."""
+    def get_member_credentials(self, name: str) -> Credentials:
+        """Return a member's certificate and key as the credentials of a client that has stolen them."""
         signed = self.members[name]
         return Credentials(self.authority.certificate, signed.certificate, signed.key)
 
-    def revoke(self, *names: str) -> str:
-        """The revocation list with these members' certificates, in PEM. With more members, its number is higher."""
-        revoked = {self.members[name].serial: LATER + place for place, name in enumerate(names)}
-        return pki.revocation(self.authority, revoked, time.time())
+    def build_crl(self, *names: str) -> str:
+        """Return a revocation list in PEM format that revokes the named members' certificates.
 
-    def files(self, identity: Identity) -> Path:
-        """Write a member's key and certificates as on its instance. Return their folder."""
-        signed = self.member(identity, *new_key())
+        A list with more members has a higher CRL number.
+        """
+        revoked = {
+            self.members[name].serial: REVOCATION_EXPIRY_TIME + index for index, name in enumerate(names)
+        }
+        return pki.build_crl(self.authority, revoked, time.time())
+
+    def write_member_files(self, identity: Identity) -> Path:
+        """Write a member's key and certificates as they are laid out on its instance, and return their folder."""
+        signed = self.issue_member_certificate(identity, *generate_key_pair())
         folder = self.folder / identity.name
         folder.mkdir(parents=True)
         for file, text in {
-            AUTHORITY_FILE: self.authority.certificate,
+            CA_FILE: self.authority.certificate,
             CERTIFICATE_FILE: signed.certificate,
             KEY_FILE: signed.key,
         }.items():
             (folder / file).write_text(text)
-        (folder / REVOKED_FILE).write_bytes(as_der(self.revoke()))
+        (folder / CRL_FILE).write_bytes(convert_crl_to_der(self.build_crl()))
         return folder
 
-    def member(self, identity: Identity, public_key: str, key: str = "") -> pki.Signed:
+    def issue_member_certificate(
+        self, identity: Identity, public_key: str, key: str = ""
+    ) -> pki.SignedCertificate:
         """Sign a certificate for a member's public key. ``key`` is the private key, if it is known."""
-        signed = replace(pki.for_member(self.authority, identity, public_key, time.time()), key=key)
+        signed = replace(
+            pki.issue_member_certificate(self.authority, identity, public_key, time.time()), key=key
+        )
         self.members[identity.name] = signed
         return signed
 
-    def environment(
+    def prepare_member_environment(
         self, identity: Identity, initial: Mapping[str, str], state: str = "new"
     ) -> dict[str, str]:
-        """The variables of a member with TLS, with the paths of its files."""
-        spec = MemberSpec(identity, "tls", authority=self.authority.certificate, peers=self.peers)
-        folder = str(self.files(identity))
-        environment = started_with(spec, initial, state)
-        return {name: value.replace(FOLDER, folder) for name, value in environment.items()}
+        """Write a member's TLS files, and return the etcd environment variables that refer to them."""
+        spec = MemberSpec(
+            identity, "tls", ca_certificate=self.authority.certificate, peer_common_name=self.peers
+        )
+        folder = str(self.write_member_files(identity))
+        environment = build_etcd_environment(spec, initial, state)
+        return {name: value.replace(INSTANCE_CONFIG_DIR, folder) for name, value in environment.items()}
 
-    def cluster_of(self, binary: Path, addresses: Mapping[str, str]) -> list[Etcd]:
+    def start_cluster(self, binary: Path, addresses: Mapping[str, str]) -> list[EtcdProcess]:
         """Start a new cluster of real etcd processes, one for each name and address."""
         members = [Identity(self.cluster, name, address, tls=True) for name, address in addresses.items()]
         initial = {member.name: member.peer_url for member in members}
-        return [Etcd(binary, self.folder, self.environment(member, initial)) for member in members]
+        return [
+            EtcdProcess(binary, self.folder, self.prepare_member_environment(member, initial))
+            for member in members
+        ]

@@ -1,8 +1,8 @@
-"""Makes unit tests fast, with the same results.
+"""Speed up the unit tests without changing their results.
 
-The clock moves only while the code sleeps, so longer sleeps mean fewer looks at the cluster. The UserData of an
-instance depends only on its settings, so it is rendered once for all tests. Fakes answer at once, so
-no thread waits for them.
+The fake clock advances only while the code sleeps, so a longer poll interval means fewer polls of the cluster. The
+UserData of an instance depends only on its settings, so it is rendered once and cached for all tests. Fakes respond
+immediately, so they need no threads.
 """
 
 from collections.abc import Callable, Iterator
@@ -15,11 +15,11 @@ import pytest
 
 from etcd_resize.instance import userdata
 
-_render = lru_cache(1000)(userdata.render)
+_cached_render = lru_cache(1000)(userdata.render)
 
 
-class WithoutThreads(Executor):
-    """Does the work in ``submit``."""
+class SynchronousExecutor(Executor):
+    """An executor that runs each task immediately in the calling thread."""
 
     def __init__(self, *_: object, **named: object) -> None:
         pass
@@ -32,9 +32,10 @@ class WithoutThreads(Executor):
 
 @pytest.fixture(autouse=True, scope="module")
 def _quick() -> Iterator[None]:
+    """Lengthen the poll interval, cache the rendered UserData, and run the proxy function without threads."""
     with (
-        patch("etcd_resize.steps.POLL_SECONDS", 2.0),
-        patch("etcd_resize.instance.userdata.render", _render),
-        patch("etcd_resize.inside.ThreadPoolExecutor", WithoutThreads),
+        patch("etcd_resize.engine.executor.POLL_SECONDS", 2.0),
+        patch("etcd_resize.instance.userdata.render", _cached_render),
+        patch("etcd_resize.handlers.etcd_proxy.ThreadPoolExecutor", SynchronousExecutor),
     ):
         yield

@@ -1,4 +1,7 @@
-"""A function without its packages says so. ``Provider`` answers CloudFormation at once, the others raise an error."""
+"""Test the error that a function reports if it was deployed without its dependencies.
+
+The provider responds to CloudFormation immediately, and the other functions raise an exception.
+"""
 
 from __future__ import annotations
 
@@ -9,16 +12,16 @@ from typing import Any
 
 import pytest
 
-from etcd_resize import entry, provider
-from etcd_resize.cloudformation.request import MEMBER
+from etcd_resize import entry
+from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
+from etcd_resize.handlers import health, maintenance, provider
 from etcd_resize.model.membership import Identity
-from etcd_resize.upkeep import health, maintenance
 from playground.host.tools import ROOT
-from tests.support.events import FUNCTION, event, member_properties
+from tests.support.events import FUNCTION_ARN, build_event, build_member_properties
 
 IDENTITY = Identity("etcd", "etcd-1", "10.0.0.1")
-WITHOUT_PACKAGES = [sys.executable, "-I", "-S", "-c"]
-"""Python with only its standard library."""
+BARE_PYTHON_COMMAND = [sys.executable, "-I", "-S", "-c"]
+"""The command that runs Python with only its standard library."""
 PROGRAM = """
 import json, sys
 sys.path.insert(0, sys.argv[1])
@@ -29,62 +32,71 @@ class Context:
 response.send = lambda url, answer, remaining: print(json.dumps({**answer, "url": url}))
 getattr(entry, sys.argv[2])(json.loads(sys.argv[4]), Context)
 """
-SAYS = "without its packages (No module named 'crhelper'): run make build, then sam deploy"
+EXPECTED_MESSAGE = "without its packages (No module named 'crhelper'): run make build, then sam deploy"
 
 
-def invoke(name: str, payload: dict[str, Any]) -> subprocess.CompletedProcess[str]:
-    command = [*WITHOUT_PACKAGES, PROGRAM, str(ROOT / "functions"), name, FUNCTION, json.dumps(payload)]
+def invoke_without_packages(name: str, payload: dict[str, Any]) -> subprocess.CompletedProcess[str]:
+    command = [
+        *BARE_PYTHON_COMMAND,
+        PROGRAM,
+        str(ROOT / "functions"),
+        name,
+        FUNCTION_ARN,
+        json.dumps(payload),
+    ]
     environment = {"ANSWERS_ON_LOOPBACK": "1"}
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
-def answer(action: str, physical_id: str | None = None) -> dict[str, str]:
-    """The answer that CloudFormation gets for an event of a member."""
-    request = event(action, MEMBER, member_properties(IDENTITY), physical_id=physical_id)
-    process = invoke("provider", request)
+def send_member_event(action: str, physical_id: str | None = None) -> dict[str, str]:
+    """Send an event for a member to the provider, and return the response that CloudFormation receives."""
+    request = build_event(
+        action, MEMBER_RESOURCE_TYPE, build_member_properties(IDENTITY), physical_id=physical_id
+    )
+    process = invoke_without_packages("provider", request)
     assert process.returncode == 0, process.stderr
     answered: dict[str, str] = json.loads(process.stdout)
     assert answered.pop("url") == request["ResponseURL"]
     assert {name: answered[name] for name in ("StackId", "RequestId", "LogicalResourceId")} == {
         name: request[name] for name in ("StackId", "RequestId", "LogicalResourceId")
     }
-    assert SAYS in answered["Reason"]
+    assert EXPECTED_MESSAGE in answered["Reason"]
     assert answered["Reason"] in process.stderr  # the function's log
     return answered
 
 
-def test_a_create_fails_and_only_the_delete_that_follows_it_succeeds() -> None:
-    created = answer("Create")
+def test_create_fails_and_following_delete_succeeds() -> None:
+    created = send_member_event("Create")
     assert created["Status"] == "FAILED"
     refused = created["PhysicalResourceId"]
     assert Identity.parse(refused) is None
-    assert answer("Delete", refused)["Status"] == "SUCCESS"
+    assert send_member_event("Delete", refused)["Status"] == "SUCCESS"
 
 
 @pytest.mark.parametrize("action", ["Update", "Delete"])
-def test_a_member_that_is_there_is_neither_changed_nor_deleted(action: str) -> None:
-    answered = answer(action, str(IDENTITY))
+def test_existing_member_is_neither_updated_nor_deleted(action: str) -> None:
+    answered = send_member_event(action, str(IDENTITY))
     assert (answered["Status"], answered["PhysicalResourceId"]) == ("FAILED", str(IDENTITY))
 
 
 def test_event_with_foreign_response_url_is_not_answered() -> None:
     request = {
-        **event("Create", MEMBER, member_properties(IDENTITY)),
+        **build_event("Create", MEMBER_RESOURCE_TYPE, build_member_properties(IDENTITY)),
         "ResponseURL": "https://evil.example/answer",
     }
-    process = invoke("provider", request)
+    process = invoke_without_packages("provider", request)
     assert (process.returncode, process.stdout) == (1, "")
-    assert SAYS in process.stderr
+    assert EXPECTED_MESSAGE in process.stderr
 
 
 @pytest.mark.parametrize("name", ["health", "maintenance"])
 def test_the_other_functions_fail_with_the_reason(name: str) -> None:
-    process = invoke(name, {})
+    process = invoke_without_packages(name, {})
     assert process.returncode == 1
     assert "run make build" in process.stderr.splitlines()[-1]
 
 
-def test_with_its_packages_each_function_is_its_own_handler() -> None:
+def test_entry_points_resolve_to_handlers_if_packages_are_installed() -> None:
     assert entry.provider is provider.handler
     assert entry.health is health.handler
     assert entry.maintenance is maintenance.handler

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws.ec2 import Images, Instances, Zone, image_of
+from etcd_resize.aws.ec2 import HostedZone, Images, Instances, parse_image
 from etcd_resize.errors import Refused
 from etcd_resize.planning import vpc
 
@@ -15,15 +15,15 @@ ALIAS = {"Name": "etcd.test.", "Type": "A", "SetIdentifier": "own", "AliasTarget
 
 
 def test_alias_records_in_the_users_zone_are_ignored() -> None:
-    zone, route53 = Zone("Z1"), Mock()
+    zone, route53 = HostedZone("Z1"), Mock()
     zone._route53 = route53
     route53.list_resource_record_sets.return_value = {"ResourceRecordSets": [ALIAS]}
-    assert zone.members("etcd.test") == {}
+    assert zone.list_members("etcd.test") == {}
 
-    records = vpc.records("etcd.test", "etcd-1", "10.0.0.1", "blue", tls=True)
+    records = vpc.build_dns_records("etcd.test", "etcd-1", "10.0.0.1", "blue", tls=True)
     not_found = ClientError({"Error": {"Code": "InvalidChangeBatch"}}, "ChangeResourceRecordSets")
     route53.change_resource_record_sets.side_effect = not_found
-    zone.remove(records)
+    zone.delete_records(records)
     assert route53.change_resource_record_sets.call_count == 1 + len(records)
 
 
@@ -32,12 +32,12 @@ def test_a_retirement_without_a_date_is_still_announced() -> None:
     instances._ec2 = Mock()
     status = {"InstanceState": {"Name": "running"}, "Events": [{"Code": "instance-retirement"}]}
     instances._ec2.describe_instance_status.return_value = {"InstanceStatuses": [status]}
-    assert instances.condition("i-1").ends == "a day that it has not named"
+    assert instances.get_condition("i-1").scheduled_stop_date == "a day that it has not named"
 
 
 def test_an_image_without_a_root_device_is_refused() -> None:
     with pytest.raises(Refused, match="no root device for the image ami-1"):
-        image_of({"ImageId": "ami-1", "Architecture": "arm64"})
+        parse_image({"ImageId": "ami-1", "Architecture": "arm64"})
 
 
 def test_an_image_without_a_creation_date_does_not_count_as_withdrawn() -> None:
@@ -45,4 +45,4 @@ def test_an_image_without_a_creation_date_does_not_count_as_withdrawn() -> None:
     images._ec2 = Mock()
     images._ec2.describe_images.return_value = {"Images": [{"ImageId": "ami-undated"}]}
     with pytest.raises(Refused, match="does not say when the image ami-undated was created"):
-        images.created("ami-undated")
+        images.get_creation_time("ami-undated")

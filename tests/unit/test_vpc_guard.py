@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from etcd_resize import network
 from etcd_resize.errors import Refused
+from etcd_resize.handlers import network
 
 REFUSAL = r"^VpcId cannot be changed, .*: set VpcId=vpc-old and its subnets again"
 
@@ -21,7 +21,7 @@ def build_request(action: str, vpc: str) -> dict[str, Any]:
 
 
 def fake_account(monkeypatch: pytest.MonkeyPatch, vpcs: set[str], resources: Collection[str]) -> None:
-    monkeypatch.setattr(network, "Interfaces", lambda: Mock(find_member_vpcs=lambda _: vpcs))
+    monkeypatch.setattr(network, "NetworkInterfaces", lambda: Mock(find_member_vpcs=lambda _: vpcs))
     monkeypatch.setattr(network, "Stacks", lambda: Mock(resources=lambda _: resources))
 
 

@@ -1,6 +1,6 @@
-"""AWS, as the functions need it.
+"""Wrap the AWS APIs that the functions use.
 
-Only this package imports boto3. Here is how AWS is called, and what its errors mean.
+Only this package imports boto3. This module creates the clients, retries calls, and translates the errors of AWS.
 """
 
 from __future__ import annotations
@@ -17,169 +17,193 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.errors import LATER, Problem, Refused, Retryable
+from etcd_resize.errors import RETRY_LATER_REMEDY, Problem, Refused, Retryable
 from etcd_resize.model.plan import Clock
 
-CONFIG = Config(connect_timeout=3, read_timeout=20, retries={"total_max_attempts": 3, "mode": "standard"})
-"""If a service does not answer, there must soon be an error message."""
+CLIENT_CONFIG = Config(
+    connect_timeout=3, read_timeout=20, retries={"total_max_attempts": 3, "mode": "standard"}
+)
+"""Short timeouts and few retries, so that a service that does not respond soon leads to an error message."""
 
-PROVIDER = "etcd-resize:provider"
-"""The tag of a stack's instances, without which its functions may not change them."""
-PRESENT = {"instance-state-name": ("pending", "running", "stopping", "stopped")}
-"""The filter for instances that are not terminated."""
+PROVIDER_TAG = "etcd-resize:provider"
+"""The tag that an instance must have before the stack's functions are permitted to change it."""
+NOT_TERMINATED_FILTER = {"instance-state-name": ("pending", "running", "stopping", "stopped")}
+"""The DescribeInstances filter for instances that are not terminated."""
 
-_THROTTLED = {"RequestLimitExceeded", "Throttling", "ThrottlingException", "TooManyRequestsException"}
+_THROTTLING_CODES = {"RequestLimitExceeded", "Throttling", "ThrottlingException", "TooManyRequestsException"}
 """What EC2, CloudFormation and Lambda say if the account makes too many calls."""
-_THROTTLED_TRIES, _THROTTLED_PAUSE = 8, 2.0
-"""The attempts of a call that is throttled, and the seconds between the later ones."""
+_THROTTLED_ATTEMPTS, _THROTTLED_PAUSE_SECONDS = 8, 2.0
+"""How often a throttled call is attempted, and the pause between the later attempts."""
 
 KEEPALIVE_SECONDS = 60
 """A NAT gateway drops a connection that is idle for 350 seconds
 (https://docs.aws.amazon.com/vpc/latest/userguide/nat-gateway-troubleshooting.html)."""
-_IDLE = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", None)
-"""macOS has another name for it."""
+_TCP_KEEPIDLE = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", None)
+"""The socket option for the idle time before keep-alive probes. macOS has a different name for it."""
 
 _T = TypeVar("_T")
 logger = logging.getLogger(__name__)
 
-_DENIED = {"AccessDenied", "AccessDeniedException", "UnauthorizedOperation"}
-_ALLOW = "check PermissionsBoundary and your service control policies, then run etcd-resize status"
+_ACCESS_DENIED_CODES = {"AccessDenied", "AccessDeniedException", "UnauthorizedOperation"}
+_ACCESS_DENIED_REMEDY = (
+    "check PermissionsBoundary and your service control policies, then run etcd-resize status"
+)
 
 
 class Forbidden(Refused):
-    """The function has no permission for the call. So nothing is known: this is neither an absence nor an outage."""
+    """The function has no permission for the call.
 
-
-def lazy(service: str, config: Config = CONFIG, *, patient: bool = False) -> Any:
-    """An attribute with a client, which is made when it is first used.
-
-    A ``patient`` one tries for ten seconds longer if AWS throttles its calls. AWS counts the calls of everybody in the
-    account together, and CloudFormation itself makes many during an update.
+    Nothing can be concluded from this error. It means neither that a resource is absent nor that AWS has an outage.
     """
 
-    def client(_: object) -> Any:
-        new = boto3.client(service, config=config)
-        if patient:
-            new.meta.events.register("needs-retry", retry_throttled)
-        return new
 
-    return cached_property(client)
+def lazy_client(service: str, config: Config = CLIENT_CONFIG, *, retry_throttling: bool = False) -> Any:
+    """Return a cached property that creates a boto3 client on first use.
+
+    With ``retry_throttling``, the client retries a throttled call for ten more seconds. AWS applies its rate limits
+    to the whole account, and CloudFormation itself makes many calls during an update.
+    """
+
+    def create_client(_: object) -> Any:
+        new_client = boto3.client(service, config=config)
+        if retry_throttling:
+            new_client.meta.events.register("needs-retry", retry_throttled)
+        return new_client
+
+    return cached_property(create_client)
 
 
 def retry_throttled(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
     """The pause before boto3 tries again; None for no retry. boto3 asks after its own retries."""
-    throttled = response is not None and response[1].get("Error", {}).get("Code") in _THROTTLED
-    return _THROTTLED_PAUSE if throttled and attempts < _THROTTLED_TRIES else None
+    throttled = response is not None and response[1].get("Error", {}).get("Code") in _THROTTLING_CODES
+    return _THROTTLED_PAUSE_SECONDS if throttled and attempts < _THROTTLED_ATTEMPTS else None
 
 
-def kept_alive(client: Any) -> Any:
-    """The same new client, whose connections survive a long wait for an answer behind a NAT gateway.
+def enable_tcp_keepalive(client: Any) -> Any:
+    """Configure a new client so that its connections survive a long wait behind a NAT gateway, and return it.
 
-    botocore's ``tcp_keepalive`` only turns keep-alive on, and has no setting for its interval. Linux begins after two
-    hours. This changes the list of options that botocore gives to each new connection.
+    botocore's ``tcp_keepalive`` only turns keep-alive on and has no setting for the interval, and Linux sends the
+    first probe after two hours. This function therefore extends the socket options that botocore applies to each
+    new connection.
     """
-    options = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1), (socket.IPPROTO_TCP, _IDLE, KEEPALIVE_SECONDS)]
+    options = [
+        (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
+        (socket.IPPROTO_TCP, _TCP_KEEPIDLE, KEEPALIVE_SECONDS),
+    ]
     client._endpoint.http_session._socket_options.extend(options)  # noqa: SLF001 - there is no public way
     return client
 
 
 @contextmanager
-def calling(action: str, remedy: str = "", command: str = "") -> Iterator[None]:
-    """Raises Refused if AWS refuses ``action``, or does not answer. Forbidden is one of these.
+def translate_aws_errors(action: str, remedy: str = "", command: str = "") -> Iterator[None]:
+    """Raise Refused if AWS rejects a call inside the block, or does not respond.
 
-    ``command``: what gives the function the permission.
+    A missing permission raises the subclass Forbidden. ``action`` completes the message "cannot ...". ``command``
+    is a shell command that grants the function the permission.
     """
     try:
         yield
     except ClientError as error:
-        text = f"cannot {action}: {cause(error)}"
-        if code(error) in _DENIED:
-            raise Forbidden.of(Problem("refused", text, remedy or _ALLOW, command)) from error
-        raise Refused(text, remedy or f"correct that, or {LATER}") from error
+        text = f"cannot {action}: {format_aws_error(error)}"
+        if get_error_code(error) in _ACCESS_DENIED_CODES:
+            raise Forbidden.from_problem(
+                Problem("refused", text, remedy or _ACCESS_DENIED_REMEDY, command)
+            ) from error
+        raise Refused(text, remedy or f"correct that, or {RETRY_LATER_REMEDY}") from error
     except BotoCoreError as error:
-        raise Refused(f"cannot {action}: AWS gave no answer ({type(error).__name__})", LATER) from error
+        raise Refused(
+            f"cannot {action}: AWS gave no answer ({type(error).__name__})", RETRY_LATER_REMEDY
+        ) from error
 
 
 @contextmanager
-def refusing(action: str, remedy: str, *, passing: str = "") -> Iterator[None]:
-    """The same with one ``remedy`` for each error. Raises Retryable for the one whose code is ``passing``."""
+def translate_aws_errors_with_remedy(action: str, remedy: str, *, retryable_code: str = "") -> Iterator[None]:
+    """Raise Refused with this ``remedy`` for every AWS error inside the block.
+
+    An error whose code is ``retryable_code`` raises Retryable instead. ``action`` completes the message "cannot
+    ...".
+    """
     try:
         yield
     except (ClientError, BotoCoreError) as error:
-        kind = Retryable if passing and code(error) == passing else Refused
-        raise kind(f"cannot {action}: {cause(error)}", remedy) from error
+        error_type = Retryable if retryable_code and get_error_code(error) == retryable_code else Refused
+        raise error_type(f"cannot {action}: {format_aws_error(error)}", remedy) from error
 
 
-def code(problem: BaseException | None) -> str:
-    """AWS's name for an error, or for the cause of a refusal, for instance AccessDenied; empty if there is none."""
+def get_error_code(problem: BaseException | None) -> str:
+    """Return the AWS error code, such as AccessDenied, of an exception or of the cause of a Refused.
+
+    Returns an empty string if there is no code.
+    """
     error = problem.__cause__ if isinstance(problem, Refused) else problem
     return str(error.response.get("Error", {}).get("Code", "")) if isinstance(error, ClientError) else ""
 
 
-def retried(
+def call_with_retries(
     call: Callable[[], _T],
     errors: tuple[type[Exception], ...],
-    seconds: float,
-    pause: float,
+    timeout: float,
+    interval: float,
     clock: Clock = time,
 ) -> _T:
-    """The result of a call, which is repeated for so many seconds while it raises one of these errors.
+    """Return the result of ``call``, and retry it for up to ``timeout`` seconds while it raises one of ``errors``.
 
-    AWS applies a permission or a change only after a while. What is still Retryable then is Refused.
+    AWS applies a new permission or a change only after a delay. After the timeout, a Retryable is raised as
+    Refused, and any other error is raised unchanged.
     """
-    end = clock.monotonic() + seconds
+    deadline = clock.monotonic() + timeout
     while True:
         try:
             return call()
         except errors as error:
-            if clock.monotonic() < end:
+            if clock.monotonic() < deadline:
                 logger.info("%s", error)
             elif isinstance(error, Retryable):
-                raise Refused.of(error.problem) from error
+                raise Refused.from_problem(error.problem) from error
             else:
                 raise
-        clock.sleep(pause)
+        clock.sleep(interval)
 
 
-def entries(client: Any, operation: str, key: str, **query: object) -> Iterator[Any]:
-    """The entries under ``key`` in all pages of an answer. The next page is read only when it is needed."""
+def paginate(client: Any, operation: str, key: str, **query: object) -> Iterator[Any]:
+    """Yield the entries under ``key`` from all pages of a response. Each page is fetched only when it is needed."""
     for page in client.get_paginator(operation).paginate(**query):
         yield from page.get(key, ())
 
 
-def instances_with(ec2: Any, criteria: Mapping[str, Iterable[str]]) -> list[dict[str, Any]]:
-    """The instances that fit all of these filters of DescribeInstances."""
+def find_instances(ec2: Any, criteria: Mapping[str, Iterable[str]]) -> list[dict[str, Any]]:
+    """Return the instances that match all of these DescribeInstances filters."""
     filters = [{"Name": name, "Values": [*values]} for name, values in criteria.items()]
-    reservations = entries(ec2, "describe_instances", "Reservations", Filters=filters)
+    reservations = paginate(ec2, "describe_instances", "Reservations", Filters=filters)
     return [instance for reservation in reservations for instance in reservation.get("Instances", ())]
 
 
-def tags_of(described: Mapping[str, Any]) -> dict[str, str]:
-    """The tags of anything that AWS has described."""
-    return {tag["Key"]: tag.get("Value", "") for tag in described.get("Tags", ())}
+def parse_tags(description: Mapping[str, Any]) -> dict[str, str]:
+    """Return the tags in the description of an AWS resource as a dictionary."""
+    return {tag["Key"]: tag.get("Value", "") for tag in description.get("Tags", ())}
 
 
-def as_tags(tags: Mapping[str, str]) -> list[dict[str, str]]:
-    """Tags as AWS takes them."""
+def format_tags(tags: Mapping[str, str]) -> list[dict[str, str]]:
+    """Convert a dictionary of tags into the list format of the AWS APIs."""
     return [{"Key": key, "Value": value} for key, value in tags.items()]
 
 
-def as_parameters(changed: Mapping[str, str], existing: Iterable[str]) -> list[dict[str, Any]]:
-    """The parameters of an update in which the other ``existing`` ones keep their values."""
+def build_update_parameters(changed: Mapping[str, str], existing: Iterable[str]) -> list[dict[str, Any]]:
+    """Build the parameter list for a stack update in which all parameters except ``changed`` keep their values."""
     return [
         *({"ParameterKey": name, "ParameterValue": value} for name, value in changed.items()),
         *({"ParameterKey": name, "UsePreviousValue": True} for name in sorted({*existing} - {*changed})),
     ]
 
 
-def parameters_of(stack: Mapping[str, Any]) -> dict[str, str]:
-    """The parameters of a stack that DescribeStacks has described."""
+def parse_stack_parameters(stack: Mapping[str, Any]) -> dict[str, str]:
+    """Return the parameters of a stack in a DescribeStacks response as a dictionary."""
     return {entry["ParameterKey"]: entry.get("ParameterValue", "") for entry in stack.get("Parameters", [])}
 
 
-def cause(problem: Exception) -> str:
-    """The cause, for the end of an error message."""
-    if isinstance(problem, ClientError):
-        error = problem.response.get("Error", {})
+def format_aws_error(exception: Exception) -> str:
+    """Return the code and the message of an AWS error, for the end of an error message."""
+    if isinstance(exception, ClientError):
+        error = exception.response.get("Error", {})
         return f"{error.get('Code', 'error')}: {error.get('Message', '')}"
-    return str(problem)
+    return str(exception)

@@ -1,7 +1,7 @@
-"""The S3 bucket of a stack: stored state, snapshots, keys and certificates.
+"""Access the stack's S3 bucket, which holds the stored state, the snapshots, and the keys and certificates.
 
-The functions delete none of its objects, and replace an object only as they have read it: by a
-conditional write, which S3 decides. If it comes too late, nothing is written.
+The functions never delete an object. They replace an object with a conditional write, which S3 accepts only if the
+object has not changed since it was read. Otherwise, nothing is written.
 """
 
 from __future__ import annotations
@@ -21,305 +21,339 @@ from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws import CONFIG, code, entries, refusing
+from etcd_resize.aws import CLIENT_CONFIG, get_error_code, paginate, translate_aws_errors_with_remedy
 from etcd_resize.errors import Missing, Overtaken, Refused
-from etcd_resize.model.issued import Clients
+from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import (
-    Checked,
-    Contents,
-    Copied,
-    KeptSettings,
+    KeyspaceSummary,
     MemberRecord,
     Outages,
-    Refresh,
+    RefreshRecord,
+    SnapshotCheckResult,
+    SnapshotCopyRecord,
     State,
-    Stored,
+    StoredSettings,
+    StoredSnapshot,
 )
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_dict
 
-_REGIONAL = Config(
+_REGIONAL_ENDPOINT_CONFIG = Config(
     signature_version="s3v4", s3={"addressing_style": "virtual", "us_east_1_regional_endpoint": "regional"}
 )
-"""Without this, a presigned URL names the global host, and a subnet that has only an endpoint for S3 does not reach
-that."""
-CONFLICT_TRIES, CONFLICT_PAUSE = 20, 0.5
-"""The attempts of a write that conflicts with another one, and the seconds between them."""
+"""Without this configuration, a presigned URL names the global S3 host, which a subnet that has only an S3 gateway
+endpoint cannot reach."""
+CONFLICT_ATTEMPTS, CONFLICT_PAUSE_SECONDS = 20, 0.5
+"""How often a write that conflicts with another write is attempted, and the pause between the attempts."""
 
 _T = TypeVar("_T")
 
 
-class Objects:
-    """The objects of a bucket. Every method raises Refused if S3 does."""
+class ObjectStore:
+    """The base class for access to a bucket's objects. Every method raises Refused if an S3 call fails."""
 
     def __init__(self, name: str, kms_key: str = "") -> None:
-        """``name`` of the bucket; ``kms_key`` encrypts the keys in it, else the bucket's own encryption does."""
+        """Open the bucket with this name.
+
+        ``kms_key`` encrypts the private keys in the bucket. Without it, the bucket's default encryption applies.
+        """
         self._name = name
         self._kms_key = kms_key
         self._etags: dict[str, str] = {}
-        """The ETag of each object when it was read or written last, by key; empty if there was none."""
+        """The ETag of each object when it was last read or written, by key. It is empty if the object did not exist."""
 
     @cached_property
     def _s3(self) -> Any:
-        client = boto3.client("s3", config=CONFIG.merge(_REGIONAL))
-        client.meta.events.register("needs-retry.s3.PutObject", _retry_conflict)
+        client = boto3.client("s3", config=CLIENT_CONFIG.merge(_REGIONAL_ENDPOINT_CONFIG))
+        client.meta.events.register("needs-retry.s3.PutObject", _get_conflict_retry_delay)
         return client
 
-    def _get(self, key: str, *, stays: bool = False) -> bytes | None:
-        """The object, or None. Raises Missing for one that ``stays``, if it was there.
+    def _get_object(self, key: str, *, fail_if_deleted: bool = False) -> bytes | None:
+        """Return the content of an object, or None if it does not exist.
 
-        The functions delete nothing, so a delete marker is from somebody else.
+        With ``fail_if_deleted``, this raises Missing if the object existed and was deleted. The functions delete
+        nothing, so a delete marker always comes from outside.
         """
-        with self._calling(f"read {key}"):
+        with self._translate_errors(f"read {key}"):
             try:
                 response = self._s3.get_object(Bucket=self._name, Key=key)
-            except self._s3.exceptions.NoSuchKey as missing:
-                headers = missing.response["ResponseMetadata"].get("HTTPHeaders", {})
-                if stays and headers.get("x-amz-delete-marker") == "true":
-                    raise Missing(key) from missing
+            except self._s3.exceptions.NoSuchKey as error:
+                headers = error.response["ResponseMetadata"].get("HTTPHeaders", {})
+                if fail_if_deleted and headers.get("x-amz-delete-marker") == "true":
+                    raise Missing(key) from error
                 self._etags[key] = ""
                 return None
             self._etags[key] = response["ETag"]
             return bytes(response["Body"].read())
 
-    def _put(self, key: str, body: bytes, **condition: str) -> Any:
-        """Write an object. Raises Missing if an object that was to be replaced is deleted."""
+    def _put_object(self, key: str, body: bytes, **condition: str) -> Any:
+        """Write an object, and return S3's response. Raises Missing if the object to replace was deleted."""
         try:
-            with self._calling(f"write {key}"):
-                written = self._s3.put_object(
+            with self._translate_errors(f"write {key}"):
+                response = self._s3.put_object(
                     Bucket=self._name, Key=key, Body=body, ContentType="application/json", **condition
                 )
-        except Refused as refused:
-            if code(refused) == "NoSuchKey":
-                raise Missing(key) from refused
+        except Refused as error:
+            if get_error_code(error) == "NoSuchKey":
+                raise Missing(key) from error
             raise
-        self._etags[key] = written["ETag"]
-        return written
+        self._etags[key] = response["ETag"]
+        return response
 
-    def _replace(self, key: str, body: bytes) -> bool:
-        """Replace the object that was read before; False if somebody else has changed it since, see ``write_state``."""
-        written = self._unless_overtaken(key, lambda condition: self._put(key, body, **condition))
-        return written or self._get(key) == body
+    def _replace_if_unchanged(self, key: str, body: bytes) -> bool:
+        """Replace an object that was read before. Returns False if another writer has changed it since.
 
-    def _unless_overtaken(self, key: str, write: Callable[[Mapping[str, str]], None]) -> bool:
-        """Whether ``write`` has replaced the object as it was read last. It gets the condition for S3."""
+        A rejected write still counts as a success if the object has the new content. ``StateStore.write_state``
+        explains why.
+        """
+        written = self._try_conditional_write(key, lambda condition: self._put_object(key, body, **condition))
+        return written or self._get_object(key) == body
+
+    def _try_conditional_write(self, key: str, write: Callable[[Mapping[str, str]], None]) -> bool:
+        """Call ``write`` with the S3 condition that the object is unchanged, and return whether it succeeded."""
         etag = self._etags.get(key)
         try:
             write({"IfMatch": etag} if etag else {"IfNoneMatch": "*"})
-        except Refused as refused:
-            if overtaken(refused):
+        except Refused as error:
+            if is_precondition_failure(error):
                 return False
             raise
         return True
 
-    def _list(self, prefix: str, key: str = "Contents", **more: str) -> list[dict[str, Any]]:
-        with self._calling(f"list {prefix}"):
-            return [*entries(self._s3, "list_objects_v2", key, Bucket=self._name, Prefix=prefix, **more)]
+    def _list_objects(self, prefix: str, key: str = "Contents", **options: str) -> list[dict[str, Any]]:
+        with self._translate_errors(f"list {prefix}"):
+            return [*paginate(self._s3, "list_objects_v2", key, Bucket=self._name, Prefix=prefix, **options)]
 
-    def _calling(self, action: str) -> AbstractContextManager[None]:
+    def _translate_errors(self, action: str) -> AbstractContextManager[None]:
         remedy = "correct the policy of this bucket, or try again later"
-        return refusing(f"{action} in the bucket {self._name}", remedy)
+        return translate_aws_errors_with_remedy(f"{action} in the bucket {self._name}", remedy)
 
 
-def _retry_conflict(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
-    """The pause before boto3 retries the write; None for no retry.
+def _get_conflict_retry_delay(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
+    """Return the seconds before boto3 retries a conflicting write, or None for no retry.
 
-    S3 answers 409 if concurrent requests for an object conflict. It has not evaluated the condition then, and a retry
-    tells whether the object has changed (https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes.html).
+    S3 responds with status 409 if concurrent requests for an object conflict. It has not evaluated the condition in
+    that case, so only a retry shows whether the object has changed
+    (https://docs.aws.amazon.com/AmazonS3/latest/userguide/conditional-writes.html).
     """
-    conflicts = response is not None and response[0].status_code == HTTPStatus.CONFLICT
-    return CONFLICT_PAUSE if conflicts and attempts < CONFLICT_TRIES else None
+    is_conflict = response is not None and response[0].status_code == HTTPStatus.CONFLICT
+    return CONFLICT_PAUSE_SECONDS if is_conflict and attempts < CONFLICT_ATTEMPTS else None
 
 
-def overtaken(refused: Refused) -> bool:
-    """Whether a conditional write came too late."""
-    return code(refused) == "PreconditionFailed"
+def is_precondition_failure(error: Refused) -> bool:
+    """Return whether a conditional write failed because another writer changed the object first."""
+    return get_error_code(error) == "PreconditionFailed"
 
 
-class StateStore(Objects):
-    """The stored state: JSON in ``<cluster>/stacks/<stack name>/`` and ``<cluster>/members/``."""
+class StateStore(ObjectStore):
+    """The stored state, as JSON objects in ``<cluster>/stacks/<stack name>/`` and ``<cluster>/members/``."""
 
-    def prefixes(self) -> list[str]:
-        """The folders of all stacks that have a state.
+    def list_stack_prefixes(self) -> list[str]:
+        """Return the prefixes of all stacks that have a stored state.
 
-        It lists only the folders ``stacks``, because a cluster can have many snapshots.
+        Only the ``stacks`` folders are listed, because a cluster can have many snapshots.
 
-        A stack whose state was deleted is left out. Certificates are renewed two years before they expire, and the
-        health report fails within a minute.
+        A stack whose state was deleted is omitted. That is harmless, because certificates are renewed two years
+        before they expire, and the health report fails within a minute.
         """
-        folders = self._list("", "CommonPrefixes", Delimiter="/")
-        keys = [entry["Key"] for cluster in folders for entry in self._list(f"{cluster['Prefix']}stacks/")]
+        folders = self._list_objects("", "CommonPrefixes", Delimiter="/")
+        keys = [
+            entry["Key"] for cluster in folders for entry in self._list_objects(f"{cluster['Prefix']}stacks/")
+        ]
         return [key.removesuffix("/state.json") for key in keys if key.endswith("/state.json")]
 
-    def state(self, prefix: str) -> tuple[State, str]:
-        """The last state of the cluster, and its version. If there is none, a new state and an empty version.
+    def read_state(self, prefix: str) -> tuple[State, str]:
+        """Return the stored state and its version, which is S3's ETag.
 
-        The version is S3's ETag.
+        If there is no stored state, the result is an empty state and an empty version.
         """
         key = f"{prefix}/state.json"
-        stored = self._read(key)
+        stored = self._read_json(key)
         return (from_dict(State, stored, key) if stored else State()), self._etags[key]
 
     def write_state(self, prefix: str, state: State, version: str) -> str:
-        """Replace that version; the new version. Raises Overtaken, and writes nothing, if there is a later one.
+        """Replace the state if it still has this ``version``, and return the new version.
 
-        S3 decides who was first.
+        Raises Overtaken, and writes nothing, if another event has written the state first.
 
-        If an answer of S3 is lost, boto3 writes again, and S3 refuses that, because the first write has changed the
-        object. So after a refusal, the object is read. If it is what was to be written, all is well.
+        If a response of S3 is lost, boto3 repeats the write, and S3 rejects the repetition because the first write
+        has changed the object. So after a rejection, the object is read again. If it has the intended content, the
+        write has succeeded.
         """
-        key, body = f"{prefix}/state.json", _json(to_dict(state))
+        key, body = f"{prefix}/state.json", _dump_json(to_dict(state))
         condition = {"IfMatch": version} if version else {"IfNoneMatch": "*"}
         try:
-            return str(self._put(key, body, **condition)["ETag"])
-        except Refused as refused:
-            if not overtaken(refused):
+            return str(self._put_object(key, body, **condition)["ETag"])
+        except Refused as error:
+            if not is_precondition_failure(error):
                 raise
-            if self._get(key) == body:
+            if self._get_object(key) == body:
                 return self._etags[key]
-            raise Overtaken(f"{key} was written by a later event") from refused
+            raise Overtaken(f"{key} was written by a later event") from error
 
-    def settings(self, prefix: str) -> KeptSettings | None:
-        """The stack's settings, or None."""
-        return self._record(KeptSettings, f"{prefix}/settings.json")
+    def read_settings(self, prefix: str) -> StoredSettings | None:
+        """Return the stack's stored settings, or None if there are none."""
+        return self._read_record(StoredSettings, f"{prefix}/settings.json")
 
-    def write_settings(self, prefix: str, stored: KeptSettings) -> bool:
-        """Replace them; False if somebody else has changed them since ``settings`` read them."""
-        return self._replace(f"{prefix}/settings.json", _json(to_dict(stored)))
+    def write_settings(self, prefix: str, stored: StoredSettings) -> bool:
+        """Replace the settings. Returns False if another writer has changed them since ``read_settings``."""
+        return self._replace_if_unchanged(f"{prefix}/settings.json", _dump_json(to_dict(stored)))
 
-    def checked(self, prefix: str) -> Checked | None:
-        """The result of the last check of a snapshot, or None."""
-        return self._record(Checked, f"{prefix}/checked.json", stays=True)
+    def read_snapshot_check(self, prefix: str) -> SnapshotCheckResult | None:
+        """Return the result of the last snapshot check, or None. Raises Missing if the result was deleted."""
+        return self._read_record(SnapshotCheckResult, f"{prefix}/checked.json", fail_if_deleted=True)
 
-    def write_checked(self, prefix: str, checked: Checked) -> None:
-        """Replace it."""
-        self._put(f"{prefix}/checked.json", _json(to_dict(checked)))
+    def write_snapshot_check(self, prefix: str, result: SnapshotCheckResult) -> None:
+        """Store the result of a snapshot check."""
+        self._put_object(f"{prefix}/checked.json", _dump_json(to_dict(result)))
 
-    def copied(self, prefix: str, bucket: str) -> Copied:
-        """The newest copy in this other bucket. It says nothing if the last one is in a bucket of before."""
-        copied = self._record(Copied, f"{prefix}/copied.json")
-        return copied if copied and copied.bucket == bucket else Copied(bucket)
+    def read_copy_status(self, prefix: str, bucket: str) -> SnapshotCopyRecord:
+        """Return the status of the newest snapshot copy in ``bucket``.
 
-    def write_copied(self, prefix: str, copied: Copied) -> None:
-        """Replace it."""
-        self._put(f"{prefix}/copied.json", _json(to_dict(copied)))
-
-    def outages(self, prefix: str) -> Outages:
-        """The members that were not healthy at the last look.
-
-        If somebody has deleted them, the times of the members that are down start again.
+        The status is empty if the last copy went to a different bucket.
         """
-        return self._record(Outages, f"{prefix}/outages.json") or Outages()
+        copied = self._read_record(SnapshotCopyRecord, f"{prefix}/copied.json")
+        return copied if copied and copied.bucket == bucket else SnapshotCopyRecord(bucket)
+
+    def write_copy_status(self, prefix: str, status: SnapshotCopyRecord) -> None:
+        """Store the status of the newest snapshot copy."""
+        self._put_object(f"{prefix}/copied.json", _dump_json(to_dict(status)))
+
+    def read_outages(self, prefix: str) -> Outages:
+        """Return the members that were unhealthy at the last health check.
+
+        If the object was deleted, the outage times of the members that are down start again.
+        """
+        return self._read_record(Outages, f"{prefix}/outages.json") or Outages()
 
     def write_outages(self, prefix: str, outages: Outages) -> bool:
-        """Replace them; False if somebody else has changed them since ``outages`` read them."""
-        return self._replace(f"{prefix}/outages.json", _json(to_dict(outages)))
+        """Replace the outages. Returns False if another writer has changed them since ``read_outages``."""
+        return self._replace_if_unchanged(f"{prefix}/outages.json", _dump_json(to_dict(outages)))
 
-    def refresh(self, prefix: str) -> Refresh:
-        """The last time that the stack replaced all its members by itself. Raises Missing if that was deleted."""
-        return self._record(Refresh, f"{prefix}/refresh.json", stays=True) or Refresh()
+    def read_last_refresh(self, prefix: str) -> RefreshRecord:
+        """Return the record of the last automatic replacement of all members. Raises Missing if it was deleted."""
+        return (
+            self._read_record(RefreshRecord, f"{prefix}/refresh.json", fail_if_deleted=True)
+            or RefreshRecord()
+        )
 
-    def write_refresh(self, prefix: str, refresh: Refresh) -> bool:
-        """Replace it; False if somebody else has changed it since ``refresh`` read it."""
-        return self._replace(f"{prefix}/refresh.json", _json(to_dict(refresh)))
+    def write_last_refresh(self, prefix: str, refresh: RefreshRecord) -> bool:
+        """Replace the refresh record. Returns False if another writer has changed it since it was read."""
+        return self._replace_if_unchanged(f"{prefix}/refresh.json", _dump_json(to_dict(refresh)))
 
-    def clients(self, prefix: str) -> Clients:
-        """The client certificates that the stack has issued. Raises Missing if the record was deleted."""
-        return self._record(Clients, f"{prefix}/clients.json", stays=True) or Clients()
+    def read_clients(self, prefix: str) -> ClientRegistry:
+        """Return the record of the client certificates that the stack has issued. Raises Missing if it was deleted."""
+        return (
+            self._read_record(ClientRegistry, f"{prefix}/clients.json", fail_if_deleted=True)
+            or ClientRegistry()
+        )
 
-    def write_clients(self, prefix: str, clients: Clients) -> bool:
-        """Replace them; False if somebody else has changed them since ``clients`` read them."""
-        return self._replace(f"{prefix}/clients.json", _json(to_dict(clients)))
+    def write_clients(self, prefix: str, clients: ClientRegistry) -> bool:
+        """Replace the record of client certificates. Returns False if it has changed since ``read_clients``."""
+        return self._replace_if_unchanged(f"{prefix}/clients.json", _dump_json(to_dict(clients)))
 
-    def restarts(self, prefix: str) -> float:
-        """Until when a function may be restarting members, in seconds since the epoch."""
-        return float((self._read(f"{prefix}/restarts.json") or {}).get("until", 0.0))
+    def read_restart_lock(self, prefix: str) -> float:
+        """Return when the lock for restarting members expires, in seconds since the epoch."""
+        return float((self._read_json(f"{prefix}/restarts.json") or {}).get("until", 0.0))
 
-    def write_restarts(self, prefix: str, until: float) -> bool:
-        """Replace it; False if somebody else has changed it since ``restarts`` read it."""
-        return self._replace(f"{prefix}/restarts.json", _json({"until": until}))
+    def write_restart_lock(self, prefix: str, until: float) -> bool:
+        """Set the expiry of the restart lock. Returns False if it has changed since ``read_restart_lock``."""
+        return self._replace_if_unchanged(f"{prefix}/restarts.json", _dump_json({"until": until}))
 
-    def member(self, identity: Identity) -> MemberRecord | None:
-        """What was answered for the member, or None."""
-        stored = self._read(record_key(identity))
+    def read_member_record(self, identity: Identity) -> MemberRecord | None:
+        """Return the member's record, which holds the response that CloudFormation received, or None."""
+        stored = self._read_json(get_member_record_key(identity))
         if not stored:
             return None
         if isinstance(stored.get("answer"), dict):  # The response is stored as an object, not as pairs.
             stored["answer"] = [*stored["answer"].items()]
-        return from_dict(MemberRecord, stored, record_key(identity))
+        return from_dict(MemberRecord, stored, get_member_record_key(identity))
 
-    def record_member(self, identity: Identity, record: MemberRecord) -> None:
-        """Replace the member's record."""
-        self._put(record_key(identity), record_json(record))
+    def overwrite_member_record(self, identity: Identity, record: MemberRecord) -> None:
+        """Write the member's record unconditionally."""
+        self._put_object(get_member_record_key(identity), serialize_member_record(record))
 
-    def add_member(self, identity: Identity, record: MemberRecord) -> bool:
-        """The same, but False, and nothing is written, if somebody else has written one since ``member`` read it."""
-        return self._replace(record_key(identity), record_json(record))
+    def write_member_record(self, identity: Identity, record: MemberRecord) -> bool:
+        """Write the member's record. Returns False, and writes nothing, if it has changed since it was read."""
+        return self._replace_if_unchanged(get_member_record_key(identity), serialize_member_record(record))
 
-    def earlier(self, cluster: str) -> tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]] | None:
-        """What release 0.2 wrote of the cluster, and of each member by ``name@address``; None if it wrote nothing."""
-        record = self._read(f"{cluster}/cluster.json")
+    def read_legacy_records(
+        self, cluster: str
+    ) -> tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]] | None:
+        """Return release 0.2's cluster record and its member records by ``name@address``, or None if there are none."""
+        record = self._read_json(f"{cluster}/cluster.json")
         if record is None:
             return None
         prefix = f"{cluster}/members/"
-        keys = [entry["Key"] for entry in self._list(prefix)]
-        return record, {key.removeprefix(prefix).removesuffix(".json"): self._read(key) or {} for key in keys}
+        keys = [entry["Key"] for entry in self._list_objects(prefix)]
+        return record, {
+            key.removeprefix(prefix).removesuffix(".json"): self._read_json(key) or {} for key in keys
+        }
 
-    def _record(self, kind: type[_T], key: str, *, stays: bool = False) -> _T | None:
-        stored = self._read(key, stays=stays)
-        return from_dict(kind, stored, key) if stored else None
+    def _read_record(self, record_type: type[_T], key: str, *, fail_if_deleted: bool = False) -> _T | None:
+        """Read a JSON object and deserialize it as ``record_type``, or return None if it does not exist."""
+        stored = self._read_json(key, fail_if_deleted=fail_if_deleted)
+        return from_dict(record_type, stored, key) if stored else None
 
-    def _read(self, key: str, *, stays: bool = False) -> dict[str, Any] | None:
-        body = self._get(key, stays=stays)
+    def _read_json(self, key: str, *, fail_if_deleted: bool = False) -> dict[str, Any] | None:
+        body = self._get_object(key, fail_if_deleted=fail_if_deleted)
         return parse_json_object(body, key) if body is not None else None
 
 
-def record_key(identity: Identity) -> str:
-    """The object with the record of a member."""
+def get_member_record_key(identity: Identity) -> str:
+    """Return the S3 key of a member's record."""
     return f"{identity.cluster}/members/{identity.name}@{identity.address}.json"
 
 
-def record_json(record: MemberRecord) -> bytes:
-    """The answer is an object, as release 0.2 has it."""
-    return _json({**to_dict(record), "answer": dict(record.answer)})
+def serialize_member_record(record: MemberRecord) -> bytes:
+    """Serialize a member's record, with its response attributes as a JSON object, as release 0.2 stored them."""
+    return _dump_json({**to_dict(record), "answer": dict(record.response)})
 
 
-def _json(record: Mapping[str, object]) -> bytes:
+def _dump_json(record: Mapping[str, object]) -> bytes:
     return json.dumps(record, indent=1, sort_keys=True).encode()
 
 
-URL_SECONDS = 3600
-"""How long an instance may take to fetch its UserData. The function waits up to 840 seconds, and EC2 may be slow."""
+PRESIGNED_URL_SECONDS = 3600
+"""How long a presigned URL is valid, and so how long an instance may take to fetch its UserData. The function waits
+up to 840 seconds, and EC2 may be slow."""
 _PART_BYTES = 8 * 1024 * 1024
-_VERSION, _CONTENTS = "version", "contents"
-"""The metadata of a snapshot's object: the version of the etcd that wrote it, and its contents as JSON."""
+_VERSION_METADATA_KEY, _CONTENTS_METADATA_KEY = "version", "contents"
+"""The S3 metadata of a snapshot: the version of the etcd that wrote it, and a summary of its contents as JSON."""
 
 
-class SnapshotStore(Objects):
-    """Snapshots, archives of etcd, and documents for instances."""
+class SnapshotStore(ObjectStore):
+    """The store for snapshots, etcd's archives, and the documents that instances download."""
 
-    def store(
+    def upload_snapshot(
         self,
         cluster: str,
         name: str,
         chunks: Iterable[bytes],
         version: str = "",
-        contents: Contents | None = None,
+        contents: KeyspaceSummary | None = None,
     ) -> str:
-        """Keep the bytes of ``chunks``, with the version of the etcd that wrote them and their ``contents``; their URI.
+        """Upload a snapshot, and return its URI.
 
-        Nothing is kept if ``chunks`` raises.
+        The etcd ``version`` and the ``contents`` are stored as metadata. Nothing is stored if iterating over
+        ``chunks`` raises an error.
         """
-        metadata = {_VERSION: version, **({_CONTENTS: json.dumps(to_dict(contents))} if contents else {})}
-        return self._upload(f"{cluster}/snapshots/{name}.db", chunks, metadata)
+        metadata = {
+            _VERSION_METADATA_KEY: version,
+            **({_CONTENTS_METADATA_KEY: json.dumps(to_dict(contents))} if contents else {}),
+        }
+        return self._upload_chunks(f"{cluster}/snapshots/{name}.db", chunks, metadata)
 
-    def _upload(self, key: str, chunks: Iterable[bytes], metadata: dict[str, str]) -> str:
-        """In parts of 8 MiB, two at a time, so the memory stays small."""
+    def _upload_chunks(self, key: str, chunks: Iterable[bytes], metadata: dict[str, str]) -> str:
+        """Upload the chunks as one object, and return its URI.
+
+        The parts have 8 MiB and are uploaded two at a time, so that little memory is needed.
+        """
         transfer = TransferConfig(multipart_chunksize=_PART_BYTES, max_concurrency=2)
-        with self._calling(f"store {key}"):
+        with self._translate_errors(f"store {key}"):
             self._s3.upload_fileobj(
-                # buffered, because boto3 takes a short read for the end of the file
-                io.BufferedReader(_Stream(iter(chunks)), _PART_BYTES),
+                # The stream is buffered, because boto3 treats a short read as the end of the file.
+                io.BufferedReader(_ChunkStream(iter(chunks)), _PART_BYTES),
                 self._name,
                 key,
                 ExtraArgs={"Metadata": metadata},
@@ -327,151 +361,169 @@ class SnapshotStore(Objects):
             )
         return f"s3://{self._name}/{key}"
 
-    def newest(self, cluster: str) -> tuple[float, str] | None:
-        """When the cluster's newest snapshot was stored, in seconds since the epoch, and its URI; None without one.
+    def find_newest_snapshot(self, cluster: str) -> tuple[float, str] | None:
+        """Return the upload time and the URI of the cluster's newest snapshot, or None if there is none.
 
-        By S3's own time.
+        The time comes from S3, and is in seconds since the epoch.
         """
-        last = self._oldest_first(cluster)[-1:]
+        last = self._list_snapshots_oldest_first(cluster)[-1:]
         return (last[0]["LastModified"].timestamp(), f"s3://{self._name}/{last[0]['Key']}") if last else None
 
-    def _oldest_first(self, cluster: str) -> list[dict[str, Any]]:
-        return sorted(self._list(f"{cluster}/snapshots/"), key=itemgetter("LastModified", "Key"))
+    def _list_snapshots_oldest_first(self, cluster: str) -> list[dict[str, Any]]:
+        return sorted(self._list_objects(f"{cluster}/snapshots/"), key=itemgetter("LastModified", "Key"))
 
-    def all_uris(self, cluster: str) -> list[str]:
-        """Where all of them are, the oldest first."""
-        return [f"s3://{self._name}/{entry['Key']}" for entry in self._oldest_first(cluster)]
+    def list_snapshot_uris(self, cluster: str) -> list[str]:
+        """Return the URIs of all snapshots of the cluster, oldest first."""
+        return [f"s3://{self._name}/{entry['Key']}" for entry in self._list_snapshots_oldest_first(cluster)]
 
-    def last(self, cluster: str) -> Stored | None:
-        """The same snapshot, with what is known of it. The metadata of the object say what is in it."""
-        if not (stored := self._oldest_first(cluster)):
+    def describe_newest_snapshot(self, cluster: str) -> StoredSnapshot | None:
+        """Return the newest snapshot with its size and the version and contents from its metadata, or None."""
+        if not (snapshots := self._list_snapshots_oldest_first(cluster)):
             return None
-        key = stored[-1]["Key"]
-        with self._calling(f"look at {key}"):
+        key = snapshots[-1]["Key"]
+        with self._translate_errors(f"look at {key}"):
             head = self._s3.head_object(Bucket=self._name, Key=key)
         metadata = head["Metadata"]
-        contents = from_dict(Contents, json.loads(metadata[_CONTENTS])) if _CONTENTS in metadata else None
-        return Stored(f"s3://{self._name}/{key}", head["ContentLength"], metadata.get(_VERSION, ""), contents)
+        contents = (
+            from_dict(KeyspaceSummary, json.loads(metadata[_CONTENTS_METADATA_KEY]))
+            if _CONTENTS_METADATA_KEY in metadata
+            else None
+        )
+        return StoredSnapshot(
+            f"s3://{self._name}/{key}",
+            head["ContentLength"],
+            metadata.get(_VERSION_METADATA_KEY, ""),
+            contents,
+        )
 
-    def fetch(self, stored: Stored, path: str) -> None:
-        """Copy it into a file."""
-        name, _, key = stored.uri.removeprefix("s3://").partition("/")
-        with self._calling(f"fetch {key}"):
-            self._s3.download_file(name, key, path)
+    def download_snapshot(self, snapshot: StoredSnapshot, path: str) -> None:
+        """Download a snapshot to the file at ``path``."""
+        bucket, _, key = snapshot.uri.removeprefix("s3://").partition("/")
+        with self._translate_errors(f"fetch {key}"):
+            self._s3.download_file(bucket, key, path)
 
-    def keep(self, identity: Identity, document: bytes) -> str:
-        """Keep the member's UserData; a URL at which everybody who knows it gets the UserData, for URL_SECONDS.
+    def publish_user_data(self, identity: Identity, document: bytes) -> str:
+        """Upload a member's UserData, and return a presigned URL for it.
 
-        The key has the document's sha256 in it, so no other document can replace it.
+        The key contains the document's SHA-256, so no other document can overwrite it.
         """
         digest = hashlib.sha256(document).hexdigest()
         key = f"{identity.cluster}/userdata/{identity.name}@{identity.address}-{digest[:16]}"
-        return self.lend(self._store(key, document))
+        return self.presign_get(self._upload_bytes(key, document))
 
-    def archived(self, cluster: str, name: str) -> str:
-        """The URI of etcd's archive of that name, which is kept for the instances; empty if there is none."""
+    def find_etcd_archive(self, cluster: str, name: str) -> str:
+        """Return the URI of the etcd archive with this name, or an empty string if the bucket does not have it."""
         key = f"{cluster}/etcd/{name}"
-        return f"s3://{self._name}/{key}" if any(entry["Key"] == key for entry in self._list(key)) else ""
+        return (
+            f"s3://{self._name}/{key}"
+            if any(entry["Key"] == key for entry in self._list_objects(key))
+            else ""
+        )
 
-    def archive(self, cluster: str, name: str, data: bytes) -> str:
-        """Keep that archive; its URI."""
-        return self._store(f"{cluster}/etcd/{name}", data)
+    def upload_etcd_archive(self, cluster: str, name: str, data: bytes) -> str:
+        """Upload an etcd archive for the instances, and return its URI."""
+        return self._upload_bytes(f"{cluster}/etcd/{name}", data)
 
-    def _store(self, key: str, data: bytes) -> str:
-        with self._calling(f"store {key}"):
+    def _upload_bytes(self, key: str, data: bytes) -> str:
+        with self._translate_errors(f"store {key}"):
             self._s3.put_object(Bucket=self._name, Key=key, Body=data)
         return f"s3://{self._name}/{key}"
 
-    def lend(self, uri: str) -> str:
-        """A URL at which everybody who knows it gets that object, for URL_SECONDS."""
-        name, _, key = uri.removeprefix("s3://").partition("/")
-        return self._presigned(name, key)
+    def presign_get(self, uri: str) -> str:
+        """Return a presigned URL with which anyone can download the object for ``PRESIGNED_URL_SECONDS``."""
+        bucket, _, key = uri.removeprefix("s3://").partition("/")
+        return self._presign(bucket, key)
 
-    def document(self, uri: str, size: int) -> bytes:
-        """The first ``size`` bytes of the user's own object at ``s3://bucket/key``, in any bucket.
+    def read_user_document(self, uri: str, max_bytes: int) -> bytes:
+        """Return the first ``max_bytes`` of the user's object at ``s3://bucket/key``, which can be in any bucket.
 
-        Raises Retryable if this is not allowed: a new right counts only after some seconds.
+        Raises Retryable if access is denied, because a new permission takes effect only after a few seconds.
         """
-        name, _, key = uri.removeprefix("s3://").partition("/")
-        with refusing(
-            f"read {uri}", "check BaseUserData, and the policy of that bucket", passing="AccessDenied"
+        bucket, _, key = uri.removeprefix("s3://").partition("/")
+        with translate_aws_errors_with_remedy(
+            f"read {uri}", "check BaseUserData, and the policy of that bucket", retryable_code="AccessDenied"
         ):
-            return bytes(self._s3.get_object(Bucket=name, Key=key)["Body"].read(size))
+            return bytes(self._s3.get_object(Bucket=bucket, Key=key)["Body"].read(max_bytes))
 
-    def _presigned(self, name: str, key: str, operation: str = "get_object") -> str:
-        asked_for = {"Bucket": name, "Key": key}
-        with self._calling(f"sign a URL of {key}"):
-            return str(self._s3.generate_presigned_url(operation, asked_for, ExpiresIn=URL_SECONDS))
+    def _presign(self, bucket: str, key: str, operation: str = "get_object") -> str:
+        parameters = {"Bucket": bucket, "Key": key}
+        with self._translate_errors(f"sign a URL of {key}"):
+            return str(
+                self._s3.generate_presigned_url(operation, parameters, ExpiresIn=PRESIGNED_URL_SECONDS)
+            )
 
 
-def region_of(s3: Any, bucket: str) -> str:
-    """The region of a bucket. boto3 follows S3 to another region, but a signed URL does not lead there.
+def get_bucket_region(s3: Any, bucket: str) -> str:
+    """Return the region of a bucket, or an empty string if it cannot be determined.
 
-    S3 tells the region also to those who may not list the bucket. Empty if it is not known.
+    The region matters because boto3 follows S3's redirects to another region, but a presigned URL does not. S3
+    reports the region even to callers that may not list the bucket.
     """
     try:
-        answer = s3.head_bucket(Bucket=bucket)
-    except ClientError as refusal:
-        answer = refusal.response
+        response = s3.head_bucket(Bucket=bucket)
+    except ClientError as error:
+        response = error.response
     except BotoCoreError:
         return ""
-    headers = answer.get("ResponseMetadata", {}).get("HTTPHeaders", {})
+    headers = response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
     return str(headers.get("x-amz-bucket-region", ""))
 
 
-class _Stream(io.RawIOBase):
-    """Chunks as a file that can only be read forward."""
+class _ChunkStream(io.RawIOBase):
+    """A forward-only file object that reads from an iterator of chunks."""
 
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self._chunks = chunks
-        self._rest = b""
+        self._unread = b""
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
-        while not self._rest:
+        while not self._unread:
             chunk = next(self._chunks, None)
             if chunk is None:
                 return 0
-            self._rest = chunk
-        part = self._rest[: len(buffer)]
+            self._unread = chunk
+        part = self._unread[: len(buffer)]
         buffer[: len(part)] = part
-        self._rest = self._rest[len(part) :]
+        self._unread = self._unread[len(part) :]
         return len(part)
 
 
-class KeyStore(Objects):
-    """The keys and certificates of a cluster. Raises Refused if S3 does."""
+class KeyStore(ObjectStore):
+    """The store for a cluster's private keys and certificates. Every method raises Refused if an S3 call fails."""
 
-    def read(self, cluster: str, name: str) -> bytes | None:
-        """The document of the cluster with that name, or None.
+    def read_document(self, cluster: str, name: str) -> bytes | None:
+        """Return the cluster's document with this name, or None if it never existed.
 
-        Raises Missing if somebody has deleted the document.
+        Raises Missing if the document was deleted.
         """
-        return self._get(f"{cluster}/{name}", stays=True)
+        return self._get_object(f"{cluster}/{name}", fail_if_deleted=True)
 
-    def write(self, cluster: str, name: str, document: bytes) -> None:
-        """Keep it, encrypted. Encrypted with the key of the stack, which few may use."""
-        self._seal(f"{cluster}/{name}", document, {})
+    def write_document(self, cluster: str, name: str, document: bytes) -> None:
+        """Write a document, encrypted with the stack's KMS key, which few principals may use."""
+        self._put_encrypted(f"{cluster}/{name}", document, {})
 
-    def replace(self, cluster: str, name: str, document: bytes) -> bool:
-        """Replace the document that was read last; False if somebody else has changed it since."""
+    def replace_document(self, cluster: str, name: str, document: bytes) -> bool:
+        """Replace a document that was read before. Returns False if another writer has changed it since."""
         key = f"{cluster}/{name}"
-        return self._unless_overtaken(key, lambda condition: self._seal(key, document, condition))
+        return self._try_conditional_write(
+            key, lambda condition: self._put_encrypted(key, document, condition)
+        )
 
-    def adopted(self, where: str) -> bytes | None:
-        """The user's own object at ``<bucket>/<key>``, or None."""
-        bucket, _, key = where.partition("/")
-        return KeyStore(bucket)._get(key)  # noqa: SLF001 - its own kind
+    def read_external_document(self, location: str) -> bytes | None:
+        """Return the user's object at ``<bucket>/<key>``, or None if it does not exist."""
+        bucket, _, key = location.partition("/")
+        return KeyStore(bucket)._get_object(key)  # noqa: SLF001 - its own kind
 
-    def _seal(self, key: str, document: bytes, condition: Mapping[str, str]) -> None:
+    def _put_encrypted(self, key: str, document: bytes, condition: Mapping[str, str]) -> None:
         encryption = (
             {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": self._kms_key} if self._kms_key else {}
         )
-        with self._calling(f"write {key}"):
+        with self._translate_errors(f"write {key}"):
             self._s3.put_object(Bucket=self._name, Key=key, Body=document, **encryption, **condition)
 
 
 class Bucket(StateStore, SnapshotStore, KeyStore):
-    """All that the functions keep. docs/design.md lists the objects."""
+    """The stack's bucket, with everything that the functions store. docs/design.md lists the objects."""

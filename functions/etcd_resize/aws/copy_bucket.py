@@ -1,7 +1,7 @@
-"""A bucket in another region or account, with copies that nobody can delete before their time.
+"""Access the bucket in another region or account whose copies cannot be deleted before their retention ends.
 
-S3 copies the snapshots itself: their bytes never pass through the function. boto3's own ``copy`` would also
-ask for tags and annotations, for which the functions have no permission.
+S3 copies the snapshots on the server side, so their bytes never pass through the function. boto3's own ``copy`` is
+not used, because it also requests tags and annotations, for which the functions have no permission.
 """
 
 from __future__ import annotations
@@ -12,101 +12,117 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import code, lazy, refusing
-from etcd_resize.aws.bucket import region_of
+from etcd_resize.aws import get_error_code, lazy_client, translate_aws_errors_with_remedy
+from etcd_resize.aws.bucket import get_bucket_region
 from etcd_resize.errors import Refused
 
-PART_BYTES = 256 * 1024 * 1024
-"""S3 copies up to 5 GB in one request. Smaller parts need no long timeout, and are copied side by side."""
-PARTS_AT_ONCE = 8
-ENCRYPTED = {"ServerSideEncryption": "AES256"}
-"""S3's own encryption. A KMS key could be lost together with the region."""
+COPY_PART_BYTES = 256 * 1024 * 1024
+"""S3 copies up to 5 GB in one request, but smaller parts need no long timeout and can be copied in parallel."""
+MAX_PARALLEL_PARTS = 8
+S3_MANAGED_ENCRYPTION = {"ServerSideEncryption": "AES256"}
+"""Copies are encrypted with S3-managed keys, because a KMS key could be lost together with the region."""
 
 
 class CopyBucket:
-    """The bucket of ``SnapshotCopyBucket``. Every method raises Refused, or Retryable if not permitted."""
+    """The bucket that ``SnapshotCopyBucket`` names.
 
-    _s3 = lazy("s3")  # which S3 leads to the bucket's region
+    Every method raises Retryable if access is denied, and Refused for any other failure.
+    """
+
+    _s3 = lazy_client("s3")  # S3 redirects this client to the bucket's region.
 
     def __init__(self, name: str) -> None:
         self._name = name
 
-    def check(self, account: str) -> None:
-        """Raise Refused if copies could be deleted, or lost with the region. ``account``: of the stack."""
-        with self._calling("use"):
-            lock = self._lock()
+    def check_durability(self, account: str) -> None:
+        """Raise Refused if copies could be deleted, or would be lost with the stack's region and ``account``."""
+        with self._translate_errors("use"):
+            lock = self._get_object_lock_configuration()
         if "DefaultRetention" not in lock.get("Rule", {}):
             raise Refused(
                 f"SnapshotCopyBucket {self._name} has no Object Lock with a default retention, so copies could"
                 " be deleted",
                 "set it with aws s3api put-object-lock-configuration",
             )
-        if region_of(self._s3, self._name) == self._s3.meta.region_name and self._is_of(account):
+        if get_bucket_region(self._s3, self._name) == self._s3.meta.region_name and self._is_owned_by(
+            account
+        ):
             raise Refused(
                 f"SnapshotCopyBucket {self._name} is in the region and the account of the stack, and would be"
                 " lost with them",
                 "name a bucket in another region",
             )
 
-    def write(self, key: str, body: bytes) -> None:
-        """Store a document."""
-        with self._calling(f"write {key} to"):
-            # Object Lock demands a checksum
+    def write_object(self, key: str, body: bytes) -> None:
+        """Write an encrypted object to the bucket."""
+        with self._translate_errors(f"write {key} to"):
+            # Object Lock requires a checksum.
             self._s3.put_object(
-                Bucket=self._name, Key=key, Body=body, ChecksumAlgorithm="SHA256", **ENCRYPTED
+                Bucket=self._name, Key=key, Body=body, ChecksumAlgorithm="SHA256", **S3_MANAGED_ENCRYPTION
             )
 
-    def copy(self, uri: str, key: str) -> None:
-        """Copy the object at ``s3://bucket/key``, with its metadata."""
-        bucket, _, name = uri.removeprefix("s3://").partition("/")
-        source = {"Bucket": bucket, "Key": name}
-        to = {"Bucket": self._name, "Key": key}
-        with self._calling(f"copy {uri} to"):
+    def copy_object(self, uri: str, key: str) -> None:
+        """Copy the object at ``uri`` (``s3://bucket/key``) to ``key`` in this bucket, including its metadata."""
+        bucket, _, source_key = uri.removeprefix("s3://").partition("/")
+        source = {"Bucket": bucket, "Key": source_key}
+        destination = {"Bucket": self._name, "Key": key}
+        with self._translate_errors(f"copy {uri} to"):
             head = self._s3.head_object(**source)
-            if head["ContentLength"] <= PART_BYTES:
-                self._s3.copy_object(CopySource=source, **to, **ENCRYPTED)
+            if head["ContentLength"] <= COPY_PART_BYTES:
+                self._s3.copy_object(CopySource=source, **destination, **S3_MANAGED_ENCRYPTION)
             else:
-                self._copy_parts(source, to, head)
+                self._copy_in_parts(source, destination, head)
 
-    def _copy_parts(self, source: dict[str, str], to: dict[str, str], head: dict[str, Any]) -> None:
-        upload = self._s3.create_multipart_upload(Metadata=head["Metadata"], **to, **ENCRYPTED)["UploadId"]
+    def _copy_in_parts(
+        self, source: dict[str, str], destination: dict[str, str], head: dict[str, Any]
+    ) -> None:
+        """Copy a large object with a multipart upload, and abort the upload if any part fails."""
+        upload_id = self._s3.create_multipart_upload(
+            Metadata=head["Metadata"], **destination, **S3_MANAGED_ENCRYPTION
+        )["UploadId"]
         size = head["ContentLength"]
 
         def copy_part(number: int) -> dict[str, object]:
-            begin = (number - 1) * PART_BYTES
-            copied = self._s3.upload_part_copy(
+            offset = (number - 1) * COPY_PART_BYTES
+            response = self._s3.upload_part_copy(
                 CopySource=source,
-                CopySourceRange=f"bytes={begin}-{min(begin + PART_BYTES, size) - 1}",
+                CopySourceRange=f"bytes={offset}-{min(offset + COPY_PART_BYTES, size) - 1}",
                 PartNumber=number,
-                UploadId=upload,
-                **to,
+                UploadId=upload_id,
+                **destination,
             )
-            return {"PartNumber": number, "ETag": copied["CopyPartResult"]["ETag"]}
+            return {"PartNumber": number, "ETag": response["CopyPartResult"]["ETag"]}
 
         try:
-            with ThreadPoolExecutor(PARTS_AT_ONCE) as pool:
-                parts = [*pool.map(copy_part, range(1, -(-size // PART_BYTES) + 1))]
-            self._s3.complete_multipart_upload(UploadId=upload, MultipartUpload={"Parts": parts}, **to)
+            with ThreadPoolExecutor(MAX_PARALLEL_PARTS) as pool:
+                parts = [*pool.map(copy_part, range(1, -(-size // COPY_PART_BYTES) + 1))]
+            self._s3.complete_multipart_upload(
+                UploadId=upload_id, MultipartUpload={"Parts": parts}, **destination
+            )
         except BaseException:
-            self._s3.abort_multipart_upload(UploadId=upload, **to)
+            self._s3.abort_multipart_upload(UploadId=upload_id, **destination)
             raise
 
-    def _lock(self, **owner: str) -> dict[str, Any]:
+    def _get_object_lock_configuration(self, **owner: str) -> dict[str, Any]:
         try:
-            answer = self._s3.get_object_lock_configuration(Bucket=self._name, **owner)
-        except ClientError as problem:
-            if code(problem) != "ObjectLockConfigurationNotFoundError":
+            response = self._s3.get_object_lock_configuration(Bucket=self._name, **owner)
+        except ClientError as error:
+            if get_error_code(error) != "ObjectLockConfigurationNotFoundError":
                 raise
             return {}
-        return dict(answer["ObjectLockConfiguration"])
+        return dict(response["ObjectLockConfiguration"])
 
-    def _is_of(self, account: str) -> bool:
+    def _is_owned_by(self, account: str) -> bool:
         try:
-            return bool(self._lock(ExpectedBucketOwner=account))
-        except ClientError:  # S3 has just allowed the same request without this condition
+            return bool(self._get_object_lock_configuration(ExpectedBucketOwner=account))
+        except (
+            ClientError
+        ):  # S3 has just allowed the same request without the owner condition, so the owner differs.
             return False
 
-    def _calling(self, action: str) -> AbstractContextManager[None]:
-        return refusing(
-            f"{action} SnapshotCopyBucket {self._name}", "see docs/lost-region.md", passing="AccessDenied"
+    def _translate_errors(self, action: str) -> AbstractContextManager[None]:
+        return translate_aws_errors_with_remedy(
+            f"{action} SnapshotCopyBucket {self._name}",
+            "see docs/lost-region.md",
+            retryable_code="AccessDenied",
         )

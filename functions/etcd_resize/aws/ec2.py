@@ -1,4 +1,4 @@
-"""EC2, SSM and Route 53: instances, their images, and the network of a cluster."""
+"""Wrap the APIs of EC2, SSM and Route 53 for a cluster's instances, images and network."""
 
 from __future__ import annotations
 
@@ -12,250 +12,269 @@ from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import (
-    CONFIG,
-    PRESENT,
-    PROVIDER,
-    as_tags,
-    calling,
-    code,
-    instances_with,
-    lazy,
-    parameters_of,
-    tags_of,
+    CLIENT_CONFIG,
+    NOT_TERMINATED_FILTER,
+    PROVIDER_TAG,
+    find_instances,
+    format_tags,
+    get_error_code,
+    lazy_client,
+    parse_stack_parameters,
+    parse_tags,
+    translate_aws_errors,
 )
-from etcd_resize.errors import LATER, Refused
+from etcd_resize.errors import RETRY_LATER_REMEDY, Refused
 from etcd_resize.model.membership import DesiredMember
-from etcd_resize.model.records import child_of
-from etcd_resize.model.specs import TERMINATED, Condition, Image
-from etcd_resize.planning.vpc import Create, Delete, Endpoint, Move, Step, Tag, Untag
+from etcd_resize.model.records import is_nested_stack
+from etcd_resize.model.specs import TERMINATED, Ec2Status, ImageDescription
+from etcd_resize.planning.vpc import (
+    CreateEndpoint,
+    DeleteEndpoint,
+    EndpointStep,
+    GatewayEndpoint,
+    MoveRouteTables,
+    TagEndpoint,
+    UntagEndpoint,
+)
 
-_PROTECTIONS = ("DisableApiStop", "DisableApiTermination")
-"""EC2 changes one attribute at a time. The first one also keeps CloudFormation from restarting a voting member."""
-_STACK = "aws:cloudformation:stack-id"
-"""The tag that CloudFormation gives to its resources. Nobody but AWS can set it."""
-_ENDS = ("instance-retirement", "instance-stop")
-"""Scheduled events after which an instance does not run any more. After the others, it runs again."""
-_LINE = 200
-"""So many characters of a console's last line fit into an error message."""
+_PROTECTION_ATTRIBUTES = ("DisableApiStop", "DisableApiTermination")
+"""EC2 changes one attribute per call. The stop protection also keeps CloudFormation from restarting a voting member."""
+_STACK_ID_TAG = "aws:cloudformation:stack-id"
+"""The tag that CloudFormation puts on its resources. Only AWS can set it."""
+_RETIREMENT_EVENT_CODES = ("instance-retirement", "instance-stop")
+"""The scheduled events after which an instance stays down. After all other events, it runs again."""
+_MAX_CONSOLE_LINE_LENGTH = 200
+"""The number of characters of the console's last line that fit into an error message."""
 
 
 class Instances:
-    """The instances of members."""
+    """A client for the EC2 instances of the members."""
 
-    _ec2 = lazy("ec2", patient=True)
+    _ec2 = lazy_client("ec2", retry_throttling=True)
 
-    def image(self, image: str) -> Image:
-        """What EC2 says of an image."""
-        with calling(f"look up the image {image}"):
+    def describe_image(self, image: str) -> ImageDescription:
+        """Return EC2's description of an image. Raises Refused if the image does not exist."""
+        with translate_aws_errors(f"look up the image {image}"):
             response = self._ec2.describe_images(ImageIds=[image])["Images"]
         if not response:
             raise Refused(f"there is no image {image}", "correct ImageId")
-        return image_of(response[0])
+        return parse_image(response[0])
 
-    def confirm(self, listed: DesiredMember, stack_id: str) -> None:
-        """Raise Refused unless the instance has this address, and a stack nested in ``stack_id`` has created it."""
-        name, instance = listed.name, listed.instance
-        with calling(f"look up the instance {instance}"):
+    def verify_member_instance(self, member: DesiredMember, stack_id: str) -> None:
+        """Raise Refused unless the member's instance has its address, and belongs to a stack nested in ``stack_id``."""
+        name, instance = member.name, member.instance
+        with translate_aws_errors(f"look up the instance {instance}"):
             response = self._ec2.describe_instances(InstanceIds=[instance])["Reservations"]
-        described = [instance for reservation in response for instance in reservation["Instances"]]
-        if any(map(_has_ended, described)):
+        descriptions = [instance for reservation in response for instance in reservation["Instances"]]
+        if any(map(_is_terminated, descriptions)):
             raise Refused(f"{name} should run on {instance}, which is terminated", "replace this member")
-        addresses = [instance.get("PrivateIpAddress") for instance in described]
-        if listed.identity.address not in addresses:
+        addresses = [instance.get("PrivateIpAddress") for instance in descriptions]
+        if member.identity.address not in addresses:
             text = f"{name} should run on {instance}, but EC2 shows another address for that instance"
             raise Refused(text, "undo the change of its network interface")
-        if not any(child_of(stack_id, _stack_of(instance)) for instance in described):
+        if not any(is_nested_stack(stack_id, _get_stack_id(instance)) for instance in descriptions):
             text = f"{name} should run on {instance}, but this stack did not create that instance"
             raise Refused(text, "let only CloudFormation invoke the function")
 
-    def stacks(self, provider: str) -> set[str]:
-        """The IDs of the stacks that have created instances with the function ``provider``."""
-        with calling("look up the instances"):
-            return {*map(_stack_of, instances_with(self._ec2, {f"tag:{PROVIDER}": [provider]}))}
+    def find_stack_ids(self, provider: str) -> set[str]:
+        """Return the IDs of the stacks that have created instances for the function whose ARN is ``provider``."""
+        with translate_aws_errors("look up the instances"):
+            return {*map(_get_stack_id, find_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]}))}
 
     def protect(self, instance: str) -> None:
-        """Let EC2 refuse to stop and to terminate the instance, unless it is terminated already."""
-        self._set(instance, protected=True)
+        """Turn on the stop and termination protection of an instance, unless it is already terminated."""
+        self._set_protection(instance, protected=True)
 
     def unprotect(self, instance: str) -> None:
-        """Let EC2 stop and terminate the instance. It may be gone already."""
-        self._set(instance, protected=False)
+        """Turn off the stop and termination protection of an instance. The instance may already be gone."""
+        self._set_protection(instance, protected=False)
 
     def is_protected(self, instance: str) -> bool:
-        """Whether EC2 shows the instance as protected. It may do so for half a minute after a change."""
-        for name in _PROTECTIONS:
+        """Return whether EC2 shows the instance as protected, which it may do for half a minute after a change."""
+        for name in _PROTECTION_ATTRIBUTES:
             attribute = name[0].lower() + name[1:]
             try:
-                described = self._ec2.describe_instance_attribute(InstanceId=instance, Attribute=attribute)
+                response = self._ec2.describe_instance_attribute(InstanceId=instance, Attribute=attribute)
             except (ClientError, BotoCoreError):
-                return False  # it is gone, or its state is unknown: then there is nothing to wait for
-            if described.get(name, {}).get("Value"):
-                with suppress(Refused):  # an instance that AWS has ended keeps its attributes
-                    return not any(map(_has_ended, self._shown(instance)))
+                # The instance is gone or its state is unknown, so there is nothing to wait for.
+                return False
+            if response.get(name, {}).get("Value"):
+                with suppress(Refused):  # An instance that AWS has terminated keeps its attributes.
+                    return not any(map(_is_terminated, self._describe_instance(instance)))
                 return True
         return False
 
-    def last_line(self, instance: str) -> str:
-        """The last line of its console; empty if there is none.
+    def read_last_console_line(self, instance: str) -> str:
+        """Return the last non-empty line of the instance's console output, or an empty string.
 
-        ``Latest`` is what the console says now, on instances of the Nitro system.
+        The option ``Latest`` requests the current output, which instances of the Nitro system support.
         """
         try:
             output = self._ec2.get_console_output(InstanceId=instance, Latest=True).get("Output", "")
         except (ClientError, BotoCoreError):
             return ""
         lines = ["".join(char for char in line if " " <= char <= "~").strip() for line in output.splitlines()]
-        return next((line[:_LINE] for line in reversed(lines) if line), "")
+        return next((line[:_MAX_CONSOLE_LINE_LENGTH] for line in reversed(lines) if line), "")
 
-    def condition(self, instance: str) -> Condition:
-        """Whether it runs, and whether AWS has announced its end.
+    def get_condition(self, instance: str) -> Ec2Status:
+        """Return the state of an instance, and the date on which AWS has scheduled it to stop, if any.
 
-        EC2 lists an event for a week after its end.
-
-        Its description then begins with ``[``.
+        EC2 still lists a scheduled event for a week after it is over. The description of such an event begins with
+        ``[``, and the event is ignored.
         """
         try:
-            with calling(f"look up the instance {instance}"):
+            with translate_aws_errors(f"look up the instance {instance}"):
                 response = self._ec2.describe_instance_status(
                     InstanceIds=[instance], IncludeAllInstances=True
                 )["InstanceStatuses"]
-        except Refused as refused:
-            if _is_gone(refused):
-                return Condition(TERMINATED)
+        except Refused as error:
+            if _is_instance_not_found(error):
+                return Ec2Status(TERMINATED)
             raise
         if not response:
-            return Condition(TERMINATED)
+            return Ec2Status(TERMINATED)
         events = [
             event
             for event in response[0].get("Events", [])
-            if event.get("Code") in _ENDS and not event.get("Description", "").startswith("[")
+            if event.get("Code") in _RETIREMENT_EVENT_CODES
+            and not event.get("Description", "").startswith("[")
         ]
         state = response[0]["InstanceState"]["Name"]
         dates = [f"{event['NotBefore']:%Y-%m-%d}" for event in events if "NotBefore" in event]
-        ends = min(dates, default="a day that it has not named" if events else "")
-        return Condition(TERMINATED if state == "shutting-down" else state, ends)
+        stop_date = min(dates, default="a day that it has not named" if events else "")
+        return Ec2Status(TERMINATED if state == "shutting-down" else state, stop_date)
 
     def start(self, instance: str) -> None:
-        """Start one that was stopped."""
-        with calling(f"start {instance}"):
+        """Start a stopped instance."""
+        with translate_aws_errors(f"start {instance}"):
             self._ec2.start_instances(InstanceIds=[instance])
 
     def reboot(self, instance: str) -> None:
-        """Restart one that runs, also if it hangs.
+        """Reboot a running instance, even if it hangs.
 
-        If an instance does not shut down, EC2 switches it off and on after some minutes.
+        If the instance does not shut down, EC2 power-cycles it after a few minutes.
         """
-        with calling(f"restart {instance}"):
+        with translate_aws_errors(f"restart {instance}"):
             self._ec2.reboot_instances(InstanceIds=[instance])
 
-    def _set(self, instance: str, *, protected: bool) -> None:
+    def _set_protection(self, instance: str, *, protected: bool) -> None:
+        """Turn both protections on or off.
+
+        A terminated instance is not an error, nor is unprotecting an unknown one.
+        """
         change = "turn on" if protected else "turn off"
-        for name in _PROTECTIONS:
+        for name in _PROTECTION_ATTRIBUTES:
             attribute = {name: {"Value": protected}}
             try:
-                with calling(f"{change} the termination protection of {instance}"):
+                with translate_aws_errors(f"{change} the termination protection of {instance}"):
                     self._ec2.modify_instance_attribute(InstanceId=instance, **attribute)
-            except Refused as refused:
-                if protected and code(refused) != "IncorrectInstanceState":
+            except Refused as error:
+                if protected and get_error_code(error) != "IncorrectInstanceState":
                     raise
-                shown = [] if _is_gone(refused) else self._shown(instance)
-                if any(map(_has_ended, shown)) or not (shown or protected):
+                descriptions = [] if _is_instance_not_found(error) else self._describe_instance(instance)
+                if any(map(_is_terminated, descriptions)) or not (descriptions or protected):
                     return
                 raise
 
-    def _shown(self, instance: str) -> list[dict[str, Any]]:
-        """The instance, if EC2 lists it.
+    def _describe_instance(self, instance: str) -> list[dict[str, Any]]:
+        """Return a list with the description of the instance, or an empty list if EC2 no longer lists it.
 
-        EC2 lists a terminated instance for about an hour, and refuses to change it with IncorrectInstanceState. Later
-        it has no tags, and without them the function has no right to change it.
+        EC2 lists a terminated instance for about an hour, and rejects changes to it with IncorrectInstanceState.
+        After that, the instance has no tags, without which the function has no permission to change it.
         """
-        with calling(f"look up the instance {instance}"):
-            return instances_with(self._ec2, {"instance-id": [instance]})
+        with translate_aws_errors(f"look up the instance {instance}"):
+            return find_instances(self._ec2, {"instance-id": [instance]})
 
 
-def image_of(described: Mapping[str, Any]) -> Image:
+def parse_image(description: Mapping[str, Any]) -> ImageDescription:
     """Parse an image of DescribeImages. Raises Refused if it has no root device, as in the instance store."""
-    root = described.get("RootDeviceName")
+    root = description.get("RootDeviceName")
     if not root:
         raise Refused(
-            f"EC2 names no root device for the image {described.get('ImageId', 'of ImageId')}",
+            f"EC2 names no root device for the image {description.get('ImageId', 'of ImageId')}",
             "set ImageId to an image whose root device is an EBS volume",
         )
     devices = {
-        device.get("DeviceName"): device.get("Ebs", {}) for device in described.get("BlockDeviceMappings", ())
+        device.get("DeviceName"): device.get("Ebs", {})
+        for device in description.get("BlockDeviceMappings", ())
     }
     size = devices.get(root, {}).get("VolumeSize", 0)
-    return Image(root, described["Architecture"], described.get("OwnerId", ""), size)
+    return ImageDescription(root, description["Architecture"], description.get("OwnerId", ""), size)
 
 
-def _has_ended(described: Mapping[str, Any]) -> bool:
-    return described.get("State", {}).get("Name") in {"shutting-down", TERMINATED}
+def _is_terminated(description: Mapping[str, Any]) -> bool:
+    return description.get("State", {}).get("Name") in {"shutting-down", TERMINATED}
 
 
-def _stack_of(described: Mapping[str, Any]) -> str:
-    """The ID of the stack that has created the instance; empty if it has no such tag."""
-    return tags_of(described).get(_STACK, "")
+def _get_stack_id(description: Mapping[str, Any]) -> str:
+    """Return the ID of the stack that created the instance, or an empty string if the tag is missing."""
+    return parse_tags(description).get(_STACK_ID_TAG, "")
 
 
-def _is_gone(refused: Refused) -> bool:
-    return code(refused).startswith("InvalidInstanceID")
+def _is_instance_not_found(error: Refused) -> bool:
+    return get_error_code(error).startswith("InvalidInstanceID")
 
 
-_QUICK = CONFIG.merge(Config(connect_timeout=2, read_timeout=4, retries={"total_max_attempts": 1}))
-"""The health report comes without the images rather than late."""
-KEPT_SECONDS = 3600.0
-"""How long a warm function goes by what it was told. It looks every minute, and CloudTrail and GuardDuty may charge for
-each call."""
+_FAST_FAIL_CONFIG = CLIENT_CONFIG.merge(
+    Config(connect_timeout=2, read_timeout=4, retries={"total_max_attempts": 1})
+)
+"""A health report without the images is better than a late one."""
+IMAGE_CACHE_SECONDS = 3600.0
+"""How long a warm function caches the newest image. The health function runs every minute, and CloudTrail and
+GuardDuty may charge for each call."""
 
-_newest: dict[str, tuple[float, str]] = {}
-"""When it was asked for, and the image, by stack."""
-_created: dict[str, float] = {}
-"""By image. This never changes."""
+_newest_image_cache: dict[str, tuple[float, str]] = {}
+"""The time of the lookup and the image ID, by stack name."""
+_creation_time_cache: dict[str, float] = {}
+"""The creation time of each image, which never changes."""
 
 
 class Images:
-    """The images of members, and the one that new members get."""
+    """A client that looks up the members' images, and the image that new members get."""
 
-    _cloudformation = lazy("cloudformation", _QUICK)
-    _ec2 = lazy("ec2", _QUICK)
-    _ssm = lazy("ssm", _QUICK)
+    _cloudformation = lazy_client("cloudformation", _FAST_FAIL_CONFIG)
+    _ec2 = lazy_client("ec2", _FAST_FAIL_CONFIG)
+    _ssm = lazy_client("ssm", _FAST_FAIL_CONFIG)
 
-    def newest(self, stack: str, *, afresh: bool = False) -> str:
-        """The image that new members of the stack get. Unless ``afresh``, it may be the one of an hour ago."""
-        at, image = _newest.get(stack, (-KEPT_SECONDS, ""))
-        if afresh or not 0 <= time.time() - at < KEPT_SECONDS:
-            image = self._named(self._parameter(stack))
-            _newest[stack] = time.time(), image
+    def get_newest(self, stack: str, *, bypass_cache: bool = False) -> str:
+        """Return the ID of the image that new members of the stack get.
+
+        The result is cached for an hour, unless ``bypass_cache`` is set.
+        """
+        cached_at, image = _newest_image_cache.get(stack, (-IMAGE_CACHE_SECONDS, ""))
+        if bypass_cache or not 0 <= time.time() - cached_at < IMAGE_CACHE_SECONDS:
+            image = self._read_ssm_parameter(self._get_ssm_parameter_name(stack))
+            _newest_image_cache[stack] = time.time(), image
         return image
 
-    def created(self, image: str) -> float | None:
+    def get_creation_time(self, image: str) -> float | None:
         """Return when the image was created, in seconds since the epoch, or None if its owner has withdrawn it.
 
         Raises Refused if EC2 does not tell.
         """
-        if image not in _created:
+        if image not in _creation_time_cache:
             try:
-                with calling(f"look up the image {image}"):
+                with translate_aws_errors(f"look up the image {image}"):
                     response = self._ec2.describe_images(ImageIds=[image])["Images"]
-            except Refused as refused:
-                if code(refused).startswith("InvalidAMIID"):
+            except Refused as error:
+                if get_error_code(error).startswith("InvalidAMIID"):
                     return None
                 raise
             if not response:
                 return None
             if not response[0].get("CreationDate"):
                 raise Refused(f"EC2 does not say when the image {image} was created", "set another ImageId")
-            _created[image] = datetime.fromisoformat(response[0]["CreationDate"]).timestamp()
-        return _created[image]
+            _creation_time_cache[image] = datetime.fromisoformat(response[0]["CreationDate"]).timestamp()
+        return _creation_time_cache[image]
 
-    def _parameter(self, stack: str) -> str:
-        """What ImageId is, which a template cannot see: there it has the image already."""
-        with calling(f"look up the stack {stack}"):
-            (described,) = self._cloudformation.describe_stacks(StackName=stack)["Stacks"]
-        return parameters_of(described).get("ImageId", "")
+    def _get_ssm_parameter_name(self, stack: str) -> str:
+        """Return the name of the SSM parameter in the stack's ImageId. A template sees only the resolved image ID."""
+        with translate_aws_errors(f"look up the stack {stack}"):
+            (description,) = self._cloudformation.describe_stacks(StackName=stack)["Stacks"]
+        return parse_stack_parameters(description).get("ImageId", "")
 
-    def _named(self, parameter: str) -> str:
-        with calling(
+    def _read_ssm_parameter(self, parameter: str) -> str:
+        with translate_aws_errors(
             f"read the SSM parameter {parameter}, which is ImageId",
             "correct ImageId. A parameter of your own needs the tag etcd-resize=image",
             f"aws ssm add-tags-to-resource --resource-type Parameter --resource-id {parameter}"
@@ -264,200 +283,225 @@ class Images:
             return str(self._ssm.get_parameter(Name=parameter)["Parameter"]["Value"])
 
 
-Record: TypeAlias = Mapping[str, Any]
+DnsRecord: TypeAlias = Mapping[str, Any]
 
-_GOING = ("deleting", "deleted")
-_NOT_FOUND = {"InvalidChangeBatch", "NoSuchHostedZone"}
-"""What Route 53 says if a record that is to be deleted does not exist."""
+_DELETED_ENDPOINT_STATES = ("deleting", "deleted")
+_RECORD_NOT_FOUND_CODES = {"InvalidChangeBatch", "NoSuchHostedZone"}
+"""The error codes with which Route 53 reports that a record to delete does not exist."""
 
 
-class Interfaces:
-    """Network interfaces of members. All methods raise Refused if EC2 refuses."""
+class NetworkInterfaces:
+    """A client for the members' network interfaces. Every method raises Refused if an EC2 call fails."""
 
-    _ec2 = lazy("ec2")
+    _ec2 = lazy_client("ec2")
 
     def has_members(self, provider: str) -> bool:
-        """Whether the function with this ARN has members."""
-        return bool(_members(self._ec2, {f"tag:{PROVIDER}": [provider]}))
+        """Return whether the function with this ARN manages any instance that is not terminated."""
+        return bool(_find_live_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]}))
 
     def find_member_vpcs(self, provider: str) -> set[str]:
         """Return the VPCs in which the function with this ARN has members."""
-        members = _members(self._ec2, {f"tag:{PROVIDER}": [provider]})
+        members = _find_live_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]})
         return {member["VpcId"] for member in members if member.get("VpcId")}
 
-    def providers(self, members: Mapping[str, str]) -> set[str]:
-        """The functions of these members: their names by address. Instances that are terminated do not count."""
-        criteria = {"private-ip-address": [*members], "tag:Name": [*members.values()]}
-        instances = _members(self._ec2, criteria) if members else []
-        return {tags[PROVIDER] for tags in map(tags_of, instances) if PROVIDER in tags}
+    def find_providers(self, members: Mapping[str, str]) -> set[str]:
+        """Return the ARNs of the functions that manage these members. Terminated instances are ignored.
 
-    def maps_public(self, subnet: str) -> bool:
-        """Whether instances in the subnet get a public address by default."""
-        with calling(f"look up the subnet {subnet}"):
+        ``members`` maps each member's address to its name.
+        """
+        criteria = {"private-ip-address": [*members], "tag:Name": [*members.values()]}
+        instances = _find_live_instances(self._ec2, criteria) if members else []
+        return {tags[PROVIDER_TAG] for tags in map(parse_tags, instances) if PROVIDER_TAG in tags}
+
+    def has_public_ip_on_launch(self, subnet: str) -> bool:
+        """Return whether instances in the subnet get a public address by default."""
+        with translate_aws_errors(f"look up the subnet {subnet}"):
             response = self._ec2.describe_subnets(SubnetIds=[subnet])["Subnets"]
         return bool(response[0]["MapPublicIpOnLaunch"])
 
-    def make_public(self, interface: str, *, public: bool) -> None:
-        """Give the interface a public address, or take it away. This also works while its instance runs."""
-        with calling(f"change the public address of {interface}"):
+    def set_public_address(self, interface: str, *, public: bool) -> None:
+        """Add or remove the public address of a network interface. This also works while its instance is running."""
+        with translate_aws_errors(f"change the public address of {interface}"):
             self._ec2.modify_network_interface_attribute(
                 NetworkInterfaceId=interface, AssociatePublicIpAddress=public
             )
 
 
-def _key(record: Record) -> tuple[object, ...]:
+def _get_record_set_key(record: DnsRecord) -> tuple[object, ...]:
+    """Return the name, type and set identifier, which together identify a record in a hosted zone."""
     return record["Name"].rstrip("."), record["Type"], record.get("SetIdentifier")
 
 
-class Zone:
-    """A hosted zone. Route 53 takes one change of it at a time, and refuses all others for a moment."""
+class HostedZone:
+    """A Route 53 hosted zone.
 
-    _route53 = lazy("route53")
+    Route 53 accepts one change of a zone at a time, and rejects other changes for a moment.
+    """
 
-    def __init__(self, identity: str) -> None:
-        self._id = identity
+    _route53 = lazy_client("route53")
 
-    def write(self, records: Iterable[Record]) -> None:
-        """Create or replace these records in one change. Raises Refused."""
-        self._change("UPSERT", records)
+    def __init__(self, zone_id: str) -> None:
+        self._id = zone_id
 
-    def remove(self, records: Sequence[Record]) -> None:
-        """Delete these records, as far as they exist. Raises Refused if Route 53 is busy, or does not allow it."""
+    def upsert_records(self, records: Iterable[DnsRecord]) -> None:
+        """Create or replace these records in one change. Raises Refused if the change fails."""
+        self._change_records("UPSERT", records)
+
+    def delete_records(self, records: Sequence[DnsRecord]) -> None:
+        """Delete those of the records that exist. Raises Refused if Route 53 is busy or denies the change."""
         try:
-            self._change("DELETE", records)
-        except Refused as refused:
-            if code(refused) not in _NOT_FOUND:
+            self._change_records("DELETE", records)
+        except Refused as error:
+            if get_error_code(error) not in _RECORD_NOT_FOUND_CODES:
                 raise
-            if len(records) > 1 and not self._are_replaced(records):
+            if len(records) > 1 and not self._are_overwritten(records):
                 for record in records:
-                    self.remove([record])
+                    self.delete_records([record])
 
-    def _are_replaced(self, records: Sequence[Record]) -> bool:
-        """Whether a newer instance of the member has written its names over these. Not all of them have an address."""
+    def _are_overwritten(self, records: Sequence[DnsRecord]) -> bool:
+        """Return whether a newer instance of the member has overwritten any of these records.
+
+        The records are judged together, because not all of them contain an address that would show the difference.
+        """
         try:
             # An alias record has no ResourceRecords, and a hosted zone of the user's own may contain some.
-            values = {_key(record): record.get("ResourceRecords") for record in self._records()}
+            values = {
+                _get_record_set_key(record): record.get("ResourceRecords") for record in self._list_records()
+            }
         except Refused:
             return False
         return any(
-            values.get(_key(record), record["ResourceRecords"]) != record["ResourceRecords"]
+            values.get(_get_record_set_key(record), record["ResourceRecords"]) != record["ResourceRecords"]
             for record in records
         )
 
-    def members(self, domain: str) -> dict[str, str]:
-        """The members that have names in this domain: the name of each by its address."""
+    def list_members(self, domain: str) -> dict[str, str]:
+        """Return the names of the members that have records in this domain, by address."""
         return {
             record["ResourceRecords"][0]["Value"]: record["SetIdentifier"].rpartition("-")[0]
-            for record in self._records(StartRecordName=domain, StartRecordType="A")
+            for record in self._list_records(StartRecordName=domain, StartRecordType="A")
             if (record["Name"].rstrip("."), record["Type"]) == (domain, "A")
             and "SetIdentifier" in record
             and record.get("ResourceRecords")  # an alias record has none
         }
 
     def check_empty(self) -> None:
-        """Raise Refused if the zone has records besides its own two."""
+        """Raise Refused if the zone has records other than its own NS and SOA records."""
         try:
-            names = [record["Name"] for record in self._records() if record["Type"] not in {"NS", "SOA"}]
-        except Refused as refused:
-            if code(refused) in _NOT_FOUND:
+            names = [record["Name"] for record in self._list_records() if record["Type"] not in {"NS", "SOA"}]
+        except Refused as error:
+            if get_error_code(error) in _RECORD_NOT_FOUND_CODES:
                 return
             raise
         if names:
             raise Refused(f"the hosted zone {self._id} still has the name {names[0]}", "delete it")
 
-    def _records(self, **start: str) -> list[dict[str, Any]]:
-        """The first 300 records, from ``start`` on."""
-        with calling(f"read the names in the hosted zone {self._id}"):
+    def _list_records(self, **start: str) -> list[dict[str, Any]]:
+        """Return up to 300 records, beginning at the position that ``start`` gives."""
+        with translate_aws_errors(f"read the names in the hosted zone {self._id}"):
             return list(
                 self._route53.list_resource_record_sets(HostedZoneId=self._id, **start)["ResourceRecordSets"]
             )
 
-    def _change(self, action: str, records: Iterable[Record]) -> None:
+    def _change_records(self, action: str, records: Iterable[DnsRecord]) -> None:
         changes = [{"Action": action, "ResourceRecordSet": record} for record in records]
-        with calling(f"change the names in the hosted zone {self._id}"):
+        with translate_aws_errors(f"change the names in the hosted zone {self._id}"):
             self._route53.change_resource_record_sets(HostedZoneId=self._id, ChangeBatch={"Changes": changes})
 
 
 class S3Endpoints:
-    """The gateway endpoints for S3 of one VPC. All methods raise Refused if EC2 refuses.
+    """A client for the S3 gateway endpoints of one VPC. Every method raises Refused if an EC2 call fails.
 
-    ``token``: a new one for each event. EC2 creates the same endpoint only once for it, even if it shows it late.
+    ``token`` is an idempotency token, and must be new for each event. With it, EC2 creates an endpoint only once,
+    even if it is slow to list the endpoint.
     """
 
-    _ec2 = lazy("ec2")
+    _ec2 = lazy_client("ec2")
 
     def __init__(self, vpc: str, token: str) -> None:
         self._vpc = vpc
         self._token = token
 
     @property
-    def _service(self) -> str:
+    def _service_name(self) -> str:
         return f"com.amazonaws.{self._ec2.meta.region_name}.s3"
 
-    def all(self) -> list[Endpoint]:
-        """All of them, the one with the lowest ID first."""
-        described = self._described({"vpc-id": self._vpc, "service-name": self._service})
+    def list_endpoints(self) -> list[GatewayEndpoint]:
+        """Return the VPC's S3 gateway endpoints that are not being deleted, sorted by ID."""
+        descriptions = self._describe_endpoints({"vpc-id": self._vpc, "service-name": self._service_name})
         endpoints = [
-            Endpoint(
-                endpoint["VpcEndpointId"], frozenset(endpoint.get("RouteTableIds", ())), tags_of(endpoint)
+            GatewayEndpoint(
+                endpoint["VpcEndpointId"], frozenset(endpoint.get("RouteTableIds", ())), parse_tags(endpoint)
             )
-            for endpoint in described
-            if endpoint["VpcEndpointType"] == "Gateway" and endpoint["State"].lower() not in _GOING
+            for endpoint in descriptions
+            if endpoint["VpcEndpointType"] == "Gateway"
+            and endpoint["State"].lower() not in _DELETED_ENDPOINT_STATES
         ]
         return sorted(endpoints, key=lambda endpoint: endpoint.id)
 
     def are_needed(self) -> bool:
-        """Whether the VPC has members of etcd clusters of this project."""
-        return bool(_members(self._ec2, {"vpc-id": [self._vpc], "tag-key": [PROVIDER]}))
+        """Return whether the VPC still has members of any cluster that etcd-resize manages."""
+        return bool(_find_live_instances(self._ec2, {"vpc-id": [self._vpc], "tag-key": [PROVIDER_TAG]}))
 
-    def take(self, step: Step) -> None:
-        """Take a step of the plan."""
+    def apply_step(self, step: EndpointStep) -> None:
+        """Apply one step of a plan for the endpoints."""
         match step:
-            case Create():
-                self._create(step)
-            case Move(tables, source, target):
+            case CreateEndpoint():
+                self._create_endpoint(step)
+            case MoveRouteTables(tables, source, target):
                 for endpoint, change in ((source, "RemoveRouteTableIds"), (target, "AddRouteTableIds")):
                     if endpoint:
-                        self._modify(endpoint, {change: sorted(tables)})
-            case Tag(endpoint, tags):
-                with calling(f"tag {endpoint}"):
-                    self._ec2.create_tags(Resources=[endpoint], Tags=as_tags(tags))
-            case Untag(endpoint, keys):
-                with calling(f"remove tags of {endpoint}"):
+                        self._modify_route_tables(endpoint, {change: sorted(tables)})
+            case TagEndpoint(endpoint, tags):
+                with translate_aws_errors(f"tag {endpoint}"):
+                    self._ec2.create_tags(Resources=[endpoint], Tags=format_tags(tags))
+            case UntagEndpoint(endpoint, keys):
+                with translate_aws_errors(f"remove tags of {endpoint}"):
                     self._ec2.delete_tags(Resources=[endpoint], Tags=[{"Key": key} for key in sorted(keys)])
-            case Delete(endpoint):
-                with calling(f"delete {endpoint}"):
-                    answer = self._ec2.delete_vpc_endpoints(VpcEndpointIds=[endpoint])
-                for failed in answer.get("Unsuccessful", []):
-                    raise Refused(f"cannot delete {endpoint}: {failed['Error']['Message']}", LATER)
+            case DeleteEndpoint(endpoint):
+                with translate_aws_errors(f"delete {endpoint}"):
+                    response = self._ec2.delete_vpc_endpoints(VpcEndpointIds=[endpoint])
+                for failed in response.get("Unsuccessful", []):
+                    raise Refused(
+                        f"cannot delete {endpoint}: {failed['Error']['Message']}", RETRY_LATER_REMEDY
+                    )
 
-    def _create(self, step: Create) -> None:
-        copied = self._described({"vpc-endpoint-id": step.like})[0] if step.like else {}
-        policy = {"PolicyDocument": copied["PolicyDocument"]} if copied.get("PolicyDocument") else {}
-        with calling(f"create an endpoint for S3 in {self._vpc}"):
+    def _create_endpoint(self, step: CreateEndpoint) -> None:
+        """Create a gateway endpoint, with the policy of the endpoint that the step names as its model."""
+        model_endpoint = (
+            self._describe_endpoints({"vpc-endpoint-id": step.copy_policy_from})[0]
+            if step.copy_policy_from
+            else {}
+        )
+        policy = (
+            {"PolicyDocument": model_endpoint["PolicyDocument"]}
+            if model_endpoint.get("PolicyDocument")
+            else {}
+        )
+        with translate_aws_errors(f"create an endpoint for S3 in {self._vpc}"):
             self._ec2.create_vpc_endpoint(
-                ClientToken=f"{self._token}{step.like}",
+                ClientToken=f"{self._token}{step.copy_policy_from}",
                 VpcEndpointType="Gateway",
                 VpcId=self._vpc,
-                ServiceName=self._service,
+                ServiceName=self._service_name,
                 RouteTableIds=sorted(step.tables),
-                TagSpecifications=[{"ResourceType": "vpc-endpoint", "Tags": as_tags(step.tags)}],
+                TagSpecifications=[{"ResourceType": "vpc-endpoint", "Tags": format_tags(step.tags)}],
                 **policy,
             )
 
-    def _modify(self, endpoint: str, change: Mapping[str, list[str]]) -> None:
-        with calling(f"change the route tables of {endpoint}"):
+    def _modify_route_tables(self, endpoint: str, change: Mapping[str, list[str]]) -> None:
+        with translate_aws_errors(f"change the route tables of {endpoint}"):
             self._ec2.modify_vpc_endpoint(VpcEndpointId=endpoint, **change)
 
-    def _described(self, filters: Mapping[str, str]) -> list[dict[str, Any]]:
-        with calling(f"look up the endpoints of {self._vpc}"):
+    def _describe_endpoints(self, filters: Mapping[str, str]) -> list[dict[str, Any]]:
+        with translate_aws_errors(f"look up the endpoints of {self._vpc}"):
             response: list[dict[str, Any]] = self._ec2.describe_vpc_endpoints(
                 Filters=[{"Name": name, "Values": [value]} for name, value in filters.items()]
             )["VpcEndpoints"]
         return response
 
 
-def _members(ec2: Any, criteria: Mapping[str, list[str]]) -> list[dict[str, Any]]:
-    """The instances that fit these filters, and are not terminated."""
-    with calling("look up the members"):
-        return instances_with(ec2, {**criteria, **PRESENT})
+def _find_live_instances(ec2: Any, criteria: Mapping[str, list[str]]) -> list[dict[str, Any]]:
+    """Return the instances that match these filters, and are not terminated."""
+    with translate_aws_errors("look up the members"):
+        return find_instances(ec2, {**criteria, **NOT_TERMINATED_FILTER})

@@ -1,28 +1,32 @@
-"""Keeps ``HealthSilentAlarm`` quiet while a stack is created.
+"""Keep ``HealthSilentAlarm`` from firing while a stack is being created.
 
-CloudWatch judges a new alarm at once, by the ten minutes before it existed. So the settings, which come before the
-alarm, send its first sample, and the health check sends the others until it has a cluster to report on.
+CloudWatch evaluates a new alarm immediately, over the ten minutes before the alarm existed. So the settings
+resource, which is created before the alarm, sends the first sample. The health function sends further samples until
+there is a cluster to report on.
 """
 
 from __future__ import annotations
 
 import json
 
-NAMESPACE = "EtcdResize"
-"""Of the metrics, whose dimensions are Stack, or Stack and Member."""
-METRIC = "HasLeader"
+METRIC_NAMESPACE = "EtcdResize"
+"""The namespace of all metrics. Their dimensions are Stack, or Stack and Member."""
+METRIC_NAME = "HasLeader"
 
 
-def send(stack: str, now: float) -> None:
-    """Log one sample, in CloudWatch's embedded metric format. It is 1, because 0 would fire ``NoLeaderAlarm``."""
+def emit_sample(stack: str, now: float) -> None:
+    """Log one sample of the metric in CloudWatch's embedded metric format.
+
+    The value is 1, because 0 would fire ``NoLeaderAlarm``.
+    """
     metrics = {
-        "Namespace": NAMESPACE,
+        "Namespace": METRIC_NAMESPACE,
         "Dimensions": [["Stack"]],
-        "Metrics": [{"Name": METRIC, "Unit": "Count"}],
+        "Metrics": [{"Name": METRIC_NAME, "Unit": "Count"}],
     }
     sample = {
         "_aws": {"Timestamp": int(now * 1000), "CloudWatchMetrics": [metrics]},
         "Stack": stack,
-        METRIC: 1,
+        METRIC_NAME: 1,
     }
     print(json.dumps(sample), flush=True)  # noqa: T201 - a logger would put words before it

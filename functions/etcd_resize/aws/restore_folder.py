@@ -1,6 +1,7 @@
-"""``<cluster>/restore/`` in the stack's bucket: the data with which a cluster begins, for a day.
+"""Manage ``<cluster>/restore/`` in the stack's bucket, which holds the data for a recovery for one day.
 
-Instances upload their databases there, and ``Provider`` puts snapshots there from which it has taken leases out.
+Instances upload their databases to this folder, and ``Provider`` stores snapshots there from which it has removed
+leases.
 """
 
 from __future__ import annotations
@@ -11,33 +12,33 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 
-from etcd_resize.aws import calling, refusing
-from etcd_resize.aws.bucket import SnapshotStore, region_of
+from etcd_resize.aws import translate_aws_errors, translate_aws_errors_with_remedy
+from etcd_resize.aws.bucket import SnapshotStore, get_bucket_region
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import bolt, snapshot_file
-from etcd_resize.etcd.snapshot_file import describe, verified
-from etcd_resize.model.outlook import KEEP, Survey
-from etcd_resize.model.specs import Restoration
-from etcd_resize.planning.leases import plan_revocation, revoked
+from etcd_resize.etcd.snapshot_file import read_snapshot_metadata, verify_stream
+from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
+from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.leases import plan_lease_revocation, select_leases_to_revoke
 
-PART_BYTES, PARTS = 4 * 1024**3, 3
-"""S3 takes at most 5 GB in one request."""
-LARGE_BYTES = 1024**3
-"""Lambda may be too slow to read all keys of a larger snapshot. If its leases stay, that is not tried."""
+UPLOAD_PART_BYTES, MAX_UPLOAD_PARTS = 4 * 1024**3, 3
+"""An instance uploads its database in parts, because S3 accepts at most 5 GB in one request."""
+LARGE_SNAPSHOT_BYTES = 1024**3
+"""Lambda may be too slow to read all keys of a larger snapshot. So if all leases are kept, its keys are not read."""
 _CHUNK_BYTES = 1024 * 1024
 
 
 class RestoreFolder(SnapshotStore):
-    """Every method raises Refused if S3 does."""
+    """The folder with the data for a recovery. Every method raises Refused if an S3 call fails."""
 
-    def uploads(self, cluster: str) -> str:
-        """How each URL begins at which an instance may upload its data."""
-        return self._presigned(self._name, f"{cluster}/restore/", "put_object").partition("?")[0]
+    def get_upload_url_prefix(self, cluster: str) -> str:
+        """Return the prefix of all URLs to which an instance may upload its data."""
+        return self._presign(self._name, f"{cluster}/restore/", "put_object").partition("?")[0]
 
-    def invite(self, cluster: str, name: str) -> list[tuple[str, str]]:
-        """The URI of each part that an upload can have, and the URL at which an instance puts it."""
-        keys = [f"{cluster}/restore/{name}.{part}" for part in range(PARTS)]
-        return [(f"s3://{self._name}/{key}", self._presigned(self._name, key, "put_object")) for key in keys]
+    def presign_upload(self, cluster: str, name: str) -> list[tuple[str, str]]:
+        """Return the S3 URI and a presigned PUT URL for each part that an instance's upload can have."""
+        keys = [f"{cluster}/restore/{name}.{part}" for part in range(MAX_UPLOAD_PARTS)]
+        return [(f"s3://{self._name}/{key}", self._presign(self._name, key, "put_object")) for key in keys]
 
     def check_writable(self, cluster: str) -> None:
         """Write an empty object, to raise Refused now if S3 would refuse the uploads.
@@ -47,89 +48,116 @@ class RestoreFolder(SnapshotStore):
         remedy = (
             "run etcd-resize role, or allow s3:PutObject there in your own PermissionsBoundary and policies"
         )
-        with calling(f"write to {cluster}/restore/ in the bucket {self._name}", remedy):
+        with translate_aws_errors(f"write to {cluster}/restore/ in the bucket {self._name}", remedy):
             self._s3.put_object(Bucket=self._name, Key=f"{cluster}/restore/write-check", Body=b"")
 
-    def joined(self, uris: Iterable[str]) -> Iterator[bytes]:
-        """The snapshot that has these parts, in chunks. Raises Retryable after the last one if it is damaged."""
-        return verified(chunk for uri in uris for chunk in self._chunks(uri))
+    def stream_joined_parts(self, uris: Iterable[str]) -> Iterator[bytes]:
+        """Return the chunks of the snapshot that consists of these parts.
 
-    def described(self, uri: str) -> Restoration:
-        """The snapshot at ``s3://bucket/key``, in any bucket, without its sha256. This reads only small parts."""
-        name, _, key = uri.removeprefix("s3://").partition("/")
-        here, there = self._s3.meta.region_name, region_of(self._s3, name)
-        if there not in {"", here}:
+        The iterator raises Retryable after the last chunk if the snapshot is damaged.
+        """
+        return verify_stream(chunk for uri in uris for chunk in self._stream_object(uri))
+
+    def describe_snapshot(self, uri: str) -> RestoreSnapshot:
+        """Return the description of the snapshot at ``s3://bucket/key``, without its checksum.
+
+        Only small ranges of the object are read. The snapshot can be in any bucket of the function's region.
+        """
+        bucket, _, key = uri.removeprefix("s3://").partition("/")
+        own_region, bucket_region = self._s3.meta.region_name, get_bucket_region(self._s3, bucket)
+        if bucket_region not in {"", own_region}:
             raise Refused(
-                f"cannot restore {uri}: it is in {there}, and instances can read it only in {here}",
-                f"copy it into a bucket in {here} with aws s3 cp, and set RestoreFrom to the copy",
+                f"cannot restore {uri}: it is in {bucket_region}, and instances can read it only in {own_region}",
+                f"copy it into a bucket in {own_region} with aws s3 cp, and set RestoreFrom to the copy",
             )
 
-        def read(offset: int, length: int) -> bytes:
-            span = f"bytes={offset}-{offset + length - 1}"
-            return bytes(self._s3.get_object(Bucket=name, Key=key, Range=span)["Body"].read())
+        def read_range(offset: int, length: int) -> bytes:
+            byte_range = f"bytes={offset}-{offset + length - 1}"
+            return bytes(self._s3.get_object(Bucket=bucket, Key=key, Range=byte_range)["Body"].read())
 
-        with _reading(uri):
-            first = self._s3.get_object(Bucket=name, Key=key, Range="bytes=0-0")
-            size = int(first["ContentRange"].rpartition("/")[2])
-            return Restoration(uri, "", size, **vars(describe(read, size)))
+        with _translate_snapshot_errors(uri):
+            first_byte = self._s3.get_object(Bucket=bucket, Key=key, Range="bytes=0-0")
+            size = int(first_byte["ContentRange"].rpartition("/")[2])
+            return RestoreSnapshot(uri, "", size, **vars(read_snapshot_metadata(read_range, size)))
 
-    def prepared(
-        self, cluster: str, uris: Sequence[str], leases: str, *, surveys: bool
-    ) -> tuple[Restoration, Survey]:
-        """The snapshot that has these parts, as one object without the leases that go. All of it was read.
+    def prepare_snapshot(
+        self, cluster: str, uris: Sequence[str], leases: str, *, summarize: bool
+    ) -> tuple[RestoreSnapshot, LeaseSummary]:
+        """Join the parts of a snapshot into one object, and remove the leases that are to be revoked.
 
-        ``leases``: one of ``LEASES``. ``surveys``: whether the survey is needed, for which all keys are read.
+        The whole snapshot is read and verified. Returns its description and a summary of its leases.
+
+        ``leases`` is one of ``LEASES``. ``summarize`` says whether the full summary is needed, for which all keys
+        are read.
         """
         digest = hashlib.sha256()
-        with _reading(uris[0]), tempfile.TemporaryFile() as file:
-            for chunk in self.joined(uris):
+        with _translate_snapshot_errors(uris[0]), tempfile.TemporaryFile() as file:
+            for chunk in self.stream_joined_parts(uris):
                 file.write(chunk)
                 digest.update(chunk)
-            with bolt.mapped(file) as read:
+            with bolt.open_mmap_reader(file) as read:
                 size = file.tell()
-                restoration = Restoration(uris[0], digest.hexdigest(), size, **vars(describe(read, size)))
-                granted = snapshot_file.leases(read)
-                surveys = surveys and not (leases == KEEP and size > LARGE_BYTES)
-                changes = snapshot_file.changes(read) if surveys or revoked(granted, leases) else ()
-                revocation = plan_revocation(granted, changes, leases)
+                restoration = RestoreSnapshot(
+                    uris[0], digest.hexdigest(), size, **vars(read_snapshot_metadata(read, size))
+                )
+                granted_leases = snapshot_file.read_lease_ttls(read)
+                summarize = summarize and not (leases == LEASES_KEEP and size > LARGE_SNAPSHOT_BYTES)
+                changes = (
+                    snapshot_file.iter_key_changes(read)
+                    if summarize or select_leases_to_revoke(granted_leases, leases)
+                    else ()
+                )
+                revocation = plan_lease_revocation(granted_leases, changes, leases)
                 if revocation.leases:
-                    chunks = snapshot_file.without(read, revocation.leases, revocation.keys)
+                    chunks = snapshot_file.stream_without_leases(read, revocation.leases, revocation.keys)
                     revision = restoration.revision + bool(revocation.keys)
-                    restoration = replace(self._kept(cluster, restoration, leases, chunks), revision=revision)
-                elif uris[1:]:
-                    restoration = self._kept(
-                        cluster, restoration, leases, snapshot_file.chunks(read, 0, size)
+                    restoration = replace(
+                        self._upload_prepared_snapshot(cluster, restoration, leases, chunks),
+                        revision=revision,
                     )
-        return restoration, revocation.survey
+                elif uris[1:]:
+                    restoration = self._upload_prepared_snapshot(
+                        cluster, restoration, leases, snapshot_file.read_chunks(read, 0, size)
+                    )
+        return restoration, revocation.summary
 
-    def _kept(self, cluster: str, original: Restoration, leases: str, chunks: Iterable[bytes]) -> Restoration:
-        """The key depends on the content, so that another command cannot replace it. The name stays, for its time."""
+    def _upload_prepared_snapshot(
+        self, cluster: str, original: RestoreSnapshot, leases: str, chunks: Iterable[bytes]
+    ) -> RestoreSnapshot:
+        """Upload a prepared snapshot, and return its description with the new URI and checksum.
+
+        The key depends on the content, so that another command cannot overwrite the object. The file name is kept,
+        because it contains the time of the snapshot.
+        """
         key = f"{cluster}/restore/{original.sha256[:16]}-{leases}/{original.uri.rpartition('/')[2]}"
         digest = hashlib.sha256()
 
-        def hashed() -> Iterator[bytes]:
+        def hash_chunks() -> Iterator[bytes]:
             for chunk in chunks:
                 digest.update(chunk)
                 yield chunk
 
-        return replace(original, uri=self._upload(key, hashed(), {}), sha256=digest.hexdigest())
+        return replace(original, uri=self._upload_chunks(key, hash_chunks(), {}), sha256=digest.hexdigest())
 
-    def _chunks(self, uri: str) -> Iterator[bytes]:
-        name, _, key = uri.removeprefix("s3://").partition("/")
-        yield from self._s3.get_object(Bucket=name, Key=key)["Body"].iter_chunks(_CHUNK_BYTES)
+    def _stream_object(self, uri: str) -> Iterator[bytes]:
+        bucket, _, key = uri.removeprefix("s3://").partition("/")
+        yield from self._s3.get_object(Bucket=bucket, Key=key)["Body"].iter_chunks(_CHUNK_BYTES)
 
 
 @contextmanager
-def _reading(uri: str) -> Iterator[None]:
-    another = "choose another snapshot"
+def _translate_snapshot_errors(uri: str) -> Iterator[None]:
+    """Raise Refused, with the snapshot's URI in the message, for any failure to read or parse the snapshot."""
+    remedy = "choose another snapshot"
     try:
-        with refusing(f"read {uri}", "check this address, and the policy of that bucket"):
+        with translate_aws_errors_with_remedy(
+            f"read {uri}", "check this address, and the policy of that bucket"
+        ):
             yield
-    except Retryable as problem:
-        raise Refused(f"the snapshot {uri} is damaged", another) from problem
-    except OSError as problem:
-        raise Refused(f"cannot restore {uri}: {problem.strerror}", another) from problem
-    except Refused as problem:
-        if problem.__cause__:  # of S3, and not of the snapshot
+    except Retryable as error:
+        raise Refused(f"the snapshot {uri} is damaged", remedy) from error
+    except OSError as error:
+        raise Refused(f"cannot restore {uri}: {error.strerror}", remedy) from error
+    except Refused as error:
+        if error.__cause__:  # The error comes from S3, and not from the snapshot's content.
             raise
-        raise problem.within(f"cannot restore {uri}") from problem
+        raise error.with_context(f"cannot restore {uri}") from error

@@ -1,1 +1,1 @@
-"""The certificate authority of a cluster (``authority``), and the signing itself (``pki``)."""
+"""Manage a cluster's certificate authority (``authority``), and create keys and certificates (``pki``)."""

@@ -1,9 +1,14 @@
-"""The certificate authority of a cluster, and the certificates that it has signed.
+"""Manage a cluster's certificate authority, and the certificates that it has signed.
 
-The bucket has these documents under ``<cluster>/pki/``: ``authority`` (its key is nowhere else), ``function`` (the
-function's own certificate), ``renewed`` (the serials and ends of members' certificates that were renewed) and
-``revoked`` (serials, and until when each stays on the list). The shared client bundle is under
-``<cluster>/client/``. docs/security.md says who can read what.
+The bucket contains these documents under ``<cluster>/pki/``:
+
+- ``authority``: the CAs, with the only copy of their private keys.
+- ``function``: the function's own certificate.
+- ``renewed``: the serial number and expiry of each renewed member certificate.
+- ``revoked``: the revoked serial numbers, and how long each stays on the revocation list.
+
+The shared client bundle is stored under ``<cluster>/client/``. docs/security.md describes who can read each
+document.
 """
 
 from __future__ import annotations
@@ -16,345 +21,438 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from etcd_resize.aws.bucket import KeyStore
-from etcd_resize.cloudformation.request import Trust
+from etcd_resize.cloudformation.request import TlsSettings
 from etcd_resize.errors import InvalidRequest, Missing, Refused
-from etcd_resize.model.issued import SHARED, Clients, Issued
+from etcd_resize.model.client_registry import SHARED_CLIENT_NAME, ClientRegistry, IssuedCertificate
 from etcd_resize.model.membership import Credentials, Identity
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.records import ManagedMember
 from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.model.specs import AUTHORITY_FILE
+from etcd_resize.model.specs import CA_FILE
 
 if TYPE_CHECKING:
     from etcd_resize.certificates import pki
 
-AUTHORITY, FUNCTION, REVOKED, CLIENT = "pki/authority", "pki/function", "pki/revoked", "client"
-RENEWED = "pki/renewed"
-CLIENT_FILES = (AUTHORITY_FILE, "client.pem", "client-key.pem")
+CA_DOCUMENT, FUNCTION_DOCUMENT, REVOKED_DOCUMENT, CLIENT_BUNDLE_PREFIX = (
+    "pki/authority",
+    "pki/function",
+    "pki/revoked",
+    "client",
+)
+RENEWED_DOCUMENT = "pki/renewed"
+CLIENT_BUNDLE_FILES = (CA_FILE, "client.pem", "client-key.pem")
 
 
 class CertificateAuthority:
-    """The certificates of one cluster, as one event needs them. ``trust`` says whose authority signs."""
+    """The CA and the certificates of one cluster, for use during one event.
 
-    def __init__(self, key_store: KeyStore, clock: Clock, cluster: str, trust: Trust) -> None:
+    ``tls_settings`` determines whether the stack's own CA signs, or the CA of an existing cluster.
+    """
+
+    def __init__(self, key_store: KeyStore, clock: Clock, cluster: str, tls_settings: TlsSettings) -> None:
         self._key_store = key_store
         self._clock = clock
         self._cluster = cluster
-        self._trust = trust
+        self._tls_settings = tls_settings
 
-    def establish(self) -> None:
-        """Create missing authorities, and trust those that the stack names.
+    def ensure_authorities(self) -> None:
+        """Create any missing CAs, and store the CAs that the stack's settings name as the trusted set.
 
-        Two events may do this at the same time. Raises Refused for a change after which some members or clients would
-        not trust each other, and Missing if somebody has deleted the authority of a cluster that is there.
+        Two events can safely do this concurrently.
+
+        Raises Refused if the change would leave some members or clients unable to trust each other. Raises Missing
+        if the CA of an existing cluster has been deleted from the bucket.
         """
-        pki, numbers = _pki(), [*self._trust.authorities]
+        pki, numbers = _import_pki(), [*self._tls_settings.authorities]
         while True:
-            stored = self._key_store.read(self._cluster, AUTHORITY)
-            if not stored and self._has_signed():
-                raise Missing(f"{self._cluster}/{AUTHORITY}")
-            record = json.loads(stored) if stored else self._inherit()
+            stored = self._key_store.read_document(self._cluster, CA_DOCUMENT)
+            if not stored and self._has_issued_function_certificate():
+                raise Missing(f"{self._cluster}/{CA_DOCUMENT}")
+            record = json.loads(stored) if stored else self._import_inherited_authorities()
             trusted = record.get("trusted", [1]) if record else numbers
             if trusted == numbers and stored:
                 return
             if numbers[0] not in trusted or trusted[0] not in numbers:
-                raise _too_far(trusted, numbers)
+                raise _build_ca_rotation_error(trusted, numbers)
             authorities = record.get("authorities") or (
-                {"1": _pair(record["certificate"], record["key"])} if record else {}
+                {"1": _build_key_pair_record(record["certificate"], record["key"])} if record else {}
             )
             for number in numbers:
                 if str(number) not in authorities:
-                    new = pki.new_authority(self._cluster, self._clock.time(), number)
-                    authorities[str(number)] = _pair(new.certificate, new.key)
-            # the authority that signs is also at the top, where release 0.2 looks for it
-            now = {**authorities[str(numbers[0])], "authorities": authorities, "trusted": numbers}
-            if self._key_store.replace(self._cluster, AUTHORITY, _json(now)):
+                    new = pki.create_ca(self._cluster, self._clock.time(), number)
+                    authorities[str(number)] = _build_key_pair_record(new.certificate, new.key)
+            # The signing CA is also stored at the top level, where release 0.2 expects it.
+            document = {**authorities[str(numbers[0])], "authorities": authorities, "trusted": numbers}
+            if self._key_store.replace_document(self._cluster, CA_DOCUMENT, _encode_json(document)):
                 return
 
-    def exported(self, members: Iterable[ManagedMember], clients: Clients) -> bytes:
-        """The authorities with their keys, for a cluster without these members that takes over the clients; JSON.
+    def export_authorities(self, members: Iterable[ManagedMember], clients: ClientRegistry) -> bytes:
+        """Export the CAs and their keys as JSON, for a new cluster that takes over the clients but not the members.
 
-        It also has the ``clients``, the revoked certificates, and those of the members, which are to be revoked there.
+        The document also contains ``clients`` and the revoked certificates. The certificates of ``members`` are
+        added to the revoked ones, so that the new cluster rejects them.
         """
         managed = tuple(members)
         serials = dict(certificate for member in managed for certificate in member.certificates)
-        serials |= self.renewals(member.identity for member in managed) | clients.revoked
-        revoked = _extended(self._revoked(), serials, self._clock.time())
-        return _json({**self._stored, "revoked": revoked, "clients": to_dict(Clients(clients.certificates))})
+        serials |= self.read_renewed_serials(member.identity for member in managed) | clients.revoked_serials
+        revoked = _add_revoked_serials(self._read_revoked_serials(), serials, self._clock.time())
+        return _encode_json(
+            {
+                **self._ca_document,
+                "revoked": revoked,
+                "clients": to_dict(ClientRegistry(clients.certificates)),
+            }
+        )
 
-    def inherited_clients(self) -> Clients | None:
-        """The clients of the other cluster, until ``establish`` has taken over its authorities."""
-        where = self._trust.inherited
-        if not where or self._key_store.read(self._cluster, AUTHORITY):
+    def read_inherited_clients(self) -> ClientRegistry | None:
+        """Read the client registry of the cluster whose CAs are inherited.
+
+        The result is None if nothing is inherited, or once ``ensure_authorities`` has imported the CAs.
+        """
+        location = self._tls_settings.inherited_ca_location
+        if not location or self._key_store.read_document(self._cluster, CA_DOCUMENT):
             return None
-        return from_dict(Clients, _parsed(where, self._key_store.adopted(where)).get("clients", {}))
+        return from_dict(
+            ClientRegistry,
+            _parse_ca_document(location, self._key_store.read_external_document(location)).get("clients", {}),
+        )
 
-    def _inherit(self) -> dict[str, Any]:
-        """What ``exported`` has made of the authorities of another cluster; empty if this one gets new ones."""
-        where = self._trust.inherited
-        if not where:
+    def _import_inherited_authorities(self) -> dict[str, Any]:
+        """Import another cluster's revoked certificates, and return the CA document that it has exported.
+
+        The result is empty if this cluster gets new CAs.
+        """
+        location = self._tls_settings.inherited_ca_location
+        if not location:
             return {}
-        record = dict(_parsed(where, self._key_store.adopted(where)))
-        self._usable(where, record)
-        self._key_store.write(self._cluster, REVOKED, _json(record.pop("revoked", {})))
+        record = dict(_parse_ca_document(location, self._key_store.read_external_document(location)))
+        self._load_authorities(location, record)
+        self._key_store.write_document(
+            self._cluster, REVOKED_DOCUMENT, _encode_json(record.pop("revoked", {}))
+        )
         return record
 
-    def _has_signed(self) -> bool:
-        """Whether the function has a certificate of the cluster's own authority. Nobody would accept another one's."""
-        stored = self._key_store.read(self._cluster, FUNCTION)
+    def _has_issued_function_certificate(self) -> bool:
+        """Return whether the function has a certificate from the cluster's own CA.
+
+        If so, the CA must not be recreated, because no member would accept certificates from a new CA.
+        """
+        stored = self._key_store.read_document(self._cluster, FUNCTION_DOCUMENT)
         return stored is not None and not json.loads(stored).get("adopted")
 
-    def credentials(self, *, renew: bool) -> Credentials:
-        """The function's own certificate, for the members. Raises Refused if there is no authority.
+    def ensure_function_credentials(self, *, renew: bool) -> Credentials:
+        """Return the function's client credentials for the members, and issue them first if they are missing.
 
-        ``renew``: whether this certificate and the client's are renewed if that is due, or if the authority has
-        changed. A Delete renews nothing, because it has the settings of before the update, which may name another
-        authority.
+        If ``renew`` is true, the function's certificate and the shared client certificate are renewed when they are
+        due, or when the CA has changed. A Delete must not renew anything, because it carries the settings from
+        before the update, which may name a different CA.
+
+        Raises Refused if there is no CA.
         """
-        record = self._document(FUNCTION)
-        if not record or (renew and self._is_due(record)):
-            # if the update from release 0.2 is rolled back, that needs the other values which it wrote there
-            record = {**record, **self._sign(), "adopted": self._trust.adopted}
-            self._key_store.write(self._cluster, FUNCTION, _json(record))
-        elif renew and self._client_has_common_name():
-            self._sign_client()
+        record = self._read_document(FUNCTION_DOCUMENT)
+        if not record or (renew and self._needs_new_function_certificate(record)):
+            # Keep the other values that release 0.2 stored here, because it needs them if the upgrade is rolled
+            # back.
+            record = {
+                **record,
+                **self._issue_function_and_client_certificates(),
+                "adopted": self._tls_settings.adopted_ca_location,
+            }
+            self._key_store.write_document(self._cluster, FUNCTION_DOCUMENT, _encode_json(record))
+        elif renew and self._has_legacy_client_bundle():
+            self._write_client_bundle()
         return Credentials(record["authority"], record["certificate"], record["key"])
 
-    def sign(self, identity: Identity, public_key: str) -> pki.Signed:
-        """A certificate for the key that the member's instance has created."""
-        now, domain = self._clock.time(), self._trust.domain
-        signed: pki.Signed = _pki().for_member(self._signer, identity, public_key, now, domain)
+    def issue_member_certificate(self, identity: Identity, public_key: str) -> pki.SignedCertificate:
+        """Issue a member's certificate for the public key that its instance has generated."""
+        now, domain = self._clock.time(), self._tls_settings.domain
+        signed: pki.SignedCertificate = _import_pki().issue_member_certificate(
+            self._signing_ca, identity, public_key, now, domain
+        )
         return signed
 
-    def for_application(self, name: str, *, is_user: bool) -> pki.Signed:
-        """A certificate with a new key. ``is_user``: whether etcd takes it for the user of this name."""
-        subject = _pki().of_application(name, is_user=is_user)
-        signed: pki.Signed = _pki().for_client(self._signer, subject, self._clock.time())
+    def issue_application_certificate(self, name: str, *, is_user: bool) -> pki.SignedCertificate:
+        """Generate a key, and issue a client certificate for an application.
+
+        If ``is_user`` is true, etcd authenticates the certificate as the user called ``name``.
+        """
+        subject = _import_pki().build_application_subject(name, is_user=is_user)
+        signed: pki.SignedCertificate = _import_pki().issue_client_certificate(
+            self._signing_ca, subject, self._clock.time()
+        )
         return signed
 
-    def shared(self) -> Issued | None:
-        """The certificate of the shared bundle; None before there is one."""
-        if not (stored := self._key_store.read(self._cluster, f"{CLIENT}/{CLIENT_FILES[1]}")):
+    def read_shared_certificate(self) -> IssuedCertificate | None:
+        """Return the record of the shared bundle's certificate, or None if there is no shared bundle yet."""
+        if not (
+            stored := self._key_store.read_document(
+                self._cluster, f"{CLIENT_BUNDLE_PREFIX}/{CLIENT_BUNDLE_FILES[1]}"
+            )
+        ):
             return None
-        signed = _pki().read(stored.decode())
-        return Issued(SHARED, signed.serial, signed.expires, self.numbers)
+        signed = _import_pki().parse_certificate(stored.decode())
+        return IssuedCertificate(SHARED_CLIENT_NAME, signed.serial, signed.expires, self.trusted_ca_numbers)
 
     def is_shared_key(self, sha256: str) -> bool:
-        """Whether the key of the shared bundle has this checksum."""
-        key = self._key_store.read(self._cluster, f"{CLIENT}/{CLIENT_FILES[2]}")
+        """Return whether the private key of the shared bundle has this SHA-256 checksum."""
+        key = self._key_store.read_document(self._cluster, f"{CLIENT_BUNDLE_PREFIX}/{CLIENT_BUNDLE_FILES[2]}")
         return bool(key and hmac.compare_digest(hashlib.sha256(key).hexdigest().encode(), sha256.encode()))
 
     @property
-    def numbers(self) -> tuple[int, ...]:
-        """The numbers of the authorities that members trust. The first one signs."""
-        return tuple(self._stored.get("trusted", self._trust.authorities))
+    def trusted_ca_numbers(self) -> tuple[int, ...]:
+        """Return the numbers of the CAs that the members trust. The first CA signs the certificates."""
+        return tuple(self._ca_document.get("trusted", self._tls_settings.authorities))
 
-    def is_due(self, shown: str) -> bool:
-        """Whether a certificate must be renewed: it expires too soon, or another authority has signed it."""
-        return bool(_pki().is_due(self._signer, shown, self._clock.time()))
+    def needs_renewal(self, certificate_pem: str) -> bool:
+        """Return whether a certificate must be renewed, because it expires too soon or a different CA signed it."""
+        return bool(_import_pki().needs_renewal(self._signing_ca, certificate_pem, self._clock.time()))
 
-    def renewed(self, identity: Identity, shown: str) -> str:
-        """The certificate that a member uses from now on: a new one for the same key if that is due, else the same.
+    def renew_member_certificate(self, identity: Identity, certificate_pem: str) -> str:
+        """Renew a member's certificate for the same key if it is due, and return the certificate to use from now on.
 
-        Raises Refused if ``shown`` is not the certificate of this member. A new one is written down first, so that it
-        is revoked when the member leaves.
+        A new certificate is recorded before it is returned, so that it is revoked when the member leaves. Raises
+        Refused if ``certificate_pem`` does not belong to this member.
         """
         try:
-            now, domain = self._clock.time(), self._trust.domain
-            signed = _pki().renewed(self._authorities, identity, shown, now, domain)
+            now, domain = self._clock.time(), self._tls_settings.domain
+            signed = _import_pki().renew_member_certificate(
+                self._trusted_authorities, identity, certificate_pem, now, domain
+            )
         except InvalidRequest as problem:
             raise Refused(str(problem), "replace this member") from problem
         if signed is None:
-            return shown
+            return certificate_pem
         while True:
-            renewed = self._renewed()
-            renewed[identity.address] = {**renewed.get(identity.address, {}), signed.serial: signed.expires}
-            if self._key_store.replace(self._cluster, RENEWED, _json(renewed)):
+            renewals = self._read_renewals()
+            renewals[identity.address] = {**renewals.get(identity.address, {}), signed.serial: signed.expires}
+            if self._key_store.replace_document(self._cluster, RENEWED_DOCUMENT, _encode_json(renewals)):
                 return str(signed.certificate)
 
-    def renewals(self, identities: Iterable[Identity]) -> dict[str, float]:
-        """The serials and ends of all renewed certificates of these members."""
-        renewed = self._renewed()
+    def read_renewed_serials(self, identities: Iterable[Identity]) -> dict[str, float]:
+        """Return the expiry of each renewed certificate of the given members, by serial number."""
+        by_address = self._read_renewals()
         return {
-            serial: end
+            serial: expiry
             for identity in identities
-            for serial, end in renewed.get(identity.address, {}).items()
+            for serial, expiry in by_address.get(identity.address, {}).items()
         }
 
-    def revoked(self) -> str:
-        """The list of all revoked certificates; PEM."""
-        return str(_pki().revocation(self._signer, self._revoked(), self._clock.time()))
+    def build_crl(self) -> str:
+        """Build the current certificate revocation list in PEM."""
+        return str(
+            _import_pki().build_crl(self._signing_ca, self._read_revoked_serials(), self._clock.time())
+        )
 
-    def revoked_count(self) -> int:
-        """How many certificates are on that list."""
-        return len(self._revoked())
+    def count_revoked_certificates(self) -> int:
+        """Return the number of certificates on the revocation list."""
+        return len(self._read_revoked_serials())
 
-    def certificate(self) -> str:
-        """The certificates of the authorities that members trust; PEM."""
-        return "".join(sorted(authority.certificate for authority in self._authorities))
+    def get_ca_bundle(self) -> str:
+        """Return the certificates of all CAs that the members trust, as one PEM bundle."""
+        return "".join(sorted(authority.certificate for authority in self._trusted_authorities))
 
-    def warning(self) -> str:
-        """Why some clients refuse the certificates that this authority signs; empty if none does."""
-        flaws = _pki().strict_flaws(self._signer.certificate)
-        if not flaws:
+    def build_strict_client_warning(self) -> str:
+        """Return a warning if strict TLS clients reject this CA's certificates, or otherwise an empty string."""
+        missing_extensions = _import_pki().find_missing_strict_extensions(self._signing_ca.certificate)
+        if not missing_extensions:
             return ""
         return (
             f"clients on Python 3.13 or later refuse the members, because the certificate authority lacks"
-            f" {', '.join(flaws)}: issue its certificate again with the same key, see docs/existing-cluster.md"
+            f" {', '.join(missing_extensions)}: issue its certificate again with the same key, see docs/existing-cluster.md"
         )
 
-    def vouched(self) -> str:
-        """The same certificates, signed by an authority that the instance trusts already, so that it takes them."""
-        voucher: str = _pki().vouch(self._signer, self.certificate(), self._clock.time())
-        return self.certificate().replace("CERTIFICATE", "AUTHORITY") + voucher.replace(
+    def build_vouched_ca_bundle(self) -> str:
+        """Return the CA bundle together with a voucher, which makes an instance accept the bundle.
+
+        The voucher is signed by a CA that the instance already trusts.
+        """
+        voucher: str = _import_pki().issue_ca_voucher(
+            self._signing_ca, self.get_ca_bundle(), self._clock.time()
+        )
+        return self.get_ca_bundle().replace("CERTIFICATE", "AUTHORITY") + voucher.replace(
             "CERTIFICATE", "VOUCHER"
         )
 
-    def revoke(self, serials: Mapping[str, float]) -> str:
-        """Revoke these certificates too; the list of all revoked ones; PEM. It leaves out those that have expired.
+    def revoke_certificates(self, serials: Mapping[str, float]) -> str:
+        """Revoke the given certificates, and return the updated revocation list in PEM.
 
-        ``serials``: in hexadecimal, with their ends in seconds since the epoch. Each stays on the list for as long as a
-        certificate can be valid, and longer than those before it. ``pki.revocation`` says why.
+        ``serials`` maps each serial number in hexadecimal to its expiry in seconds since the epoch. Certificates
+        that have already expired are skipped. Each entry stays on the list for the maximum validity of a
+        certificate, and longer than all earlier entries. ``pki.build_crl`` explains why.
         """
         while True:
-            now, revoked = self._clock.time(), self._revoked()
-            extended = _extended(revoked, serials, now)
-            if extended == revoked or self._key_store.replace(self._cluster, REVOKED, _json(extended)):
-                return str(_pki().revocation(self._signer, extended, now))
+            now, revoked = self._clock.time(), self._read_revoked_serials()
+            extended = _add_revoked_serials(revoked, serials, now)
+            if extended == revoked or self._key_store.replace_document(
+                self._cluster, REVOKED_DOCUMENT, _encode_json(extended)
+            ):
+                return str(_import_pki().build_crl(self._signing_ca, extended, now))
 
-    def peers(self) -> str:
-        """The common name that members demand of each other; empty for the certificates of an existing cluster."""
-        return "" if self._trust.adopted else _pki().peers_of(self._cluster)
+    def get_peer_common_name(self) -> str:
+        """Return the common name that members require of their peers, or an empty string with an adopted CA."""
+        return (
+            ""
+            if self._tls_settings.adopted_ca_location
+            else _import_pki().build_peer_common_name(self._cluster)
+        )
 
-    def _is_due(self, record: Mapping[str, Any]) -> bool:
-        if record["adopted"] != self._trust.adopted or record["authority"] != self.certificate():
+    def _needs_new_function_certificate(self, record: Mapping[str, Any]) -> bool:
+        if (
+            record["adopted"] != self._tls_settings.adopted_ca_location
+            or record["authority"] != self.get_ca_bundle()
+        ):
             return True
-        return self.is_due(record["certificate"])
+        return self.needs_renewal(record["certificate"])
 
-    def _client_has_common_name(self) -> bool:
-        """Whether the client bundle is one that etcd's JSON gateway refuses. The old one stays valid for the rest."""
-        stored = self._key_store.read(self._cluster, f"{CLIENT}/{CLIENT_FILES[1]}")
-        return stored is not None and bool(_pki().has_common_name(stored.decode()))
+    def _has_legacy_client_bundle(self) -> bool:
+        """Return whether the shared client certificate has a common name, which etcd's JSON gateway rejects.
 
-    def _renewed(self) -> dict[str, dict[str, float]]:
-        """The renewed certificates that have not expired, by the member's address."""
-        record, now = self._document(RENEWED), self._clock.time()
+        Such a certificate stays valid for all other uses after it has been replaced.
+        """
+        stored = self._key_store.read_document(
+            self._cluster, f"{CLIENT_BUNDLE_PREFIX}/{CLIENT_BUNDLE_FILES[1]}"
+        )
+        return stored is not None and bool(_import_pki().has_common_name(stored.decode()))
+
+    def _read_renewals(self) -> dict[str, dict[str, float]]:
+        """Return the renewed certificates that have not expired, by the member's address."""
+        record, now = self._read_document(RENEWED_DOCUMENT), self._clock.time()
         valid = {
-            subject: {serial: end for serial, end in its.items() if end > now}
-            for subject, its in record.items()
+            address: {serial: expiry for serial, expiry in certificates.items() if expiry > now}
+            for address, certificates in record.items()
         }
-        return {subject: its for subject, its in valid.items() if its}
+        return {address: certificates for address, certificates in valid.items() if certificates}
 
-    def _revoked(self) -> dict[str, float]:
-        record, now = self._document(REVOKED), self._clock.time()
+    def _read_revoked_serials(self) -> dict[str, float]:
+        record, now = self._read_document(REVOKED_DOCUMENT), self._clock.time()
         return {serial: until for serial, until in record.items() if until > now}
 
-    def _document(self, name: str) -> dict[str, Any]:
-        return dict(json.loads(self._key_store.read(self._cluster, name) or "{}"))
+    def _read_document(self, name: str) -> dict[str, Any]:
+        return dict(json.loads(self._key_store.read_document(self._cluster, name) or "{}"))
 
     @property
-    def _signer(self) -> pki.Authority:
-        return self._authorities[0]
+    def _signing_ca(self) -> pki.CaKeyPair:
+        return self._trusted_authorities[0]
 
     @cached_property
-    def _stored(self) -> Mapping[str, Any]:
-        """Read once an event: each member that joins needs it twice."""
-        where = self._trust.adopted or f"{self._cluster}/{AUTHORITY}"
-        adopted = self._key_store.adopted(self._trust.adopted) if self._trust.adopted else None
-        return _parsed(where, adopted or self._key_store.read(self._cluster, AUTHORITY))
+    def _ca_document(self) -> Mapping[str, Any]:
+        """Return the stored CA document. It is read once per event, because each joining member needs it twice."""
+        location = self._tls_settings.adopted_ca_location or f"{self._cluster}/{CA_DOCUMENT}"
+        adopted = (
+            self._key_store.read_external_document(self._tls_settings.adopted_ca_location)
+            if self._tls_settings.adopted_ca_location
+            else None
+        )
+        return _parse_ca_document(
+            location, adopted or self._key_store.read_document(self._cluster, CA_DOCUMENT)
+        )
 
     @cached_property
-    def _authorities(self) -> list[pki.Authority]:
-        """The authorities that members trust. The first one signs."""
-        return self._usable(self._trust.adopted or f"{self._cluster}/{AUTHORITY}", self._stored)
+    def _trusted_authorities(self) -> list[pki.CaKeyPair]:
+        """Return the CAs that the members trust. The first CA signs the certificates."""
+        return self._load_authorities(
+            self._tls_settings.adopted_ca_location or f"{self._cluster}/{CA_DOCUMENT}", self._ca_document
+        )
 
-    def _usable(self, where: str, stored: Mapping[str, Any]) -> list[pki.Authority]:
-        """The authorities in a document. Raises Refused if they cannot sign."""
+    def _load_authorities(self, location: str, document: Mapping[str, Any]) -> list[pki.CaKeyPair]:
+        """Load the trusted CAs from a document. Raise Refused if any of them cannot sign certificates."""
         now = self._clock.time()
-        additional = [stored["authorities"][str(number)] for number in stored.get("trusted", [])[1:]]
+        additional = [document["authorities"][str(number)] for number in document.get("trusted", [])[1:]]
         try:
             return [
-                _pki().adopt(authority.get("certificate"), authority.get("key"), now)
-                for authority in (stored, *additional)
+                _import_pki().load_ca(authority.get("certificate"), authority.get("key"), now)
+                for authority in (document, *additional)
             ]
         except InvalidRequest as problem:
             raise Refused(
-                f"the certificate authority at {where} cannot be used: {problem}",
+                f"the certificate authority at {location} cannot be used: {problem}",
                 "see docs/existing-cluster.md#with-tls",
             ) from problem
 
-    def _sign(self) -> dict[str, str]:
-        self._sign_client()
-        pki = _pki()
-        function = pki.for_client(self._signer, pki.FUNCTION, self._clock.time())
+    def _issue_function_and_client_certificates(self) -> dict[str, str]:
+        """Write a new shared client bundle, and return the record of a new certificate for the function."""
+        self._write_client_bundle()
+        pki = _import_pki()
+        function = pki.issue_client_certificate(self._signing_ca, pki.FUNCTION_SUBJECT, self._clock.time())
         return {
-            "authority": self.certificate(),
+            "authority": self.get_ca_bundle(),
             "certificate": function.certificate,
             "key": function.key,
             "expires": str(function.expires),
         }
 
-    def _sign_client(self) -> None:
-        """Write a new client bundle. Its key comes first: if this is interrupted, the old certificate is still due."""
-        pki = _pki()
-        client = pki.for_client(self._signer, pki.CLIENT, self._clock.time())
-        texts = (self.certificate(), client.certificate, client.key)
-        for name, text in reversed([*zip(CLIENT_FILES, texts, strict=True)]):
-            self._key_store.write(self._cluster, f"{CLIENT}/{name}", text.encode())
+    def _write_client_bundle(self) -> None:
+        """Issue and store a new shared client bundle.
+
+        The key is written first. If the function is interrupted, the old certificate is still due for renewal, so
+        the next attempt writes the bundle again.
+        """
+        pki = _import_pki()
+        client = pki.issue_client_certificate(self._signing_ca, pki.CLIENT_SUBJECT, self._clock.time())
+        contents = (self.get_ca_bundle(), client.certificate, client.key)
+        for name, text in reversed([*zip(CLIENT_BUNDLE_FILES, contents, strict=True)]):
+            self._key_store.write_document(self._cluster, f"{CLIENT_BUNDLE_PREFIX}/{name}", text.encode())
 
 
-def _parsed(where: str, stored: bytes | None) -> Mapping[str, Any]:
-    """The document with the authorities; empty if it is no JSON object. Raises Refused if there is none."""
+def _parse_ca_document(location: str, stored: bytes | None) -> Mapping[str, Any]:
+    """Parse a CA document, and return an empty mapping if it is not a JSON object. Raise Refused if it is missing."""
     if stored is None:
         raise Refused(
-            f"there is no certificate authority at {where}",
+            f"there is no certificate authority at {location}",
             "set ExistingTlsBucketKey to that of the existing cluster, or Tls=off if it has no TLS",
         )
     try:
-        texts = json.loads(stored)
+        document = json.loads(stored)
     except ValueError:
-        texts = None
-    return texts if isinstance(texts, Mapping) else {}
+        document = None
+    return document if isinstance(document, Mapping) else {}
 
 
-def _extended(revoked: Mapping[str, float], serials: Mapping[str, float], now: float) -> dict[str, float]:
-    """The revoked certificates, and until when each stays on the list. ``serials``: see ``revoke``."""
-    until = max(now + _pki().CERTIFICATE_DAYS * 86400, max(revoked.values(), default=0) + 1)
-    new = {serial: until for serial, end in serials.items() if end > now and serial not in revoked}
+def _add_revoked_serials(
+    revoked: Mapping[str, float], serials: Mapping[str, float], now: float
+) -> dict[str, float]:
+    """Add unexpired certificates to the revoked ones, and return until when each serial number stays on the list.
+
+    ``serials`` maps each serial number to its certificate's expiry, in seconds since the epoch.
+    """
+    until = max(now + _import_pki().CERTIFICATE_VALIDITY_DAYS * 86400, max(revoked.values(), default=0) + 1)
+    new = {serial: until for serial, expiry in serials.items() if expiry > now and serial not in revoked}
     return {**revoked, **new}
 
 
-def kept_until(key_store: KeyStore, cluster: str) -> float:
-    """When the function's own certificate expires, in seconds since the epoch; 0 without TLS."""
-    stored = key_store.read(cluster, FUNCTION)
+def read_function_certificate_expiry(key_store: KeyStore, cluster: str) -> float:
+    """Return the expiry of the function's own certificate in seconds since the epoch, or 0 without TLS."""
+    stored = key_store.read_document(cluster, FUNCTION_DOCUMENT)
     return float(json.loads(stored).get("expires", 0)) if stored else 0.0
 
 
-def _too_far(trusted: Sequence[int], requested: Sequence[int]) -> Refused:
-    """Why the authorities cannot be changed in one step, and which steps can do it."""
+def _build_ca_rotation_error(trusted: Sequence[int], requested: Sequence[int]) -> Refused:
+    """Build the error for a change of CAs that is impossible in one step. Its remedy lists the necessary steps."""
     old, new = (
         trusted[0],
         requested[0] if requested[0] not in trusted else next(iter(set(requested) - {trusted[0]}), 0),
     )
-    now, goal = (",".join(map(str, numbers)) for numbers in (trusted, requested))
-    steps = [numbers for numbers in (f"{old},{new}", f"{new},{old}", str(new)) if numbers != now]
+    current, goal = (",".join(map(str, numbers)) for numbers in (trusted, requested))
+    steps = [numbers for numbers in (f"{old},{new}", f"{new},{old}", str(new)) if numbers != current]
     return Refused(
-        f"TlsAuthorities cannot go from {now} to {goal} at once", f"deploy {steps[0]} first, then {steps[1]}"
+        f"TlsAuthorities cannot go from {current} to {goal} at once",
+        f"deploy {steps[0]} first, then {steps[1]}",
     )
 
 
-def _pair(certificate: str, key: str) -> dict[str, str]:
+def _build_key_pair_record(certificate: str, key: str) -> dict[str, str]:
     return {"certificate": certificate, "key": key}
 
 
-def _json(texts: Mapping[str, object]) -> bytes:
-    return json.dumps(texts, indent=1, sort_keys=True).encode()
+def _encode_json(document: Mapping[str, object]) -> bytes:
+    return json.dumps(document, indent=1, sort_keys=True).encode()
 
 
-def _pki() -> Any:
-    """The module ``pki``.
+def _import_pki() -> Any:
+    """Import and return the module ``pki``.
 
-    It is loaded only when something must be signed, because that takes longer than a whole event that signs nothing.
+    The import is deferred until something must be signed, because it takes longer than a whole event that signs
+    nothing.
     """
     from etcd_resize.certificates import pki as loaded  # noqa: PLC0415
 

@@ -1,8 +1,8 @@
-"""Keys and certificates: an authority for each cluster, and what it signs. No I/O.
+"""Create a cluster's CA, and sign certificates and revocation lists with it. This module does no I/O.
 
-This is the only module that imports ``cryptography``. ``authority`` imports it when something must be signed. Keys and
-certificates are texts in PEM. Keys are of the curve P-256, which etcd, Go and gRPC all take
-(https://etcd.io/docs/v3.5/op-guide/security/).
+This is the only module that imports ``cryptography``, and ``authority`` imports it only when something must be
+signed. Keys and certificates are passed as PEM strings. Keys use the curve P-256, which etcd, Go and gRPC all
+support (https://etcd.io/docs/v3.5/op-guide/security/).
 """
 
 from __future__ import annotations
@@ -29,26 +29,29 @@ if TYPE_CHECKING:
         PublicKeyTypes,
     )
 
-AUTHORITY_DAYS = 7305
-"""Twenty years, because a new authority means a new certificate for every member and client."""
-CERTIFICATE_DAYS = 1096
-"""Three years, or as long as the authority if that is shorter."""
-RENEWED = 1 / 3
-"""A certificate is renewed when a new one lasts longer by this part of its life: after a year, with two years left."""
-BACKDATED = timedelta(hours=2)
-"""An instance's clock may be behind at its first boot, until it gets the time."""
-FUNCTION = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "etcd-resize")])
-"""The subject of the function's certificate. With etcd's auth enabled, the common name is also its user."""
-CLIENT = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "client")])
-"""The subject of the client bundle. It has no common name, because with auth enabled, etcd's JSON gateway refuses every
-request on a connection whose certificate has one."""
+CA_VALIDITY_DAYS = 7305
+"""A CA is valid for twenty years, because a new CA requires a new certificate for every member and client."""
+CERTIFICATE_VALIDITY_DAYS = 1096
+"""A certificate is valid for three years, or until its CA expires if that is earlier."""
+RENEWAL_FRACTION = 1 / 3
+"""A certificate is renewed once a new one would last longer by this fraction of the validity period. That happens
+after one year, with two years left."""
+CLOCK_SKEW_ALLOWANCE = timedelta(hours=2)
+"""How far certificates are backdated, because an instance's clock may be behind at its first boot, until it is
+synchronized."""
+FUNCTION_SUBJECT = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "etcd-resize")])
+"""The subject of the function's certificate. If authentication is enabled, etcd uses the common name as the user
+name."""
+CLIENT_SUBJECT = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "client")])
+"""The subject of the shared client certificate. It has no common name, because with authentication enabled, etcd's
+JSON gateway rejects every request on a connection whose certificate has one."""
 
 
 @dataclass(frozen=True)
-class Signed:
-    """A certificate. ``serial`` in hexadecimal, ``expires`` in seconds since the epoch.
+class SignedCertificate:
+    """A certificate with its serial number in hexadecimal, and its expiry in seconds since the epoch.
 
-    ``key`` is its private key, if it was made here: that of a member never leaves its instance.
+    ``key`` is the private key if this module has generated it. A member's private key never leaves its instance.
     """
 
     certificate: str
@@ -58,45 +61,45 @@ class Signed:
 
 
 @dataclass(frozen=True)
-class Authority:
-    """A cluster's authority: its certificate, and the key that nobody but the function has."""
+class CaKeyPair:
+    """The certificate of a cluster's CA, and its private key, which only the function has."""
 
     certificate: str
     key: str = field(repr=False)
 
 
-def new_authority(cluster: str, now: float, number: int = 1) -> Authority:
-    """A new authority for ``cluster``. ``now`` in seconds since the epoch.
+def create_ca(cluster: str, now: float, number: int = 1) -> CaKeyPair:
+    """Create a self-signed CA for ``cluster``. ``now`` is in seconds since the epoch.
 
-    Each authority has its own name, by which OpenSSL finds the one that has signed a certificate.
+    Each CA gets a distinct name, because OpenSSL looks up the issuer of a certificate by name.
     """
     key = ec.generate_private_key(ec.SECP256R1())
-    name = _common_name(f"{cluster} authority" if number == 1 else f"{cluster} authority {number}")
-    begin = datetime.fromtimestamp(now, UTC)
+    name = _build_subject(f"{cluster} authority" if number == 1 else f"{cluster} authority {number}")
+    issued_at = datetime.fromtimestamp(now, UTC)
     certificate = (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(begin - BACKDATED)
-        .not_valid_after(begin + timedelta(days=AUTHORITY_DAYS))
+        .not_valid_before(issued_at - CLOCK_SKEW_ALLOWANCE)
+        .not_valid_after(issued_at + timedelta(days=CA_VALIDITY_DAYS))
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_usage(signs=True), critical=True)
+        .add_extension(_build_key_usage(is_ca=True), critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         .sign(key, hashes.SHA256())
     )
-    return Authority(_certificate_text(certificate), _key_text(key))
+    return CaKeyPair(_encode_certificate_pem(certificate), _encode_private_key_pem(key))
 
 
-def adopt(certificate: object, key: object, now: float) -> Authority:
-    """An existing authority. Raises InvalidRequest, with the reason, if it cannot sign."""
+def load_ca(certificate: object, key: object, now: float) -> CaKeyPair:
+    """Validate and return an existing CA. Raise InvalidRequest with the reason if it cannot sign certificates."""
     if not isinstance(certificate, str) or not isinstance(key, str):
         raise InvalidRequest("it must be JSON with the texts certificate and key")
     try:
-        read = x509.load_pem_x509_certificate(certificate.encode())
-        private = serialization.load_pem_private_key(key.encode(), password=None)
-        constraints = read.extensions.get_extension_for_class(x509.BasicConstraints).value
+        parsed_certificate = x509.load_pem_x509_certificate(certificate.encode())
+        private_key = serialization.load_pem_private_key(key.encode(), password=None)
+        constraints = parsed_certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
     except x509.ExtensionNotFound as problem:
         raise InvalidRequest("the certificate must be that of a certificate authority") from problem
     except (ValueError, TypeError) as problem:
@@ -105,15 +108,17 @@ def adopt(certificate: object, key: object, now: float) -> Authority:
         ) from problem
     if not constraints.ca:
         raise InvalidRequest("the certificate must be that of a certificate authority")
-    if _public(private.public_key()) != _public(read.public_key()):
+    if _encode_public_key_der(private_key.public_key()) != _encode_public_key_der(
+        parsed_certificate.public_key()
+    ):
         raise InvalidRequest("the key does not belong to the certificate")
-    if read.not_valid_after_utc.timestamp() <= now:
-        raise InvalidRequest(f"the certificate expired on {read.not_valid_after_utc:%Y-%m-%d}")
-    return Authority(certificate, key)
+    if parsed_certificate.not_valid_after_utc.timestamp() <= now:
+        raise InvalidRequest(f"the certificate expired on {parsed_certificate.not_valid_after_utc:%Y-%m-%d}")
+    return CaKeyPair(certificate, key)
 
 
-def strict_flaws(certificate: str) -> list[str]:
-    """What an authority's certificate lacks for OpenSSL's strict checks, which Python makes from 3.13 on."""
+def find_missing_strict_extensions(certificate: str) -> list[str]:
+    """Return the extensions that a CA certificate lacks for OpenSSL's strict checks, which Python 3.13 enables."""
     extensions = x509.load_pem_x509_certificate(certificate.encode()).extensions
     critical = {type(extension.value): extension.critical for extension in extensions}
     present = {
@@ -124,51 +129,63 @@ def strict_flaws(certificate: str) -> list[str]:
     return [name for name, is_present in present.items() if not is_present]
 
 
-def for_member(
-    authority: Authority, identity: Identity, public_key: str, now: float, domain: str = ""
-) -> Signed:
-    """The certificate of a member, for its clients and its peers. ``public_key`` in PEM.
+def issue_member_certificate(
+    authority: CaKeyPair, identity: Identity, public_key: str, now: float, domain: str = ""
+) -> SignedCertificate:
+    """Issue the certificate that a member presents to its clients and peers. ``public_key`` is in PEM.
 
-    Only the key comes from the instance. Raises InvalidRequest if it is not a public key.
+    Only the public key comes from the instance. Raises InvalidRequest if it is not a valid elliptic-curve public
+    key.
 
-    The certificate has the names of the member and the cluster, and its address. It has the names in ``domain``,
-    because etcdctl checks them when it has found the member by SRV records. And it has localhost, where etcd talks to
-    itself.
+    The certificate covers the member's name and address, and the cluster's name. It also covers the names in
+    ``domain``, which etcdctl verifies after it has discovered the member through SRV records, and localhost, where
+    etcd connects to itself.
     """
-    names = dict.fromkeys((identity.name, identity.cluster, *identity.names(domain), "localhost"))
+    names = dict.fromkeys((identity.name, identity.cluster, *identity.build_dns_names(domain), "localhost"))
     addresses = dict.fromkeys((identity.address, "127.0.0.1"))
-    subject = [
+    alternative_names = [
         *(x509.DNSName(name) for name in names),
         *(x509.IPAddress(ipaddress.ip_address(address)) for address in addresses),
     ]
-    uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+    key_usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     try:
         key = serialization.load_pem_public_key(public_key.encode())
     except ValueError as problem:
         raise InvalidRequest(f"{identity.name} did not send a public key") from problem
     if not isinstance(key, ec.EllipticCurvePublicKey):
         raise InvalidRequest(f"{identity.name} sent a public key of the wrong kind")
-    return _sign(authority, _common_name(peers_of(identity.cluster)), key, now, uses, subject)
+    return _sign_certificate(
+        authority,
+        _build_subject(build_peer_common_name(identity.cluster)),
+        key,
+        now,
+        key_usages,
+        alternative_names,
+    )
 
 
-def is_due(authority: Authority, shown: str, now: float) -> bool:
-    """Whether a certificate must be renewed: another authority has signed it, or a new one would last much longer."""
-    issuer, old = (x509.load_pem_x509_certificate(text.encode()) for text in (authority.certificate, shown))
-    gained = _end(issuer, now) - old.not_valid_after_utc
-    return not _has_signed(issuer, old) or gained >= RENEWED * timedelta(days=CERTIFICATE_DAYS)
+def needs_renewal(authority: CaKeyPair, certificate_pem: str, now: float) -> bool:
+    """Return whether a certificate was signed by a different CA, or a new one would be valid for much longer."""
+    issuer, old = (
+        x509.load_pem_x509_certificate(text.encode()) for text in (authority.certificate, certificate_pem)
+    )
+    gained_validity = _compute_expiry(issuer, now) - old.not_valid_after_utc
+    return not _has_signed(issuer, old) or gained_validity >= RENEWAL_FRACTION * timedelta(
+        days=CERTIFICATE_VALIDITY_DAYS
+    )
 
 
-def renewed(
-    authorities: Sequence[Authority], identity: Identity, shown: str, now: float, domain: str = ""
-) -> Signed | None:
-    """A new certificate for the same key; None if the old one is not due and has the right names.
+def renew_member_certificate(
+    authorities: Sequence[CaKeyPair], identity: Identity, certificate_pem: str, now: float, domain: str = ""
+) -> SignedCertificate | None:
+    """Issue a new certificate for the same key, or return None if the old one is not due and has the right names.
 
-    The first of the ``authorities`` signs. Raises InvalidRequest unless one of them has signed ``shown`` for this
-    member. ``shown`` may have expired.
+    The first of the ``authorities`` signs the new certificate. Raises InvalidRequest unless one of them has signed
+    ``certificate_pem`` for this member. The old certificate may have expired.
     """
     try:
-        old = x509.load_pem_x509_certificate(shown.encode())
-        names = _names(old)
+        old = x509.load_pem_x509_certificate(certificate_pem.encode())
+        names = _get_alternative_names(old)
     except (ValueError, x509.ExtensionNotFound) as problem:
         raise InvalidRequest(f"{identity.name} shows no certificate of a member") from problem
     issuers = [x509.load_pem_x509_certificate(authority.certificate.encode()) for authority in authorities]
@@ -181,123 +198,132 @@ def renewed(
     key = old.public_key().public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
     )
-    new = for_member(authorities[0], identity, key.decode(), now, domain)
-    unchanged = _names(x509.load_pem_x509_certificate(new.certificate.encode())) == names
-    return None if unchanged and not is_due(authorities[0], shown, now) else new
+    new = issue_member_certificate(authorities[0], identity, key.decode(), now, domain)
+    has_same_names = _get_alternative_names(x509.load_pem_x509_certificate(new.certificate.encode())) == names
+    return None if has_same_names and not needs_renewal(authorities[0], certificate_pem, now) else new
 
 
-def vouch(authority: Authority, authorities: str, now: float) -> str:
-    """A certificate that proves to an instance which trusts ``authority`` that it can trust these ``authorities``, too.
+def issue_ca_voucher(authority: CaKeyPair, ca_bundle: str, now: float) -> str:
+    """Issue a certificate that proves to an instance that trusts ``authority`` that it can also trust ``ca_bundle``.
 
-    Its common name is their sha256, and nobody has its key.
+    The certificate's common name is the SHA-256 hash of the CA bundle. Its private key is discarded.
     """
     unused_key = ec.generate_private_key(ec.SECP256R1()).public_key()
-    called = hashlib.sha256(authorities.encode()).hexdigest()
-    return _sign(
-        authority, _common_name(called), unused_key, now, [ExtendedKeyUsageOID.CODE_SIGNING]
+    bundle_hash = hashlib.sha256(ca_bundle.encode()).hexdigest()
+    return _sign_certificate(
+        authority, _build_subject(bundle_hash), unused_key, now, [ExtendedKeyUsageOID.CODE_SIGNING]
     ).certificate
 
 
-def for_client(authority: Authority, subject: x509.Name, now: float) -> Signed:
-    """The certificate of a client, for example ``CLIENT``. It is valid for neither a peer nor a server."""
+def issue_client_certificate(authority: CaKeyPair, subject: x509.Name, now: float) -> SignedCertificate:
+    """Generate a key, and issue a client certificate for ``subject``. It is not valid for a peer or a server."""
     key = ec.generate_private_key(ec.SECP256R1())
-    signed = _sign(authority, subject, key.public_key(), now, [ExtendedKeyUsageOID.CLIENT_AUTH])
-    return replace(signed, key=_key_text(key))
+    signed = _sign_certificate(authority, subject, key.public_key(), now, [ExtendedKeyUsageOID.CLIENT_AUTH])
+    return replace(signed, key=_encode_private_key_pem(key))
 
 
-def of_application(name: str, *, is_user: bool) -> x509.Name:
-    """The subject of an application's certificate. Only one that logs in by it has a common name, see ``CLIENT``."""
-    kinds = [NameOID.ORGANIZATIONAL_UNIT_NAME, *([NameOID.COMMON_NAME] if is_user else [])]
-    return x509.Name([*CLIENT, *(x509.NameAttribute(kind, name) for kind in kinds)])
+def build_application_subject(name: str, *, is_user: bool) -> x509.Name:
+    """Build the subject of an application's certificate.
+
+    The subject has a common name only if the application logs in with its certificate. ``CLIENT_SUBJECT`` explains
+    why.
+    """
+    oids = [NameOID.ORGANIZATIONAL_UNIT_NAME, *([NameOID.COMMON_NAME] if is_user else [])]
+    return x509.Name([*CLIENT_SUBJECT, *(x509.NameAttribute(oid, name) for oid in oids)])
 
 
-def read(shown: str) -> Signed:
-    """A certificate in PEM, with its serial and its end."""
-    return _signed(x509.load_pem_x509_certificate(shown.encode()))
+def parse_certificate(certificate_pem: str) -> SignedCertificate:
+    """Parse a PEM certificate, and return it with its serial number and expiry."""
+    return _to_signed_certificate(x509.load_pem_x509_certificate(certificate_pem.encode()))
 
 
-def has_common_name(shown: str) -> bool:
-    """Whether a certificate has a common name, as the client bundle had up to release 0.4."""
-    subject = x509.load_pem_x509_certificate(shown.encode()).subject
+def has_common_name(certificate_pem: str) -> bool:
+    """Return whether a certificate has a common name, as the shared client certificate did up to release 0.4."""
+    subject = x509.load_pem_x509_certificate(certificate_pem.encode()).subject
     return bool(subject.get_attributes_for_oid(NameOID.COMMON_NAME))
 
 
-def revocation(authority: Authority, revoked: Mapping[str, float], now: float) -> str:
-    """The list of the certificates that the authority has revoked; PEM.
+def build_crl(authority: CaKeyPair, revoked: Mapping[str, float], now: float) -> str:
+    """Build and sign a certificate revocation list in PEM.
 
-    ``revoked`` has their serials in hexadecimal, and until when each one stays on the list, in seconds since the epoch.
-    What is revoked later stays for longer, so the last of these times only grows. It is the number of the list. An
-    instance refuses a list with a lower number, so nobody can send it an old list again.
+    ``revoked`` maps each serial number in hexadecimal to the time until which it stays on the list, in seconds
+    since the epoch. A later revocation always stays longer, so the latest of these times only increases, and serves
+    as the CRL number. An instance rejects a list with a lower number, which prevents an old list from being
+    replayed.
 
-    The list expires in 20 years, so that its end changes nothing. etcd does not look at that date.
+    The list is valid for 20 years, so that its expiry never matters. etcd does not check that date.
     """
-    issuer, signer, hashed = _signer(authority)
-    begin = datetime.fromtimestamp(now, UTC)
+    issuer, signing_key, hash_algorithm = _load_signing_material(authority)
+    issued_at = datetime.fromtimestamp(now, UTC)
     builder = (
         x509.CertificateRevocationListBuilder()
         .issuer_name(issuer.subject)
-        .last_update(begin - BACKDATED)
-        .next_update(begin + timedelta(days=AUTHORITY_DAYS))
+        .last_update(issued_at - CLOCK_SKEW_ALLOWANCE)
+        .next_update(issued_at + timedelta(days=CA_VALIDITY_DAYS))
         .add_extension(x509.CRLNumber(int(max(revoked.values(), default=0))), critical=False)
     )
     for serial in sorted(revoked):
-        entry = x509.RevokedCertificateBuilder().serial_number(int(serial, 16)).revocation_date(begin).build()
+        entry = (
+            x509.RevokedCertificateBuilder().serial_number(int(serial, 16)).revocation_date(issued_at).build()
+        )
         builder = builder.add_revoked_certificate(entry)
-    return builder.sign(signer, hashed).public_bytes(serialization.Encoding.PEM).decode()
+    return builder.sign(signing_key, hash_algorithm).public_bytes(serialization.Encoding.PEM).decode()
 
 
-def peers_of(cluster: str) -> str:
-    """The common name in the certificates of the members of ``cluster``, which they demand of each other."""
+def build_peer_common_name(cluster: str) -> str:
+    """Build the common name that the members of ``cluster`` have in their certificates, and require of their peers."""
     return f"{cluster}-member"
 
 
-def _sign(
-    authority: Authority,
+def _sign_certificate(
+    authority: CaKeyPair,
     subject: x509.Name,
     key: ec.EllipticCurvePublicKey,
     now: float,
-    uses: Sequence[x509.ObjectIdentifier],
+    key_usages: Sequence[x509.ObjectIdentifier],
     names: Sequence[x509.GeneralName] = (),
-) -> Signed:
-    issuer, signer, hashed = _signer(authority)
-    begin = datetime.fromtimestamp(now, UTC)
+) -> SignedCertificate:
+    issuer, signing_key, hash_algorithm = _load_signing_material(authority)
+    issued_at = datetime.fromtimestamp(now, UTC)
     builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer.subject)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(begin - BACKDATED)
-        .not_valid_after(_end(issuer, now))
+        .not_valid_before(issued_at - CLOCK_SKEW_ALLOWANCE)
+        .not_valid_after(_compute_expiry(issuer, now))
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_usage(signs=False), critical=True)
-        .add_extension(x509.ExtendedKeyUsage(uses), critical=False)
+        .add_extension(_build_key_usage(is_ca=False), critical=True)
+        .add_extension(x509.ExtendedKeyUsage(key_usages), critical=False)
     )
     if identifiers := [
         extension for extension in issuer.extensions if isinstance(extension.value, x509.SubjectKeyIdentifier)
     ]:
-        known_by = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(identifiers[0].value)
-    else:  # strict clients need it, together with a corrected certificate of the authority
-        known_by = x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key())
-    builder = builder.add_extension(known_by, critical=False)
+        authority_key_id = x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(
+            identifiers[0].value
+        )
+    else:  # Strict clients need this identifier, together with a corrected CA certificate.
+        authority_key_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(signing_key.public_key())
+    builder = builder.add_extension(authority_key_id, critical=False)
     if names:
         builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
-    return _signed(builder.sign(signer, hashed))
+    return _to_signed_certificate(builder.sign(signing_key, hash_algorithm))
 
 
-def _signed(certificate: x509.Certificate) -> Signed:
-    return Signed(
-        _certificate_text(certificate),
+def _to_signed_certificate(certificate: x509.Certificate) -> SignedCertificate:
+    return SignedCertificate(
+        _encode_certificate_pem(certificate),
         f"{certificate.serial_number:x}",
         certificate.not_valid_after_utc.timestamp(),
     )
 
 
-def _common_name(name: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+def _build_subject(common_name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
 
 
-def _names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
+def _get_alternative_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
     return certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
 
 
@@ -309,50 +335,54 @@ def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool
     return True
 
 
-def _end(issuer: x509.Certificate, now: float) -> datetime:
-    """When a certificate expires that is signed now."""
+def _compute_expiry(issuer: x509.Certificate, now: float) -> datetime:
+    """Return the expiry of a certificate that ``issuer`` signs now."""
     return min(
-        datetime.fromtimestamp(now, UTC) + timedelta(days=CERTIFICATE_DAYS), issuer.not_valid_after_utc
+        datetime.fromtimestamp(now, UTC) + timedelta(days=CERTIFICATE_VALIDITY_DAYS),
+        issuer.not_valid_after_utc,
     )
 
 
-def _signer(
-    authority: Authority,
+def _load_signing_material(
+    authority: CaKeyPair,
 ) -> tuple[x509.Certificate, CertificateIssuerPrivateKeyTypes, hashes.SHA256 | None]:
-    """The authority's certificate, its key, and the hash for signing. Edwards curves have their own hash."""
+    """Return the CA's certificate, its private key, and the hash algorithm for signing.
+
+    The algorithm is None for Edwards curves, which define their own hash.
+    """
     issuer = x509.load_pem_x509_certificate(authority.certificate.encode())
-    signer = cast(
+    signing_key = cast(
         "CertificateIssuerPrivateKeyTypes",
         serialization.load_pem_private_key(authority.key.encode(), password=None),
     )
-    edwards = isinstance(signer, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
-    return issuer, signer, None if edwards else hashes.SHA256()
+    is_edwards_curve = isinstance(signing_key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
+    return issuer, signing_key, None if is_edwards_curve else hashes.SHA256()
 
 
-def _usage(*, signs: bool) -> x509.KeyUsage:
-    """For an authority, to sign certificates and lists of revoked ones; for all others, to sign what TLS says."""
+def _build_key_usage(*, is_ca: bool) -> x509.KeyUsage:
+    """Build the key usage extension: signing certificates and CRLs for a CA, or otherwise signing TLS handshakes."""
     return x509.KeyUsage(
-        digital_signature=not signs,
+        digital_signature=not is_ca,
         content_commitment=False,
         key_encipherment=False,
         data_encipherment=False,
         key_agreement=False,
-        key_cert_sign=signs,
-        crl_sign=signs,
+        key_cert_sign=is_ca,
+        crl_sign=is_ca,
         encipher_only=False,
         decipher_only=False,
     )
 
 
-def _certificate_text(certificate: x509.Certificate) -> str:
+def _encode_certificate_pem(certificate: x509.Certificate) -> str:
     return certificate.public_bytes(serialization.Encoding.PEM).decode()
 
 
-def _key_text(key: ec.EllipticCurvePrivateKey) -> str:
+def _encode_private_key_pem(key: ec.EllipticCurvePrivateKey) -> str:
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     ).decode()
 
 
-def _public(key: PublicKeyTypes) -> bytes:
+def _encode_public_key_der(key: PublicKeyTypes) -> bytes:
     return key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)

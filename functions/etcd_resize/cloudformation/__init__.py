@@ -1,1 +1,1 @@
-"""The events of CloudFormation, which are checked and parsed here, and the answers to them."""
+"""Validate and parse CloudFormation's custom resource events, and send the responses."""

@@ -1,4 +1,4 @@
-"""An event of CloudFormation, parsed: frozen values, one class for the properties of each resource."""
+"""Parse a CloudFormation event into immutable values, with one class for the properties of each resource type."""
 
 from __future__ import annotations
 
@@ -8,175 +8,180 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
-from etcd_resize.cloudformation import forms
-from etcd_resize.cloudformation.forms import clip
-from etcd_resize.cloudformation.user_data_parts import PARTS
+from etcd_resize.cloudformation import validators
+from etcd_resize.cloudformation.user_data_parts import EXTRA_PART_COUNT
+from etcd_resize.cloudformation.validators import quote_input
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance.userdata import RENDERERS
 from etcd_resize.model.membership import DesiredMember, Identity, is_tls
-from etcd_resize.model.outlook import AUTO, LEASES
-from etcd_resize.model.records import AutomaticReplacement, stack_name
+from etcd_resize.model.records import AutomaticReplacement, parse_stack_name
+from etcd_resize.model.recovery_preview import LEASE_POLICIES, LEASES_AUTO
 from etcd_resize.model.specs import (
     ETCD_OPTIONS,
-    LEAST_HEARTBEATS,
-    OPTIONAL,
+    MIN_HEARTBEATS_PER_ELECTION,
+    OPTIONAL_OPTION_DEFAULTS,
     EtcdVersion,
     Parser,
-    Release,
-    matching,
-    one_of,
-    pasted,
-    whole_number,
+    ReleaseArchive,
+    make_choice_parser,
+    make_integer_parser,
+    make_regex_parser,
+    make_stripping_parser,
 )
 
-SETTINGS = "Custom::EtcdSettings"
-MEMBER = "Custom::EtcdMember"
-CLUSTER = "Custom::EtcdCluster"
-VOTER = "Custom::EtcdVoter"
-"""A resource of release 0.2. When CloudFormation deletes it, its member has left already, so there is nothing to do."""
+SETTINGS_RESOURCE_TYPE = "Custom::EtcdSettings"
+MEMBER_RESOURCE_TYPE = "Custom::EtcdMember"
+CLUSTER_RESOURCE_TYPE = "Custom::EtcdCluster"
+VOTER_RESOURCE_TYPE = "Custom::EtcdVoter"
+"""A resource type of release 0.2. Its member has already left when CloudFormation deletes it, so the Delete does
+nothing."""
 
 
 @dataclass(frozen=True)
-class Trust:
-    """The certificate authorities of a cluster with TLS."""
+class TlsSettings:
+    """The settings for the CAs and certificates of a cluster with TLS."""
 
-    adopted: str
-    """Location of an existing cluster's authority, ``<bucket>/<key>``; empty for an authority of the stack."""
+    adopted_ca_location: str
+    """The location of an existing cluster's CA as ``<bucket>/<key>``, or empty if the stack has its own CA."""
     authorities: tuple[int, ...] = (1,)
-    """Numbers of the stack's authorities. The first one signs."""
+    """The numbers of the stack's CAs. The first CA signs the certificates."""
     domain: str = ""
-    """Domain of the DNS names in the members' certificates; empty for none."""
-    inherited: str = ""
-    """Location of the authority that a restored cluster starts with, ``<bucket>/<key>``; empty for a new one."""
+    """The domain of the DNS names in the members' certificates, or empty if they have no such names."""
+    inherited_ca_location: str = ""
+    """The location of the CA that a restored cluster starts with as ``<bucket>/<key>``, or empty to create a new CA."""
 
 
 @dataclass(frozen=True)
 class Settings:
-    """``Custom::EtcdSettings``: all settings of a stack's cluster. The members are not among them."""
+    """The properties of ``Custom::EtcdSettings``: all settings of a stack's cluster, except for its members."""
 
     cluster: str
     size: int
     endpoints: tuple[str, ...]
-    """Client URLs of an existing cluster that the members join; empty for a cluster of the stack's own."""
-    trust: Trust | None
-    """None without TLS."""
+    """The client URLs of an existing cluster that the members join, or empty if the stack creates its own cluster."""
+    tls_settings: TlsSettings | None
+    """The TLS settings, or None without TLS."""
     user: str
-    """The function's user in etcd; empty if etcd has no users."""
+    """The etcd user of the functions, or empty if authentication is disabled."""
     secret: str
-    """Secret with the password of ``user``; empty if etcd has no users."""
+    """The secret that holds the password of ``user``, or empty if authentication is disabled."""
     domain: str
-    """DNS domain of the members' names; empty for none."""
+    """The DNS domain of the members' names, or empty if the members have no DNS names."""
     dialect: str
-    """Format of the UserData, like ``cloud-init``."""
-    base: bytes
-    """The user's own UserData, unpacked; empty as long as it is only at ``base_at``."""
-    base_at: str
-    """Location of the user's own UserData, ``s3://bucket/key``."""
+    """The format of the UserData, such as ``cloud-init``."""
+    base_user_data: bytes
+    """The user's own UserData, decoded and decompressed. It is empty until it has been downloaded from
+    ``base_user_data_uri``."""
+    base_user_data_uri: str
+    """The location of the user's own UserData, as ``s3://bucket/key``."""
     version: EtcdVersion
-    """Version of etcd for new members, unless ``release`` or ``image`` is set."""
-    release: Release | None
-    """Archive of etcd for new members."""
+    """The etcd version for new members, unless ``release`` or ``image`` is set."""
+    release: ReleaseArchive | None
+    """The etcd archive for new members."""
     image: str
-    """Container image of etcd for new members."""
+    """The etcd container image for new members."""
     tuning: tuple[tuple[str, str], ...]
-    """``ETCD_*`` variables from the stack's own parameters."""
+    """The ``ETCD_*`` environment variables that the stack's parameters set."""
     prometheus: bool
-    """Whether new members have a port for Prometheus."""
-    public: bool
-    """Whether all members have public addresses."""
-    instance: tuple[tuple[str, str], ...]
-    """Attributes of new instances, including ``image_id`` and ``volume``."""
+    """Whether new members expose a metrics port for Prometheus."""
+    public_addresses: bool
+    """Whether all members have public IP addresses."""
+    instance_attributes: tuple[tuple[str, str], ...]
+    """The attributes of new instances, including the values of ``image_id`` and ``volume_gib``."""
     image_id: str
-    volume: int
-    """Size in GiB."""
+    volume_gib: int
+    """The size of the root volume."""
     quota: int
-    """Maximum size of a member's database, in bytes."""
+    """The maximum size of a member's database, in bytes."""
     restore_from: str
-    """Snapshot that a new cluster starts from, ``s3://bucket/key``; empty for none."""
+    """The snapshot that a new cluster starts from as ``s3://bucket/key``, or empty to start without data."""
     restore_leases: str
-    """What happens to the leases in that snapshot: one of ``LEASES``."""
+    """The policy for the leases in that snapshot, which is one of ``LEASE_POLICIES``."""
     copy_bucket: str
-    """Bucket in another region or account to which snapshots are copied; empty for none."""
+    """The bucket in another region or account to which snapshots are copied, or empty if they are not copied."""
     protect: bool
-    """Whether EC2 refuses to stop or terminate the instances of voters."""
-    stabilization: int
-    """Seconds for which all members must be healthy after one has joined."""
+    """Whether EC2 protects the instances of voters against being stopped or terminated."""
+    stabilization_seconds: int
+    """How long all members must stay healthy after a member has joined."""
     timeout: int
-    """Timeout in seconds for new instances to get ready."""
-    made_by: tuple[int, ...]
-    """Release of the template, as numbers."""
-    described: tuple[tuple[str, str], ...]
-    """Settings that an instance keeps, as short texts by property."""
-    asked: tuple[str, ...]
-    """See ``Markers``; empty in a template without ``Replacements``."""
-    automatic: AutomaticReplacement
-    """Replacement that the stack began itself."""
+    """The number of seconds that new instances may take to become ready."""
+    template_release: tuple[int, ...]
+    """The release of the template, as a tuple of numbers."""
+    launch_settings: tuple[tuple[str, str], ...]
+    """The settings that are fixed when an instance is created, as short strings by property name."""
+    replacement_parameters: tuple[str, ...]
+    """For each member, the values of the parameters ``Members`` and ``Replace<number>``. It is empty for a template
+    without ``Replacements``."""
+    automatic_replacement: AutomaticReplacement
+    """The replacement that the stack has requested itself."""
 
 
 @dataclass(frozen=True)
 class MemberProperties:
-    """``Custom::EtcdMember``: a new member."""
+    """The properties of ``Custom::EtcdMember``, which describe a new member."""
 
     identity: Identity
-    settings: str
-    """Prefix in the bucket under which the settings of the member's stack are stored."""
+    settings_prefix: str
+    """The prefix in the bucket under which the settings of the member's stack are stored."""
 
 
 @dataclass(frozen=True)
-class PartProperties:
-    """``Custom::EtcdMember`` with ``Part``: more of a member's UserData.
+class UserDataPartProperties:
+    """The properties of a ``Custom::EtcdMember`` with ``Part``, which returns a further part of the UserData.
 
-    It has no type of its own, because after a failed upgrade an older release must accept its Delete.
+    The part has no resource type of its own, because an older release must accept its Delete after a failed
+    upgrade.
     """
 
     identity: Identity
     number: int
-    after: str
-    """The start of the UserData, as the member's own resource has answered it."""
+    first_part: str
+    """The start of the UserData, as returned by the member's main resource."""
 
 
 @dataclass(frozen=True)
 class ClusterProperties:
-    """``Custom::EtcdCluster``: the list of the members that the stack wants, in the order in which they join."""
+    """The properties of ``Custom::EtcdCluster``: the desired members, in the order in which they join."""
 
     cluster: str
     members: tuple[DesiredMember, ...]
     digest: str
-    """Hash of the stack's settings."""
+    """The hash of the stack's settings."""
 
 
-Properties: TypeAlias = Settings | MemberProperties | PartProperties | ClusterProperties
+Properties: TypeAlias = Settings | MemberProperties | UserDataPartProperties | ClusterProperties
 
 
 @dataclass(frozen=True)
 class Request:
-    """One event."""
+    """A parsed custom resource event."""
 
     action: str
-    resource: str
+    resource_type: str
     stack_id: str
     request_id: str
     logical_id: str
     previous_physical_id: str
-    url: str = field(repr=False)
-    """Presigned URL for the response."""
+    response_url: str = field(repr=False)
+    """The presigned URL to which the response is sent."""
     properties: Properties | None
-    """None for a Delete, because the physical ID says what to delete."""
-    raw: tuple[tuple[str, Any], ...] = field(default=(), repr=False)
-    """Properties as they came. Those of a Delete may be of an older release."""
+    """The parsed properties, or None for a Delete, where the physical ID identifies what to delete."""
+    raw_properties: tuple[tuple[str, Any], ...] = field(default=(), repr=False)
+    """The unparsed properties. Those of a Delete may come from an older release."""
 
     @property
     def physical_id(self) -> str:
-        """The ID for the answer. It is made of the properties, so it is known before any change.
+        """Return the physical resource ID for the response.
 
-        A Delete keeps its ID, because CloudFormation ignores any other.
+        The ID is derived from the properties, so it is known before anything is changed. A Delete keeps its
+        previous ID, because CloudFormation ignores any other.
         """
         match self.properties:
             case Settings():
                 return self.prefix
             case MemberProperties():
                 return str(self.properties.identity)
-            case PartProperties():
+            case UserDataPartProperties():
                 return f"part-{self.properties.number}"
             case ClusterProperties():
                 return f"{self.cluster}/cluster"
@@ -184,78 +189,90 @@ class Request:
 
     @property
     def cluster(self) -> str:
-        """The name of the cluster. If a resource never got an answer, its ID does not have the name."""
+        """Return the name of the cluster.
+
+        A Delete takes the name from the physical ID. It falls back to the properties if the resource never got a
+        response, because its ID then does not contain the name.
+        """
         cluster, slash, _ = self.previous_physical_id.partition("/")
-        named = str(dict(self.raw).get("ClusterName", ""))
-        return cluster if slash and self.properties is None else named
+        name_from_properties = str(dict(self.raw_properties).get("ClusterName", ""))
+        return cluster if slash and self.properties is None else name_from_properties
 
     @property
     def prefix(self) -> str:
-        """Where this stack's settings, and the state of its cluster, are in the stored state."""
-        return f"{self.cluster}/stacks/{stack_name(self.stack_id)}"
+        """Return the prefix in the bucket under which this stack's settings and cluster state are stored."""
+        return f"{self.cluster}/stacks/{parse_stack_name(self.stack_id)}"
 
     @property
-    def event(self) -> str:
-        """An ID for the event.
+    def event_id(self) -> str:
+        """Return a unique ID for the event.
 
-        CloudFormation uses a ``RequestId`` again when it repeats a deployment, so this is made of the URL.
+        The ID is derived from the response URL, because CloudFormation reuses a ``RequestId`` when it repeats a
+        deployment.
         """
-        return hashlib.sha256(self.url.encode()).hexdigest()[:16]
+        return hashlib.sha256(self.response_url.encode()).hexdigest()[:16]
 
     @property
     def previous_identity(self) -> Identity | None:
-        """The member that this resource had until now."""
+        """Return the identity of the member that this resource represented before the event."""
         return Identity.parse(self.previous_physical_id)
 
 
-SMALLEST_CLUSTER, LARGEST_CLUSTER = 1, 7
-"""etcd's advice is at most seven members (https://etcd.io/docs/v3.5/faq/)."""
-SHORTEST_TIMEOUT, LONGEST_TIMEOUT = 5, 840
-"""Seconds. The longest leaves a minute of Lambda's fifteen for the answer."""
+MIN_CLUSTER_SIZE, MAX_CLUSTER_SIZE = 1, 7
+"""The limits of the cluster size. etcd recommends at most seven members (https://etcd.io/docs/v3.5/faq/)."""
+MIN_TIMEOUT_SECONDS, MAX_TIMEOUT_SECONDS = 5, 840
+"""The limits of TimeoutSeconds. The maximum leaves one of Lambda's fifteen minutes for sending the response."""
 
-LATER = {
+PROPERTY_DEFAULTS = {
     "Prometheus": "off",
     "PublicAddresses": "off",
     "Replacements": "",
     "AutomaticReplacement": "",
     "SnapshotCopyBucket": "",
-    "RestoreLeases": AUTO,
-    **OPTIONAL,
+    "RestoreLeases": LEASES_AUTO,
+    **OPTIONAL_OPTION_DEFAULTS,
 }
-"""Properties that are newer than their resource, with a value that changes nothing.
+"""The defaults of the properties that were added after their resource type. Each default preserves the earlier
+behaviour.
 
-Older templates of users do not have them. So each new property needs a line here.
+Users' older templates do not have these properties, so every new property needs an entry here.
 """
 
 
-def properties(resource: str, raw: object) -> Properties:
-    """The values in an event's properties. Raises InvalidRequest with all that is wrong."""
+def parse_properties(resource_type: str, raw: object) -> Properties:
+    """Validate and parse the properties of a resource. Raise InvalidRequest with a list of all problems."""
     if not isinstance(raw, Mapping):
-        raise InvalidRequest(f"{resource}: the event has no ResourceProperties")
-    fields, build = _PART if resource == MEMBER and "Part" in raw else FIELDS[resource]
-    defaults = {name: value for name, value in LATER.items() if name in fields}
-    defaults |= {key: value for key, value in raw.items() if key not in {"ServiceToken", "ServiceTimeout"}}
+        raise InvalidRequest(f"{resource_type}: the event has no ResourceProperties")
+    parsers, build = (
+        _PART_SCHEMA
+        if resource_type == MEMBER_RESOURCE_TYPE and "Part" in raw
+        else RESOURCE_SCHEMAS[resource_type]
+    )
+    raw_values = {name: value for name, value in PROPERTY_DEFAULTS.items() if name in parsers}
+    raw_values |= {key: value for key, value in raw.items() if key not in {"ServiceToken", "ServiceTimeout"}}
     problems = []
-    if missing := [name for name in fields if name not in defaults]:
+    if missing := [name for name in parsers if name not in raw_values]:
         problems.append(f"missing: {', '.join(missing)}")
-    if unknown := [_with_suggestion(str(name), fields) for name in defaults if name not in fields]:
+    if unknown := [
+        _format_unknown_property(str(name), parsers) for name in raw_values if name not in parsers
+    ]:
         problems.append(f"unknown: {', '.join(unknown)}")
     values: dict[str, Any] = {}
-    for name, parser in fields.items():
-        if name in defaults:
+    for name, parser in parsers.items():
+        if name in raw_values:
             try:
-                values[name] = parser(defaults[name])
+                values[name] = parser(raw_values[name])
             except ValueError as problem:
-                problems.append(f"{name} {clip(defaults[name])} {problem}")
-    problems += _wrong_together(values)
+                problems.append(f"{name} {quote_input(raw_values[name])} {problem}")
+    problems += _find_property_conflicts(values)
     if problems:
-        raise InvalidRequest(f"{resource}: {problems[0]}", *problems[1:])
+        raise InvalidRequest(f"{resource_type}: {problems[0]}", *problems[1:])
     return build(values)
 
 
-def _wrong_together(values: Mapping[str, Any]) -> list[str]:
-    """What is wrong with properties that are right by themselves, but not together."""
-    problems = [*_badly_tuned(values)]
+def _find_property_conflicts(values: Mapping[str, Any]) -> list[str]:
+    """Return the problems of properties that are valid individually, but conflict with each other."""
+    problems = [*_find_tuning_conflicts(values)]
     if {"EtcdUser", "EtcdPasswordSecret"} <= values.keys() and bool(values["EtcdUser"]) != bool(
         values["EtcdPasswordSecret"]
     ):
@@ -265,35 +282,37 @@ def _wrong_together(values: Mapping[str, Any]) -> list[str]:
     endpoints = values.get("ExistingEndpoints")
     if endpoints and values.get("TlsAuthorities", (1,)) != (1,):
         problems.append("TlsAuthorities is only for the stack that created the cluster: leave it at 1 here")
-    if endpoints and _restores(values):
+    if endpoints and _has_restore_source(values):
         problems.append("RestoreFrom is only for a new cluster: leave RestoreFrom or ExistingEndpoints empty")
     tls = values.get("Tls")
     if tls is None or endpoints is None:
         return problems
     if mismatched := [url for url in endpoints if is_tls(url) != tls]:
-        is_on, advice = ("on", "set Tls=off if that cluster has no TLS") if tls else ("off", "set Tls=on")
-        problems.append(f"ExistingEndpoints has {clip(mismatched[0])}, but Tls is {is_on}: {advice}")
+        tls_value, advice = ("on", "set Tls=off if that cluster has no TLS") if tls else ("off", "set Tls=on")
+        problems.append(
+            f"ExistingEndpoints has {quote_input(mismatched[0])}, but Tls is {tls_value}: {advice}"
+        )
     if values.get("ExistingTlsBucketKey"):
         if not tls:
             problems.append(
                 "ExistingTlsBucketKey is set, but Tls is off: set Tls=on, or leave ExistingTlsBucketKey empty"
             )
-        elif not (endpoints or _restores(values)):
+        elif not (endpoints or _has_restore_source(values)):
             problems.append(
                 "ExistingTlsBucketKey is only for ExistingEndpoints or RestoreFrom: leave it empty for a new cluster"
             )
     return problems
 
 
-def _restores(values: Mapping[str, Any]) -> bool:
+def _has_restore_source(values: Mapping[str, Any]) -> bool:
     return values.get("RestoreFrom", "off") not in {"", "off"}
 
 
-def _badly_tuned(values: Mapping[str, Any]) -> Iterator[str]:
-    """Settings with which etcd would not start, or would do something else than the user wants."""
+def _find_tuning_conflicts(values: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a problem for each combination of options that etcd would reject, or interpret in an unintended way."""
     heartbeat, election = values.get("HeartbeatMilliseconds"), values.get("ElectionMilliseconds")
-    if heartbeat and election and election < LEAST_HEARTBEATS * heartbeat:
-        yield f"ElectionMilliseconds {election} must be {LEAST_HEARTBEATS} times HeartbeatMilliseconds or more"
+    if heartbeat and election and election < MIN_HEARTBEATS_PER_ELECTION * heartbeat:
+        yield f"ElectionMilliseconds {election} must be {MIN_HEARTBEATS_PER_ELECTION} times HeartbeatMilliseconds or more"
     mode, retention = values.get("AutoCompactionMode"), values.get("AutoCompactionRetention", "0")
     if mode == "revision" and not retention.isdigit():
         yield f"AutoCompactionRetention {retention} must be a number of revisions with AutoCompactionMode=revision"
@@ -301,244 +320,279 @@ def _badly_tuned(values: Mapping[str, Any]) -> Iterator[str]:
         yield f"AutoCompactionRetention {retention} must have a unit with AutoCompactionMode=periodic, like 1h or 30m"
 
 
-def _with_suggestion(name: str, fields: Mapping[str, Parser]) -> str:
-    close = difflib.get_close_matches(name, fields, n=1)
-    return f"{clip(name)} ({close[0]}?)" if close else clip(name)
+def _format_unknown_property(name: str, parsers: Mapping[str, Parser]) -> str:
+    """Quote the name of an unknown property, and suggest the most similar known name."""
+    similar_names = difflib.get_close_matches(name, parsers, n=1)
+    return f"{quote_input(name)} ({similar_names[0]}?)" if similar_names else quote_input(name)
 
 
-# --- the fields of each resource, and what is made of them -------------------------------------------
+# --- The property parsers and the builder of each resource type ---
 
-_CLUSTER_NAME = matching(r"[A-Za-z][A-Za-z0-9-]{0,31}", "a letter and up to 31 letters, digits or hyphens")
-_MEMBER_NAME = matching(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}", "up to 63 letters, digits, hyphens or underscores")
+_CLUSTER_NAME_PARSER = make_regex_parser(
+    r"[A-Za-z][A-Za-z0-9-]{0,31}", "a letter and up to 31 letters, digits or hyphens"
+)
+_MEMBER_NAME_PARSER = make_regex_parser(
+    r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}", "up to 63 letters, digits, hyphens or underscores"
+)
 
-_INSTANCE: dict[str, Parser] = {
-    "ImageId": matching(r"ami-[0-9a-f]{8,17}", "an image ID like ami-0123456789abcdef0"),
-    "InstanceType": pasted(matching(r"[a-z0-9-]+\.[a-z0-9-]+", "an instance type like t4g.small")),
-    "VolumeSize": whole_number(8, 16384),
+_INSTANCE_PARSERS: dict[str, Parser] = {
+    "ImageId": make_regex_parser(r"ami-[0-9a-f]{8,17}", "an image ID like ami-0123456789abcdef0"),
+    "InstanceType": make_stripping_parser(
+        make_regex_parser(r"[a-z0-9-]+\.[a-z0-9-]+", "an instance type like t4g.small")
+    ),
+    "VolumeSize": make_integer_parser(8, 16384),
 }
-_PREFIX = matching(
+_SETTINGS_PREFIX_PARSER = make_regex_parser(
     r"[A-Za-z][A-Za-z0-9-]{0,31}/stacks/[A-Za-z0-9-]{1,128}", "the Ref of Custom::EtcdSettings"
 )
 
 
-def _described(values: Mapping[str, Any]) -> tuple[tuple[str, str], ...]:
-    """The settings that an instance keeps, as short texts.
+def _summarize_launch_settings(values: Mapping[str, Any]) -> tuple[tuple[str, str], ...]:
+    """Summarize the settings that are fixed when an instance is created, as short strings.
 
-    The user's own UserData may have a secret in it, so here is only its digest. If the user wants no special
-    EtcdVersion, it is left out, because every version is right then. The domain is left out if members have no
-    certificates.
+    ``BaseUserData`` is represented only by its hash, because it may contain secrets. EtcdVersion is omitted if the
+    user has not requested a specific version, because any version is then acceptable. The domain is omitted if the
+    members have no certificates.
     """
     release = values["EtcdRelease"]
-    base = values["BaseUserData"] if isinstance(values["BaseUserData"], bytes) else b""
+    base_user_data = values["BaseUserData"] if isinstance(values["BaseUserData"], bytes) else b""
     version = "" if release or values["EtcdImage"] else values["EtcdVersion"].name
     return (
         ("Dialect", values["Dialect"]),
-        ("BaseUserData", hashlib.sha256(base).hexdigest()[:16] if base else ""),
+        ("BaseUserData", hashlib.sha256(base_user_data).hexdigest()[:16] if base_user_data else ""),
         *((("EtcdVersion", version),) if version else ()),
         ("EtcdRelease", f"{release.url}#sha256={release.sums[0]}" if release else ""),
         ("EtcdImage", values["EtcdImage"]),
-        *((name, str(values[name])) for name in _INSTANCE),
+        *((name, str(values[name])) for name in _INSTANCE_PARSERS),
         *((("Domain", values["Domain"]),) if values["Domain"] and values["Tls"] else ()),
         *((name, str(values[name])) for name in ETCD_OPTIONS),
         ("Prometheus", "on" if values["Prometheus"] else "off"),
     )
 
 
-def _settings(values: Mapping[str, Any]) -> Settings:
-    base = values["BaseUserData"]
-    existing = values["ExistingTlsBucketKey"]
-    adopted, inherited = (existing, "") if values["ExistingEndpoints"] else ("", existing)
-    trust = Trust(adopted, values["TlsAuthorities"], values["Domain"], inherited)
+def _build_settings(values: Mapping[str, Any]) -> Settings:
+    base_user_data = values["BaseUserData"]
+    ca_location = values["ExistingTlsBucketKey"]
+    adopted, inherited = (ca_location, "") if values["ExistingEndpoints"] else ("", ca_location)
+    tls_settings = TlsSettings(adopted, values["TlsAuthorities"], values["Domain"], inherited)
     return Settings(
         cluster=values["ClusterName"],
         size=values["ClusterSize"],
         endpoints=values["ExistingEndpoints"],
-        trust=trust if values["Tls"] else None,
+        tls_settings=tls_settings if values["Tls"] else None,
         user=values["EtcdUser"],
         secret=values["EtcdPasswordSecret"],
         domain=values["Domain"],
         dialect=values["Dialect"],
-        base=base if isinstance(base, bytes) else b"",
-        base_at="" if isinstance(base, bytes) else base,
+        base_user_data=base_user_data if isinstance(base_user_data, bytes) else b"",
+        base_user_data_uri="" if isinstance(base_user_data, bytes) else base_user_data,
         version=values["EtcdVersion"],
         release=values["EtcdRelease"],
         image=values["EtcdImage"],
         tuning=tuple(
             (option.variable, str(values[name]))
             for name, option in ETCD_OPTIONS.items()
-            if str(values[name]) != OPTIONAL.get(name)
+            if str(values[name]) != OPTIONAL_OPTION_DEFAULTS.get(name)
         ),
         prometheus=values["Prometheus"],
-        public=values["PublicAddresses"],
-        instance=tuple((name, str(values[name])) for name in _INSTANCE),
+        public_addresses=values["PublicAddresses"],
+        instance_attributes=tuple((name, str(values[name])) for name in _INSTANCE_PARSERS),
         image_id=values["ImageId"],
-        volume=values["VolumeSize"],
+        volume_gib=values["VolumeSize"],
         quota=values["QuotaBackendBytes"],
         restore_from=values["RestoreFrom"].removeprefix("off"),
         restore_leases=values["RestoreLeases"],
         copy_bucket=values["SnapshotCopyBucket"],
         protect=values["ProtectMachines"],
-        stabilization=values["StabilizationSeconds"],
+        stabilization_seconds=values["StabilizationSeconds"],
         timeout=values["TimeoutSeconds"],
-        made_by=tuple(map(int, values["Release"].split("."))),
-        described=_described(values),
-        asked=values["Replacements"],
-        automatic=values["AutomaticReplacement"],
+        template_release=tuple(map(int, values["Release"].split("."))),
+        launch_settings=_summarize_launch_settings(values),
+        replacement_parameters=values["Replacements"],
+        automatic_replacement=values["AutomaticReplacement"],
     )
 
 
-def _member(values: Mapping[str, Any]) -> MemberProperties:
+def _build_member_properties(values: Mapping[str, Any]) -> MemberProperties:
     identity = Identity(values["ClusterName"], values["Name"], values["Address"])
     return MemberProperties(identity, values["Settings"])
 
 
-def _identity(value: object) -> Identity:
+def _parse_identity(value: object) -> Identity:
     if not (identity := Identity.parse(str(value))):
-        raise ValueError(f"is not the Ref of {MEMBER}")
+        raise ValueError(f"is not the Ref of {MEMBER_RESOURCE_TYPE}")
     return identity
 
 
-def _part(values: Mapping[str, Any]) -> PartProperties:
-    return PartProperties(values["Member"], values["Part"], values["After"])
+def _build_part_properties(values: Mapping[str, Any]) -> UserDataPartProperties:
+    return UserDataPartProperties(values["Member"], values["Part"], values["After"])
 
 
-_PART: tuple[dict[str, Parser], Callable[[Mapping[str, Any]], Properties]] = (
-    {"Member": _identity, "Part": whole_number(1, PARTS), "After": str},
-    _part,
+_PART_SCHEMA: tuple[dict[str, Parser], Callable[[Mapping[str, Any]], Properties]] = (
+    {"Member": _parse_identity, "Part": make_integer_parser(1, EXTRA_PART_COUNT), "After": str},
+    _build_part_properties,
 )
 
 
-def _cluster(values: Mapping[str, Any]) -> ClusterProperties:
+def _build_cluster_properties(values: Mapping[str, Any]) -> ClusterProperties:
     return ClusterProperties(values["ClusterName"], values["Members"], values["SettingsDigest"])
 
 
-FIELDS: dict[str, tuple[dict[str, Parser], Callable[[Mapping[str, Any]], Properties]]] = {
-    SETTINGS: (
+RESOURCE_SCHEMAS: dict[str, tuple[dict[str, Parser], Callable[[Mapping[str, Any]], Properties]]] = {
+    SETTINGS_RESOURCE_TYPE: (
         {
-            "Release": matching(r"[0-9]{1,4}(\.[0-9]{1,4}){2}", "a release like 0.3.0"),
-            "ClusterName": _CLUSTER_NAME,
-            "ClusterSize": whole_number(SMALLEST_CLUSTER, LARGEST_CLUSTER),
-            "ExistingEndpoints": forms.client_urls,
-            "Tls": forms.on_or_off,
-            "TlsAuthorities": pasted(forms.authorities),
-            "ExistingTlsBucketKey": matching(
+            "Release": make_regex_parser(r"[0-9]{1,4}(\.[0-9]{1,4}){2}", "a release like 0.3.0"),
+            "ClusterName": _CLUSTER_NAME_PARSER,
+            "ClusterSize": make_integer_parser(MIN_CLUSTER_SIZE, MAX_CLUSTER_SIZE),
+            "ExistingEndpoints": validators.parse_client_urls,
+            "Tls": validators.parse_on_off,
+            "TlsAuthorities": make_stripping_parser(validators.parse_ca_numbers),
+            "ExistingTlsBucketKey": make_regex_parser(
                 r"([a-z0-9][a-z0-9.-]{2,62}/[A-Za-z0-9!_.*'()/-]{1,256})?",
                 "an object in a bucket like bucket/key",
             ),
-            "EtcdUser": pasted(
-                matching(r"[A-Za-z0-9._@-]{0,64}", "up to 64 letters, digits or any of . _ @ -")
+            "EtcdUser": make_stripping_parser(
+                make_regex_parser(r"[A-Za-z0-9._@-]{0,64}", "up to 64 letters, digits or any of . _ @ -")
             ),
-            "EtcdPasswordSecret": matching(r"[A-Za-z0-9/_+=.@:-]{0,600}", "the name or the ARN of a secret"),
-            "Domain": forms.domain,
-            "HostedZoneId": matching(r"(Z[A-Z0-9]{1,31})?", "the ID of a hosted zone like Z0123456789ABC"),
-            "Dialect": one_of(*RENDERERS),
-            "BaseUserData": forms.base_user_data,
-            "EtcdVersion": pasted(forms.etcd_version),
-            "EtcdRelease": pasted(forms.release),
-            "EtcdImage": pasted(forms.image),
-            **_INSTANCE,
+            "EtcdPasswordSecret": make_regex_parser(
+                r"[A-Za-z0-9/_+=.@:-]{0,600}", "the name or the ARN of a secret"
+            ),
+            "Domain": validators.parse_domain,
+            "HostedZoneId": make_regex_parser(
+                r"(Z[A-Z0-9]{1,31})?", "the ID of a hosted zone like Z0123456789ABC"
+            ),
+            "Dialect": make_choice_parser(*RENDERERS),
+            "BaseUserData": validators.parse_base_user_data,
+            "EtcdVersion": make_stripping_parser(validators.parse_etcd_version),
+            "EtcdRelease": make_stripping_parser(validators.parse_release),
+            "EtcdImage": make_stripping_parser(validators.parse_container_image),
+            **_INSTANCE_PARSERS,
             **{name: option.parser for name, option in ETCD_OPTIONS.items()},
-            "Prometheus": forms.on_or_off,
-            "PublicAddresses": forms.on_or_off,
-            "RestoreFrom": matching(rf"({forms.OBJECT}|off)?", "a snapshot like s3://bucket/key.db, or off"),
-            "RestoreLeases": one_of(*LEASES),
-            "SnapshotCopyBucket": matching(r"([a-z0-9][a-z0-9.-]{2,62})?", "the name of a bucket"),
-            "ProtectMachines": forms.boolean,
-            "StabilizationSeconds": whole_number(0, 300),
-            "TimeoutSeconds": whole_number(SHORTEST_TIMEOUT, LONGEST_TIMEOUT),
-            "Replacements": forms.replacements,
-            "AutomaticReplacement": forms.automatic_replacement,
+            "Prometheus": validators.parse_on_off,
+            "PublicAddresses": validators.parse_on_off,
+            "RestoreFrom": make_regex_parser(
+                rf"({validators.S3_URI_PATTERN}|off)?", "a snapshot like s3://bucket/key.db, or off"
+            ),
+            "RestoreLeases": make_choice_parser(*LEASE_POLICIES),
+            "SnapshotCopyBucket": make_regex_parser(r"([a-z0-9][a-z0-9.-]{2,62})?", "the name of a bucket"),
+            "ProtectMachines": validators.parse_boolean,
+            "StabilizationSeconds": make_integer_parser(0, 300),
+            "TimeoutSeconds": make_integer_parser(MIN_TIMEOUT_SECONDS, MAX_TIMEOUT_SECONDS),
+            "Replacements": validators.parse_replacements,
+            "AutomaticReplacement": validators.parse_automatic_replacement,
         },
-        _settings,
+        _build_settings,
     ),
-    MEMBER: (
+    MEMBER_RESOURCE_TYPE: (
         {
-            "ClusterName": _CLUSTER_NAME,
-            "Name": _MEMBER_NAME,
-            "Address": forms.address,
-            "Settings": _PREFIX,
+            "ClusterName": _CLUSTER_NAME_PARSER,
+            "Name": _MEMBER_NAME_PARSER,
+            "Address": validators.parse_ipv4_address,
+            "Settings": _SETTINGS_PREFIX_PARSER,
         },
-        _member,
+        _build_member_properties,
     ),
-    CLUSTER: (
+    CLUSTER_RESOURCE_TYPE: (
         {
-            "ClusterName": _CLUSTER_NAME,
-            "Members": forms.members,
-            "SettingsDigest": matching(r"[0-9a-f]{16}", "the Digest of Custom::EtcdSettings"),
+            "ClusterName": _CLUSTER_NAME_PARSER,
+            "Members": validators.parse_members,
+            "SettingsDigest": make_regex_parser(r"[0-9a-f]{16}", "the Digest of Custom::EtcdSettings"),
         },
-        _cluster,
+        _build_cluster_properties,
     ),
 }
 
 
-_UNSAID = ("RestoreLeases", AUTO)
-"""Not stored: after a failed upgrade, release 0.5 reads the stored properties, and refuses an unknown one."""
-_ACTIONS = ("Create", "Update", "Delete")
-_OPTIONAL = "PhysicalResourceId"
-_ENVELOPE = ("RequestType", "ResourceType", "StackId", "RequestId", "LogicalResourceId", _OPTIONAL)
-_ENVELOPE_LIMIT = 512
-"""Bytes of each of these; CloudFormation's are far shorter, and four of them go back in the answer."""
+_OMIT_WHEN_DEFAULT = ("RestoreLeases", LEASES_AUTO)
+"""A property that is not stored while it has its default value. After a failed upgrade, release 0.5 reads the
+stored properties, and would reject an unknown one."""
+_REQUEST_TYPES = ("Create", "Update", "Delete")
+_OPTIONAL_ENVELOPE_FIELD = "PhysicalResourceId"
+_ENVELOPE_FIELDS = (
+    "RequestType",
+    "ResourceType",
+    "StackId",
+    "RequestId",
+    "LogicalResourceId",
+    _OPTIONAL_ENVELOPE_FIELD,
+)
+_MAX_ENVELOPE_FIELD_BYTES = 512
+"""The maximum size of each envelope field, because four of them are echoed in the response. CloudFormation's own
+values are far shorter."""
 
 
-def answerable(event: object) -> dict[str, Any]:
-    """The event in a form that crhelper can answer: it has all fields, and they are strings that are not too long.
+def normalize_event(event: object) -> dict[str, Any]:
+    """Normalize an event so that crhelper can respond to it: every envelope field is a string of limited length.
 
-    An event of CloudFormation comes back as it is. If fields of another event are wrong, ``EnvelopeProblem`` says
-    which, and ``parse`` refuses it. Raises InvalidRequest if the event has no URL for the answer.
+    A real CloudFormation event is returned unchanged. If another event has invalid fields, they are listed under
+    ``EnvelopeProblem``, and ``parse_request`` then rejects the event.
+
+    Raises InvalidRequest if the event has no response URL.
     """
     url = event.get("ResponseURL") if isinstance(event, Mapping) else None
     if not isinstance(event, Mapping) or not isinstance(url, str) or not url.startswith("https://"):
         raise InvalidRequest("the event has no ResponseURL with https, so the function cannot answer")
-    missing = [name for name in _ENVELOPE if not _is_text(event.get(name, "" if name == _OPTIONAL else None))]
-    completed: dict[str, Any] = {**event, **dict.fromkeys(missing, "")}
-    if completed["RequestType"] not in _ACTIONS:
-        missing.append(f"RequestType {clip(event.get('RequestType'))} must be one of {', '.join(_ACTIONS)}")
-        completed["RequestType"] = "Create"  # crhelper answers only what it has a function for
-    if missing:
-        completed["EnvelopeProblem"] = (
-            f"these fields of the event are wrong: {'; '.join(dict.fromkeys(missing))}"
+    problems = [
+        name
+        for name in _ENVELOPE_FIELDS
+        if not _is_valid_envelope_field(event.get(name, "" if name == _OPTIONAL_ENVELOPE_FIELD else None))
+    ]
+    normalized: dict[str, Any] = {**event, **dict.fromkeys(problems, "")}
+    if normalized["RequestType"] not in _REQUEST_TYPES:
+        problems.append(
+            f"RequestType {quote_input(event.get('RequestType'))} must be one of {', '.join(_REQUEST_TYPES)}"
         )
-    return completed
+        # crhelper responds only to request types that it knows.
+        normalized["RequestType"] = "Create"
+    if problems:
+        normalized["EnvelopeProblem"] = (
+            f"these fields of the event are wrong: {'; '.join(dict.fromkeys(problems))}"
+        )
+    return normalized
 
 
-def parse(event: Mapping[str, Any]) -> Request:
-    """The request in ``event``; raises InvalidRequest with all that is wrong in one sentence."""
+def parse_request(event: Mapping[str, Any]) -> Request:
+    """Parse a CloudFormation event. Raise InvalidRequest with all its problems in one message."""
     if "EnvelopeProblem" in event:
         raise InvalidRequest(event["EnvelopeProblem"])
-    action, resource = event["RequestType"], event["ResourceType"]
-    if resource not in (*FIELDS, VOTER):
-        raise InvalidRequest(f"ResourceType {clip(resource)} must be one of {', '.join(FIELDS)}")
-    if resource == VOTER and action != "Delete":
+    action, resource_type = event["RequestType"], event["ResourceType"]
+    if resource_type not in (*RESOURCE_SCHEMAS, VOTER_RESOURCE_TYPE):
         raise InvalidRequest(
-            f"{VOTER} belongs to release 0.2: update the whole template, not only the function"
+            f"ResourceType {quote_input(resource_type)} must be one of {', '.join(RESOURCE_SCHEMAS)}"
+        )
+    if resource_type == VOTER_RESOURCE_TYPE and action != "Delete":
+        raise InvalidRequest(
+            f"{VOTER_RESOURCE_TYPE} belongs to release 0.2: update the whole template, not only the function"
         )
     raw = event.get("ResourceProperties")
-    # a Delete may have the properties of an older release, so they are not checked
+    # The properties of a Delete are not validated, because they may come from an older release.
     return Request(
         action=action,
-        resource=resource,
+        resource_type=resource_type,
         stack_id=event["StackId"],
         request_id=event["RequestId"],
         logical_id=event["LogicalResourceId"],
         previous_physical_id=event.get("PhysicalResourceId", ""),
-        url=event["ResponseURL"],
-        properties=None if action == "Delete" else properties(resource, raw),
-        raw=tuple(sorted(pair for pair in raw.items() if pair != _UNSAID))
+        response_url=event["ResponseURL"],
+        properties=None if action == "Delete" else parse_properties(resource_type, raw),
+        raw_properties=tuple(sorted(pair for pair in raw.items() if pair != _OMIT_WHEN_DEFAULT))
         if isinstance(raw, Mapping)
         else (),
     )
 
 
-def settings_of(raw: Mapping[str, str], documents: Iterable[tuple[str, str]] = ()) -> Settings:
-    """The settings in properties that the stored state has. Raises InvalidRequest if this release cannot read them.
+def parse_stored_settings(raw: Mapping[str, str], documents: Iterable[tuple[str, str]] = ()) -> Settings:
+    """Parse the settings from stored properties. Raise InvalidRequest if this release cannot read them.
 
-    ``documents``: the UserData that ``BaseUserData`` names, in base64, by its URI.
+    ``documents`` contains the UserData that ``BaseUserData`` refers to, in base64, by URI.
     """
-    base = raw.get("BaseUserData", "")
-    settings = properties(SETTINGS, {**raw, "BaseUserData": dict(documents).get(base, base)})
+    base_user_data = raw.get("BaseUserData", "")
+    settings = parse_properties(
+        SETTINGS_RESOURCE_TYPE, {**raw, "BaseUserData": dict(documents).get(base_user_data, base_user_data)}
+    )
     assert isinstance(settings, Settings)  # noqa: S101 - for mypy
     return settings
 
 
-def _is_text(value: object) -> bool:
-    return isinstance(value, str) and len(value.encode(errors="replace")) <= _ENVELOPE_LIMIT
+def _is_valid_envelope_field(value: object) -> bool:
+    return isinstance(value, str) and len(value.encode(errors="replace")) <= _MAX_ENVELOPE_FIELD_BYTES

@@ -1,11 +1,14 @@
-"""The answer to CloudFormation: what fits into it, where it may go, and how it is sent.
+"""Build the response to CloudFormation, validate its destination, and send it.
 
-Everybody who may invoke the function can send it an event, and the event says where to send the answer. An answer has a
-reason, or even a member's UserData. So the event's origin is checked before any answer.
+Any principal that may invoke the function can send it an event, and the event specifies where the response goes. A
+response contains a failure reason, or even a member's UserData. The origin of an event is therefore validated
+before any response is sent.
 
-crhelper's own sender has no timeout, takes any HTTP status for a success, and never gives up. Then Lambda would end the
-function at its timeout, and run it again with the same event a minute later. By then, CloudFormation may have deleted
-the resource of that event. The URL is presigned, so it is never logged.
+This module replaces crhelper's sender, which has no timeout, treats every HTTP status as a success, and never gives
+up. Lambda would kill such a function at its timeout, and run it again with the same event a minute later. By then,
+CloudFormation may have deleted the event's resource.
+
+The response URL is presigned, so it must never be logged.
 """
 
 from __future__ import annotations
@@ -21,13 +24,14 @@ from http.client import HTTPException, HTTPSConnection
 from typing import Any
 from urllib.parse import SplitResult, urlsplit
 
-from etcd_resize.errors import InvalidRequest, quoted
-from etcd_resize.model.membership import ClusterView, Member, client_url, hex_id
+from etcd_resize.errors import InvalidRequest, quote_value
+from etcd_resize.model.membership import ClusterView, Member, build_client_url, format_hex_id
 from etcd_resize.model.records import State
 
-LOCAL = "ANSWERS_ON_LOOPBACK"
-"""This variable is set where CloudFormation is a program on the same machine. Then answers go only there."""
-_SUFFIXES = {
+LOOPBACK_RESPONSES_VARIABLE = "ANSWERS_ON_LOOPBACK"
+"""The environment variable that is set when CloudFormation is emulated on the same host. Responses are then sent
+only to loopback addresses."""
+_S3_DNS_SUFFIXES = {
     "aws": "amazonaws.com",
     "aws-cn": "amazonaws.com.cn",
     "aws-eusc": "amazonaws.eu",
@@ -37,45 +41,57 @@ _SUFFIXES = {
     "aws-iso-f": "csp.hci.ic.gov",
     "aws-us-gov": "amazonaws.com",
 }
-"""What the names of S3's hosts end in, by partition (botocore's ``endpoints.json``)."""
-_LOOPBACK = re.compile(r"127(\.[0-9]{1,3}){3}(:[0-9]{1,5})?")
-_clip = partial(quoted, limit=80)
+"""The DNS suffix of S3's hosts in each partition, from botocore's ``endpoints.json``."""
+_LOOPBACK_HOST_PATTERN = re.compile(r"127(\.[0-9]{1,3}){3}(:[0-9]{1,5})?")
+_quote_event_field = partial(quote_value, limit=80)
 _GLOBAL_REGION = "us-east-1"
-"""The one region whose buckets are also reached without its name."""
+"""The only region whose buckets can also be reached at a host name without the region."""
 
 
-def check(event: object, function: str, *, local: bool = False) -> None:
-    """Raise InvalidRequest unless the event comes from a stack of this function's account and region.
+def check_event_origin(event: object, function_arn: str, *, local: bool = False) -> None:
+    """Raise InvalidRequest unless the event comes from a stack in this function's account and region.
 
-    ``function``: the ARN by which the function was invoked. A version or an alias at its end is ignored. ``local``:
-    answers may go only to the loopback interface. An error message shows only the host of the URL: with the rest, which
-    has a signature, anybody could answer.
+    ``function_arn`` is the ARN by which the function was invoked. A trailing version or alias is ignored. If
+    ``local`` is true, responses may only go to the loopback interface.
+
+    Error messages show only the host of the response URL, because the rest contains a signature that would allow
+    anyone to respond.
     """
-    _, partition, _, region, account, *_ = named = function.split(":")[:7]
-    own = ":".join(named)
+    _, partition, _, region, account, *_ = arn_parts = function_arn.split(":")[:7]
+    unqualified_arn = ":".join(arn_parts)
     fields: Mapping[object, object] = event if isinstance(event, Mapping) else {}
     properties = fields.get("ResourceProperties")
     token = properties.get("ServiceToken") if isinstance(properties, Mapping) else None
-    if token != own:
+    if token != unqualified_arn:
         raise InvalidRequest(
-            f"not answered: the event's ServiceToken {_clip(token)} must be this function, {own}"
+            f"not answered: the event's ServiceToken {_quote_event_field(token)} must be this function, {unqualified_arn}"
         )
-    place = f"arn:{partition}:cloudformation:{region}:{account}:stack/"
-    stack = fields.get("StackId")
-    if not isinstance(stack, str) or not re.fullmatch(
-        re.escape(place) + r"[A-Za-z0-9-]{1,128}/[0-9a-f-]{36}", stack
+    stack_arn_prefix = f"arn:{partition}:cloudformation:{region}:{account}:stack/"
+    stack_id = fields.get("StackId")
+    if not isinstance(stack_id, str) or not re.fullmatch(
+        re.escape(stack_arn_prefix) + r"[A-Za-z0-9-]{1,128}/[0-9a-f-]{36}", stack_id
     ):
-        raise InvalidRequest(f"not answered: the event's StackId {_clip(stack)} must start with {place}")
-    url = _split(fields.get("ResponseURL"))
-    if not (_LOOPBACK.fullmatch(url.netloc) if local else url.netloc in _buckets(partition, region)):
+        raise InvalidRequest(
+            f"not answered: the event's StackId {_quote_event_field(stack_id)} must start with {stack_arn_prefix}"
+        )
+    url = _parse_https_url(fields.get("ResponseURL"))
+    if not (
+        _LOOPBACK_HOST_PATTERN.fullmatch(url.netloc)
+        if local
+        else url.netloc in _list_response_bucket_hosts(partition, region)
+    ):
         expected = "a loopback address" if local else f"that of CloudFormation's bucket in {region}"
         raise InvalidRequest(
-            f"not answered: the host of the event's ResponseURL, {_clip(url.netloc)}, must be {expected}"
+            f"not answered: the host of the event's ResponseURL, {_quote_event_field(url.netloc)}, must be {expected}"
         )
 
 
-def _split(url: object) -> SplitResult:
-    """The parts of an HTTPS URL; empty ones for anything else, and for what Python's own parts would differ on."""
+def _parse_https_url(url: object) -> SplitResult:
+    """Split an HTTPS URL into its parts.
+
+    All parts are empty if the value is not an HTTPS URL, or if it contains characters that Python's own modules
+    would interpret inconsistently.
+    """
     if not isinstance(url, str) or not url.startswith("https://") or not re.fullmatch(r"[!-~]+", url):
         return SplitResult("", "", "", "", "")
     try:
@@ -84,12 +100,13 @@ def _split(url: object) -> SplitResult:
         return SplitResult("", "", "", "", "")
 
 
-def _buckets(partition: str, region: str) -> Iterator[str]:
-    """The hosts of the bucket that CloudFormation reads answers from, in the forms that events were seen with.
+def _list_response_bucket_hosts(partition: str, region: str) -> Iterator[str]:
+    """Yield the host names of CloudFormation's response bucket, in all forms that have been seen in events.
 
-    https://docs.aws.amazon.com/AWSCloudFormation/latest/UserGuide/vpc-interface-endpoints.html names the bucket.
+    The bucket's name is documented at
+    https://docs.aws.amazon.com/AWSCloudFormation/latest/UserGuide/vpc-interface-endpoints.html.
     """
-    suffix = _SUFFIXES.get(partition)
+    suffix = _S3_DNS_SUFFIXES.get(partition)
     if suffix is None:
         return
     bucket = f"cloudformation-custom-resource-response-{region.replace('-', '')}"
@@ -99,91 +116,102 @@ def _buckets(partition: str, region: str) -> Iterator[str]:
         yield f"{bucket}.s3.{suffix}"
 
 
-TRY_SECONDS = 5.0
-"""How long one try may wait for S3."""
-LEAST_SECONDS = 0.3
-"""The least time for a try. Half a second before Lambda's timeout, crhelper answers that the event has failed."""
-SPARE_SECONDS = 1.0
-"""Kept of Lambda's time, so that the function ends by itself."""
-REFUSALS = 5
-"""How many refusals of S3 end the tries."""
-LONGEST_PAUSE = 30.0
+ATTEMPT_TIMEOUT_SECONDS = 5.0
+"""How long one attempt may wait for S3."""
+MIN_ATTEMPT_TIMEOUT_SECONDS = 0.3
+"""The shortest timeout of an attempt. crhelper sends a failure response half a second before Lambda's timeout."""
+RESERVED_LAMBDA_SECONDS = 1.0
+"""The part of Lambda's time that stays unused, so that the function returns before it is killed."""
+MAX_REJECTIONS = 5
+"""The number of error responses from S3 after which the sender gives up."""
+MAX_BACKOFF_SECONDS = 30.0
 
 logger = logging.getLogger(__name__)
 
 
-def send(
+def send_response(
     url: str,
-    answer: Mapping[str, object],
+    response: Mapping[str, object],
     remaining: Callable[[], float],
     sleep: Callable[[float], object] = time.sleep,
 ) -> bool:
-    """PUT the answer to the presigned ``url``; whether S3 has accepted it. Never raises.
+    """Upload the response to the presigned ``url``, and return whether S3 has accepted it. This never raises.
 
-    ``remaining``: seconds until Lambda's timeout. If S3 refuses, there are ``REFUSALS`` tries. If it does not answer,
-    there are tries until the time is up.
+    ``remaining`` returns the number of seconds until Lambda's timeout. If S3 rejects the response, the function
+    makes at most ``MAX_REJECTIONS`` attempts. If S3 does not respond, the function retries until the time is up.
 
-    With a control character in a reason, nobody could list the stack's events any more
+    Control characters are removed from the reason, because they would make it impossible to list the stack's events
     (https://github.com/aws-cloudformation/cloudformation-coverage-roadmap/issues/1601).
     """
-    reason = "".join(char if char.isprintable() else " " for char in str(answer.get("Reason", "")))
-    body = json.dumps({**answer, "Reason": reason}).encode()
-    while len(body) > ANSWER_LIMIT and reason:  # JSON writes up to twelve bytes for a character
+    reason = "".join(char if char.isprintable() else " " for char in str(response.get("Reason", "")))
+    body = json.dumps({**response, "Reason": reason}).encode()
+    while len(body) > MAX_RESPONSE_BYTES and reason:  # A character can take up to 12 bytes in JSON.
         reason = reason[: len(reason) * 3 // 4]
-        body = json.dumps({**answer, "Reason": reason}).encode()
-    pause, refusals, tries = 1.0, 0, 0
+        body = json.dumps({**response, "Reason": reason}).encode()
+    backoff, rejections, attempts = 1.0, 0, 0
     while True:
-        tries += 1
+        attempts += 1
         try:
-            status, problem = _put(url, body, _patience(remaining)), ""
+            status, problem = _put_response(url, body, _compute_attempt_timeout(remaining)), ""
         except (OSError, HTTPException, ValueError) as error:
-            status, problem = 0, _brief(error)
+            status, problem = 0, _describe_error(error)
         if 200 <= status < 300:  # noqa: PLR2004 — HTTP's own
-            logger.info("CloudFormation was told: %s", answer.get("Status"))
+            logger.info("CloudFormation was told: %s", response.get("Status"))
             return True
-        refusals += bool(status)
+        rejections += bool(status)
         problem = problem or f"HTTP status {status}"
-        if refusals >= REFUSALS or remaining() - SPARE_SECONDS <= pause:
+        if rejections >= MAX_REJECTIONS or remaining() - RESERVED_LAMBDA_SECONDS <= backoff:
             logger.error(
                 "CloudFormation did not get the answer: %s (%d tries). It waits for %s of %s until ServiceTimeout.",
                 problem,
-                tries,
-                answer.get("Status"),
-                answer.get("LogicalResourceId"),
+                attempts,
+                response.get("Status"),
+                response.get("LogicalResourceId"),
             )
             return False
         logger.warning("CloudFormation did not get the answer yet: %s", problem)
-        sleep(pause)
-        pause = min(2 * pause, LONGEST_PAUSE)
+        sleep(backoff)
+        backoff = min(2 * backoff, MAX_BACKOFF_SECONDS)
 
 
-def reply(
+def respond_to_event(
     event: Mapping[str, Any],
     context: Any,
-    physical: str,
+    physical_id: str,
     reason: str,
     data: Mapping[str, str],
     *,
     failed: bool,
 ) -> None:
-    """Send the answer to an event without crhelper, for a function that has no packages."""
-    answer = {name: event[name] for name in ("StackId", "RequestId", "LogicalResourceId")}
-    answer |= {"Status": "FAILED" if failed else "SUCCESS", "Reason": reason, "PhysicalResourceId": physical}
-    send(
-        event["ResponseURL"], {**answer, "Data": data}, lambda: context.get_remaining_time_in_millis() / 1000
+    """Build and send the response to an event without crhelper, for a function without third-party packages."""
+    response = {name: event[name] for name in ("StackId", "RequestId", "LogicalResourceId")}
+    response |= {
+        "Status": "FAILED" if failed else "SUCCESS",
+        "Reason": reason,
+        "PhysicalResourceId": physical_id,
+    }
+    send_response(
+        event["ResponseURL"],
+        {**response, "Data": data},
+        lambda: context.get_remaining_time_in_millis() / 1000,
     )
 
 
-def _patience(remaining: Callable[[], float]) -> float:
-    return max(LEAST_SECONDS, min(TRY_SECONDS, remaining() - SPARE_SECONDS))
+def _compute_attempt_timeout(remaining: Callable[[], float]) -> float:
+    return max(
+        MIN_ATTEMPT_TIMEOUT_SECONDS, min(ATTEMPT_TIMEOUT_SECONDS, remaining() - RESERVED_LAMBDA_SECONDS)
+    )
 
 
-def _put(url: str, body: bytes, timeout: float) -> int:
-    """The HTTP status of one try. ``timeout`` in seconds bounds each wait: connecting, sending, reading."""
+def _put_response(url: str, body: bytes, timeout: float) -> int:
+    """Make one attempt to upload the response, and return the HTTP status.
+
+    ``timeout`` is in seconds, and applies separately to connecting, sending and reading.
+    """
     parts = urlsplit(url)
-    connection = HTTPSConnection(parts.netloc, timeout=timeout, context=_trusting())
+    connection = HTTPSConnection(parts.netloc, timeout=timeout, context=_get_ssl_context())
     try:
-        # the signature covers an empty content type
+        # The URL is signed for an empty content type.
         connection.request("PUT", f"{parts.path}?{parts.query}", body, {"Content-Type": ""})
         return connection.getresponse().status
     finally:
@@ -191,99 +219,108 @@ def _put(url: str, body: bytes, timeout: float) -> int:
 
 
 @cache
-def _trusting() -> ssl.SSLContext:
-    """The system's certificate authorities. To read them takes longer than to send the answer, so it is done once."""
+def _get_ssl_context() -> ssl.SSLContext:
+    """Return a TLS context with the system's CAs. It is cached, because loading them takes longer than a response."""
     return ssl.create_default_context()
 
 
-def _brief(error: Exception) -> str:
-    """What happened, without the URL, which some errors of http.client have."""
+def _describe_error(error: Exception) -> str:
+    """Describe an error without revealing the URL, which some errors of ``http.client`` contain."""
     if isinstance(error, TimeoutError):
         return "no answer in time"
     return (error.strerror if isinstance(error, OSError) else None) or type(error).__name__
 
 
-ANSWER_LIMIT = 4096
-_ENVELOPE = {"Status": "SUCCESS", "Reason": "", "NoEcho": False, "RequestId": "0" * 36}
-_SPARE = 64
-"""Bytes that stay free, for a field that a later version of crhelper may add."""
-_LEAST = 80
-"""Characters that stay of an attribute that is cut."""
+MAX_RESPONSE_BYTES = 4096
+_ENVELOPE_TEMPLATE = {"Status": "SUCCESS", "Reason": "", "NoEcho": False, "RequestId": "0" * 36}
+_RESERVED_BYTES = 64
+"""The space that is reserved for a field that a later version of crhelper may add."""
+_MIN_TRUNCATED_LENGTH = 80
+"""The minimum number of characters that remain of a truncated attribute."""
 
 
-def room(physical_id: str, stack_id: str, logical_id: str, data: Mapping[str, str]) -> int:
-    """Bytes that are left in an answer which carries ``data``."""
+def compute_free_bytes(physical_id: str, stack_id: str, logical_id: str, data: Mapping[str, str]) -> int:
+    """Return how many bytes are still available in a response that carries ``data``."""
     body = {
-        **_ENVELOPE,
+        **_ENVELOPE_TEMPLATE,
         "PhysicalResourceId": physical_id,
         "StackId": stack_id,
         "LogicalResourceId": logical_id,
         "Data": dict(data),
     }
-    return ANSWER_LIMIT - _SPARE - len(json.dumps(body))
+    return MAX_RESPONSE_BYTES - _RESERVED_BYTES - len(json.dumps(body))
 
 
-def fitted(data: Mapping[str, str], room_beside: Callable[[Mapping[str, str]], int]) -> dict[str, str]:
-    """``data``, with the ends cut off those attributes that only people read, as far as the answer needs it."""
-    cut = dict(data)
+def truncate_attributes(
+    data: Mapping[str, str], free_bytes: Callable[[Mapping[str, str]], int]
+) -> dict[str, str]:
+    """Return a copy of ``data`` whose informational attributes are truncated as far as the response size requires.
+
+    ``free_bytes`` returns how many bytes are still available in a response with the given attributes.
+    """
+    truncated = dict(data)
     for name in ("Warnings", "Outdated", "MemberList"):
-        while (missing := -room_beside(cut)) > 0 and len(cut.get(name, "")) > _LEAST:
-            kept = max(len(cut[name]) - missing, _LEAST)
-            cut[name] = f"{cut[name][: kept - 3]}..."
-    return cut
+        while (excess := -free_bytes(truncated)) > 0 and len(truncated.get(name, "")) > _MIN_TRUNCATED_LENGTH:
+            new_length = max(len(truncated[name]) - excess, _MIN_TRUNCATED_LENGTH)
+            truncated[name] = f"{truncated[name][: new_length - 3]}..."
+    return truncated
 
 
-def attributes(view: ClusterView) -> dict[str, str]:
-    """What ``Cluster`` answers of the cluster itself."""
+def build_cluster_attributes(view: ClusterView) -> dict[str, str]:
+    """Build the attributes of the ``Cluster`` resource that describe the running cluster."""
     return {
         "Endpoints": ",".join(url for member in view.voters for url in member.client_urls),
         "InitialCluster": ",".join(
             f"{member.name}={url}" for member in view.voters for url in member.peer_urls
         ),
         "Version": view.version,
-        "MemberList": member_list(view),
+        "MemberList": format_member_list(view),
     }
 
 
-def outdated(state: State, attributes: Mapping[str, str]) -> str:
-    """The members whose instances have other settings than ``attributes``, and which settings; ``none`` for none."""
-    behind = []
+def format_outdated_members(state: State, attributes: Mapping[str, str]) -> str:
+    """List the members whose launch settings differ from ``attributes``, each with the settings that differ.
+
+    The result is ``none`` if all members are up to date.
+    """
+    entries = []
     for managed in state.members:
-        made_with = managed.made_with
-        other = [name for name, value in attributes.items() if made_with.get(name, value) != value]
-        if other:
-            behind.append(f"{managed.name} ({', '.join(other)})")
-    return "; ".join(behind) or "none"
+        launch_settings = managed.launch_settings
+        differing = [name for name, value in attributes.items() if launch_settings.get(name, value) != value]
+        if differing:
+            entries.append(f"{managed.name} ({', '.join(differing)})")
+    return "; ".join(entries) or "none"
 
 
-def by_name(state: State, domain: str) -> str:
-    """The members' client URLs with names in DNS, so that clients are configured only once.
+def format_dns_endpoints(state: State, domain: str) -> str:
+    """Format the members' client URLs with DNS names, so that clients have to be configured only once.
 
-    A client gets each member's name, so that it can try another one. A single member gets the name of the cluster,
-    which later leads to all members. Members of other stacks have only addresses.
+    The list has each member's own name, so that a client can fail over to another member. A single member is listed
+    under the cluster's name, which resolves to all members once the cluster grows. Members of other stacks are
+    listed by address.
     """
     members = {managed.identity.client_url: managed.identity for managed in state.members}
-    urls = dict(state.answer).get("Endpoints", "").split(",")
+    urls = dict(state.response).get("Endpoints", "").split(",")
 
-    def named(url: str) -> str:
+    def to_dns_url(url: str) -> str:
         if url not in members:
             return url
-        own, cluster = members[url].names(domain)
-        return client_url(cluster if len(urls) == 1 else own, tls=members[url].tls)
+        member_name, cluster_name = members[url].build_dns_names(domain)
+        return build_client_url(cluster_name if len(urls) == 1 else member_name, tls=members[url].tls)
 
-    return ",".join(sorted(map(named, urls)))  # the same text after a replacement
-
-
-def member_list(view: ClusterView) -> str:
-    """The members as ``etcdctl member list`` of etcd 2 wrote them, one a line."""
-    return "\n".join(_member_line(member, view) for member in view.members)
+    return ",".join(sorted(map(to_dns_url, urls)))  # Sorting keeps the text stable across replacements.
 
 
-def _member_line(member: Member, view: ClusterView) -> str:
+def format_member_list(view: ClusterView) -> str:
+    """Format the members one per line, like ``etcdctl member list`` in etcd 2."""
+    return "\n".join(_format_member_line(member, view) for member in view.members)
+
+
+def _format_member_line(member: Member, view: ClusterView) -> str:
     peers = ",".join(member.peer_urls)
     if not member.started:
-        return f"{hex_id(member.id)}[unstarted]: peerURLs={peers}"
-    leads = str(member == view.leader).lower()
-    learns = " isLearner=true" if member.is_learner else ""
+        return f"{format_hex_id(member.id)}[unstarted]: peerURLs={peers}"
+    is_leader = str(member == view.leader).lower()
+    learner_suffix = " isLearner=true" if member.is_learner else ""
     clients = ",".join(member.client_urls)
-    return f"{hex_id(member.id)}: name={member.name} peerURLs={peers} clientURLs={clients} isLeader={leads}{learns}"
+    return f"{format_hex_id(member.id)}: name={member.name} peerURLs={peers} clientURLs={clients} isLeader={is_leader}{learner_suffix}"

@@ -1,37 +1,44 @@
-"""UserData that needs several answers. PURE.
+"""Split UserData that is too large for one response to CloudFormation. This module does no I/O.
 
-An answer has 4,096 bytes, and the shortest UserData has a presigned URL with Lambda's session token, for which AWS
-promises no length. So ``Member`` answers the start, and two more resources of ``member.yaml`` answer the rest.
+A response is limited to 4,096 bytes. Even the shortest UserData contains a presigned URL with Lambda's session
+token, whose length AWS does not guarantee. The ``Member`` resource therefore returns the first part, and two more
+resources of ``member.yaml`` return the rest.
 """
 
 from __future__ import annotations
 
-PARTS, PART_LENGTH = 2, 3500
-"""How many answers follow that of ``Member``, and the characters of UserData in each."""
-_GROUP = 4
-"""The length of base64 is a multiple of this."""
-_LENIENCE = 32
-"""What release 0.2 answered whole stays whole, although its answer has got another attribute since."""
+EXTRA_PART_COUNT, PART_LENGTH = 2, 3500
+"""The number of responses that follow the response of ``Member``, and the number of characters of UserData in each."""
+_BASE64_GROUP_LENGTH = 4
+"""The length of a complete base64 string is always a multiple of this number."""
+_LEGACY_TOLERANCE_BYTES = 32
+"""The tolerance that keeps UserData unsplit if release 0.2 returned it in one piece, although the response has
+since gained another attribute."""
 
 
-def start(user_data: str, room: int) -> str:
-    """What ``Member`` answers: all of it if that fits into ``room`` bytes.
+def get_first_part(user_data: str, available_bytes: int) -> str:
+    """Return the part of the UserData that ``Member`` responds with, which is all of it if it fits.
 
-    Otherwise it has a length that base64 never has, so a template without the other parts starts no half document.
+    If the UserData is split, the first part has a length that is invalid for base64. A template without the other
+    parts therefore cannot launch an instance with half a document.
     """
-    return user_data if len(user_data) <= room + _LENIENCE else user_data[: room - (room - 1) % _GROUP]
+    return (
+        user_data
+        if len(user_data) <= available_bytes + _LEGACY_TOLERANCE_BYTES
+        else user_data[: available_bytes - (available_bytes - 1) % _BASE64_GROUP_LENGTH]
+    )
 
 
-def capacity(room: int) -> int:
-    """How long the whole may be, if the answer of ``Member`` has ``room`` bytes for it."""
-    return room - _GROUP + PARTS * PART_LENGTH
+def compute_max_length(available_bytes: int) -> int:
+    """Return the maximum total length of the UserData, given the space in the response of ``Member``."""
+    return available_bytes - _BASE64_GROUP_LENGTH + EXTRA_PART_COUNT * PART_LENGTH
 
 
-def is_whole(answered: str) -> bool:
-    """Whether nothing follows what ``Member`` has answered."""
-    return len(answered) % _GROUP == 0
+def is_complete(first_part: str) -> bool:
+    """Return whether the first part is the complete UserData, so that no other parts follow."""
+    return len(first_part) % _BASE64_GROUP_LENGTH == 0
 
 
-def part(user_data: str, answered: str, number: int) -> str:
-    """The part with this number, from 1 on, after what ``Member`` has ``answered``."""
-    return user_data[len(answered) + (number - 1) * PART_LENGTH :][:PART_LENGTH]
+def get_extra_part(user_data: str, first_part: str, number: int) -> str:
+    """Return one of the parts that follow ``first_part``. The parts are numbered from 1."""
+    return user_data[len(first_part) + (number - 1) * PART_LENGTH :][:PART_LENGTH]

@@ -1,1 +1,1 @@
-"""What the functions know of etcd without asking a member: its releases, its versions, and the format of a snapshot."""
+"""Provide the etcd client, and knowledge of etcd's releases, options and snapshot format."""

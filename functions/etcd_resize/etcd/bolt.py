@@ -1,8 +1,10 @@
-"""The file format of etcd's database, bolt (https://github.com/etcd-io/bbolt, ``db.go`` and ``page.go``). PURE.
+"""Read and patch bolt files, the format of etcd's database. This module opens no files itself.
 
-A file starts with two meta pages that take turns, each with a checksum. The newer one names the root of a tree of
-pages, whose entries are the buckets. Each bucket is such a tree, too. A change never overwrites a page of a tree: it
-writes new pages up to the root, and then a meta page.
+A file starts with two meta pages, which are written alternately, and each has a checksum. The newer meta page
+points to the root of a tree of pages, whose entries are the buckets. Each bucket is such a tree as well. A
+transaction never overwrites a page of a tree. It writes new pages up to the root, and then a meta page.
+
+See ``db.go`` and ``page.go`` in https://github.com/etcd-io/bbolt.
 """
 
 from __future__ import annotations
@@ -17,199 +19,226 @@ from typing import IO, NamedTuple, TypeVar
 from etcd_resize.errors import Refused
 
 HEAD_BYTES = 2 * 65_536
-"""Both meta pages are in these bytes, for each page size that Linux has, 4 to 64 KiB."""
+"""The size of the start of a file that contains both meta pages, for every page size of Linux from 4 to 64 KiB."""
 _MAGIC, _VERSION = 0xED0CDAED, 2
-_META = struct.Struct("<IIIIQQQQQ")
-"""magic, version, page size, flags, root page, root sequence, freelist, number of pages, transaction."""
+_META_STRUCT = struct.Struct("<IIIIQQQQQ")
+"""The layout of a meta page: magic, version, page size, flags, root page, root sequence, freelist, page count and
+transaction ID."""
 _NO_FREELIST = 2**64 - 1
-"""bolt then finds the free pages itself, when it opens the file. etcd always runs it that way."""
-_PAGE = struct.Struct("<QHHI")
-"""Number, flags, count, overflow."""
+"""The value that tells bolt to find the free pages itself when it opens the file. etcd always uses bolt in this
+mode."""
+_PAGE_HEADER = struct.Struct("<QHHI")
+"""The layout of a page header: page number, flags, element count and overflow page count."""
 _BRANCH_FLAG, _LEAF_FLAG, _META_FLAG = 0x01, 0x02, 0x04
-_BRANCH = struct.Struct("<IIQ")
-"""Position of the first key, its length, and the page below."""
-_ELEMENT = struct.Struct("<IIII")
-"""Flags, position from the element itself, length of the key, length of the value."""
-_IS_BUCKET = 0x01
-_BUCKET = struct.Struct("<QQ")
-"""Root page and sequence, as a bucket's value; one without a root page has its only page behind that."""
+_BRANCH_ELEMENT = struct.Struct("<IIQ")
+"""The layout of a branch element: the position and the length of the child's first key, and the child's page number."""
+_LEAF_ELEMENT = struct.Struct("<IIII")
+"""The layout of a leaf element: flags, the position relative to the element, the key length and the value length."""
+_BUCKET_FLAG = 0x01
+_BUCKET_HEADER = struct.Struct("<QQ")
+"""The layout of a bucket's value: root page and sequence. A bucket without a root page is inline, and its only page
+follows this header."""
 _FANOUT = 64
-"""The most elements of a page that is written here. A page that is too large takes the following ones, too."""
+"""The maximum number of elements in a page that this module writes. An oversized page overflows into the following
+pages."""
 
-Read = Callable[[int, int], bytes]
-"""Reads bytes of a file, from an offset and so many; fewer at the end of the file."""
-Pairs = Sequence[tuple[bytes, bytes]]
-"""Keys with their values, in ascending order."""
+ReadAt = Callable[[int, int], bytes]
+"""A function that reads a number of bytes from an offset in a file. It returns fewer bytes at the end of the file."""
+KeyValuePairs = Sequence[tuple[bytes, bytes]]
+"""Keys and their values, in ascending order of the keys."""
 _Children = list[tuple[bytes, int]]
-"""The first key and the number of pages that lie side by side."""
+"""The first key and the page number of each page in a row of sibling pages."""
 _T = TypeVar("_T")
 
 
 @contextmanager
-def mapped(file: IO[bytes]) -> Iterator[Read]:
-    """Reads a file that may be larger than the memory, with all that was written to it."""
+def open_mmap_reader(file: IO[bytes]) -> Iterator[ReadAt]:
+    """Flush and memory-map a file, and yield a function that reads from it. The file may be larger than the memory."""
     file.flush()
     with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
         yield lambda offset, length: content[offset : offset + length]
 
 
 class Entry(NamedTuple):
-    """A key with its value."""
+    """A key and its value in a bucket."""
 
     key: bytes
     value: bytes
-    at: int
-    """Offset of the value in the file."""
+    offset: int
+    """The offset of the value in the file."""
 
 
 class Database:
-    """The buckets of a bolt file. Raises Refused for another file."""
+    """A read-only view of the buckets in a bolt file. The constructor raises Refused for any other file."""
 
-    def __init__(self, read: Read) -> None:
+    def __init__(self, read: ReadAt) -> None:
         self.read = read
-        self.page_size, root, self.pages, self.transaction = _newest_meta(read(0, HEAD_BYTES))
-        self.buckets = {entry.key: entry for entry in self._tree(root)}
+        self.page_size, root, self.page_count, self.transaction_id = _parse_newest_meta(read(0, HEAD_BYTES))
+        self.buckets = {entry.key: entry for entry in self._walk_tree(root)}
 
-    def root(self, bucket: bytes) -> int:
-        """The root page of a bucket; 0 if it is inline, or does not exist."""
+    def get_root_page(self, bucket: bytes) -> int:
+        """Return the number of a bucket's root page, or 0 if the bucket is inline or does not exist."""
         value = self.buckets[bucket].value if bucket in self.buckets else b""
-        return int(_BUCKET.unpack_from(value.ljust(_BUCKET.size, b"\0"))[0])
+        return int(_BUCKET_HEADER.unpack_from(value.ljust(_BUCKET_HEADER.size, b"\0"))[0])
 
-    def entries(self, bucket: bytes) -> Iterator[Entry]:
-        """All keys of a bucket; nothing if there is no such bucket."""
-        if root := self.root(bucket):
-            yield from self._tree(root)
+    def iter_entries(self, bucket: bytes) -> Iterator[Entry]:
+        """Yield all entries of a bucket, or nothing if the bucket does not exist."""
+        if root := self.get_root_page(bucket):
+            yield from self._walk_tree(root)
         elif inline := self.buckets.get(bucket):
-            yield from _elements(inline.value[_BUCKET.size :], inline.at + _BUCKET.size)
+            yield from _parse_leaf_entries(
+                inline.value[_BUCKET_HEADER.size :], inline.offset + _BUCKET_HEADER.size
+            )
 
-    def last_key(self, bucket: bytes) -> bytes:
-        """The last key of a bucket, which may be too large to read; empty if there is none."""
-        number = self.root(bucket)
-        while number and (children := self.node(number)[0]):
-            number = children[-1][1]
-        entries = self._tree(number) if number else self.entries(bucket)
+    def find_last_key(self, bucket: bytes) -> bytes:
+        """Return the last key of a bucket without reading the whole bucket, or empty bytes if it has no keys."""
+        page_number = self.get_root_page(bucket)
+        while page_number and (children := self.read_page(page_number)[0]):
+            page_number = children[-1][1]
+        entries = self._walk_tree(page_number) if page_number else self.iter_entries(bucket)
         return max((entry.key for entry in entries), default=b"")
 
-    def node(self, number: int) -> tuple[_Children, Iterator[Entry]]:
-        """The children of a branch page, or the entries of a leaf page."""
-        at = number * self.page_size
-        page = self.read(at, self.page_size).ljust(_PAGE.size, b"\0")
-        _, flags, count, overflow = _PAGE.unpack_from(page)
+    def read_page(self, page_number: int) -> tuple[_Children, Iterator[Entry]]:
+        """Read a page, and return its children if it is a branch, and its entries if it is a leaf."""
+        offset = page_number * self.page_size
+        page = self.read(offset, self.page_size).ljust(_PAGE_HEADER.size, b"\0")
+        _, flags, count, overflow = _PAGE_HEADER.unpack_from(page)
         if overflow and flags in {_BRANCH_FLAG, _LEAF_FLAG}:
-            page += self.read(at + len(page), overflow * self.page_size)
+            page += self.read(offset + len(page), overflow * self.page_size)
         children = _Children()
-        for start in _headers(page, count if flags == _BRANCH_FLAG else 0):
-            position, length, child = _BRANCH.unpack_from(page, start)
+        for start in _get_element_offsets(page, count if flags == _BRANCH_FLAG else 0):
+            position, length, child = _BRANCH_ELEMENT.unpack_from(page, start)
             children.append((page[start + position : start + position + length], child))
-        return children, _elements(page, at)
+        return children, _parse_leaf_entries(page, offset)
 
-    def _tree(self, root: int) -> Iterator[Entry]:
-        waiting, visited = [root], set[int]()
-        while waiting:
-            number = waiting.pop()
-            if number not in visited:  # only a damaged file leads in a circle
-                visited.add(number)
-                children, entries = self.node(number)
-                waiting += [child for _, child in reversed(children)]
+    def _walk_tree(self, root: int) -> Iterator[Entry]:
+        pending, visited = [root], set[int]()
+        while pending:
+            page_number = pending.pop()
+            if page_number not in visited:  # Only a corrupt file contains a cycle.
+                visited.add(page_number)
+                children, entries = self.read_page(page_number)
+                pending += [child for _, child in reversed(children)]
                 yield from entries
 
 
 @dataclass(frozen=True)
 class Patch:
-    """The changed file is ``head``, the old file from there up to the offset ``end``, and ``tail``."""
+    """A change to a file. The new file consists of ``head``, the old bytes from there up to ``end``, and ``tail``."""
 
     head: bytes
     end: int
     tail: bytes
 
 
-def patch(database: Database, appended: Mapping[bytes, Pairs], replaced: Mapping[bytes, Pairs]) -> Patch:
-    """One transaction. ``appended``: keys behind the last one of each bucket. ``replaced``: all keys of each bucket."""
-    writer = _Writer(database)
-    roots = {bucket: writer.root(writer.leaves(pairs)) for bucket, pairs in replaced.items()}
+def build_patch(
+    database: Database, appended: Mapping[bytes, KeyValuePairs], replaced: Mapping[bytes, KeyValuePairs]
+) -> Patch:
+    """Build a patch that applies one transaction to the database.
+
+    ``appended`` contains the entries to add after the last key of each bucket. ``replaced`` contains the complete
+    new contents of each bucket that is overwritten.
+    """
+    writer = _PageWriter(database)
+    roots = {bucket: writer.write_root(writer.write_leaves(pairs)) for bucket, pairs in replaced.items()}
     for bucket, pairs in appended.items():
-        if root := database.root(bucket):
-            roots[bucket] = writer.root(writer.append(root, pairs))
+        if root := database.get_root_page(bucket):
+            roots[bucket] = writer.write_root(writer.append_entries(root, pairs))
         else:
-            inline = [(entry.key, entry.value) for entry in database.entries(bucket)]
-            roots[bucket] = writer.root(writer.leaves([*inline, *pairs]))
+            inline = [(entry.key, entry.value) for entry in database.iter_entries(bucket)]
+            roots[bucket] = writer.write_root(writer.write_leaves([*inline, *pairs]))
     buckets = {name: entry.value for name, entry in database.buckets.items()}
-    buckets |= {name: _BUCKET.pack(root, 0) for name, root in roots.items()}
-    root = writer.root(writer.leaves(sorted(buckets.items()), _IS_BUCKET))
-    size, head = database.page_size, b""
-    for number in (0, 1):  # bolt writes the meta page of a transaction at its number modulo 2
-        transaction = 2 * (database.transaction // 2 + 1) + number
-        meta = _META.pack(_MAGIC, _VERSION, size, 0, root, 0, _NO_FREELIST, writer.pages, transaction)
-        head += (_PAGE.pack(number, _META_FLAG, 0, 0) + meta + _checksum(meta)).ljust(size, b"\0")
-    return Patch(head, database.pages * size, bytes(writer.tail))
+    buckets |= {name: _BUCKET_HEADER.pack(root, 0) for name, root in roots.items()}
+    root = writer.write_root(writer.write_leaves(sorted(buckets.items()), _BUCKET_FLAG))
+    page_size, head = database.page_size, b""
+    for number in (0, 1):  # bolt stores a transaction in the meta page with its ID modulo 2.
+        transaction = 2 * (database.transaction_id // 2 + 1) + number
+        meta = _META_STRUCT.pack(
+            _MAGIC, _VERSION, page_size, 0, root, 0, _NO_FREELIST, writer.page_count, transaction
+        )
+        head += (_PAGE_HEADER.pack(number, _META_FLAG, 0, 0) + meta + _compute_checksum(meta)).ljust(
+            page_size, b"\0"
+        )
+    return Patch(head, database.page_count * page_size, bytes(writer.tail))
 
 
-class _Writer:
-    """New pages behind the last one of a database."""
+class _PageWriter:
+    """A writer that appends new pages after the last page of a database."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self.pages = database.pages
+        self.page_count = database.page_count
         self.tail = bytearray()
 
-    def append(self, number: int, pairs: Pairs) -> _Children:
-        """The pages that replace this one. All leaves stay at the same depth, on which bolt relies."""
-        children, entries = self._database.node(number)
-        if children:
-            return self._branches([*children[:-1], *self.append(children[-1][1], pairs)])
-        return self.leaves([*((entry.key, entry.value) for entry in entries), *pairs])
+    def append_entries(self, page_number: int, pairs: KeyValuePairs) -> _Children:
+        """Append entries to the subtree at a page, and return the new pages that replace that page.
 
-    def root(self, level: _Children) -> int:
-        """The one page above these."""
+        All leaves stay at the same depth, which bolt relies on.
+        """
+        children, entries = self._database.read_page(page_number)
+        if children:
+            return self._write_branches([*children[:-1], *self.append_entries(children[-1][1], pairs)])
+        return self.write_leaves([*((entry.key, entry.value) for entry in entries), *pairs])
+
+    def write_root(self, level: _Children) -> int:
+        """Write branch pages above ``level`` until one root remains, and return its page number."""
         while len(level) > 1:
-            level = self._branches(level)
+            level = self._write_branches(level)
         return level[0][1]
 
-    def leaves(self, pairs: Pairs, flags: int = 0) -> _Children:
-        """Write leaf pages, at least one."""
+    def write_leaves(self, pairs: KeyValuePairs, flags: int = 0) -> _Children:
+        """Write the entries to one or more leaf pages, and return these pages."""
         level = _Children()
-        for part in _parts(pairs):
+        for part in _split_evenly(pairs):
             headers, content = b"", b""
             for index, (key, value) in enumerate(part):
-                position = (len(part) - index) * _ELEMENT.size + len(content)
-                headers += _ELEMENT.pack(flags, position, len(key), len(value))
+                position = (len(part) - index) * _LEAF_ELEMENT.size + len(content)
+                headers += _LEAF_ELEMENT.pack(flags, position, len(key), len(value))
                 content += key + value
-            level.append((part[0][0] if part else b"", self._page(_LEAF_FLAG, len(part), headers + content)))
+            level.append(
+                (part[0][0] if part else b"", self._write_page(_LEAF_FLAG, len(part), headers + content))
+            )
         return level
 
-    def _branches(self, children: _Children) -> _Children:
+    def _write_branches(self, children: _Children) -> _Children:
         level = _Children()
-        for part in _parts(children):
+        for part in _split_evenly(children):
             headers, content = b"", b""
             for index, (key, child) in enumerate(part):
-                headers += _BRANCH.pack((len(part) - index) * _BRANCH.size + len(content), len(key), child)
+                headers += _BRANCH_ELEMENT.pack(
+                    (len(part) - index) * _BRANCH_ELEMENT.size + len(content), len(key), child
+                )
                 content += key
-            level.append((part[0][0], self._page(_BRANCH_FLAG, len(part), headers + content)))
+            level.append((part[0][0], self._write_page(_BRANCH_FLAG, len(part), headers + content)))
         return level
 
-    def _page(self, flags: int, count: int, body: bytes) -> int:
-        number, size = self.pages, self._database.page_size
-        overflow = (_PAGE.size + len(body) - 1) // size
-        self.tail += (_PAGE.pack(number, flags, count, overflow) + body).ljust((overflow + 1) * size, b"\0")
-        self.pages += overflow + 1
-        return number
+    def _write_page(self, flags: int, count: int, body: bytes) -> int:
+        page_number, page_size = self.page_count, self._database.page_size
+        overflow = (_PAGE_HEADER.size + len(body) - 1) // page_size
+        self.tail += (_PAGE_HEADER.pack(page_number, flags, count, overflow) + body).ljust(
+            (overflow + 1) * page_size, b"\0"
+        )
+        self.page_count += overflow + 1
+        return page_number
 
 
-def _parts(elements: Sequence[_T]) -> list[Sequence[_T]]:
-    """Parts of about the same length, because bolt panics at a branch with one child."""
+def _split_evenly(elements: Sequence[_T]) -> list[Sequence[_T]]:
+    """Split the elements into groups of about equal size, because bolt panics on a branch with only one child."""
     count = max(1, -(-len(elements) // _FANOUT))
     return [
         elements[len(elements) * part // count : len(elements) * (part + 1) // count] for part in range(count)
     ]
 
 
-def _newest_meta(head: bytes) -> tuple[int, int, int, int]:
-    """Page size, root page, number of pages and transaction, by the newer one of the valid meta pages."""
+def _parse_newest_meta(head: bytes) -> tuple[int, int, int, int]:
+    """Return the page size, root page, page count and transaction ID from the newest valid meta page."""
     metas = []
     for start in (0, *(1 << power for power in range(12, 17))):
-        meta = head[start + _PAGE.size : start + _PAGE.size + _META.size]
-        if len(meta) == _META.size and head.startswith(_checksum(meta), start + _PAGE.size + _META.size):
-            magic, version, page_size, _, root, _, _, pages, transaction = _META.unpack(meta)
+        meta = head[start + _PAGE_HEADER.size : start + _PAGE_HEADER.size + _META_STRUCT.size]
+        if len(meta) == _META_STRUCT.size and head.startswith(
+            _compute_checksum(meta), start + _PAGE_HEADER.size + _META_STRUCT.size
+        ):
+            magic, version, page_size, _, root, _, _, pages, transaction = _META_STRUCT.unpack(meta)
             if (magic, version) == (_MAGIC, _VERSION) and page_size and start in {0, page_size}:
                 metas.append((transaction, (page_size, root, pages, transaction)))
     if not metas:
@@ -217,23 +246,27 @@ def _newest_meta(head: bytes) -> tuple[int, int, int, int]:
     return max(metas)[1]
 
 
-def _headers(page: bytes, count: int) -> range:
-    """The offsets of the headers of a page's elements. Those of branches and leaves have the same size."""
-    end = min(_PAGE.size + count * _ELEMENT.size, len(page) - _ELEMENT.size + 1)
-    return range(_PAGE.size, end, _ELEMENT.size)
+def _get_element_offsets(page: bytes, count: int) -> range:
+    """Return the offsets of a page's element headers, which have the same size in branches and in leaves."""
+    end = min(_PAGE_HEADER.size + count * _LEAF_ELEMENT.size, len(page) - _LEAF_ELEMENT.size + 1)
+    return range(_PAGE_HEADER.size, end, _LEAF_ELEMENT.size)
 
 
-def _elements(page: bytes, start: int) -> Iterator[Entry]:
-    """The keys of a leaf page, which begins at ``start``."""
-    _, flags, count, _ = _PAGE.unpack_from(page.ljust(_PAGE.size, b"\0"))
-    for at in _headers(page, count if flags == _LEAF_FLAG else 0):
-        _, position, length, more = _ELEMENT.unpack_from(page, at)
-        value = at + position + length
-        yield Entry(page[at + position : value], page[value : value + more], start + value)
+def _parse_leaf_entries(page: bytes, page_offset: int) -> Iterator[Entry]:
+    """Yield the entries of a leaf page. ``page_offset`` is the position of the page in the file."""
+    _, flags, count, _ = _PAGE_HEADER.unpack_from(page.ljust(_PAGE_HEADER.size, b"\0"))
+    for element_offset in _get_element_offsets(page, count if flags == _LEAF_FLAG else 0):
+        _, position, key_length, value_length = _LEAF_ELEMENT.unpack_from(page, element_offset)
+        value_offset = element_offset + position + key_length
+        yield Entry(
+            page[element_offset + position : value_offset],
+            page[value_offset : value_offset + value_length],
+            page_offset + value_offset,
+        )
 
 
-def _checksum(meta: bytes) -> bytes:
-    """FNV-1a with 64 bits."""
+def _compute_checksum(meta: bytes) -> bytes:
+    """Compute the 64-bit FNV-1a hash that bolt uses as the checksum of a meta page."""
     value = 0xCBF29CE484222325
     for byte in meta:
         value = ((value ^ byte) * 0x100000001B3) & 0xFFFFFFFFFFFFFFFF

@@ -1,6 +1,6 @@
-"""Calls etcd's API: all endpoints at the same time. It decides nothing.
+"""Call etcd's API, and probe all endpoints in parallel. This module makes no decisions.
 
-Only this module imports etcd3 and grpc, and only the function inside the VPC uses it.
+This is the only module that imports etcd3 and grpc, and only the proxy function in the VPC uses it.
 """
 
 from __future__ import annotations
@@ -25,233 +25,267 @@ from etcd3 import etcdrpc
 from google.protobuf.json_format import MessageToDict, ParseDict
 
 from etcd_resize import membership_pb2 as wire
-from etcd_resize.errors import REPAIR, LockedOut, Problem, Refused, Retryable
-from etcd_resize.etcd.snapshot_file import verified
+from etcd_resize.errors import REPAIR_COMMAND, LockedOut, Problem, Refused, Retryable
+from etcd_resize.etcd.snapshot_file import verify_stream
 from etcd_resize.model.membership import (
-    CORRUPT,
-    LATE,
-    MISTRUSTED,
-    NO_SPACE,
+    CORRUPT_ALARM,
+    NOSPACE_ALARM,
+    TIMEOUT_PROBLEM,
+    TLS_PROBLEM_PREFIX,
     ClusterView,
     Credentials,
     Member,
     Probe,
     User,
-    assemble,
+    build_cluster_view,
+    get_probe_problem,
     is_tls,
-    newest_list,
-    problem_of,
-    with_problem,
+    replace_probe_problem,
+    select_newest_member_list,
 )
-from etcd_resize.model.membership import probe as probed
-from etcd_resize.model.records import Contents
+from etcd_resize.model.membership import build_probe as probed
+from etcd_resize.model.records import KeyspaceSummary
 
 _T = TypeVar("_T")
 
-_NO_USER = "user name is empty"
-"""etcd says this to a call without a token and without a certificate that names a user."""
-_NOT_ACCEPTED = "authentication failed"
-"""etcd says this to a login with a wrong name or password."""
-_FORBIDDEN = ("permission denied", "user name not found", "user not found")
-"""etcd says this to a user without the right, and to a certificate whose name is not a user."""
-_FORGOTTEN = ("invalid auth token", "revision of auth store is old", "revision in header is old")
-"""etcd says this to an old token. One is valid for minutes, and often not after a restart or a change of the users."""
+_NO_USER_MESSAGE = "user name is empty"
+"""etcd's error for a call that has neither a token nor a certificate with a user name."""
+_LOGIN_FAILED_MESSAGE = "authentication failed"
+"""etcd's error for a login with a wrong user name or password."""
+_FORBIDDEN_MESSAGES = ("permission denied", "user name not found", "user not found")
+"""etcd's errors for a user that lacks a permission, and for a certificate whose common name is not a user."""
+_STALE_TOKEN_MESSAGES = ("invalid auth token", "revision of auth store is old", "revision in header is old")
+"""etcd's errors for a stale token. A token is valid for a few minutes, and often becomes invalid after a restart or
+a change of the users."""
 
 
-def wants_login(message: str, *, logged_in: bool) -> bool:
-    """Whether a new token may help against this error. ``logged_in``: whether the call had a token."""
-    return any(text in message for text in (_FORGOTTEN if logged_in else (_NO_USER, *_FORBIDDEN)))
+def needs_login(message: str, *, logged_in: bool) -> bool:
+    """Return whether a new token may fix this error. ``logged_in`` tells whether the failed call had a token."""
+    return any(
+        text in message
+        for text in (_STALE_TOKEN_MESSAGES if logged_in else (_NO_USER_MESSAGE, *_FORBIDDEN_MESSAGES))
+    )
 
 
-def unwanted(message: str, user: User | None) -> Problem | None:
-    """The problem if etcd does not accept the user; None for any other error."""
-    if _NO_USER in message and user is None:
+def diagnose_auth_error(message: str, user: User | None) -> Problem | None:
+    """Return a problem if the error message means that etcd rejects the user, or None for any other error."""
+    if _NO_USER_MESSAGE in message and user is None:
         return Problem("login", "etcd asks for a user and a password", "set EtcdUser and EtcdPasswordSecret")
-    if user and _NOT_ACCEPTED in message:
+    if user and _LOGIN_FAILED_MESSAGE in message:
         remedy = (
             "correct EtcdUser or its secret, or let an administrator change the password (docs/etcd-auth.md)"
         )
         return Problem("password", f"etcd does not accept the user {user.name} with this password", remedy)
-    if any(text in message for text in _FORBIDDEN):
+    if any(text in message for text in _FORBIDDEN_MESSAGES):
         name = user.name if user else "the function"
-        return Problem("login", f"etcd does not let {name} see the members", _needed(user))
+        return Problem(
+            "login", f"etcd does not let {name} see the members", _describe_permission_remedy(user)
+        )
     return None
 
 
-def _needed(user: User | None) -> str:
+def _describe_permission_remedy(user: User | None) -> str:
     if user:
         return "the user in EtcdUser needs etcd's role root"
     return "set EtcdUser, or create an etcd user called etcd-resize with the role root"
 
 
-_LASTING = {
+_PERMANENT_ERROR_REMEDIES = {
     "given member URLs are invalid": "correct the member's peer URL",
-    "not enough started members": f"run {REPAIR}",
+    "not enough started members": f"run {REPAIR_COMMAND}",
     "database space exceeded": "see docs/operations.md#database-full-nospace",
 }
-"""Errors that do not go away by waiting, with their remedies. Most others may be gone at the next look: not in sync,
-unhealthy (also for five seconds after a new connection), somebody else's learner, no leader."""
+"""The errors that waiting does not resolve, with their remedies.
+
+Most other errors are temporary: a learner is not in sync, the cluster is unhealthy (which etcd also reports for
+five seconds after a new connection), another learner exists, or there is no leader.
+"""
 
 
-def translated(action: str, call: Callable[[], _T], user: User | None) -> _T:
-    """The result of the call. Raises Refused or Retryable with ``action`` was tried, and what etcd said."""
+def call_and_translate_errors(action: str, call: Callable[[], _T], user: User | None) -> _T:
+    """Return the result of ``call``, and translate gRPC errors into Refused or Retryable.
+
+    The error message contains the attempted ``action`` and etcd's reason.
+    """
     try:
         return call()
     except (grpc.RpcError, etcd3.Etcd3Exception) as problem:
-        details = brief(rpc_error(problem))
-        remedies = _LASTING | dict.fromkeys((_NO_USER, *_FORBIDDEN), _needed(user))
+        details = describe_rpc_error(unwrap_rpc_error(problem))
+        remedies = _PERMANENT_ERROR_REMEDIES | dict.fromkeys(
+            (_NO_USER_MESSAGE, *_FORBIDDEN_MESSAGES), _describe_permission_remedy(user)
+        )
         remedy = next((remedy for text, remedy in remedies.items() if text in details), "")
         raise (Refused if remedy else Retryable)(f"cannot {action}: {details}", remedy) from problem
 
 
-def rpc_error(problem: BaseException) -> grpc.RpcError:
-    """etcd3 wraps some of gRPC's errors and drops their details; the original is the context."""
-    if isinstance(problem, grpc.RpcError):
-        return problem
-    return problem.__context__
+def unwrap_rpc_error(error: BaseException) -> grpc.RpcError:
+    """Return the original gRPC error.
+
+    etcd3 wraps some gRPC errors and drops their details, but the original error remains available as the
+    exception's context.
+    """
+    if isinstance(error, grpc.RpcError):
+        return error
+    return error.__context__
 
 
-_TLS = (
+_TLS_ERROR_EXPLANATIONS = (
     ("CERTIFICATE_VERIFY_FAILED", "the member's certificate is from another certificate authority"),
     ("Hostname Verification", "the member's certificate is for another address"),
     ("WRONG_VERSION_NUMBER", "the member does not use TLS"),
     ("Unwrap failed", "the member does not accept the function's certificate"),
 )
-"""gRPC's errors about TLS, which etcd does not answer."""
+"""Explanations for gRPC's TLS errors, which occur before etcd can respond."""
 
 
-def brief(problem: Any) -> str:
-    """An error of gRPC's in a few words."""
-    code, details = problem.code().name.lower().replace("_", " "), problem.details() or ""
-    if problem.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
-        return LATE
-    if problem.code() is grpc.StatusCode.UNAVAILABLE and "etcdserver" not in details:
-        meaning = next((meaning for text, meaning in _TLS if text in details), "")
-        return f"{MISTRUSTED}{meaning}" if meaning else "cannot be reached"
+def describe_rpc_error(error: Any) -> str:
+    """Describe a gRPC error in a few words."""
+    code, details = error.code().name.lower().replace("_", " "), error.details() or ""
+    if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+        return TIMEOUT_PROBLEM
+    if error.code() is grpc.StatusCode.UNAVAILABLE and "etcdserver" not in details:
+        meaning = next((meaning for text, meaning in _TLS_ERROR_EXPLANATIONS if text in details), "")
+        return f"{TLS_PROBLEM_PREFIX}{meaning}" if meaning else "cannot be reached"
     return details.removeprefix("etcdserver: ") or code
 
 
-PROBE_SECONDS = 1.5
-"""How long one member may take to answer a look. An election takes about one second."""
-_PROBED_KEY = "health"
-"""The key that ``etcdctl endpoint health`` reads; it need not exist."""
+PROBE_TIMEOUT_SECONDS = 1.5
+"""How long a member may take to respond to a probe. An election takes about one second."""
+_PROBE_KEY = "health"
+"""The key that ``etcdctl endpoint health`` reads. It does not have to exist."""
 
 _CHANNEL_OPTIONS = (
-    # an instance that has just booted must be seen at once, not after gRPC's default backoff of up to 120 s
+    # An instance that has just booted must be noticed at once, and not after gRPC's default backoff of up to 120
+    # seconds.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.max_reconnect_backoff_ms", 500),
-    # despite its name this is how long one attempt to connect may take: with less, a member that is some 200 ms
-    # away is never reached
-    ("grpc.min_reconnect_backoff_ms", int(PROBE_SECONDS * 1000)),
+    # Despite its name, this option is the timeout of one connection attempt. With a lower value, a member that is
+    # about 200 ms away is never reached.
+    ("grpc.min_reconnect_backoff_ms", int(PROBE_TIMEOUT_SECONDS * 1000)),
     ("grpc.use_local_subchannel_pool", 1),
-    # members are reached directly, whatever proxy the environment names for the rest of the world
+    # Connect to the members directly, even if the environment configures an HTTP proxy.
     ("grpc.enable_http_proxy", 0),
 )
 
 
-class Token(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInterceptor):  # type: ignore[misc]
-    """Puts a user's token on every call of the connections that share it, once there is one.
+class TokenInterceptor(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInterceptor):  # type: ignore[misc]
+    """A gRPC interceptor that adds the user's token, once there is one, to every call of its connections.
 
-    etcd3's own way, call credentials, is refused by gRPC over a connection without TLS.
+    etcd3 uses call credentials for this purpose, but gRPC rejects those on a connection without TLS.
     """
 
     def __init__(self) -> None:
-        self.value = ""
+        self.token = ""
 
     def intercept_unary_unary(self, continuation: Callable[..., Any], call: Any, request: Any) -> Any:
-        """See ``grpc.UnaryUnaryClientInterceptor``."""
-        return continuation(self._on(call), request)
+        """Add the token to a call that has a single response."""
+        return continuation(self._add_token(call), request)
 
     def intercept_unary_stream(self, continuation: Callable[..., Any], call: Any, request: Any) -> Any:
-        """See ``grpc.UnaryStreamClientInterceptor``."""
-        return continuation(self._on(call), request)
+        """Add the token to a call that has a streaming response."""
+        return continuation(self._add_token(call), request)
 
-    def _on(self, call: Any) -> Any:
-        token = [("token", self.value)] if self.value else []
-        return call._replace(metadata=[*(call.metadata or ()), *token])
+    def _add_token(self, call: Any) -> Any:
+        token_metadata = [("token", self.token)] if self.token else []
+        return call._replace(metadata=[*(call.metadata or ()), *token_metadata])
 
 
 class Connection:
-    """The connection to the member at ``url``: etcd3's client, and calls that are newer than etcd3."""
+    """A connection to one member, which wraps etcd3's client and adds the calls that etcd3 does not support."""
 
-    def __init__(self, url: str, credentials: Credentials | None, token: Token) -> None:
-        """It connects when it is first used. Raises Refused for TLS without credentials."""
-        self.client = client(url, credentials, _CHANNEL_OPTIONS, PROBE_SECONDS)
-        self.client.channel = grpc.intercept_channel(self.client.channel, token)
+    def __init__(self, url: str, credentials: Credentials | None, interceptor: TokenInterceptor) -> None:
+        """Prepare a connection that is opened on first use. Raise Refused for a TLS URL without credentials."""
+        self.client = create_client(url, credentials, _CHANNEL_OPTIONS, PROBE_TIMEOUT_SECONDS)
+        self.client.channel = grpc.intercept_channel(self.client.channel, interceptor)
         self.client.kvstub = etcdrpc.KVStub(self.client.channel)
         self.client.clusterstub = etcdrpc.ClusterStub(self.client.channel)
         self.client.maintenancestub = etcdrpc.MaintenanceStub(self.client.channel)
 
-    def call(
-        self, path: str, request: Any, response: Any, timeout: float = PROBE_SECONDS, *, starts: bool = False
+    def call_rpc(
+        self,
+        path: str,
+        request: Any,
+        response_type: Any,
+        timeout: float = PROBE_TIMEOUT_SECONDS,
+        *,
+        may_be_starting: bool = False,
     ) -> Any:
-        """A call that is newer than etcd3; ``timeout`` in seconds. Raises grpc.RpcError.
+        """Call a gRPC method that etcd3 does not support. Raise grpc.RpcError on failure.
 
-        ``starts``: the member's etcd may open its port within that time.
+        ``timeout`` is in seconds. Set ``may_be_starting`` if the member's etcd may open its port only during that
+        time.
         """
         call = self.client.channel.unary_unary(
             f"/etcdserverpb.{path}",
             request_serializer=type(request).SerializeToString,
-            response_deserializer=response.FromString,
+            response_deserializer=response_type.FromString,
         )
-        return call(request, timeout=timeout, wait_for_ready=starts)
+        return call(request, timeout=timeout, wait_for_ready=may_be_starting)
 
-    def read(self) -> str:
-        """Empty if a linearizable read was answered, else the problem."""
+    def try_linearizable_read(self) -> str:
+        """Attempt a linearizable read. Return an empty string if it succeeds, or otherwise the problem."""
         try:
-            self.client.get_response(_PROBED_KEY)
+            self.client.get_response(_PROBE_KEY)
         except (grpc.RpcError, etcd3.Etcd3Exception) as problem:
-            return brief(rpc_error(problem))
+            return describe_rpc_error(unwrap_rpc_error(problem))
         return ""
 
     def authenticate(self, user: User) -> str:
-        """A token for the user, which every member accepts. A learner gives none. Raises grpc.RpcError."""
+        """Log in, and return a token that every member accepts. Raise grpc.RpcError on failure.
+
+        A learner does not issue tokens.
+        """
         request = etcdrpc.AuthenticateRequest(name=user.name, password=user.password)
-        return str(etcdrpc.AuthStub(self.client.channel).Authenticate(request, PROBE_SECONDS).token)
+        return str(etcdrpc.AuthStub(self.client.channel).Authenticate(request, PROBE_TIMEOUT_SECONDS).token)
 
     def close(self) -> None:
-        """Let go of it."""
+        """Close the connection."""
         self.client.close()
 
 
-class _Client(etcd3.Etcd3Client):  # type: ignore[misc] # etcd3 has no types
-    """A client that takes texts in PEM, where etcd3's own takes files."""
+class _InMemoryTlsClient(etcd3.Etcd3Client):  # type: ignore[misc] # etcd3 has no types
+    """An etcd3 client that takes its certificates and key as PEM strings instead of file names."""
 
     def _get_secure_creds(self, ca_cert: str, cert_key: str, cert_cert: str) -> grpc.ChannelCredentials:
         return grpc.ssl_channel_credentials(ca_cert.encode(), cert_key.encode(), cert_cert.encode())
 
 
-def client(
+def create_client(
     url: str,
     credentials: Credentials | None,
     options: Sequence[tuple[str, int]] = (),
     timeout: float | None = None,
     name_server: str = "",
 ) -> etcd3.Etcd3Client:
-    """A client of the one member at ``url``. The name in it is checked against the member's certificate.
+    """Create an etcd3 client for the member at ``url``. The URL's host is verified against the member's certificate.
 
-    ``options`` of the gRPC channel; ``timeout`` of every call, in seconds; ``name_server``: ``host:port`` of one that
-    is asked instead of this machine's own. Raises Refused for TLS without credentials.
+    ``options`` are the options of the gRPC channel, and ``timeout`` applies to every call, in seconds.
+    ``name_server`` is the ``host:port`` of a DNS server to use instead of the system's resolver.
+
+    Raises Refused for a TLS URL without credentials.
     """
     parts = urlsplit(url)
-    texts = {}
+    tls_arguments = {}
     if is_tls(url):
         if credentials is None:
             raise Refused(f"{url} uses TLS", "set Tls=on")
-        texts = {
+        tls_arguments = {
             "ca_cert": credentials.authority,
             "cert_key": credentials.key,
             "cert_cert": credentials.certificate,
         }
-    host = f"dns://{name_server}/{parts.hostname}"  # so that unix or xds is a host, too
-    return _Client(host=host, port=parts.port, timeout=timeout, grpc_options=options, **texts)
+    # Otherwise, gRPC treats a host named unix or xds as a scheme.
+    host = f"dns://{name_server}/{parts.hostname}"
+    return _InMemoryTlsClient(
+        host=host, port=parts.port, timeout=timeout, grpc_options=options, **tls_arguments
+    )
 
 
-def _tls_context(credentials: Credentials) -> ssl.SSLContext:
+def _create_tls_context(credentials: Credentials) -> ssl.SSLContext:
     context = ssl.create_default_context(cadata=credentials.authority)
-    # an authority that others have made may be older than these rules
+    # A CA that was created outside this stack may predate the strict X.509 rules.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    # ssl reads a key from a file alone: this one is in memory
+    # The ssl module can load a key only from a file, so use a file that exists only in memory.
     with os.fdopen(os.memfd_create("shown"), "w") as file:
         file.write(credentials.certificate + credentials.key)
         file.flush()
@@ -259,411 +293,457 @@ def _tls_context(credentials: Credentials) -> ssl.SSLContext:
     return context
 
 
-def shown_until(url: str, credentials: Credentials) -> float:
-    """When the certificate of the member at ``url`` expires, in seconds since the epoch. Raises OSError.
+def fetch_certificate_expiry(url: str, credentials: Credentials) -> float:
+    """Return the expiry of the certificate that the member at ``url`` presents, in seconds since the epoch.
 
-    gRPC does not give the certificate of the other side.
+    This opens a separate TLS connection, because gRPC does not expose the peer's certificate. Raises OSError on
+    failure.
     """
     parts = urlsplit(url)
     with (
-        socket.create_connection((parts.hostname or "", parts.port or 0), PROBE_SECONDS) as plain,
-        _tls_context(credentials).wrap_socket(plain, server_hostname=parts.hostname) as secure,
+        socket.create_connection(
+            (parts.hostname or "", parts.port or 0), PROBE_TIMEOUT_SECONDS
+        ) as tcp_socket,
+        _create_tls_context(credentials).wrap_socket(
+            tcp_socket, server_hostname=parts.hostname
+        ) as tls_socket,
     ):
-        shown: Any = secure.getpeercert()
-    return ssl.cert_time_to_seconds(shown["notAfter"])
+        certificate: Any = tls_socket.getpeercert()
+    return ssl.cert_time_to_seconds(certificate["notAfter"])
 
 
-CHANGE_SECONDS = 5.0
-"""How long etcd may take to commit a change of the membership."""
-LEARNER_SECONDS = 0.3
-"""How long a learner may take to answer. While it joins, its port is open, but nobody answers there."""
-SNAPSHOT_SECONDS = 600.0
-CONTENTS_SECONDS = 60.0
-DEFRAGMENT_SECONDS = 300.0
-"""How long a member may take to defragment its database: some seconds a gigabyte."""
-_ALARMS = {NO_SPACE: 1, CORRUPT: 2}
-"""etcd's numbers for its alarms. etcd3 does not know the second one."""
-WAKE_SECONDS = 1.0
-"""Pause between two tries to wake members that are not healthy."""
-TOKEN_SECONDS = 0.2
-"""A member refuses a new token until it has applied the login that another member has answered."""
-NOBODY = User("nobody", "-")
-"""A user that etcd does not have. It says so only if it has a quorum."""
+CHANGE_TIMEOUT_SECONDS = 5.0
+"""How long etcd may take to commit a membership change."""
+LEARNER_PROBE_TIMEOUT_SECONDS = 0.3
+"""How long a learner may take to respond. While a learner is joining, its port is open, but requests get no
+response."""
+SNAPSHOT_TIMEOUT_SECONDS = 600.0
+KEYSPACE_SCAN_TIMEOUT_SECONDS = 60.0
+DEFRAGMENT_TIMEOUT_SECONDS = 300.0
+"""How long a member may take to defragment its database. It needs a few seconds per gigabyte."""
+_ALARM_TYPES = {NOSPACE_ALARM: 1, CORRUPT_ALARM: 2}
+"""etcd's numeric alarm types. etcd3 does not define the one for CORRUPT."""
+WAKE_INTERVAL_SECONDS = 1.0
+"""The minimum interval between two attempts to wake unhealthy members."""
+TOKEN_PROPAGATION_SECONDS = 0.2
+"""How long to wait before retrying with a new token. A member rejects the token until it has applied the login that
+another member handled."""
+DUMMY_USER = User("nobody", "-")
+"""A user that does not exist. etcd can reject its login only while the cluster has a quorum."""
 
 
 class EtcdClient:
-    """The members of one cluster."""
+    """A client for all members of one etcd cluster."""
 
     def __init__(
         self, endpoints: Sequence[str], credentials: Credentials | None = None, user: User | None = None
     ) -> None:
-        """``endpoints``: client URLs of members that are known; the others are found through them.
+        """Create a client that discovers the cluster's members through the client URLs in ``endpoints``.
 
-        ``credentials``: for members with TLS. ``user``: in etcd. The gateway logs in only when etcd asks for a user.
+        ``credentials`` are required for members with TLS. The client logs in as ``user`` only when etcd requires
+        authentication.
         """
-        self._endpoints_given = tuple(endpoints)
-        self._credentials, self._user, self._token = credentials, user, Token()
-        self._discovered: tuple[str, ...] = ()
+        self._seed_endpoints = tuple(endpoints)
+        self._credentials, self._user, self._interceptor = credentials, user, TokenInterceptor()
+        self._discovered_endpoints: tuple[str, ...] = ()
         self._connections: dict[str, Connection] = {}
         self._pool = ThreadPoolExecutor(max_workers=8, thread_name_prefix="etcd-probe")
-        self._voters: tuple[Member, ...] = ()
-        self._learners: set[str] = set()
-        self._removed: dict[str, int] = {}
-        """The client URLs of removed members, with their IDs."""
-        self._answered: dict[str, int] = {}
-        """The ID of the member that last answered at each endpoint. A DNS name can lead to several."""
-        self._woken = float("-inf")
+        self._healthy_voters: tuple[Member, ...] = ()
+        self._learner_urls: set[str] = set()
+        self._removed_id_by_url: dict[str, int] = {}
+        """The IDs of removed members, by client URL."""
+        self._member_id_by_url: dict[str, int] = {}
+        """The ID of the member that last responded at each endpoint. A DNS name can resolve to several members."""
+        self._last_wake_time = float("-inf")
 
-    # --- looking ---
+    # --- Observing the cluster ---
 
-    def view(self) -> ClusterView:
-        """The cluster now; Retryable if no endpoint answers, Refused if they belong to different ones.
+    def observe_cluster(self) -> ClusterView:
+        """Probe all members, including newly discovered ones, and return the current view of the cluster.
 
-        It also asks members that are only in the list.
+        Raises Retryable if no endpoint responds, and Refused if the endpoints belong to different clusters.
         """
-        probes = self._probe_all(dict.fromkeys((*self._endpoints_given, *self._discovered)))
-        listed = newest_list(probes)
-        for url, identity in ((url, member.id) for member in listed for url in member.client_urls):
-            if self._removed.get(url, identity) != identity:  # a new member has started there
-                del self._removed[url]
-        self._discovered = tuple(url for member in listed for url in member.client_urls)
-        self._learners = {url for member in listed if member.is_learner for url in member.client_urls}
-        probes |= self._probe_all(url for url in self._discovered if url not in probes)
-        self._answered |= {url: probe.member_id for url, probe in probes.items() if isinstance(probe, Probe)}
-        view = assemble(listed, probes)
-        self._voters = tuple(
+        probes = self._probe_with_login(dict.fromkeys((*self._seed_endpoints, *self._discovered_endpoints)))
+        members = select_newest_member_list(probes)
+        for url, member_id in ((url, member.id) for member in members for url in member.client_urls):
+            # A new member has started at this URL.
+            if self._removed_id_by_url.get(url, member_id) != member_id:
+                del self._removed_id_by_url[url]
+        self._discovered_endpoints = tuple(url for member in members for url in member.client_urls)
+        self._learner_urls = {url for member in members if member.is_learner for url in member.client_urls}
+        probes |= self._probe_with_login(url for url in self._discovered_endpoints if url not in probes)
+        self._member_id_by_url |= {
+            url: probe.member_id for url, probe in probes.items() if isinstance(probe, Probe)
+        }
+        view = build_cluster_view(members, probes)
+        self._healthy_voters = tuple(
             sorted(
                 (member for member in view.voters if member.health.serving),
                 key=lambda member: member != view.leader,
             )
         )
         if not all(member.health.serving for member in view.members):
-            self._wake()
+            self._wake_stalled_members()
         return view
 
-    def _wake(self) -> None:
-        """Make the cluster apply an entry that changes nothing: a question for the alarms.
+    def _wake_stalled_members(self) -> None:
+        """Make the cluster apply a Raft entry that changes nothing, by listing the alarms.
 
-        A member that got its data as a snapshot believes that it is 5,000 entries behind, and does not answer clients
-        until it applies another entry (etcd 3.6.17 and 3.7.4). If no client writes, that would be the next health
-        report.
+        A member that has received its data as a snapshot believes that it is 5,000 entries behind, and does not
+        serve clients until it applies another entry (etcd 3.6.17 and 3.7.4). If no client writes, that would not
+        happen until the next health report.
         """
-        if self._voters and time.monotonic() - self._woken >= WAKE_SECONDS:
-            self._woken = time.monotonic()
+        if self._healthy_voters and time.monotonic() - self._last_wake_time >= WAKE_INTERVAL_SECONDS:
+            self._last_wake_time = time.monotonic()
             with suppress(grpc.RpcError):
-                self._client(self._voters[0]).maintenancestub.Alarm(etcdrpc.AlarmRequest(), PROBE_SECONDS)
-
-    def _probe_all(self, urls: Iterable[str]) -> dict[str, Probe | str]:
-        """The answer of each endpoint, after a login if that is needed. Raises Refused if etcd wants another user."""
-        probes = self._probe_each(url for url in urls if url not in self._removed)
-        if self._user:
-            logged_in = bool(self._token.value)
-            asking = [
-                url for url, probe in probes.items() if wants_login(problem_of(probe), logged_in=logged_in)
-            ]
-            if asking and (problem := self._log_in(self._user, asking)):
-                probes |= {url: with_problem(probes[url], problem) for url in asking}
-            elif asking:
-                probes |= self._probe_each(asking)
-                if behind := [url for url in asking if wants_login(problem_of(probes[url]), logged_in=True)]:
-                    time.sleep(TOKEN_SECONDS)
-                    probes |= self._probe_each(behind)
-        for probe in probes.values():
-            if refusal := unwanted(problem_of(probe), self._user):
-                raise (LockedOut if any(self._pool.map(self._refuses_nobody, probes)) else Refused).of(
-                    refusal
+                self._get_member_client(self._healthy_voters[0]).maintenancestub.Alarm(
+                    etcdrpc.AlarmRequest(), PROBE_TIMEOUT_SECONDS
                 )
+
+    def _probe_with_login(self, urls: Iterable[str]) -> dict[str, Probe | str]:
+        """Probe the endpoints, and log in and retry where etcd requires it. Raise Refused if etcd rejects the user."""
+        probes = self._probe_in_parallel(url for url in urls if url not in self._removed_id_by_url)
+        if self._user:
+            logged_in = bool(self._interceptor.token)
+            urls_needing_login = [
+                url
+                for url, probe in probes.items()
+                if needs_login(get_probe_problem(probe), logged_in=logged_in)
+            ]
+            if urls_needing_login and (problem := self._log_in(self._user, urls_needing_login)):
+                probes |= {url: replace_probe_problem(probes[url], problem) for url in urls_needing_login}
+            elif urls_needing_login:
+                probes |= self._probe_in_parallel(urls_needing_login)
+                if lagging_urls := [
+                    url
+                    for url in urls_needing_login
+                    if needs_login(get_probe_problem(probes[url]), logged_in=True)
+                ]:
+                    time.sleep(TOKEN_PROPAGATION_SECONDS)
+                    probes |= self._probe_in_parallel(lagging_urls)
+        for probe in probes.values():
+            if auth_problem := diagnose_auth_error(get_probe_problem(probe), self._user):
+                raise (
+                    LockedOut if any(self._pool.map(self._is_dummy_login_rejected, probes)) else Refused
+                ).from_problem(auth_problem)
         return probes
 
-    def _refuses_nobody(self, url: str) -> bool:
-        """Whether the endpoint refuses a user who does not exist. Only with a quorum, it answers a login."""
+    def _is_dummy_login_rejected(self, url: str) -> bool:
+        """Probe for a quorum with a dummy login, and return whether the endpoint rejects the credentials.
+
+        etcd can process a login only while it has a quorum.
+        """
         try:
-            self._connection(url).authenticate(NOBODY)
+            self._get_connection(url).authenticate(DUMMY_USER)
         except grpc.RpcError as problem:
-            return _NOT_ACCEPTED in brief(problem)
+            return _LOGIN_FAILED_MESSAGE in describe_rpc_error(problem)
         return True
 
-    def _probe_each(self, urls: Iterable[str]) -> dict[str, Probe | str]:
-        distinct = list(urls)
-        return dict(zip(distinct, self._pool.map(self._probe, distinct), strict=True))
+    def _probe_in_parallel(self, urls: Iterable[str]) -> dict[str, Probe | str]:
+        url_list = list(urls)
+        return dict(zip(url_list, self._pool.map(self._probe_endpoint, url_list), strict=True))
 
-    def _probe(self, url: str) -> Probe | str:
-        """The answer of the endpoint, or in a few words why there is none."""
-        connection = self._connection(url)
-        starts = url in self._learners
-        patience = LEARNER_SECONDS if starts else PROBE_SECONDS
+    def _probe_endpoint(self, url: str) -> Probe | str:
+        """Probe one endpoint. Return the result, or a short reason why the endpoint did not respond."""
+        connection = self._get_connection(url)
+        is_learner = url in self._learner_urls
+        timeout = LEARNER_PROBE_TIMEOUT_SECONDS if is_learner else PROBE_TIMEOUT_SECONDS
         try:
-            status = connection.call(
-                "Maintenance/Status", wire.Nothing(), wire.StatusResponse, patience, starts=starts
+            status = connection.call_rpc(
+                "Maintenance/Status", wire.Nothing(), wire.StatusResponse, timeout, may_be_starting=is_learner
             )
-        except grpc.RpcError as unanswered:
-            if starts:  # gRPC would wait before it connects again, also after a restart of the learner's etcd
+        except grpc.RpcError as status_error:
+            # Reconnect without gRPC's backoff, even after the learner's etcd has restarted.
+            if is_learner:
                 self._connections.pop(url).close()
-            return brief(unanswered)
+            return describe_rpc_error(status_error)
         problem, read_seconds = "", 0.0
         if not status.isLearner:
-            begin = time.perf_counter()
-            problem = connection.read()
-            read_seconds = time.perf_counter() - begin
+            start_time = time.perf_counter()
+            problem = connection.try_linearizable_read()
+            read_seconds = time.perf_counter() - start_time
             if self._user is None and "permission denied" in problem:
-                problem = ""  # only a quorum can answer "permission denied"
+                problem = ""  # etcd can only deny a permission if it has a quorum.
         try:
-            # a list straight after a linearizable read of the same member is as fresh as that read
-            listed = connection.call("Cluster/MemberList", wire.Nothing(), wire.MemberListResponse).members
-        except grpc.RpcError as unlisted:
-            listed = []  # a learner does not list
-            problem = problem or ("" if status.isLearner else brief(unlisted))
-        return probed(status, listed, problem, read_seconds)
+            # A member list that is read right after a linearizable read from the same member is as up to date as
+            # that read.
+            raw_members = connection.call_rpc(
+                "Cluster/MemberList", wire.Nothing(), wire.MemberListResponse
+            ).members
+        except grpc.RpcError as list_error:
+            raw_members = []  # A learner cannot list the members.
+            problem = problem or ("" if status.isLearner else describe_rpc_error(list_error))
+        return probed(status, raw_members, problem, read_seconds)
 
     def _log_in(self, user: User, urls: Iterable[str] = ()) -> str:
-        """Get one token for all connections from a voter; empty, or why there is none. LockedOut for a wrong password.
+        """Get a token for all connections from a voter. Return an empty string, or the reason why that failed.
 
-        ``urls``: members that are asked if no known voter gives a token. A learner gives none, but accepts one.
+        ``urls`` are tried if no known voter issues a token. A learner does not issue tokens, but accepts them.
+        Raises LockedOut if the password is wrong.
         """
         reason = "no voting member is known"
-        for url in dict.fromkeys((*map(self._url, self._voters), *urls)):
-            if url in self._removed:
+        for url in dict.fromkeys((*map(self._get_member_url, self._healthy_voters), *urls)):
+            if url in self._removed_id_by_url:
                 continue
             try:
-                self._token.value = self._connection(url).authenticate(user)
+                self._interceptor.token = self._get_connection(url).authenticate(user)
             except grpc.RpcError as problem:
-                reason = brief(problem)
-                if refusal := unwanted(reason, user):
-                    raise LockedOut.of(refusal) from problem
+                reason = describe_rpc_error(problem)
+                if auth_problem := diagnose_auth_error(reason, user):
+                    raise LockedOut.from_problem(auth_problem) from problem
             else:
                 return ""
         return f"{user.name} cannot log in, which needs a quorum: {reason}"
 
-    # --- acting ---
+    # --- Operations on the cluster ---
 
     def authorize(self) -> None:
-        """Raise Refused if the user may not change members or take snapshots. It changes nothing.
+        """Raise Refused unless the user has permission to change members and take snapshots.
 
-        A list of the users needs the same role, in each version of etcd.
+        The check changes nothing. It lists the users, which requires the same role in every version of etcd.
         """
         request = etcdrpc.AuthUserListRequest()
-        self._change(
+        self._call_on_voter(
             "take snapshots or change members",
-            lambda voter: etcdrpc.AuthStub(voter.client.channel).UserList(request, CHANGE_SECONDS),
+            lambda voter: etcdrpc.AuthStub(voter.client.channel).UserList(request, CHANGE_TIMEOUT_SECONDS),
         )
 
     def auth(self, calls: Sequence[tuple[str, Mapping[str, Any]]]) -> list[dict[str, Any]]:
-        """The answers of calls of etcd's service Auth, like ("UserAdd", {"name": "orders"}), made in this order.
+        """Make calls to etcd's Auth service in order, and return their responses.
 
-        Requests and answers have protobuf's form in JSON. The first error ends it.
+        A call looks like ``("UserAdd", {"name": "orders"})``. Requests and responses use protobuf's JSON format.
+        The first error aborts the remaining calls.
         """
 
-        def call(voter: Connection) -> list[dict[str, Any]]:
+        def make_calls(voter: Connection) -> list[dict[str, Any]]:
             stub = etcdrpc.AuthStub(voter.client.channel)
-            answers = []
+            responses = []
             for name, fields in calls:
                 request = getattr(etcdrpc, f"Auth{name.removeprefix('Auth')}Request")()
-                answer = getattr(stub, name)(ParseDict(dict(fields), request), CHANGE_SECONDS)
-                answers.append(MessageToDict(answer))
-            return answers
+                response = getattr(stub, name)(ParseDict(dict(fields), request), CHANGE_TIMEOUT_SECONDS)
+                responses.append(MessageToDict(response))
+            return responses
 
-        return self._change("read or change etcd's users", call)
+        return self._call_on_voter("read or change etcd's users", make_calls)
 
     def first_keys(self, ranges: Iterable[tuple[str, str]]) -> list[str]:
-        """The first key in each range, from its first key up to the second; empty if there is none. All in base64."""
+        """Return the first key in each range, or an empty string for a range without keys.
 
-        def call(voter: Connection) -> list[str]:
+        Each range includes its start and excludes its end. All keys are in base64.
+        """
+
+        def read_first_keys(voter: Connection) -> list[str]:
             requests = (
                 etcdrpc.RangeRequest(
-                    key=b64decode(first), range_end=b64decode(end), limit=1, keys_only=True, serializable=True
+                    key=b64decode(start), range_end=b64decode(end), limit=1, keys_only=True, serializable=True
                 )
-                for first, end in ranges
+                for start, end in ranges
             )
-            answers = (voter.client.kvstub.Range(request, CHANGE_SECONDS) for request in requests)
-            return [b64encode(answer.kvs[0].key).decode() if answer.kvs else "" for answer in answers]
+            responses = (voter.client.kvstub.Range(request, CHANGE_TIMEOUT_SECONDS) for request in requests)
+            return [b64encode(response.kvs[0].key).decode() if response.kvs else "" for response in responses]
 
-        return self._change("read keys", call)
+        return self._call_on_voter("read keys", read_first_keys)
 
     def asks_for_users(self) -> bool:
-        """Whether etcd's authentication is enabled."""
+        """Return whether authentication is enabled in etcd."""
 
-        def call(voter: Connection) -> bool:
+        def is_auth_enabled(voter: Connection) -> bool:
             try:
-                status = voter.call(
-                    "Auth/AuthStatus", wire.Nothing(), wire.AuthStatusResponse, CHANGE_SECONDS
+                status = voter.call_rpc(
+                    "Auth/AuthStatus", wire.Nothing(), wire.AuthStatusResponse, CHANGE_TIMEOUT_SECONDS
                 )
                 return bool(status.enabled)
             except grpc.RpcError as problem:
                 if problem.code() is not grpc.StatusCode.UNIMPLEMENTED:
                     raise
-            return self._refuses_nobody(self._url(self._voters[0]))  # etcd 3.4 has no such call
+            return self._is_dummy_login_rejected(
+                self._get_member_url(self._healthy_voters[0])
+            )  # etcd 3.4 lacks AuthStatus.
 
-        return self._change("read whether authentication is enabled", call)
+        return self._call_on_voter("read whether authentication is enabled", is_auth_enabled)
 
     def add_learner(self, peer_url: str) -> None:
-        """Register a learner under ``peer_url``."""
+        """Add a learner with the given peer URL to the cluster."""
         request = wire.MemberAddRequest(peerURLs=[peer_url], isLearner=True)
-        self._newer(f"add {peer_url}", "Cluster/MemberAdd", request)
+        self._call_rpc_on_voter(f"add {peer_url}", "Cluster/MemberAdd", request)
 
     def promote(self, member: Member) -> None:
-        """Make a learner a voter; Retryable until it is in sync with the leader."""
+        """Promote a learner to a voter. Raise Retryable until the learner has caught up with the leader."""
         request = wire.MemberPromoteRequest(ID=member.id)
-        self._newer(f"promote {member.label}", "Cluster/MemberPromote", request)
+        self._call_rpc_on_voter(f"promote {member.label}", "Cluster/MemberPromote", request)
 
     def remove(self, member: Member) -> None:
-        """Take a member out of the cluster.
+        """Remove a member from the cluster.
 
-        It asks another voter, because the removed one may exit before it answers.
+        The request goes to a different voter, because the removed member may exit before it responds.
         """
         request = etcdrpc.MemberRemoveRequest(ID=member.id)
-        self._change(
+        self._call_on_voter(
             f"remove {member.label}",
-            lambda voter: voter.client.clusterstub.MemberRemove(request, CHANGE_SECONDS),
+            lambda voter: voter.client.clusterstub.MemberRemove(request, CHANGE_TIMEOUT_SECONDS),
             avoid=member,
         )
-        # a member that was just removed panics when it is asked for its status, up to etcd 3.7.1 at the least
-        # (https://github.com/etcd-io/etcd/issues/21966), and systemd would then start it again: it must exit by itself
-        led = (url for url, identity in self._answered.items() if identity == member.id)
-        self._removed |= dict.fromkeys((*member.client_urls, *led), member.id)
+        # Stop probing the member, so that it can exit by itself. At least up to etcd 3.7.1, a member that was just
+        # removed panics on a status request (https://github.com/etcd-io/etcd/issues/21966), and systemd would then
+        # restart it.
+        urls_of_member = (url for url, member_id in self._member_id_by_url.items() if member_id == member.id)
+        self._removed_id_by_url |= dict.fromkeys((*member.client_urls, *urls_of_member), member.id)
 
     @contextmanager
-    def keeping_up(self, member: Member) -> Iterator[Callable[[], bool]]:
-        """Keep a stream to ``member`` open. Yields a function that says whether the member has ended it.
+    def hold_watch_stream(self, member: Member) -> Iterator[Callable[[], bool]]:
+        """Hold a watch stream to ``member`` open, and yield a function that tells whether the member has closed it.
 
-        An etcd that shuts down waits some seconds for its streams, and votes meanwhile.
+        During a graceful shutdown, etcd waits a few seconds for its open streams, and keeps voting in the meantime.
         """
         requests = SimpleQueue[None]()
-        stream = etcdrpc.WatchStub(self._client(member).channel).Watch(iter(requests.get, None))
+        stream = etcdrpc.WatchStub(self._get_member_client(member).channel).Watch(iter(requests.get, None))
         try:
             yield stream.done
         finally:
             stream.cancel()
             requests.put(None)
 
-    def answers(self, member: Member) -> bool:
-        """Whether ``member`` takes new requests."""
-        return isinstance(self._probe(self._url(member)), Probe)
+    def is_responding(self, member: Member) -> bool:
+        """Return whether ``member`` accepts new requests."""
+        return isinstance(self._probe_endpoint(self._get_member_url(member)), Probe)
 
     def move_leader(self, leader: Member, target: Member) -> None:
-        """Hand the leadership from ``leader`` to ``target``. Only the leader accepts this call."""
+        """Transfer the leadership from ``leader`` to ``target``. Only the leader accepts this call."""
         request = etcdrpc.MoveLeaderRequest(targetID=target.id)
-        client = self._client(leader)
-        self._call(
+        client = self._get_member_client(leader)
+        self._call_with_login(
             f"move the leadership to {target.label}",
-            lambda: client.maintenancestub.MoveLeader(request, CHANGE_SECONDS),
+            lambda: client.maintenancestub.MoveLeader(request, CHANGE_TIMEOUT_SECONDS),
         )
 
-    def revision(self, member: Member) -> int:
-        """The revision that ``member`` has reached. A snapshot that is taken now contains it."""
-        client = self._client(member)
-        status = self._call(
+    def read_revision(self, member: Member) -> int:
+        """Return the current revision of ``member``. A snapshot that is taken afterwards contains this revision."""
+        client = self._get_member_client(member)
+        status = self._call_with_login(
             f"read the status of {member.label}",
-            lambda: client.maintenancestub.Status(etcdrpc.StatusRequest(), PROBE_SECONDS),
+            lambda: client.maintenancestub.Status(etcdrpc.StatusRequest(), PROBE_TIMEOUT_SECONDS),
         )
         return int(status.header.revision)
 
-    def contents(self, member: Member, revision: int) -> Contents:
-        """The contents of ``member`` at a revision that it has reached.
+    def summarize_keyspace(self, member: Member, revision: int) -> KeyspaceSummary:
+        """Count and hash the keys of ``member`` at a revision that it has already reached.
 
-        The member reads its whole database for it.
+        This makes the member read its whole database.
         """
-        connection = self._connection(self._url(member))
+        connection = self._get_connection(self._get_member_url(member))
         all_keys = etcdrpc.RangeRequest(
             key=b"\0", range_end=b"\0", revision=revision, count_only=True, serializable=True
         )
-        counted = self._call(
+        count_response = self._call_with_login(
             f"count the keys of {member.label}",
-            lambda: connection.client.kvstub.Range(all_keys, CONTENTS_SECONDS),
+            lambda: connection.client.kvstub.Range(all_keys, KEYSPACE_SCAN_TIMEOUT_SECONDS),
         )
-        hashed = self._call(
+        hash_response = self._call_with_login(
             f"hash the keys of {member.label}",
-            lambda: connection.call(
+            lambda: connection.call_rpc(
                 "Maintenance/HashKV",
                 wire.HashKVRequest(revision=revision),
                 wire.HashKVResponse,
-                CONTENTS_SECONDS,
+                KEYSPACE_SCAN_TIMEOUT_SECONDS,
             ),
         )
-        return Contents(revision, counted.count, hashed.hash, hashed.compact_revision)
-
-    def snapshot(self, source: Member) -> Iterator[bytes]:
-        """The database of ``source`` in chunks, with its sha256 at the end, as etcdctl saves it.
-
-        The sha256 is verified.
-        """
-        return verified(self._streamed(source))
-
-    def _streamed(self, source: Member) -> Iterator[bytes]:
-        action, client = f"take a snapshot of {source.label}", self._client(source)
-
-        def begun() -> tuple[Iterator[Any], Any]:
-            stream = client.maintenancestub.Snapshot(etcdrpc.SnapshotRequest(), SNAPSHOT_SECONDS)
-            return stream, next(stream, None)
-
-        stream, response = self._call(action, begun)
-        while response is not None:
-            yield response.blob
-            response = translated(action, lambda: next(stream, None), self._user)
-
-    def defragment(self, member: Member) -> None:
-        """Defragment the database of ``member``. It does not answer until that is done.
-
-        This call concerns only the member that gets it.
-        """
-        request, client = etcdrpc.DefragmentRequest(), self._client(member)
-        self._call(
-            f"defragment {member.label}",
-            lambda: client.maintenancestub.Defragment(request, DEFRAGMENT_SECONDS),
+        return KeyspaceSummary(
+            revision, count_response.count, hash_response.hash, hash_response.compact_revision
         )
 
-    def disarm(self, alarm: str = NO_SPACE) -> None:
-        """Turn off every alarm of this kind, also of a member that has left.
+    def stream_snapshot(self, source: Member) -> Iterator[bytes]:
+        """Stream the database of ``source`` in chunks, followed by its SHA-256 checksum, as etcdctl saves it.
 
-        Etcd turns off one alarm at a time, by the ID of the member that has raised it.
+        The checksum is verified at the end of the stream.
         """
-        kind = _ALARMS[alarm]
+        return verify_stream(self._stream_snapshot_chunks(source))
 
-        def disarm(voter: Connection) -> None:
+    def _stream_snapshot_chunks(self, source: Member) -> Iterator[bytes]:
+        action, client = f"take a snapshot of {source.label}", self._get_member_client(source)
+
+        def open_stream() -> tuple[Iterator[Any], Any]:
+            stream = client.maintenancestub.Snapshot(etcdrpc.SnapshotRequest(), SNAPSHOT_TIMEOUT_SECONDS)
+            return stream, next(stream, None)
+
+        stream, response = self._call_with_login(action, open_stream)
+        while response is not None:
+            yield response.blob
+            response = call_and_translate_errors(action, lambda: next(stream, None), self._user)
+
+    def defragment(self, member: Member) -> None:
+        """Defragment the database of ``member``, which does not respond to requests until it has finished.
+
+        The call does not affect the other members.
+        """
+        request, client = etcdrpc.DefragmentRequest(), self._get_member_client(member)
+        self._call_with_login(
+            f"defragment {member.label}",
+            lambda: client.maintenancestub.Defragment(request, DEFRAGMENT_TIMEOUT_SECONDS),
+        )
+
+    def disarm(self, alarm: str = NOSPACE_ALARM) -> None:
+        """Disarm every alarm of this kind, including alarms of members that have left.
+
+        etcd disarms one alarm at a time, identified by the ID of the member that raised it.
+        """
+        kind = _ALARM_TYPES[alarm]
+
+        def disarm_all(voter: Connection) -> None:
             call, request = voter.client.maintenancestub.Alarm, etcdrpc.AlarmRequest
-            for raised in call(request(action=request.GET, alarm=kind), CHANGE_SECONDS).alarms:
-                off = request(action=request.DEACTIVATE, memberID=raised.memberID, alarm=kind)
-                call(off, CHANGE_SECONDS)
+            for active_alarm in call(request(action=request.GET, alarm=kind), CHANGE_TIMEOUT_SECONDS).alarms:
+                deactivation = request(action=request.DEACTIVATE, memberID=active_alarm.memberID, alarm=kind)
+                call(deactivation, CHANGE_TIMEOUT_SECONDS)
 
-        self._change(f"disarm the alarm {alarm}", disarm)
+        self._call_on_voter(f"disarm the alarm {alarm}", disarm_all)
 
     def publish(self, key: str, text: str) -> None:
-        """Put ``text`` under ``key``, for the instances to read."""
+        """Write ``text`` to the etcd key ``key``, so that the instances can read it."""
         request = etcdrpc.PutRequest(key=key.encode(), value=text.encode())
-        self._change(f"write {key}", lambda voter: voter.client.kvstub.Put(request, CHANGE_SECONDS))
+        self._call_on_voter(
+            f"write {key}", lambda voter: voter.client.kvstub.Put(request, CHANGE_TIMEOUT_SECONDS)
+        )
 
-    def write(self, member: Member, key: str, value: str) -> float:
-        """Write one key through ``member``, a voter; the seconds until a quorum had it."""
-        client = self._client(member)
-        begin = time.perf_counter()
-        self._call(f"write through {member.label}", lambda: client.put(key, value))
-        return time.perf_counter() - begin
+    def measure_write(self, member: Member, key: str, value: str) -> float:
+        """Write one key through the voter ``member``, and return how many seconds it took a quorum to commit it."""
+        client = self._get_member_client(member)
+        start_time = time.perf_counter()
+        self._call_with_login(f"write through {member.label}", lambda: client.put(key, value))
+        return time.perf_counter() - start_time
 
-    def leave_out(self, removed: Mapping[str, int]) -> Mapping[str, int]:
-        """Do not ask these client URLs, which belong to removed members; all URLs that are left out now.
+    def exclude_removed_members(self, removed: Mapping[str, int]) -> Mapping[str, int]:
+        """Stop probing the client URLs of removed members, and return all URLs that are now excluded.
 
-        ``removed`` has the ID of each removed member. A new member at its URL is asked again.
+        ``removed`` maps each URL to the ID of the removed member. A URL is probed again once a new member uses it.
         """
-        self._removed |= removed
-        return dict(self._removed)
+        self._removed_id_by_url |= removed
+        return dict(self._removed_id_by_url)
 
-    def shown_until(self, member: Member) -> float | None:
-        """When the certificate of ``member`` expires, in seconds since the epoch; None without TLS or an answer."""
-        url = self._url(member)
+    def fetch_certificate_expiry(self, member: Member) -> float | None:
+        """Return the expiry of the member's certificate, in seconds since the epoch.
+
+        The result is None if the member does not use TLS, or does not respond.
+        """
+        url = self._get_member_url(member)
         if self._credentials is None or not is_tls(url):
             return None
         try:
-            return shown_until(url, self._credentials)
+            return fetch_certificate_expiry(url, self._credentials)
         except OSError:
             return None
 
-    def serves_v2(self, member: Member) -> bool:
-        """Whether ``member`` answers the v2 API. Its list of members needs no user, and adds nothing to etcd's log."""
-        url = self._url(member)
+    def is_serving_v2_api(self, member: Member) -> bool:
+        """Return whether ``member`` serves the v2 API.
+
+        The check lists the members, which needs no login and adds nothing to etcd's Raft log.
+        """
+        url = self._get_member_url(member)
         host = urlsplit(url).netloc
         connection = (
-            HTTPSConnection(host, timeout=PROBE_SECONDS, context=_tls_context(self._credentials))
+            HTTPSConnection(
+                host, timeout=PROBE_TIMEOUT_SECONDS, context=_create_tls_context(self._credentials)
+            )
             if self._credentials and is_tls(url)
-            else HTTPConnection(host, timeout=PROBE_SECONDS)
+            else HTTPConnection(host, timeout=PROBE_TIMEOUT_SECONDS)
         )
         with closing(connection), suppress(OSError, HTTPException):
             connection.request("GET", "/v2/members")
@@ -676,35 +756,51 @@ class EtcdClient:
         for connection in self._connections.values():
             connection.close()
 
-    def _newer(self, action: str, path: str, request: Any) -> Any:
-        """``_change`` for a call that is newer than etcd3."""
-        return self._change(action, lambda voter: voter.call(path, request, wire.Nothing, CHANGE_SECONDS))
+    def _call_rpc_on_voter(self, action: str, path: str, request: Any) -> Any:
+        """Call a gRPC method that etcd3 does not support, once, on a healthy voter."""
+        return self._call_on_voter(
+            action, lambda voter: voter.call_rpc(path, request, wire.Nothing, CHANGE_TIMEOUT_SECONDS)
+        )
 
-    def _change(self, action: str, call: Callable[[Connection], _T], avoid: Member | None = None) -> _T:
-        """One try, at the leader if possible. For a second try, there must be a new look."""
-        voters = [member for member in self._voters if avoid is None or member.id != avoid.id] or self._voters
+    def _call_on_voter(
+        self, action: str, call: Callable[[Connection], _T], avoid: Member | None = None
+    ) -> _T:
+        """Make one attempt to run ``call`` on a healthy voter, preferably the leader.
+
+        The caller must observe the cluster again before it retries.
+        """
+        voters = [
+            member for member in self._healthy_voters if avoid is None or member.id != avoid.id
+        ] or self._healthy_voters
         if not voters:
             raise Retryable(f"cannot {action}: no voting member is healthy")
-        return self._call(action, lambda: call(self._connection(self._url(voters[0]))))
+        return self._call_with_login(
+            action, lambda: call(self._get_connection(self._get_member_url(voters[0])))
+        )
 
-    def _call(self, action: str, call: Callable[[], _T]) -> _T:
-        """The result of the call. If the certificate gives only the right to read, EtcdUser logs in."""
+    def _call_with_login(self, action: str, call: Callable[[], _T]) -> _T:
+        """Return the result of ``call``, with its errors translated.
+
+        If the call is refused because the certificate grants only read access, log in as EtcdUser and repeat it.
+        """
         try:
-            return translated(action, call, self._user)
+            return call_and_translate_errors(action, call, self._user)
         except Refused:
-            if self._user is None or self._token.value or self._log_in(self._user):
+            if self._user is None or self._interceptor.token or self._log_in(self._user):
                 raise
-        return translated(action, call, self._user)
+        return call_and_translate_errors(action, call, self._user)
 
-    def _connection(self, url: str) -> Connection:
+    def _get_connection(self, url: str) -> Connection:
         if url not in self._connections:
-            self._connections[url] = Connection(url, self._credentials, self._token)
+            self._connections[url] = Connection(url, self._credentials, self._interceptor)
         return self._connections[url]
 
-    def _url(self, member: Member) -> str:
-        """The URL at which the member has answered. Its other URLs may lead elsewhere."""
-        urls = (*member.client_urls, *self._endpoints_given)
-        return next((url for url in urls if self._answered.get(url) == member.id), member.client_urls[0])
+    def _get_member_url(self, member: Member) -> str:
+        """Return the URL at which the member has responded, because its other URLs may lead to a different member."""
+        urls = (*member.client_urls, *self._seed_endpoints)
+        return next(
+            (url for url in urls if self._member_id_by_url.get(url) == member.id), member.client_urls[0]
+        )
 
-    def _client(self, member: Member) -> etcd3.Etcd3Client:
-        return self._connection(self._url(member)).client
+    def _get_member_client(self, member: Member) -> etcd3.Etcd3Client:
+        return self._get_connection(self._get_member_url(member)).client

@@ -1,4 +1,4 @@
-"""The releases that etcd has published on GitHub since this release of the stack, with the checksums beside them."""
+"""Fetch the etcd releases that were published on GitHub after this code, together with their checksums."""
 
 from __future__ import annotations
 
@@ -14,37 +14,41 @@ from urllib.parse import urlsplit
 
 from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
-from etcd_resize.instance.agent import LOCAL
-from etcd_resize.model.specs import Archives
+from etcd_resize.instance.agent import FAKE_INTERNET_VARIABLE
+from etcd_resize.model.specs import ArchiveChecksums
 
-ANSWER_SECONDS = 5.0
-LIMIT = 65_536
-"""Bytes of an answer that are read."""
-KEPT_SECONDS = 3600.0
-"""For so long, a function does not ask GitHub again, whatever the answer was."""
-SKIPPED = 2
-"""After so many missing numbers there is no newer patch release. etcd may skip one, if a release has failed."""
+REQUEST_TIMEOUT_SECONDS = 5.0
+MAX_DOWNLOAD_BYTES = 65_536
+"""The maximum number of bytes that are read from a response."""
+CACHE_TTL_SECONDS = 3600.0
+"""How long a function waits before it queries GitHub again, whether or not the last query succeeded."""
+MAX_MISSING_PATCHES = 2
+"""The search for newer patch releases ends after this many consecutive missing numbers. etcd may skip a number if a
+release has failed."""
 
 logger = logging.getLogger(__name__)
-_answers: dict[tuple[int, int], tuple[float, Archives]] = {}
-"""When GitHub was asked for a minor version, and the releases that are not in the table."""
+_release_cache: dict[tuple[int, int], tuple[float, ArchiveChecksums]] = {}
+"""For each minor version, the time of the last query to GitHub, and the releases that are not in the built-in table."""
 
 
 class Unpublished(Refused):
-    """GitHub has answered, and there is no such release for Linux."""
+    """GitHub has responded, but the release does not exist for Linux."""
 
 
-def checksums(version: str, folder: str = releases.FOLDER) -> Mapping[str, str]:
-    """The sha256 of a release's archives for Linux, by architecture. ``folder``: the URL of a release's files.
+def fetch_checksums(version: str, url_template: str = releases.RELEASE_URL_TEMPLATE) -> Mapping[str, str]:
+    """Download the SHA-256 checksums of a release's Linux archives, by architecture.
 
-    Raises Unpublished, or Refused if GitHub cannot be reached.
+    ``url_template`` is the URL of the directory with a release's files. Raises Unpublished if there is no such
+    release, and Refused if GitHub cannot be reached.
     """
-    url = address = f"{folder.format(version=version)}/{releases.SUMS}"
-    if local := os.environ.get(LOCAL):
-        address = urlsplit(url)._replace(scheme="https", netloc=local).geturl()
+    url = request_url = f"{url_template.format(version=version)}/{releases.CHECKSUMS_FILE}"
+    if local_host := os.environ.get(FAKE_INTERNET_VARIABLE):
+        request_url = urlsplit(url)._replace(scheme="https", netloc=local_host).geturl()
     try:
-        with urllib.request.urlopen(address, timeout=ANSWER_SECONDS) as answer:  # noqa: S310 - GitHub, or a test
-            return releases.checksums(answer.read(LIMIT).decode(errors="replace"), version)
+        with urllib.request.urlopen(request_url, timeout=REQUEST_TIMEOUT_SECONDS) as response:  # noqa: S310 - GitHub, or a test
+            return releases.parse_checksums(
+                response.read(MAX_DOWNLOAD_BYTES).decode(errors="replace"), version
+            )
     except (OSError, HTTPException) as problem:
         if isinstance(problem, HTTPError) and problem.code == HTTPStatus.NOT_FOUND:
             raise Unpublished(
@@ -55,24 +59,28 @@ def checksums(version: str, folder: str = releases.FOLDER) -> Mapping[str, str]:
         raise Unpublished(f"{url} {problem}", "name another release, or try again later") from problem
 
 
-def newer(version: str, known: Archives = releases.ARCHIVES) -> Archives:
-    """The patch releases that are newer than the ``known`` ones of the same minor version.
+def fetch_newer_releases(
+    version: str, known: ArchiveChecksums = releases.ARCHIVE_CHECKSUMS
+) -> ArchiveChecksums:
+    """Fetch the patch releases of a minor version that are newer than the ``known`` releases.
 
-    ``version``: of the cluster. If it is newer than the known ones, it is among them. There is none for a cluster that
-    is older than all known releases: it has the etcd of its operating system. Raises Refused if GitHub cannot be
-    reached.
+    ``version`` is the cluster's version, which is included in the result if it is newer than the known releases.
+    The result is empty for a cluster that is older than all known releases, because such a cluster uses the etcd of
+    its operating system.
+
+    Raises Refused if GitHub cannot be reached.
     """
-    newest = releases.newest_patch(version, known) or version
-    if not releases.has_archives(newest):
+    newest = releases.find_newer_patch_release(version, known) or version
+    if not releases.uses_archives_by_default(newest):
         return {}
     minor, _, patch = newest.rpartition(".")
     number = int(patch) + (newest in known)
     archives: dict[str, Mapping[str, str]] = {}
     missing = 0
-    while missing < SKIPPED:
+    while missing < MAX_MISSING_PATCHES:
         name = f"{minor}.{number}"
         try:
-            archives[name] = checksums(name)
+            archives[name] = fetch_checksums(name)
             missing = 0
         except Unpublished:
             missing += 1
@@ -80,16 +88,22 @@ def newer(version: str, known: Archives = releases.ARCHIVES) -> Archives:
     return archives
 
 
-def newer_of_last_hour(version: str) -> Archives:
-    """The same for a function: the answer may be an hour old, and without one the earlier answer counts."""
-    current = releases.parse(version)
+def fetch_newer_releases_cached(version: str) -> ArchiveChecksums:
+    """Return the patch releases that are newer than the built-in table, querying GitHub at most once an hour.
+
+    If GitHub cannot be reached, the previous result is returned.
+    """
+    current = releases.parse_version(version)
     if current is None:
         return {}
-    at, archives = _answers.get(current[:2], (-KEPT_SECONDS, {}))
-    if not 0 <= time.time() - at < KEPT_SECONDS:
+    fetched_at, archives = _release_cache.get(current[:2], (-CACHE_TTL_SECONDS, {}))
+    if not 0 <= time.time() - fetched_at < CACHE_TTL_SECONDS:
         try:
-            archives = {**archives, **newer(version, {**archives, **releases.ARCHIVES})}
+            archives = {
+                **archives,
+                **fetch_newer_releases(version, {**archives, **releases.ARCHIVE_CHECKSUMS}),
+            }
         except Refused as reason:
             logger.warning("%s", reason)
-        _answers[current[:2]] = time.time(), archives
+        _release_cache[current[:2]] = time.time(), archives
     return archives

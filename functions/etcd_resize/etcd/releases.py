@@ -1,13 +1,13 @@
-"""The releases of etcd: which versions can be in one cluster, the steps of an upgrade, and known checksums. PURE.
+"""Describe etcd's releases: compatible versions, upgrade paths and known checksums. This module does no I/O.
 
-etcd's own rule is to upgrade one minor version at a time, and never back
-(https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/). A new member that is older than the cluster does not start, not even
-after ``etcdctl downgrade enable``: etcd's guide to downgrades is only for existing members. ``SERIES`` has the other
-rules, with their sources.
+etcd's own rule is to upgrade one minor version at a time, and never to go back
+(https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/). A new member that is older than the cluster does not start, even
+after ``etcdctl downgrade enable``, because etcd's downgrade procedure applies only to existing members.
+``MINOR_VERSIONS`` lists the other rules with their sources.
 
-This needs only Python's own library, because ``scripts/tools/etcd.py`` reads the table before anything is installed. A
-checksum is in the table if independent projects have the same one, or if one of them took it from the release's own
-``SHA256SUMS``. ``make etcd-sums`` compares the table with these files.
+This module must depend only on the standard library, because ``scripts/tools/etcd.py`` reads the table of checksums
+before anything is installed. A checksum is added to the table if independent projects agree on it, or if one of
+them took it from the release's own ``SHA256SUMS``. ``make etcd-sums`` compares the table with those files.
 """
 
 from __future__ import annotations
@@ -18,168 +18,187 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from etcd_resize.errors import InvalidRequest, Refused
-from etcd_resize.model.specs import EtcdSource, EtcdVersion, Release
+from etcd_resize.model.specs import EtcdSource, EtcdVersion, ReleaseArchive
 
 Version: TypeAlias = tuple[int, int, int]
 
 FIRST_WITH_LEARNERS: Version = (3, 4, 0)
-"""An earlier version adds a voter if it is asked for a learner (https://etcd.io/docs/v3.4/learning/design-learner/)."""
+"""The first version that supports learners. Earlier versions add a voter when a learner is requested
+(https://etcd.io/docs/v3.4/learning/design-learner/)."""
 
 
 @dataclass(frozen=True)
-class Series:
-    """The releases of one minor version."""
+class MinorVersion:
+    """The newest release and the known issues of one minor version of etcd."""
 
     newest: Version
-    sound: Version = FIRST_WITH_LEARNERS
-    """The first release without the ``flaw``."""
-    flaw: str = ""
-    """What releases before ``sound`` can do, for an error message."""
-    beside: Version = FIRST_WITH_LEARNERS
-    """The first release of the previous minor version that can be in one cluster with this one."""
-    danger: str = ""
-    """What a release before ``beside`` would cause in that cluster, for an error message."""
+    first_safe: Version = FIRST_WITH_LEARNERS
+    """The first release that does not have the ``known_bug``."""
+    known_bug: str = ""
+    """A description of what can go wrong in releases before ``first_safe``, for error messages."""
+    min_upgrade_from: Version = FIRST_WITH_LEARNERS
+    """The first release of the previous minor version that can run in the same cluster as this minor version."""
+    upgrade_risk: str = ""
+    """A description of what can go wrong next to a release before ``min_upgrade_from``, for error messages."""
 
 
-SERIES = {
-    (3, 4): Series(newest=(3, 4, 45)),
-    (3, 5): Series(
+MINOR_VERSIONS = {
+    (3, 4): MinorVersion(newest=(3, 4, 45)),
+    (3, 5): MinorVersion(
         newest=(3, 5, 36),
         # https://github.com/etcd-io/etcd/pull/13908, and after it https://github.com/etcd-io/etcd/pull/14733
-        sound=(3, 5, 6),
-        flaw="can lose data in a crash",
+        first_safe=(3, 5, 6),
+        known_bug="can lose data in a crash",
     ),
-    (3, 6): Series(
+    (3, 6): MinorVersion(
         newest=(3, 6, 17),
         # https://github.com/etcd-io/etcd/issues/20340
-        sound=(3, 6, 4),
-        flaw="may not start again after members were replaced",
-        # 3.6 reads the members from another store, in which earlier releases have lost promotions and removals:
-        # https://etcd.io/blog/2025/upgrade_from_3.5_to_3.6_issue/ https://etcd.io/blog/2025/zombie_members_upgrade/
-        beside=(3, 5, 26),
-        danger="could bring removed members back",
+        first_safe=(3, 6, 4),
+        known_bug="may not start again after members were replaced",
+        # etcd 3.6 reads the members from a different store, in which earlier releases have lost promotions and
+        # removals: https://etcd.io/blog/2025/upgrade_from_3.5_to_3.6_issue/
+        # https://etcd.io/blog/2025/zombie_members_upgrade/
+        min_upgrade_from=(3, 5, 26),
+        upgrade_risk="could bring removed members back",
     ),
-    (3, 7): Series(
+    (3, 7): MinorVersion(
         newest=(3, 7, 4),
         # https://github.com/etcd-io/etcd/pull/22804
-        sound=(3, 7, 4),
-        flaw="can panic when it reads the log of an older etcd",
+        first_safe=(3, 7, 4),
+        known_bug="can panic when it reads the log of an older etcd",
         # https://etcd.io/docs/v3.7/upgrades/upgrade_3_7/
-        beside=(3, 6, 11),
-        danger="is not supported by etcd",
+        min_upgrade_from=(3, 6, 11),
+        upgrade_risk="is not supported by etcd",
     ),
 }
 
-DEFRAGMENTS: dict[tuple[int, int], Version] = {(3, 5): (3, 5, 23), (3, 6): (3, 6, 5)}
-"""From these releases on, a member does not damage its data if it receives a snapshot during a defragmentation
-(https://github.com/etcd-io/etcd/blob/main/CHANGELOG/CHANGELOG-3.6.md)."""
+FIRST_WITH_SAFE_DEFRAGMENTATION: dict[tuple[int, int], Version] = {(3, 5): (3, 5, 23), (3, 6): (3, 6, 5)}
+"""The first release of each minor version in which a member does not corrupt its data if it receives a snapshot
+during a defragmentation (https://github.com/etcd-io/etcd/blob/main/CHANGELOG/CHANGELOG-3.6.md)."""
 
-_NUMBERS = re.compile(r"(?<![0-9.])v?([0-9]+)\.([0-9]+)\.([0-9]+)")
+_VERSION_PATTERN = re.compile(r"(?<![0-9.])v?([0-9]+)\.([0-9]+)\.([0-9]+)")
 
 
-def parse(text: str) -> Version | None:
-    """The version in an answer like ``3.5.16``; None if there is none."""
-    match = _NUMBERS.match(text)
+def parse_version(text: str) -> Version | None:
+    """Parse a version such as ``3.5.16``. Return None if the text does not start with a version."""
+    match = _VERSION_PATTERN.match(text)
     return (int(match[1]), int(match[2]), int(match[3])) if match else None
 
 
-def of_release(url: str) -> str:
-    """The version that an archive or an image is named after, as in ``etcd-v3.5.30-linux-arm64.tar.gz``, or nothing."""
-    named = re.search(r"[-:]v([0-9]+\.[0-9]+\.[0-9]+)(?=[-.@]|$)", url)
-    return named[1] if named else ""
+def extract_version_from_url(url: str) -> str:
+    """Extract the version from the name of an archive or image, such as ``etcd-v3.5.30-linux-arm64.tar.gz``.
 
-
-def obstacle(new_member: str, voters: Iterable[str]) -> Refused | None:
-    """Why a member of the version ``new_member`` must not join ``voters``, and what to do; None if it may.
-
-    Without ``voters``, it starts a cluster. An unknown version is no obstacle.
+    The result is empty if the name contains no version.
     """
-    new, versions = parse(new_member), _parsed(voters)
+    match = re.search(r"[-:]v([0-9]+\.[0-9]+\.[0-9]+)(?=[-.@]|$)", url)
+    return match[1] if match else ""
+
+
+def find_version_conflict(new_member: str, voters: Iterable[str]) -> Refused | None:
+    """Return an error if a member of the version ``new_member`` must not join the cluster, or otherwise None.
+
+    ``voters`` contains the versions of the cluster's voters, and is empty if the member bootstraps a cluster. An
+    unknown version is never a conflict.
+    """
+    new, versions = parse_version(new_member), _parse_versions(voters)
     if versions and min(versions) < FIRST_WITH_LEARNERS:
         return Refused(
-            f"etcd {_text(min(versions))} has no learners, so no member can join safely",
+            f"etcd {_format_version(min(versions))} has no learners, so no member can join safely",
             "upgrade the cluster to 3.4 first, see https://etcd.io/docs/v3.4/upgrades/upgrade_3_4/",
         )
-    if new is None or not (reason := _reason(new, versions)):
+    if new is None or not (reason := _describe_incompatibility(new, versions)):
         return None
-    step = _next(new, versions)
+    step = _choose_next_version(new, versions)
     if min(versions, default=step) < step and step[:2] < new[:2]:
-        return Refused(reason, f"replace all members with {_text(step)} first")
-    return Refused(reason, f"use {_text(step)}")
+        return Refused(reason, f"replace all members with {_format_version(step)} first")
+    return Refused(reason, f"use {_format_version(step)}")
 
 
-def next_step(requested: str, voters: Iterable[str]) -> str:
-    """The version that new members can have now, on the way of the ``voters`` to ``requested``.
+def choose_next_upgrade_version(requested: str, voters: Iterable[str]) -> str:
+    """Return the next version on the upgrade path from the versions of ``voters`` to ``requested``.
 
-    When all members have it, ask again. If they have it already, no way to ``requested`` is known.
+    Call this again once all members run the returned version. If they already run it, there is no known path to
+    ``requested``.
     """
-    new, versions = parse(requested), _parsed(voters)
-    return _text(_next(new, versions)) if new else requested
+    new, versions = parse_version(requested), _parse_versions(voters)
+    return _format_version(_choose_next_version(new, versions)) if new else requested
 
 
-def defragments_safely(text: str) -> bool:
-    """Whether a member of this version can be defragmented automatically."""
-    version = parse(text)
-    return version is not None and version >= DEFRAGMENTS.get(version[:2], max(DEFRAGMENTS.values()))
-
-
-def data_obstacle(etcd: str, data: str, setting: str = "EtcdVersion") -> Refused | None:
-    """Why a cluster of the version ``etcd`` cannot start from ``data`` of another version, and what to do; else None.
-
-    From 3.6 on etcd does not start on data of a newer minor version (``Validate`` in its ``storage/schema/schema.go``).
-    3.5 does, but cannot be upgraded to 3.6 after that. An unknown version is no obstacle.
-
-    ``setting``: the parameter that decides the etcd of new members.
-    """
-    new, old = parse(etcd), parse(data)
-    if new is None or old is None or new[:2] >= old[:2]:
-        return None
-    series = SERIES.get(old[:2])
-    newest = _text(series.newest if series else old)
-    return Refused(
-        f"its data is from etcd {_text(old)}, too new for {_text(new)}", f"set {setting} to {newest}"
+def can_defragment_safely(version_text: str) -> bool:
+    """Return whether a member of this etcd version is safe to defragment automatically."""
+    version = parse_version(version_text)
+    return version is not None and version >= FIRST_WITH_SAFE_DEFRAGMENTATION.get(
+        version[:2], max(FIRST_WITH_SAFE_DEFRAGMENTATION.values())
     )
 
 
-def _next(target: Version, versions: Collection[Version]) -> Version:
+def find_data_version_conflict(
+    etcd_version: str, data_version: str, setting: str = "EtcdVersion"
+) -> Refused | None:
+    """Return an error if etcd of ``etcd_version`` cannot start from data of ``data_version``, or otherwise None.
+
+    Since 3.6, etcd does not start on the data of a newer minor version (``Validate`` in its
+    ``storage/schema/schema.go``). etcd 3.5 does start, but then cannot be upgraded to 3.6. An unknown version is
+    never a conflict.
+
+    ``setting`` is the name of the parameter that selects the etcd version of new members.
+    """
+    new, old = parse_version(etcd_version), parse_version(data_version)
+    if new is None or old is None or new[:2] >= old[:2]:
+        return None
+    series = MINOR_VERSIONS.get(old[:2])
+    newest = _format_version(series.newest if series else old)
+    return Refused(
+        f"its data is from etcd {_format_version(old)}, too new for {_format_version(new)}",
+        f"set {setting} to {newest}",
+    )
+
+
+def _choose_next_version(target: Version, versions: Collection[Version]) -> Version:
+    """Return the highest version towards ``target`` that can join members of ``versions``, or else their lowest."""
     lowest = min(versions, default=target)
     highest = max(target, lowest)
-    releases = [series.newest for minor, series in SERIES.items() if lowest[:2] <= minor <= highest[:2]]
-    steps = [target, *sorted((release for release in releases if release > lowest), reverse=True)]
-    return next((step for step in steps if not _reason(step, versions)), lowest)
+    releases = [
+        series.newest for minor, series in MINOR_VERSIONS.items() if lowest[:2] <= minor <= highest[:2]
+    ]
+    candidates = [target, *sorted((release for release in releases if release > lowest), reverse=True)]
+    return next(
+        (candidate for candidate in candidates if not _describe_incompatibility(candidate, versions)), lowest
+    )
 
 
-def _reason(new: Version, versions: Collection[Version]) -> str:
+def _describe_incompatibility(new: Version, versions: Collection[Version]) -> str:
+    """Explain why the version ``new`` cannot join members of ``versions``. Return an empty string if it can."""
     lowest, highest = min(versions, default=new), max(versions, default=new)
     if new[:2] < lowest[:2]:
         return (
-            f"etcd {_text(new)} is older than the cluster's {_text(lowest)}, and a new member cannot downgrade a"
+            f"etcd {_format_version(new)} is older than the cluster's {_format_version(lowest)}, and a new member cannot downgrade a"
             " cluster (https://etcd.io/docs/v3.6/downgrades/)"
         )
     if new[:2] > (lowest[0], lowest[1] + 1):
-        return f"etcd {_text(new)} is more than one minor version above {_text(lowest)}"
+        return f"etcd {_format_version(new)} is more than one minor version above {_format_version(lowest)}"
     for older, newer in ((lowest, new), (new, highest)):
-        series = SERIES.get(newer[:2])
-        if series and older[:2] < newer[:2] and older < series.beside:
-            return f"etcd {_text(newer)} beside {_text(older)} {series.danger}"
-    series = SERIES.get(new[:2])
-    return f"etcd {_text(new)} {series.flaw}" if series and new < series.sound else ""
+        series = MINOR_VERSIONS.get(newer[:2])
+        if series and older[:2] < newer[:2] and older < series.min_upgrade_from:
+            return f"etcd {_format_version(newer)} beside {_format_version(older)} {series.upgrade_risk}"
+    series = MINOR_VERSIONS.get(new[:2])
+    return f"etcd {_format_version(new)} {series.known_bug}" if series and new < series.first_safe else ""
 
 
-def _parsed(voters: Iterable[str]) -> list[Version]:
-    return [version for text in voters if (version := parse(text))]
+def _parse_versions(texts: Iterable[str]) -> list[Version]:
+    return [version for text in texts if (version := parse_version(text))]
 
 
-def _text(version: Version) -> str:
+def _format_version(version: Version) -> str:
     return ".".join(map(str, version))
 
 
-FOLDER = "https://github.com/etcd-io/etcd/releases/download/v{version}"
-SUMS = "SHA256SUMS"
-"""The file beside the archives of a release that has the sum of each."""
+RELEASE_URL_TEMPLATE = "https://github.com/etcd-io/etcd/releases/download/v{version}"
+CHECKSUMS_FILE = "SHA256SUMS"
+"""The file of a release that lists the checksum of each archive."""
 ARCHITECTURES = ("amd64", "arm64")
 
-ARCHIVES: dict[str, dict[str, str]] = {
+ARCHIVE_CHECKSUMS: dict[str, dict[str, str]] = {
     "3.7.4": {
         "amd64": "a0d47d07d081c12611fe69dc81a16ae8dd758401c0fe3a83d508823a1dac558e",
         "arm64": "3f5d12a3b4119141bd5bc80a0a895100d049d6c85a2c76b1bb767204a899024a",
@@ -201,121 +220,148 @@ ARCHIVES: dict[str, dict[str, str]] = {
         "arm64": "0764c5c0acef155f4bfa0487791cc5776adef66315bf16ec0653883bfd463a90",
     },
 }
-"""The releases that are known without asking GitHub."""
+"""The checksums of the releases that are known without querying GitHub."""
 
-IMAGES: dict[str, str] = {
+IMAGE_DIGESTS: dict[str, str] = {
     "3.7.4": "641c8cb2492aedf4c693b20029a56f325f9b18754bb7dc9f6eac22c99786228c",
     "3.6.17": "316f5d367455f75a327f9dc72f669cbf645651859fa2e272f692a1f2dee6f5c9",
 }
-"""The digest of each release's container image in ``IMAGE_NAME``. It is for all architectures."""
+"""The digest of each release's container image in ``IMAGE_NAME``. One digest covers all architectures."""
 IMAGE_NAME = "quay.io/coreos/etcd"
 
-FIRST = "3.6.17"
-"""The etcd of a new cluster."""
+DEFAULT_VERSION = "3.6.17"
+"""The etcd version of a new cluster."""
 DISTRIBUTION = "distribution"
-"""The etcd of the instance's operating system: Debian's package, or the image that Flatcar's unit names."""
+"""The name for the etcd of the instance's operating system: Debian's package, or the image in Flatcar's systemd
+unit."""
 
-_INSTALLED = (
+_INSTALLS_PACKAGE_PATTERN = (
     rb"""^(?:packages:|.{0,999}\binstall\b|\s*-\s)(?:.{0,999}[\s\["',])?etcd-server(?=[\s"',\]=/]|$)"""
 )
-_OWN = {"archive": re.compile(_INSTALLED, re.MULTILINE), "image": re.compile(rb"\bETCD_IMAGE")}
-"""What the user's own UserData contains if it installs etcd itself. It had to before there was an EtcdVersion."""
-_CHECKS = re.compile(
+_USER_INSTALL_PATTERNS = {
+    "archive": re.compile(_INSTALLS_PACKAGE_PATTERN, re.MULTILINE),
+    "image": re.compile(rb"\bETCD_IMAGE"),
+}
+"""The patterns that show that ``BaseUserData`` installs etcd itself, as was necessary before EtcdVersion existed."""
+_CORRUPTION_CHECK_PATTERN = re.compile(
     rb"^(?=.*(?:etcd|DAEMON_ARGS)).*feature.gates|corrupt.?check|hash.?check", re.IGNORECASE | re.MULTILINE
 )
-"""Kubernetes and other programs have feature gates, too."""
-_FIRST_WITH_GATES: Version = (3, 6, 0)
+"""The pattern for corruption checks in ``BaseUserData``. Feature gates count only on a line about etcd, because
+Kubernetes and other programs also have them."""
+_FIRST_WITH_FEATURE_GATES: Version = (3, 6, 0)
 
 
-def archive_name(version: str, architecture: str) -> str:
-    """What the archive of a release for Linux is called."""
+def build_archive_name(version: str, architecture: str) -> str:
+    """Build the file name of a release's Linux archive."""
     return f"etcd-v{version}-linux-{architecture}.tar.gz"
 
 
-def archive_url(version: str, architecture: str) -> str:
-    """The URL of the archive of a release for Linux."""
-    return f"{FOLDER.format(version=version)}/{archive_name(version, architecture)}"
+def build_archive_url(version: str, architecture: str) -> str:
+    """Build the download URL of a release's Linux archive."""
+    return f"{RELEASE_URL_TEMPLATE.format(version=version)}/{build_archive_name(version, architecture)}"
 
 
-def checksums(text: str, version: str) -> dict[str, str]:
-    """The sha256 of a release's archives for Linux, by architecture. ``text``: the content of its ``SUMS``.
+def parse_checksums(text: str, version: str) -> dict[str, str]:
+    """Parse a release's ``SHA256SUMS`` file, and return the checksums of its Linux archives by architecture.
 
-    Raises ValueError if it has none.
+    Raises ValueError if the file lists no such archive.
     """
-    sums = re.findall(r"^([0-9a-f]{64})\s+\*?(\S+)", text, re.MULTILINE)
-    if not sums:
+    entries = re.findall(r"^([0-9a-f]{64})\s+\*?(\S+)", text, re.MULTILINE)
+    if not entries:
         raise ValueError("is no list of sha256 sums")
     by_architecture = {
-        file.partition("-linux-")[2].partition(".")[0]: (file, checksum) for checksum, file in sums
+        file.partition("-linux-")[2].partition(".")[0]: (file, checksum) for checksum, file in entries
     }
     archives = {
         architecture: checksum
         for architecture, (file, checksum) in by_architecture.items()
-        if file == archive_name(version, architecture)
+        if file == build_archive_name(version, architecture)
     }
     if not archives:
         raise ValueError("has no archive for Linux")
     return archives
 
 
-def newest_patch(version: str, known: Iterable[str]) -> str:
-    """The newest ``known`` release of the same minor version; empty if none is newer than ``version``."""
-    current = parse(version)
+def find_newer_patch_release(version: str, known: Iterable[str]) -> str:
+    """Return the newest ``known`` patch release above ``version``, or an empty string if there is none."""
+    current = parse_version(version)
     newer = [
-        release for release in _parsed(known) if current and release[:2] == current[:2] and release > current
+        release
+        for release in _parse_versions(known)
+        if current and release[:2] == current[:2] and release > current
     ]
-    return _text(max(newer)) if newer else ""
+    return _format_version(max(newer)) if newer else ""
 
 
-def has_archives(version: str) -> bool:
-    """Whether a cluster of this version gets etcd's archives by default. An older one has its distribution's etcd."""
-    current = parse(version)
-    return current is not None and current[:2] >= min(_parsed(ARCHIVES))[:2]
+def uses_archives_by_default(version: str) -> bool:
+    """Return whether a cluster of this version installs etcd's official archives by default.
+
+    An older cluster uses the etcd of its Linux distribution.
+    """
+    current = parse_version(version)
+    return current is not None and current[:2] >= min(_parse_versions(ARCHIVE_CHECKSUMS))[:2]
 
 
-def of_machine(url: str, architecture: str) -> str:
-    """The URL of an archive for one architecture, as EC2 or ``uname -m`` calls it."""
+def resolve_archive_url(url: str, architecture: str) -> str:
+    """Replace ``{arch}`` in an archive's URL with an architecture, given by its name in EC2 or ``uname -m``."""
     return url.replace("{arch}", {"x86_64": "amd64", "aarch64": "arm64"}.get(architecture, architecture))
 
 
-def choose(requested: EtcdVersion, form: str, base: bytes, voters: Iterable[str] | None) -> EtcdSource:
-    """The etcd of a new member.
+def choose_etcd_source(
+    requested: EtcdVersion, install_method: str, user_config: bytes, voters: Iterable[str] | None
+) -> EtcdSource:
+    """Choose the version and the source of a new member's etcd.
 
-    ``form`` is what its instance can install: an ``archive``, an ``image``, or nothing. ``base`` is the part of the
-    user's own UserData that configures etcd. ``voters`` are the versions in the cluster that it joins, None if it
-    starts one. Raises InvalidRequest for a release that the instance cannot install, or whose sha256 is not known.
+    ``install_method`` is what the instance can install: ``archive``, ``image``, or nothing. ``user_config`` is the
+    part of ``BaseUserData`` that configures etcd. ``voters`` contains the versions in the cluster that the member
+    joins, or is None if the member bootstraps a cluster.
+
+    Raises InvalidRequest if the instance cannot install the release, or if its checksum is unknown.
     """
-    archives = {**requested.published, **ARCHIVES}
+    archives = {**requested.published, **ARCHIVE_CHECKSUMS}
     if requested.name:
         name = requested.name
-    elif form in _OWN and not _OWN[form].search(base):
-        known = archives if form == "archive" else IMAGES
-        name = FIRST if voters is None else _fitting(known, _parsed(voters))
+    elif install_method in _USER_INSTALL_PATTERNS and not _USER_INSTALL_PATTERNS[install_method].search(
+        user_config
+    ):
+        known = archives if install_method == "archive" else IMAGE_DIGESTS
+        name = DEFAULT_VERSION if voters is None else _choose_matching_release(known, _parse_versions(voters))
     else:
         name = DISTRIBUTION
     if name == DISTRIBUTION:
         return EtcdSource()
-    if form == "archive" and (sums := _sums(requested.sha256, archives.get(name, {}))):
-        return EtcdSource(name, release=Release(archive_url(name, "{arch}"), sums))
-    if form == "image" and (digest := requested.sha256 or IMAGES.get(name)):
+    if install_method == "archive" and (
+        accepted_checksums := _select_checksums(requested.sha256, archives.get(name, {}))
+    ):
+        return EtcdSource(name, release=ReleaseArchive(build_archive_url(name, "{arch}"), accepted_checksums))
+    if install_method == "image" and (digest := requested.sha256 or IMAGE_DIGESTS.get(name)):
         return EtcdSource(name, image=f"{IMAGE_NAME}@sha256:{digest}")
-    raise InvalidRequest(_unknown(name, form))
+    raise InvalidRequest(_describe_uninstallable_version(name, install_method))
 
 
-def reading(written_by: str, requested: EtcdVersion, form: str) -> Release:
-    """The archive of the etcd that restores a snapshot. An etcd of the version ``written_by`` has written the snapshot.
+def choose_release_for_snapshot(
+    written_by: str, requested: EtcdVersion, install_method: str
+) -> ReleaseArchive:
+    """Choose the etcd archive that can restore a snapshot that the version ``written_by`` has written.
 
-    It is the same release if its sha256 is known, here or in ``requested`` for new members that install an archive
-    (``form``). Else it is the newest release of that minor version, or of the next one. Raises Refused if all known
-    releases are older, because they cannot read the data.
+    The same release is preferred if its checksum is known, either from the built-in table or from ``requested``.
+    The checksum that the user has set counts only if ``install_method`` is ``archive``. The fallback is the newest
+    known release of the same minor version, or of the next one.
+
+    Raises Refused if all known releases are older, because they cannot read the data.
     """
-    version = parse(written_by) or (0, 0, 0)
-    archives = {name: _sums("", sums) for name, sums in ARCHIVES.items()}
-    if form == "archive" and requested.sha256:
+    version = parse_version(written_by) or (0, 0, 0)
+    archives = {
+        name: _select_checksums("", by_architecture) for name, by_architecture in ARCHIVE_CHECKSUMS.items()
+    }
+    if install_method == "archive" and requested.sha256:
         archives[requested.name] = (requested.sha256,)
-    # they have a sum for each architecture: that of the function may differ from that of the members
-    archives |= {name: _sums("", sums) for name, sums in requested.published.items()}
-    versions = {release: name for name in archives if (release := parse(name))}
+    # Published releases have a checksum for each architecture. This matters because the function's architecture may
+    # differ from that of the members.
+    archives |= {
+        name: _select_checksums("", by_architecture) for name, by_architecture in requested.published.items()
+    }
+    versions = {release: name for name in archives if (release := parse_version(name))}
     minor = min((release[:2] for release in versions if release[:2] >= version[:2]), default=None)
     if minor is None:
         raise Refused(
@@ -327,25 +373,26 @@ def reading(written_by: str, requested: EtcdVersion, form: str) -> Release:
         if written_by in archives
         else versions[max(version for version in versions if version[:2] == minor)]
     )
-    return Release(archive_url(name, "{arch}"), archives[name])
+    return ReleaseArchive(build_archive_url(name, "{arch}"), archives[name])
 
 
-def _sums(checksum: str, checksums: Mapping[str, str]) -> tuple[str, ...]:
-    return (checksum,) if checksum else tuple(checksums.values())
+def _select_checksums(user_checksum: str, known_checksums: Mapping[str, str]) -> tuple[str, ...]:
+    """Return the user's checksum if there is one, or otherwise the known checksums of all architectures."""
+    return (user_checksum,) if user_checksum else tuple(known_checksums.values())
 
 
-def _fitting(known: Iterable[str], voters: list[Version]) -> str:
-    """The newest release of the minor version that the cluster runs, so that a join is no upgrade.
+def _choose_matching_release(known: Iterable[str], voters: list[Version]) -> str:
+    """Choose the newest known release of the cluster's minor version, so that a join does not upgrade the cluster.
 
-    If the cluster is older than all known releases, it is the distribution's etcd. That is also so if no voter answers,
-    but then nobody joins.
+    If the cluster is older than all known releases, the result is ``DISTRIBUTION``. That is also the result if no
+    voter responds, but no member can join in that case.
     """
-    releases = {version: name for name in known if (version := parse(name))}
+    releases = {version: name for name in known if (version := parse_version(name))}
     minor = min(voters, default=(0, 0, 0))[:2]
     if minor < min(releases)[:2]:
         return DISTRIBUTION
-    if fitting := [version for version in releases if version[:2] == minor]:
-        return releases[max(fitting)]
+    if matching := [version for version in releases if version[:2] == minor]:
+        return releases[max(matching)]
     text = ".".join(map(str, minor))
     raise InvalidRequest(
         f"the cluster runs etcd {text}, and no sha256 of its releases is known: set EtcdVersion to a release with its"
@@ -353,25 +400,31 @@ def _fitting(known: Iterable[str], voters: list[Version]) -> str:
     )
 
 
-def _unknown(name: str, form: str) -> str:
-    if form not in _OWN:
+def _describe_uninstallable_version(name: str, install_method: str) -> str:
+    if install_method not in _USER_INSTALL_PATTERNS:
         return f"EtcdVersion {name} does not work with this Dialect, whose image has its own etcd: leave it empty"
-    source = f"the release's {SUMS}" if form == "archive" else f"the digest of {IMAGE_NAME}:v{name}"
+    source = (
+        f"the release's {CHECKSUMS_FILE}"
+        if install_method == "archive"
+        else f"the digest of {IMAGE_NAME}:v{name}"
+    )
     return f"the sha256 of etcd {name} is not known: set EtcdVersion={name}#sha256=... with the sum from {source}"
 
 
-def corruption_checks(version: str, base: bytes) -> tuple[tuple[str, str], ...]:
-    """The variable with which etcd compares its data with its peers at each compaction, as ``version`` wants it.
+def build_corruption_check_settings(version: str, user_config: bytes) -> tuple[tuple[str, str], ...]:
+    """Build the variable that makes etcd compare its data with its peers at each compaction.
 
-    3.7 ignores the old form and 3.5 the new one. 3.6 takes either, and does not start with both. So there is none if
-    the user's own UserData has one (https://etcd.io/docs/v3.6/op-guide/data_corruption/).
+    The variable depends on ``version``. etcd 3.5 ignores the new form, and 3.7 ignores the old form. etcd 3.6
+    accepts either, but does not start with both, so the result is empty if ``user_config`` already configures a
+    check (https://etcd.io/docs/v3.6/op-guide/data_corruption/).
 
-    etcd's other check, at its start, stays off. For it, all other members hash their whole database, and take no writes
-    meanwhile. And members that start at the same time wait for each other for seconds.
+    etcd's other check, which runs at startup, stays disabled. It makes all other members hash their whole database,
+    during which they accept no writes. It also makes members that start at the same time wait several seconds for
+    each other.
     """
-    if _CHECKS.search(base):
+    if _CORRUPTION_CHECK_PATTERN.search(user_config):
         return ()
-    parsed = parse(version)
-    if parsed and parsed >= _FIRST_WITH_GATES:
+    parsed = parse_version(version)
+    if parsed and parsed >= _FIRST_WITH_FEATURE_GATES:
         return (("ETCD_FEATURE_GATES", "CompactHashCheck=true"),)
     return (("ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_ENABLED", "true"),)

@@ -1,7 +1,9 @@
-"""The format of etcd's snapshots: whether one is complete, and which users, keys and leases it has. PURE.
+"""Parse etcd's snapshot format, in order to verify a snapshot and to read its users, keys and leases.
 
-A snapshot is etcd's database, a bolt file, and the sha256 of it behind that (``Maintenance.Snapshot`` of etcd's
-rpc.proto). The bucket ``key`` has each revision of each key, in the order of the revisions.
+A snapshot is etcd's database, which is a bolt file, followed by its SHA-256 checksum (``Maintenance.Snapshot`` in
+etcd's rpc.proto). The bolt bucket ``key`` contains every revision of every key, in the order of the revisions.
+
+This module opens no files and no connections itself.
 """
 
 from __future__ import annotations
@@ -16,199 +18,221 @@ from typing import Any, BinaryIO
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import bolt
-from etcd_resize.etcd.bolt import Database, Entry, Read
-from etcd_resize.model.membership import host_of
+from etcd_resize.etcd.bolt import Database, Entry, ReadAt
+from etcd_resize.model.membership import parse_host
 
 DIGEST_BYTES = hashlib.sha256().digest_size
-_OTHER = "choose another snapshot"
-_SECTOR = 512
-_BUCKETS = {b"key", b"meta", b"members", b"cluster"}
-"""Buckets that every database of etcd 3 has (``server/mvcc/buckets``)."""
-_ADMIN = b"root"
-"""The role that may do everything."""
-_PASSWORD, _ROLES = 2, 3
-"""The fields of a ``User`` in etcd's auth.proto."""
-_KEY, _VALUE, _LEASE = 1, 5, 6
-"""The fields of a ``KeyValue`` in etcd's kv.proto."""
-_TTL = 2
-"""The field of a ``Lease`` in etcd's lease.proto with the seconds for which it was granted."""
-_REVISION = struct.Struct(">QcQ")
-"""A key of the bucket ``key``: the revision, an underscore, and the number of the change in its transaction."""
+_CHOOSE_ANOTHER_REMEDY = "choose another snapshot"
+_SECTOR_BYTES = 512
+_REQUIRED_BUCKETS = {b"key", b"meta", b"members", b"cluster"}
+"""The buckets that every etcd 3 database has (``server/mvcc/buckets``)."""
+_ROOT_ROLE = b"root"
+"""The role that has all permissions."""
+_PASSWORD_FIELD, _ROLES_FIELD = 2, 3
+"""The field numbers of ``User`` in etcd's auth.proto."""
+_KEY_FIELD, _VALUE_FIELD, _LEASE_FIELD = 1, 5, 6
+"""The field numbers of ``KeyValue`` in etcd's kv.proto."""
+_TTL_FIELD = 2
+"""The number of the field of ``Lease`` in etcd's lease.proto that holds the granted TTL in seconds."""
+_REVISION_STRUCT = struct.Struct(">QcQ")
+"""The layout of a key in the bucket ``key``: the revision, an underscore, and the index of the change within its
+transaction."""
 _TOMBSTONE = b"t"
-"""This stands behind the revision of a deletion."""
-_COMPACTIONS = b"finishedCompactRev", b"scheduledCompactRev"
+"""The suffix that marks a revision as a deletion."""
+_COMPACTION_KEYS = b"finishedCompactRev", b"scheduledCompactRev"
 _CHUNK_BYTES = 1024 * 1024
-_ON, _OFF = b"\1", b"\0"
+_AUTH_ENABLED, _AUTH_DISABLED = b"\1", b"\0"
 
 
-def verified(parts: Iterable[bytes]) -> Iterator[bytes]:
-    """The chunks as they come. Raises Retryable after the last one if the sha256 at their end is wrong."""
-    digest, held, size = hashlib.sha256(), b"", 0
-    for chunk in parts:
+def verify_stream(snapshot_chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the chunks of a snapshot unchanged, and raise Retryable at the end if its trailing checksum is wrong."""
+    digest, tail, size = hashlib.sha256(), b"", 0
+    for chunk in snapshot_chunks:
         size += len(chunk)
-        held += chunk
-        digest.update(held[:-DIGEST_BYTES])
-        held = held[-DIGEST_BYTES:]
+        tail += chunk
+        digest.update(tail[:-DIGEST_BYTES])
+        tail = tail[-DIGEST_BYTES:]
         yield chunk
-    if size % _SECTOR != DIGEST_BYTES or held != digest.digest():
+    if size % _SECTOR_BYTES != DIGEST_BYTES or tail != digest.digest():
         raise Retryable(f"the snapshot is incomplete or damaged: the sha256 of its {size} bytes is wrong")
 
 
 @dataclass(frozen=True)
-class Described:
-    """The properties that a snapshot contains."""
+class SnapshotMetadata:
+    """The metadata that is read from a snapshot file."""
 
     version: str = ""
-    """Version of etcd that the data is for, like ``3.6.0``; empty before 3.6."""
+    """The etcd storage version of the data, such as ``3.6.0``, or empty for versions before 3.6."""
     admins: tuple[str, ...] = ()
-    """Users with the role root; empty if etcd's authentication is disabled."""
+    """The users with the root role, or empty if authentication is disabled."""
     passwords: tuple[tuple[str, str], ...] = field(default=(), repr=False)
-    """The bcrypt hash of each of these users' passwords; empty for a user without a password."""
+    """The bcrypt hash of each admin's password, which is empty for a user without a password."""
     revision: int = 0
-    """Revision of the last write."""
+    """The revision of the last write."""
     members: tuple[str, ...] = ()
-    """Members of the cluster that it was taken of, as ``name@host``."""
+    """The members of the cluster that the snapshot was taken from, as ``name@host``."""
 
 
-def describe(read: Read, size: int) -> Described:
-    """Raise Refused unless a file of ``size`` bytes is a snapshot of etcd. ``read`` reads it.
+def read_snapshot_metadata(read: ReadAt, size: int) -> SnapshotMetadata:
+    """Read the metadata of a snapshot. Raise Refused if the file of ``size`` bytes is not an etcd snapshot.
 
-    This reads only small parts. ``verified`` checks the whole file.
+    This reads only small parts of the file. Use ``verify_stream`` to verify the whole file.
     """
-    if size % _SECTOR != DIGEST_BYTES:
-        raise Refused(f"it is incomplete, or not a snapshot: it has {size} bytes", _OTHER)
+    if size % _SECTOR_BYTES != DIGEST_BYTES:
+        raise Refused(f"it is incomplete, or not a snapshot: it has {size} bytes", _CHOOSE_ANOTHER_REMEDY)
     database = Database(read)
-    if (needed := database.pages * database.page_size) > size - DIGEST_BYTES:
-        raise Refused(f"it is incomplete: it has {size - DIGEST_BYTES} of {needed} bytes", _OTHER)
-    if _BUCKETS - set(database.buckets):
-        raise Refused("it is a database of another program", _OTHER)
-    version = {entry.key: entry.value for entry in database.entries(b"meta")}.get(b"storageVersion", b"")
+    if (expected_size := database.page_count * database.page_size) > size - DIGEST_BYTES:
+        raise Refused(
+            f"it is incomplete: it has {size - DIGEST_BYTES} of {expected_size} bytes", _CHOOSE_ANOTHER_REMEDY
+        )
+    if _REQUIRED_BUCKETS - set(database.buckets):
+        raise Refused("it is a database of another program", _CHOOSE_ANOTHER_REMEDY)
+    version = {entry.key: entry.value for entry in database.iter_entries(b"meta")}.get(b"storageVersion", b"")
     users = {
-        entry.key.decode(errors="replace"): _fields(entry.value)
-        for entry in (database.entries(b"authUsers") if _enabled(database) else ())
+        entry.key.decode(errors="replace"): _decode_protobuf_fields(entry.value)
+        for entry in (database.iter_entries(b"authUsers") if _find_auth_enabled_entry(database) else ())
     }
-    admins = [name for name, user in users.items() if (_ROLES, _ADMIN) in user]
+    admins = [name for name, user in users.items() if (_ROLES_FIELD, _ROOT_ROLE) in user]
     passwords = tuple(
-        (name, dict(users[name]).get(_PASSWORD, b"").decode("ascii", "replace")) for name in admins
+        (name, dict(users[name]).get(_PASSWORD_FIELD, b"").decode("ascii", "replace")) for name in admins
     )
-    members = tuple(_member(entry.value) for entry in database.entries(b"members"))
-    last = database.last_key(b"key")[:8]
-    return Described(
-        version.decode("ascii", "replace"), tuple(admins), passwords, int.from_bytes(last, "big"), members
+    members = tuple(_format_stored_member(entry.value) for entry in database.iter_entries(b"members"))
+    last_revision = database.find_last_key(b"key")[:8]
+    return SnapshotMetadata(
+        version.decode("ascii", "replace"),
+        tuple(admins),
+        passwords,
+        int.from_bytes(last_revision, "big"),
+        members,
     )
 
 
-def revisions(read: Read) -> Iterator[tuple[bytes, int, bool]]:
-    """All revisions in the database, the oldest first: the key, the size in bytes, and whether it deletes the key."""
-    for entry in Database(read).entries(b"key"):
-        length, at = _varint(entry.value, 1)  # the key is the first field
+def iter_revision_sizes(read: ReadAt) -> Iterator[tuple[bytes, int, bool]]:
+    """Yield the key, the size in bytes and whether it is a deletion, for every revision, oldest first."""
+    for entry in Database(read).iter_entries(b"key"):
+        length, offset = _decode_varint(entry.value, 1)  # The key is the first field.
         yield (
-            entry.value[at : at + length],
+            entry.value[offset : offset + length],
             len(entry.key) + len(entry.value),
-            len(entry.key) > _REVISION.size,
+            len(entry.key) > _REVISION_STRUCT.size,
         )
 
 
-def changes(read: Read) -> Iterator[tuple[bytes, bytes | None, int]]:
-    """The same revisions: the key, its value or None for a deletion, and the ID of its lease or 0."""
-    for entry in Database(read).entries(b"key"):
-        fields = dict(_fields(entry.value))
-        value = None if len(entry.key) > _REVISION.size else fields.get(_VALUE, b"")
-        yield fields.get(_KEY, b""), value, fields.get(_LEASE, 0)
+def iter_key_changes(read: ReadAt) -> Iterator[tuple[bytes, bytes | None, int]]:
+    """Yield the key, the value and the lease ID of every revision, oldest first.
+
+    The value is None for a deletion, and the lease ID is 0 for a key without a lease.
+    """
+    for entry in Database(read).iter_entries(b"key"):
+        fields = dict(_decode_protobuf_fields(entry.value))
+        value = None if len(entry.key) > _REVISION_STRUCT.size else fields.get(_VALUE_FIELD, b"")
+        yield fields.get(_KEY_FIELD, b""), value, fields.get(_LEASE_FIELD, 0)
 
 
-def leases(read: Read) -> dict[int, int]:
-    """The seconds for which each lease was granted, by its ID."""
+def read_lease_ttls(read: ReadAt) -> dict[int, int]:
+    """Return the granted TTL of each lease in seconds, by lease ID."""
     return {
-        int.from_bytes(entry.key, "big"): dict(_fields(entry.value)).get(_TTL, 0)
-        for entry in Database(read).entries(b"lease")
+        int.from_bytes(entry.key, "big"): dict(_decode_protobuf_fields(entry.value)).get(_TTL_FIELD, 0)
+        for entry in Database(read).iter_entries(b"lease")
     }
 
 
-def without(read: Read, revoked: Collection[int], keys: Iterable[bytes]) -> Iterator[bytes]:
-    """The snapshot after these leases were revoked, in chunks. As in etcd, one more revision deletes their ``keys``."""
+def stream_without_leases(read: ReadAt, revoked: Collection[int], keys: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the chunks of a copy of the snapshot in which the given leases are revoked.
+
+    As in etcd itself, one additional revision deletes the ``keys`` that were attached to these leases.
+    """
     database = Database(read)
-    compacted = (entry.value for entry in database.entries(b"meta") if entry.key in _COMPACTIONS)
-    revision = 1 + max(int.from_bytes(last[:8], "big") for last in (database.last_key(b"key"), *compacted))
+    compacted = (entry.value for entry in database.iter_entries(b"meta") if entry.key in _COMPACTION_KEYS)
+    revision = 1 + max(
+        int.from_bytes(last[:8], "big") for last in (database.find_last_key(b"key"), *compacted)
+    )
     tombstones = [
-        (_REVISION.pack(revision, b"_", number) + _TOMBSTONE, _with_length(_KEY, key))
+        (_REVISION_STRUCT.pack(revision, b"_", number) + _TOMBSTONE, _encode_bytes_field(_KEY_FIELD, key))
         for number, key in enumerate(sorted(keys))
     ]
     remaining = [
         (entry.key, entry.value)
-        for entry in database.entries(b"lease")
+        for entry in database.iter_entries(b"lease")
         if int.from_bytes(entry.key, "big") not in revoked
     ]
-    patch = bolt.patch(database, appended={b"key": tombstones}, replaced={b"lease": remaining})
+    patch = bolt.build_patch(database, appended={b"key": tombstones}, replaced={b"lease": remaining})
     digest = hashlib.sha256()
-    for chunk in chain([patch.head], chunks(read, len(patch.head), patch.end), [patch.tail]):
+    for chunk in chain([patch.head], read_chunks(read, len(patch.head), patch.end), [patch.tail]):
         digest.update(chunk)
         yield chunk
     yield digest.digest()
 
 
-def chunks(read: Read, start: int, end: int) -> Iterator[bytes]:
-    """The bytes of a file between two offsets."""
-    return (read(at, min(_CHUNK_BYTES, end - at)) for at in range(start, end, _CHUNK_BYTES))
+def read_chunks(read: ReadAt, start: int, end: int) -> Iterator[bytes]:
+    """Read the bytes of a file between two offsets in chunks."""
+    return (read(offset, min(_CHUNK_BYTES, end - offset)) for offset in range(start, end, _CHUNK_BYTES))
 
 
-def disable_users(file: BinaryIO) -> None:
-    """Let an etcd that starts on this database ask for no user. The keys stay as they are."""
+def disable_authentication(file: BinaryIO) -> None:
+    """Disable authentication in a database file, in place. The keys are not changed."""
 
     def read(offset: int, length: int) -> bytes:
         file.seek(offset)
         return file.read(length)
 
-    if enabled := _enabled(Database(read)):
-        file.seek(enabled.at)
-        file.write(_OFF)
+    if auth_flag := _find_auth_enabled_entry(Database(read)):
+        file.seek(auth_flag.offset)
+        file.write(_AUTH_DISABLED)
 
 
-def _enabled(database: Database) -> Entry | None:
-    """The entry by which etcd asks for users; None if it does not."""
+def _find_auth_enabled_entry(database: Database) -> Entry | None:
+    """Return the database entry that enables authentication, or None if authentication is disabled."""
     return next(
-        (entry for entry in database.entries(b"auth") if entry.key == b"authEnabled" and entry.value == _ON),
+        (
+            entry
+            for entry in database.iter_entries(b"auth")
+            if entry.key == b"authEnabled" and entry.value == _AUTH_ENABLED
+        ),
         None,
     )
 
 
-def _fields(message: bytes) -> list[tuple[int, Any]]:
-    """The fields of a message of protobuf by their numbers. etcd stores only numbers, and bytes with a length."""
-    fields, at = list[tuple[int, Any]](), 0
-    while at < len(message):
-        tag = message[at]
-        number, at = _varint(message, at + 1)
+def _decode_protobuf_fields(message: bytes) -> list[tuple[int, Any]]:
+    """Decode a protobuf message into pairs of field number and value.
+
+    Only varints and length-delimited fields are supported, because etcd stores no other types.
+    """
+    fields, offset = list[tuple[int, Any]](), 0
+    while offset < len(message):
+        tag = message[offset]
+        number, offset = _decode_varint(message, offset + 1)
         if tag & 7:
-            fields.append((tag >> 3, message[at : at + number]))
-            at += number
+            fields.append((tag >> 3, message[offset : offset + number]))
+            offset += number
         else:
             fields.append((tag >> 3, number))
     return fields
 
 
-def _with_length(number: int, content: bytes) -> bytes:
-    """A field of protobuf with these bytes."""
-    encoded, length = bytearray([number << 3 | 2]), len(content)
+def _encode_bytes_field(field_number: int, content: bytes) -> bytes:
+    """Encode a length-delimited protobuf field."""
+    encoded, length = bytearray([field_number << 3 | 2]), len(content)
     while length >> 7:
         encoded.append(length & 0x7F | 0x80)
         length >>= 7
     return bytes([*encoded, length]) + content
 
 
-def _member(stored: bytes) -> str:
-    """A member's name and host."""
-    member = json.loads(stored)
+def _format_stored_member(record: bytes) -> str:
+    """Format a member's JSON record from the database as ``name@host``."""
+    member = json.loads(record)
     urls = member.get("peerURLs") or [""]
-    return f"{member.get('name', '')}@{host_of(urls[0])}"
+    return f"{member.get('name', '')}@{parse_host(urls[0])}"
 
 
-def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """A number of protobuf, and where it ends."""
+def _decode_varint(data: bytes, offset: int) -> tuple[int, int]:
+    """Decode the protobuf varint at ``offset``, and return its value and the offset after it."""
     value = shift = 0
-    while at < len(data):
-        byte, at = data[at], at + 1
+    while offset < len(data):
+        byte, offset = data[offset], offset + 1
         value |= (byte & 0x7F) << shift
         shift += 7
         if byte < 0x80:  # noqa: PLR2004 - the last byte of a number
             break
-    return value, at
+    return value, offset

@@ -1,95 +1,116 @@
-"""The options of etcd that new members get, for the memory of their instances and for many clients. PURE."""
+"""Choose the etcd options that fit new members to their instance's memory and to many clients.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
 import math
 import re
 
-from etcd_resize.etcd.releases import Version, parse
-from etcd_resize.model.specs import UNTUNED
+from etcd_resize.etcd.releases import Version, parse_version
+from etcd_resize.model.specs import ETCD_DEFAULTS
 
-CATCH_UP = 2300
-"""Entries for a member that was down: ten seconds at 200 writes a second, and the time that its etcd needs to start.
+CATCH_UP_ENTRIES = 2300
+"""The number of Raft entries that are kept for a member that was down. This covers ten seconds at 200 writes per
+second, plus the time that etcd needs to start.
 
-A member that has missed more receives the whole database.
+A member that has missed more entries receives the whole database.
 """
-CATCH_UP_SMALL = {"micro": 500, "nano": 100}
-"""The same for instances with 1 GiB of memory and with 0.5 GiB."""
-SNAPSHOTS = 200
-"""The number of entries between two snapshots. Only a snapshot allows etcd to shorten its write-ahead log.
+SMALL_INSTANCE_CATCH_UP_ENTRIES = {"micro": 500, "nano": 100}
+"""The number of catch-up entries for instances with 1 GiB and with 0.5 GiB of memory."""
+SNAPSHOT_COUNT = 200
+"""The number of Raft entries between two internal snapshots. etcd can truncate its write-ahead log only after a
+snapshot.
 
-etcd 3.5 also removes entries from memory only then, later versions after every 100 entries.
+etcd 3.5 also releases entries from memory only after a snapshot, whereas later versions do so every 100 entries.
 """
-MEMORY_GIB = {"nano": 0.5, "micro": 1.0, "small": 2.0, "medium": 4.0, "large": 8.0}
-"""The memory of instances, by their size."""
-_FACTORS = {"a": 0.5, "c": 0.5, "r": 2.0, "x": 4.0}
-"""Families with more or less memory than others, by their first letter."""
-_RENAMED: Version = (3, 6, 0)
-_OWN_SNAPSHOTS = re.compile(rb"snapshot.count", re.IGNORECASE)
-_OWN_CATCH_UP = re.compile(rb"snapshot.catch.?up.entries", re.IGNORECASE)
+MEMORY_GIB_BY_SIZE = {"nano": 0.5, "micro": 1.0, "small": 2.0, "medium": 4.0, "large": 8.0}
+"""The memory of an instance, by the size in its instance type."""
+_MEMORY_FACTOR_BY_FAMILY = {"a": 0.5, "c": 0.5, "r": 2.0, "x": 4.0}
+"""The factors for instance families with more or less memory than usual, by the family's first letter."""
+_FIRST_WITH_STABLE_NAMES: Version = (3, 6, 0)
+_SNAPSHOT_COUNT_PATTERN = re.compile(rb"snapshot.count", re.IGNORECASE)
+_CATCH_UP_ENTRIES_PATTERN = re.compile(rb"snapshot.catch.?up.entries", re.IGNORECASE)
 
 
-def _once_experimental(option: str, version: str) -> str:
-    """The variable of an option that was experimental until etcd 3.5.
+def _get_variable_name(option: str, version: str) -> str:
+    """Return the environment variable of an option that was experimental up to etcd 3.5.
 
-    3.7 knows only the new name, 3.5 only the old one, and 3.6 both. An unknown version is that of a distribution, so
-    3.6 or older.
+    etcd 3.5 accepts only the old name, 3.6 accepts both names, and 3.7 only the new name. An unknown version comes
+    from a Linux distribution, and is assumed to be 3.6 or older.
     """
-    parsed = parse(version)
-    return f"ETCD_{option}" if parsed and parsed >= _RENAMED else f"ETCD_EXPERIMENTAL_{option}"
-
-
-def log_settings(version: str, instance_type: str, configured: bytes) -> tuple[tuple[str, str], ...]:
-    """The variables that limit the log in memory, as ``version`` of etcd calls them.
-
-    3.4 has no variable for the entries, and ignores it. ``configured``: the part of the user's own UserData that
-    configures etcd. Its settings win.
-    """
-    entries = CATCH_UP_SMALL.get(instance_type.rpartition(".")[2], CATCH_UP)
-    name = _once_experimental("SNAPSHOT_CATCHUP_ENTRIES", version)
+    parsed = parse_version(version)
     return (
-        *((("ETCD_SNAPSHOT_COUNT", str(SNAPSHOTS)),) if not _OWN_SNAPSHOTS.search(configured) else ()),
-        *(((name, str(entries)),) if not _OWN_CATCH_UP.search(configured) else ()),
+        f"ETCD_{option}" if parsed and parsed >= _FIRST_WITH_STABLE_NAMES else f"ETCD_EXPERIMENTAL_{option}"
+    )
+
+
+def build_raft_log_settings(
+    version: str, instance_type: str, user_config: bytes
+) -> tuple[tuple[str, str], ...]:
+    """Build the variables that limit the Raft log in memory, with the names that this etcd ``version`` uses.
+
+    etcd 3.4 has no option for the catch-up entries, and ignores that variable. ``user_config`` is the part of
+    ``BaseUserData`` that configures etcd. Options that are set there take precedence, and are left out.
+    """
+    entries = SMALL_INSTANCE_CATCH_UP_ENTRIES.get(instance_type.rpartition(".")[2], CATCH_UP_ENTRIES)
+    name = _get_variable_name("SNAPSHOT_CATCHUP_ENTRIES", version)
+    return (
+        *(
+            (("ETCD_SNAPSHOT_COUNT", str(SNAPSHOT_COUNT)),)
+            if not _SNAPSHOT_COUNT_PATTERN.search(user_config)
+            else ()
+        ),
+        *(((name, str(entries)),) if not _CATCH_UP_ENTRIES_PATTERN.search(user_config) else ()),
     )
 
 
 CLIENT_SETTINGS = {"ETCD_BCRYPT_COST": "4", "ETCD_MAX_CONCURRENT_STREAMS": str(2**31 - 1)}
-"""What hundreds of clients need, such as Patroni's nodes.
+"""The settings that a cluster needs in order to serve hundreds of clients, such as Patroni nodes.
 
-With etcd's default cost of 10, each login takes 0.07 seconds of a processor. After a member has failed, all its clients
-log in again. Hundreds of them keep the other members so busy that they give up, and repeat their logins without end.
+With etcd's default bcrypt cost of 10, each login takes 0.07 seconds of CPU time. When a member fails, all its
+clients log in again. Hundreds of logins keep the other members so busy that the clients time out and retry forever.
 
-Go 1.27 takes etcd's default number of streams for a mistake, and allows 250. All watches through the JSON gateway of a
-member share them, and further requests wait for ever. This number is the largest that each Go accepts.
+Go 1.27 treats etcd's default stream limit as invalid, and allows only 250 streams. All watches through a member's
+JSON gateway share these streams, so further requests wait forever. The value here is the largest that every Go
+version accepts.
 """
 
 
-PROGRESS_INTERVAL = "5s"
-"""How often an idle watch is told the current revision, if it has asked for that. kubeadm sets the same.
+WATCH_PROGRESS_INTERVAL = "5s"
+"""How often etcd sends the current revision to an idle watch that has requested progress notifications. kubeadm
+uses the same value.
 
-A watch whose member leaves continues at another one, from the last revision that it was told. With etcd's default of
-ten minutes, Kubernetes may have compacted that revision, and must then read all objects of the watch again.
+When its member leaves, a watch resumes on another member from the last revision that it received. With etcd's
+default of ten minutes, Kubernetes may already have compacted that revision, and must then list all watched objects
+again.
 """
 
 
-def client_settings(version: str, configured: bytes) -> tuple[tuple[str, str], ...]:
-    """The variables for clients, less what the user has set. The arguments are as in ``log_settings``."""
-    progress = _once_experimental("WATCH_PROGRESS_NOTIFY_INTERVAL", version)
-    own = configured.upper().replace(b"-", b"_")
+def build_client_settings(version: str, user_config: bytes) -> tuple[tuple[str, str], ...]:
+    """Build the variables for serving many clients, with the names that this etcd ``version`` uses.
+
+    ``user_config`` is the part of ``BaseUserData`` that configures etcd. Options that are set there are left out.
+    """
+    progress_variable = _get_variable_name("WATCH_PROGRESS_NOTIFY_INTERVAL", version)
+    normalized_config = user_config.upper().replace(b"-", b"_")
     return tuple(
         (name, value)
-        for name, value in {**CLIENT_SETTINGS, progress: PROGRESS_INTERVAL}.items()
-        if name.removeprefix("ETCD_").removeprefix("EXPERIMENTAL_").encode() not in own
+        for name, value in {**CLIENT_SETTINGS, progress_variable: WATCH_PROGRESS_INTERVAL}.items()
+        if name.removeprefix("ETCD_").removeprefix("EXPERIMENTAL_").encode() not in normalized_config
     )
 
 
-def starts_slowly(instance_type: str, quota: int) -> bool:
-    """Whether a database with the size of this quota is larger than the memory of the instance.
+def is_quota_larger_than_memory(instance_type: str, quota: int) -> bool:
+    """Return whether a database that fills ``quota`` would not fit into the instance's memory, and start slowly.
 
-    etcd reads its whole database when it starts. What is not in memory comes from the volume in pieces of 4 KiB, one
-    after the other, because bbolt turns off the kernel's readahead. A gp3 volume has 3,000 of them a second, so each
-    GiB takes at least 87 seconds. The default quota is never reported, because it is also that of small instances.
+    etcd reads its whole database at startup. Data that is not in memory is read from the volume sequentially in
+    blocks of 4 KiB, because bbolt disables the kernel's readahead. A gp3 volume allows 3,000 reads per second, so
+    each GiB takes at least 87 seconds.
+
+    The result is always false for the default quota, because small instances use that quota as well.
     """
     family, _, size = instance_type.partition(".")
-    memory = MEMORY_GIB.get(size, math.inf) * _FACTORS.get(family[:1], 1.0) * 1024**3
-    return quota > int(UNTUNED["QuotaBackendBytes"]) and quota >= memory
+    memory = MEMORY_GIB_BY_SIZE.get(size, math.inf) * _MEMORY_FACTOR_BY_FAMILY.get(family[:1], 1.0) * 1024**3
+    return quota > int(ETCD_DEFAULTS["QuotaBackendBytes"]) and quota >= memory

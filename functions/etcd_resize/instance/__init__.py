@@ -1,1 +1,1 @@
-"""What runs on an instance: its UserData (start at ``userdata``), and the ``agent`` that takes orders."""
+"""Generate the UserData of an instance (start at ``userdata``), and talk to the instance's ``agent``."""

@@ -1,8 +1,9 @@
-"""The agent of an instance, ``talk.sh`` at port 2378: its status, and the order to join. Also what a subnet can reach.
+"""Talk to the agent of an instance, which is ``talk.sh`` on port 2378, and test what a subnet can reach.
 
-Each question and each order has its own connection. The instance sends its status, its public key and its certificate.
-The function sends which cluster to join, and with TLS a certificate for that key and the revocation list. A member gets
-only these two. The instance never runs a command that it is sent.
+Each status request and each command uses its own connection. The instance sends its status, its public key and its
+certificate. The function sends the cluster to join, and with TLS a certificate for that key and the revocation
+list. A running member gets only the last two. The agent accepts only values, and never runs shell code that it
+receives.
 """
 
 from __future__ import annotations
@@ -16,113 +17,137 @@ from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlsplit
 
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.instance.instance_files import PORT
+from etcd_resize.instance.instance_files import AGENT_PORT
 from etcd_resize.instance.on_instance import fetch
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.specs import FAILED, INSTALLING, READY, SCRIPTS, SILENT, InstanceStatus, Upload
+from etcd_resize.model.specs import (
+    FAILED,
+    INSTALLING,
+    READY,
+    RUNNING_SCRIPTS_MESSAGE,
+    UNREACHABLE,
+    InstanceStatus,
+    UploadResult,
+)
 
-REACH_SECONDS = 3.0
-"""How long a connection may take."""
-LOCAL = "INTERNET_ON_LOOPBACK"
-"""In the playground, this variable names a program on the same machine, ``host:port``, in place of the internet."""
-_SIGNED = "X-Amz-Signature="
-"""A presigned URL of S3 has this in it."""
+REACHABILITY_TIMEOUT_SECONDS = 3.0
+"""How long the test connection to a download URL may take."""
+FAKE_INTERNET_VARIABLE = "INTERNET_ON_LOOPBACK"
+"""In the playground, this environment variable holds the ``host:port`` of a local server that replaces the internet."""
+_PRESIGNED_URL_MARKER = "X-Amz-Signature="
+"""The text that every presigned S3 URL contains."""
 
 
-def download(url: str, sums: Iterable[str]) -> bytes:
-    """The content of a URL of the internet, if it has one of these sha256. Raises OSError or ValueError."""
+def download_verified(url: str, checksums: Iterable[str]) -> bytes:
+    """Download an internet URL, and return its content if that has one of these SHA-256 checksums.
+
+    Raises OSError or ValueError.
+    """
     # A presigned URL already leads to the playground, and its signature covers the host.
-    if (local := os.environ.get(LOCAL)) and _SIGNED not in url:
-        url = urlsplit(url)._replace(scheme="https", netloc=local).geturl()
-    return fetch(url, *sums)
+    if (fake_internet := os.environ.get(FAKE_INTERNET_VARIABLE)) and _PRESIGNED_URL_MARKER not in url:
+        url = urlsplit(url)._replace(scheme="https", netloc=fake_internet).geturl()
+    return fetch(url, *checksums)
 
 
-def reach(urls: Iterable[str]) -> None:
-    """Raise Refused, with what the subnets need, if new instances cannot download from these URLs."""
+def check_urls_reachable(urls: Iterable[str]) -> None:
+    """Raise Refused if new instances cannot download from these URLs. The error says what the subnets need."""
     for url in urls:
         host = urlsplit(url).hostname
         try:
-            _read_a_byte(url) if _SIGNED in url else _connect(url)
-        except OSError as problem:
+            _read_first_byte(url) if _PRESIGNED_URL_MARKER in url else _test_tcp_connection(url)
+        except OSError as error:
             subnets = f"from the subnets {os.environ['SUBNETS']}"
-            if _SIGNED in url:
+            if _PRESIGNED_URL_MARKER in url:
                 remedy = "set RouteTableIds as etcd-resize vpc prints them, or correct the policy of their S3 endpoint"
-                raise Refused(
-                    f"new instances cannot read the bucket {subnets} ({problem})", remedy
-                ) from problem
+                raise Refused(f"new instances cannot read the bucket {subnets} ({error})", remedy) from error
             remedy = (
                 "set SubnetIds to private subnets with a NAT gateway, or PublicAddresses=on in public ones"
             )
-            raise Refused(f"new instances cannot reach {host} {subnets}", remedy) from problem
+            raise Refused(f"new instances cannot reach {host} {subnets}", remedy) from error
 
 
-def _read_a_byte(url: str) -> None:
+def _read_first_byte(url: str) -> None:
     request = urllib.request.Request(url, headers={"Range": "bytes=0-0"})  # noqa: S310 - one that S3 has signed
-    with urllib.request.urlopen(request, timeout=REACH_SECONDS) as answer:  # noqa: S310 - the same
-        answer.read()
+    with urllib.request.urlopen(request, timeout=REACHABILITY_TIMEOUT_SECONDS) as response:  # noqa: S310 - the same
+        response.read()
 
 
-def _connect(url: str) -> None:
+def _test_tcp_connection(url: str) -> None:
     parts = urlsplit(url)
-    there = (parts.hostname or "", parts.port or {"http": 80}.get(parts.scheme, 443))
-    if local := os.environ.get(LOCAL):
-        there = (local.partition(":")[0], int(local.partition(":")[2]))
-    socket.create_connection(there, REACH_SECONDS).close()
+    address = (parts.hostname or "", parts.port or {"http": 80}.get(parts.scheme, 443))
+    if fake_internet := os.environ.get(FAKE_INTERNET_VARIABLE):
+        address = (fake_internet.partition(":")[0], int(fake_internet.partition(":")[2]))
+    socket.create_connection(address, REACHABILITY_TIMEOUT_SECONDS).close()
 
 
-def resolves(name: str) -> bool:
-    """Whether a DNS name has an address here. A private name has none in a VPC without DNS, or in another VPC."""
+def can_resolve(name: str) -> bool:
+    """Return whether a DNS name resolves here.
+
+    A private name does not resolve in a VPC without DNS support, or in another VPC.
+    """
     try:
         return bool(socket.getaddrinfo(f"{name}.", None, type=socket.SOCK_STREAM))
     except OSError:
         return False
 
 
-CONNECTION_SECONDS = 5.0
-"""How long one connection may take. The instance starts a small program for each."""
-LIMIT = 16_384
-"""Bytes of an answer that are read."""
-START, REST, WAKE, SEND, DRAIN = "START", "REST", "WAKE", "SEND", "DRAIN"
-OWN_DATA = "data -"
-"""In ``to_join``, the source of a restore that is the instance's own data."""
-BUMP = 1_000_000_000
-"""How far a restore moves the revisions on, so that no client has seen one of the new ones."""
-_PEM = r"(?:-----BEGIN {0}-----\n[A-Za-z0-9+/=\n]+-----END {0}-----\n)+"
+CONNECTION_TIMEOUT_SECONDS = 5.0
+"""The timeout of a connection to the agent. The instance starts a small program for each connection."""
+MAX_RESPONSE_BYTES = 16_384
+"""The maximum number of bytes that are read from a response."""
+START_COMMAND, STOP_COMMAND, RESUME_COMMAND, UPLOAD_COMMAND, DRAIN_COMMAND = (
+    "START",
+    "REST",
+    "WAKE",
+    "SEND",
+    "DRAIN",
+)
+OWN_DATA_SOURCE = "data -"
+"""The restore source in ``build_join_command`` that stands for the instance's own data."""
+REVISION_BUMP = 1_000_000_000
+"""How far a restore advances the revision, so that no client has seen any of the new revisions."""
+_PEM_PATTERN = r"(?:-----BEGIN {0}-----\n[A-Za-z0-9+/=\n]+-----END {0}-----\n)+"
 
 
-class Agent:
-    """The functions' side of ``talk.sh``."""
+class AgentClient:
+    """The client for ``talk.sh``, the agent on each instance."""
 
-    def ask(self, identities: Iterable[Identity]) -> Mapping[Identity, InstanceStatus]:
-        """The status of each instance. All are asked at the same time. One that does not answer is silent."""
-        addressed = tuple(identities)
-        if not addressed:
+    def get_statuses(self, identities: Iterable[Identity]) -> Mapping[Identity, InstanceStatus]:
+        """Return the status of each instance. An instance that does not respond has the state ``SILENT``.
+
+        All instances are queried concurrently.
+        """
+        targets = tuple(identities)
+        if not targets:
             return {}
-        with ThreadPoolExecutor(max_workers=len(addressed), thread_name_prefix="instance") as pool:
-            return dict(zip(addressed, pool.map(_ask, addressed), strict=True))
+        with ThreadPoolExecutor(max_workers=len(targets), thread_name_prefix="instance") as pool:
+            return dict(zip(targets, pool.map(_get_status, targets), strict=True))
 
-    def order(self, identity: Identity, text: str) -> None:
-        """Send an instance the order with which its etcd starts, or new certificates.
+    def send_command(self, identity: Identity, text: str) -> None:
+        """Send a command to an instance, such as the join command or new certificates.
 
-        Raises Retryable with the answer of the instance if it refuses.
+        Raises Retryable if the instance does not respond, or with its response if it rejects the command.
         """
         name = identity.name
         try:
-            answer = _exchange(identity.address, text)
-        except OSError as problem:
+            response = _send_and_receive(identity.address, text)
+        except OSError as error:
+            raise Retryable(f"cannot configure {name}: {error.strerror or 'no answer in time'}") from error
+        last_line = response.rstrip().rpartition("\n")[2]
+        if last_line != "taken":
             raise Retryable(
-                f"cannot configure {name}: {problem.strerror or 'no answer in time'}"
-            ) from problem
-        last = answer.rstrip().rpartition("\n")[2]
-        if last != "taken":
-            raise Retryable(f"cannot configure {name}: {last or 'it gave no answer'}", "replace this member")
+                f"cannot configure {name}: {last_line or 'it gave no answer'}", "replace this member"
+            )
 
 
-def to_join(initial_cluster: str, state: str, pem: str = "", restore: str = "", token: str = "") -> str:
-    """The order with which an instance starts its etcd. ``pem``: its certificate, and the revocation list.
+def build_join_command(
+    initial_cluster: str, state: str, pem: str = "", restore: str = "", token: str = ""
+) -> str:
+    """Build the command that tells an instance which cluster to join or to start.
 
-    ``restore``: the data that a new cluster starts with: a snapshot's URL and its sha256, or ``OWN_DATA``, and behind
-    it how far to move the revisions on. ``token``: another cluster token than that of the instance's UserData.
+    ``pem`` holds the member's certificate and the revocation list. ``restore`` names the data from which a new
+    cluster starts: either a snapshot's URL and its SHA-256, or ``OWN_DATA_SOURCE``, followed by the revision bump.
+    ``token`` overrides the cluster token in the instance's UserData.
     """
     lines = [f"ETCD_INITIAL_CLUSTER={initial_cluster}", f"ETCD_INITIAL_CLUSTER_STATE={state}"]
     if token:
@@ -132,93 +157,122 @@ def to_join(initial_cluster: str, state: str, pem: str = "", restore: str = "", 
     return "\n".join([*lines, pem])
 
 
-def to_rest(pem: str = "") -> str:
-    """The order to stop etcd until another order starts it. ``pem`` as above."""
-    return f"{REST}\n{pem}"
+def build_stop_command(pem: str = "") -> str:
+    """Build the command that stops etcd until another command starts it.
 
-
-def to_wake(pem: str = "") -> str:
-    """The order to end the rest, as the same member with the same data. ``pem`` as above."""
-    return f"{WAKE}\n{pem}"
-
-
-def to_drain(certificate: str = "") -> str:
-    """The order to shut etcd down gracefully, so that its clients move. ``certificate``: of the functions, with TLS.
-
-    The instance starts etcd again unless the member has been removed by then, so this order needs no undoing.
+    ``pem`` holds the member's certificate and the revocation list.
     """
-    return f"{DRAIN}\n{certificate}"
+    return f"{STOP_COMMAND}\n{pem}"
 
 
-def to_send(name: str, part_bytes: int, urls: Iterable[str], pem: str = "") -> str:
-    """The order to upload the member's database as a snapshot, a part to each URL. ``pem`` as above.
+def build_resume_command(pem: str = "") -> str:
+    """Build the command that restarts a stopped etcd as the same member with the same data.
 
-    The status then has ``name`` with the result. Without URLs, the instance only reads the revision.
+    ``pem`` holds the member's certificate and the revocation list.
     """
-    return f"{SEND}={' '.join([name, str(part_bytes), *urls])}\n{pem}"
+    return f"{RESUME_COMMAND}\n{pem}"
 
 
-def to_start(pem: str = "") -> str:
-    """The order to start etcd at once, with the data that the instance has. ``pem`` as above."""
-    return f"{START}\n{pem}"
+def build_drain_command(certificate: str = "") -> str:
+    """Build the command that shuts etcd down gracefully, so that its clients move to other members.
+
+    With TLS, ``certificate`` is the functions' certificate. The instance restarts etcd unless the member has been
+    removed by then, so this command never has to be undone.
+    """
+    return f"{DRAIN_COMMAND}\n{certificate}"
 
 
-def _ask(identity: Identity) -> InstanceStatus:
+def build_upload_command(name: str, part_bytes: int, urls: Iterable[str], pem: str = "") -> str:
+    """Build the command that uploads the member's database as a snapshot, with one part for each URL.
+
+    The instance's status then reports the result under ``name``. Without URLs, the instance only reads the
+    revision. ``pem`` holds the member's certificate and the revocation list.
+    """
+    return f"{UPLOAD_COMMAND}={' '.join([name, str(part_bytes), *urls])}\n{pem}"
+
+
+def build_start_command(pem: str = "") -> str:
+    """Build the command that starts etcd immediately, with the data that the instance has.
+
+    ``pem`` holds the member's certificate and the revocation list.
+    """
+    return f"{START_COMMAND}\n{pem}"
+
+
+def _get_status(identity: Identity) -> InstanceStatus:
     try:
-        return read(_exchange(identity.address, ""))
+        return parse_status(_send_and_receive(identity.address, ""))
     except OSError:
         return InstanceStatus()
 
 
-def read(text: str) -> InstanceStatus:
-    """The status in the answer of an instance."""
-    state, _, rest = text.partition("\n")
-    words = next((line.removeprefix("etcd: ") for line in rest.splitlines() if line.startswith("etcd: ")), "")
+def parse_status(text: str) -> InstanceStatus:
+    """Parse the agent's response into the status of the instance."""
+    state, _, details = text.partition("\n")
+    last_message = next(
+        (line.removeprefix("etcd: ") for line in details.splitlines() if line.startswith("etcd: ")), ""
+    )
     if state.startswith("ready "):
-        # instances of release 0.4 subtract from a counter that `systemctl restart` has set to 0
-        joined = re.search(r"^joined (-?\d+)$", rest, re.MULTILINE)
-        ends = max(0, int(joined[1])) if joined else 0
-        resting = re.search(r"^resting (\d+)$", rest, re.MULTILINE)
-        sent = re.search(r"^sent: (?:(\w+) (\d+) (\d+) ?(.*))?$", rest, re.MULTILINE)
+        # The count can be negative, because instances of release 0.4 subtract from a counter that `systemctl
+        # restart` has reset to 0.
+        joined = re.search(r"^joined (-?\d+)$", details, re.MULTILINE)
+        exit_count = max(0, int(joined[1])) if joined else 0
+        stopped_match = re.search(r"^resting (\d+)$", details, re.MULTILINE)
+        upload_match = re.search(r"^sent: (?:(\w+) (\d+) (\d+) ?(.*))?$", details, re.MULTILINE)
         version = state.removeprefix("ready ")
         return InstanceStatus(
             READY,
             version,
-            words,
-            key=_part("PUBLIC KEY", text),
-            certificate=_part("CERTIFICATE", text),
-            authorities=_part("AUTHORITY", text).replace("AUTHORITY", "CERTIFICATE"),
+            last_message,
+            public_key=_extract_pem_blocks("PUBLIC KEY", text),
+            certificate=_extract_pem_blocks("CERTIFICATE", text),
+            authorities=_extract_pem_blocks("AUTHORITY", text).replace("AUTHORITY", "CERTIFICATE"),
             joined=joined is not None,
-            ends=ends,
-            gone="gone" in rest.splitlines(),
-            resting=resting is not None,
-            revision=int(resting[1]) if resting else 0,
-            upload=sent and Upload(sent[1] or "", int(sent[2] or 0), int(sent[3] or 0), sent[4] or ""),
-            drains="drains" in rest.splitlines(),
+            exit_count=exit_count,
+            data_lost="gone" in details.splitlines(),
+            stopped=stopped_match is not None,
+            revision=int(stopped_match[1]) if stopped_match else 0,
+            upload=upload_match
+            and UploadResult(
+                upload_match[1] or "",
+                int(upload_match[2] or 0),
+                int(upload_match[3] or 0),
+                upload_match[4] or "",
+            ),
+            supports_drain="drains" in details.splitlines(),
         )
     if state.startswith("failed: "):
-        return InstanceStatus(FAILED, words=state.removeprefix("failed: "))
-    return InstanceStatus(INSTALLING if state else SILENT, words=SCRIPTS if state == SCRIPTS else "")
+        return InstanceStatus(FAILED, last_message=state.removeprefix("failed: "))
+    return InstanceStatus(
+        INSTALLING if state else UNREACHABLE,
+        last_message=RUNNING_SCRIPTS_MESSAGE if state == RUNNING_SCRIPTS_MESSAGE else "",
+    )
 
 
-def _part(kind: str, text: str) -> str:
-    """The PEM blocks of that kind in the text; empty if there are none."""
-    match = re.search(_PEM.format(kind), text)
+def _extract_pem_blocks(kind: str, text: str) -> str:
+    """Return the PEM blocks of this kind in the text, or an empty string if there are none."""
+    match = re.search(_PEM_PATTERN.format(kind), text)
     return match[0] if match else ""
 
 
-def _exchange(address: str, text: str) -> str:
-    """Send ``text``, and read the answer to its end. Raises OSError.
+def _send_and_receive(address: str, text: str) -> str:
+    """Send ``text`` to the agent, and return its response. Raises OSError.
 
-    After an order that takes long, an instance keeps the connection open until the end. Nobody waits for that.
+    After a long-running command, the agent keeps the connection open until the command has finished. This function
+    returns as soon as the agent has accepted such a command.
     """
-    watches = re.search(f"^(?:{START}|{REST}|{WAKE}|{SEND}|{DRAIN})", text, re.MULTILINE)  # also RESTORE=
-    with socket.create_connection((address, PORT), CONNECTION_SECONDS) as connection:
+    # REST also matches RESTORE=.
+    is_long_running = re.search(
+        f"^(?:{START_COMMAND}|{STOP_COMMAND}|{RESUME_COMMAND}|{UPLOAD_COMMAND}|{DRAIN_COMMAND})",
+        text,
+        re.MULTILINE,
+    )
+    with socket.create_connection((address, AGENT_PORT), CONNECTION_TIMEOUT_SECONDS) as connection:
         connection.sendall(text.encode())
         connection.shutdown(socket.SHUT_WR)
         received = b""
-        while len(received) < LIMIT and (block := connection.recv(4096)):
+        while len(received) < MAX_RESPONSE_BYTES and (block := connection.recv(4096)):
             received += block
-            if watches and received.endswith(b"taken\n"):
+            if is_long_running and received.endswith(b"taken\n"):
                 break
     return received.decode(errors="replace")

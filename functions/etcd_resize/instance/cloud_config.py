@@ -1,4 +1,7 @@
-"""Reads the user's own ``#cloud-config``, only to refuse what no instance could report. No document is changed."""
+"""Parse the user's ``#cloud-config``, to refuse the mistakes that no instance could report.
+
+The document is never changed.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +11,9 @@ import yaml
 
 from etcd_resize.errors import InvalidRequest
 
-MOST_LEVELS, MOST_VALUES = 50, 5_000
-"""How deep a document may be nested, and how many keys and values it may have. This is several times what people write,
-and is read within a second."""
+MAX_NESTING_DEPTH, MAX_NODES = 50, 5_000
+"""How deeply a document may be nested, and how many keys and values it may have. These limits are several times
+what users write, and such a document is still parsed within a second."""
 _COREOS_KEYS = {
     "": "coreos hostname manage_etc_hosts ssh_authorized_keys users write_files",
     "coreos": "etcd etcd2 flannel fleet locksmith oem units update",
@@ -27,20 +30,21 @@ _COREOS_KEYS = {
     "users": """coreos_ssh_import_github coreos_ssh_import_github_users coreos_ssh_import_url gecos groups homedir name
         no_create_home no_log_init no_user_group passwd primary_group shell ssh_authorized_keys system""",
 }
-"""The keys that coreos-cloudinit knows in each part of a document (see its folder ``config``). It reads - as _."""
+"""The keys that coreos-cloudinit knows in each section of a document (see its folder ``config``). It treats a
+hyphen as an underscore."""
 
 
-class _Loader(yaml.SafeLoader):
-    """Stops at a document that is past the limits, before it is read to its end."""
+class _LimitedLoader(yaml.SafeLoader):
+    """A YAML loader that stops as soon as a document exceeds the limits, without parsing the rest."""
 
     levels = values = 0
 
     def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
         self.levels += 1
         self.values += 1
-        if self.levels > MOST_LEVELS or self.values > MOST_VALUES:
+        if self.levels > MAX_NESTING_DEPTH or self.values > MAX_NODES:
             raise InvalidRequest(
-                f"BaseUserData is nested deeper than {MOST_LEVELS} levels, or has more than {MOST_VALUES} keys and"
+                f"BaseUserData is nested deeper than {MAX_NESTING_DEPTH} levels, or has more than {MAX_NODES} keys and"
                 " values"
             )
         composed = super().compose_node(parent, index)
@@ -48,27 +52,30 @@ class _Loader(yaml.SafeLoader):
         return composed
 
 
-def read(config: bytes) -> yaml.Node | None:
-    """The root of the document. Raises InvalidRequest for invalid YAML, and for anything but a mapping."""
+def parse_yaml(config: bytes) -> yaml.Node | None:
+    """Return the root node of the document. Raises InvalidRequest if the YAML is invalid or is not a mapping."""
     try:
-        root: yaml.Node | None = yaml.compose(config.decode(), Loader=_Loader)
-    except UnicodeDecodeError as problem:
-        raise InvalidRequest(f"BaseUserData is not UTF-8 at byte {problem.start}") from problem
-    except yaml.MarkedYAMLError as problem:
-        mark = problem.problem_mark
+        root: yaml.Node | None = yaml.compose(config.decode(), Loader=_LimitedLoader)
+    except UnicodeDecodeError as error:
+        raise InvalidRequest(f"BaseUserData is not UTF-8 at byte {error.start}") from error
+    except yaml.MarkedYAMLError as error:
+        mark = error.problem_mark
         where = f"line {mark.line + 1}" if mark else "its end"
         raise InvalidRequest(
-            f"BaseUserData is not valid YAML at {where}: {problem.problem or problem}. Look for a tab, or a second ---"
-        ) from problem
-    except (yaml.YAMLError, RecursionError, ValueError) as problem:
-        raise InvalidRequest(f"BaseUserData is not valid YAML: {problem}") from problem
+            f"BaseUserData is not valid YAML at {where}: {error.problem or error}. Look for a tab, or a second ---"
+        ) from error
+    except (yaml.YAMLError, RecursionError, ValueError) as error:
+        raise InvalidRequest(f"BaseUserData is not valid YAML: {error}") from error
     if root is not None and not root.tag.endswith(":null") and not isinstance(root, yaml.MappingNode):
         raise InvalidRequest("BaseUserData must be a mapping of keys after #cloud-config")
     return root
 
 
-def ignored_by_coreos(nodes: list[yaml.Node | None], part: str = "") -> Iterator[str]:
-    """An error message for each part with keys that coreos-cloudinit would ignore. Only its log would say so."""
+def find_keys_ignored_by_coreos(nodes: list[yaml.Node | None], section: str = "") -> Iterator[str]:
+    """Yield an error message for each section with keys that coreos-cloudinit would ignore.
+
+    coreos-cloudinit itself reports such keys only in its log.
+    """
     lists = (node.value if isinstance(node, yaml.SequenceNode) else [node] for node in dict.fromkeys(nodes))
     mappings = dict.fromkeys(
         entry for entries in lists for entry in entries if isinstance(entry, yaml.MappingNode)
@@ -76,12 +83,16 @@ def ignored_by_coreos(nodes: list[yaml.Node | None], part: str = "") -> Iterator
     values: dict[str, list[yaml.Node | None]] = {}
     for key, value in (pair for mapping in mappings for pair in mapping.value):
         values.setdefault(key.value if isinstance(key, yaml.ScalarNode) else "?", []).append(value)
-    if unknown := [key for key in values if key.replace("-", "_") not in ("<<", *_COREOS_KEYS[part].split())]:
-        instead = (
-            "write them as Environment= in a drop-in of etcd2.service" if "etcd2" in part else "remove them"
+    if unknown := [
+        key for key in values if key.replace("-", "_") not in ("<<", *_COREOS_KEYS[section].split())
+    ]:
+        remedy = (
+            "write them as Environment= in a drop-in of etcd2.service"
+            if "etcd2" in section
+            else "remove them"
         )
-        where = f" in {part}" if part else ""
-        yield f"BaseUserData has {', '.join(unknown)}{where}, which coreos-cloudinit would ignore: {instead}"
-    for key, inner in values.items():
-        if (path := f"{part}.{key}".replace("-", "_").removeprefix(".")) in _COREOS_KEYS and path:
-            yield from ignored_by_coreos(inner, path)
+        where = f" in {section}" if section else ""
+        yield f"BaseUserData has {', '.join(unknown)}{where}, which coreos-cloudinit would ignore: {remedy}"
+    for key, child_nodes in values.items():
+        if (path := f"{section}.{key}".replace("-", "_").removeprefix(".")) in _COREOS_KEYS and path:
+            yield from find_keys_ignored_by_coreos(child_nodes, path)

@@ -1,9 +1,11 @@
-"""The dialect ``coreos-cloudinit``: CoreOS Container Linux, whose ``etcd2.service`` runs etcd.
+"""Render UserData in the dialect ``coreos-cloudinit``, for CoreOS Container Linux and its ``etcd2.service``.
 
-The user's own document is not changed here. The UserData is a script, which coreos-cloudinit runs at every boot. It
-writes the drop-in that keeps etcd from starting without an order. Then ``coreos.sh`` hands the user's document to
-coreos-cloudinit. The systemd of these images can be too old to put ``run.sh`` over etcd, so the member's variables are
-in files: systemd prefers those to each ``Environment=``.
+The user's document is not changed here. The UserData is a script, which coreos-cloudinit runs at every boot. It
+writes the drop-in that keeps etcd from starting without a join command. Then ``coreos.sh`` passes the user's
+document to coreos-cloudinit.
+
+The systemd of these images can be too old to mount ``run.sh`` over etcd. The member's variables are therefore in
+environment files, which take precedence over every ``Environment=`` setting.
 """
 
 from __future__ import annotations
@@ -12,60 +14,77 @@ import base64
 import shlex
 
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.instance import instance_files, user_document
-from etcd_resize.instance.instance_files import JOIN_FILE, UNITS, lines, written
+from etcd_resize.instance import base_user_data, instance_files
+from etcd_resize.instance.instance_files import JOIN_FILE, SYSTEMD_UNIT_DIR, join_lines, render_write_command
 from etcd_resize.instance.on_instance import program
-from etcd_resize.model.membership import scheme
-from etcd_resize.model.specs import FOLDER, MemberSpec
+from etcd_resize.model.membership import get_url_scheme
+from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec
 
-UNIT = "etcd2.service"
-RESTORE_PATH = f"/run/systemd/system/{UNIT}.d/99-restore.conf"
-_RESTORE = lines("[Service]", "ExecStartPre=/usr/bin/rm -rf ${ETCD_DATA_DIR}/proxy")
-"""It turns an old proxy into a member, because the image may have been made from one. It is deleted when etcd has
-joined."""
-KEPT_PATH, OWN_PATH = "/var/lib/etcd-resize/user-data", "/var/lib/etcd-resize/own-user-data"
-"""The script that an instance has fetched, and the user's own document."""
+ETCD_UNIT = "etcd2.service"
+RESTORE_DROP_IN_PATH = f"/run/systemd/system/{ETCD_UNIT}.d/99-restore.conf"
+_RESTORE_DROP_IN = join_lines("[Service]", "ExecStartPre=/usr/bin/rm -rf ${ETCD_DATA_DIR}/proxy")
+"""This drop-in turns a former etcd proxy into a member, because the image may have been made from a proxy. It is
+deleted when etcd has joined."""
+FETCHED_SCRIPT_PATH, USER_DOCUMENT_PATH = (
+    "/var/lib/etcd-resize/user-data",
+    "/var/lib/etcd-resize/own-user-data",
+)
+"""Where an instance keeps the script that it has fetched, and the user's document."""
 LISTEN_CLIENT_URLS = "{scheme}://0.0.0.0:2379,{scheme}://0.0.0.0:4001"
-"""fleet, locksmith and containers reach etcd through the loopback and the bridge, the old ones at port 4001."""
-_DROP_IN = instance_files.drop_in(
-    "StartLimitInterval=0",  # the old systemd of these images has this limit here
-    *(f"EnvironmentFile={path}" for path in (f"{FOLDER}/member", f"{FOLDER}/own", JOIN_FILE)),
-    "PermissionsStartOnly=true",  # it has no other way to let root run these two
-    f"ExecStartPre={' '.join(instance_files.CHECK)}",
-    f"ExecStartPost={' '.join(instance_files.MARK)}",
-    timeout="0",  # it does not know "infinity"
+"""fleet, locksmith and containers reach etcd through the loopback interface and the bridge. Old clients use port
+4001."""
+_DROP_IN = instance_files.render_drop_in(
+    # The old systemd of these images expects this limit in the service section.
+    "StartLimitInterval=0",
+    *(
+        f"EnvironmentFile={path}"
+        for path in (f"{INSTANCE_CONFIG_DIR}/member", f"{INSTANCE_CONFIG_DIR}/own", JOIN_FILE)
+    ),
+    # The old systemd has no other way to run the next two commands as root.
+    "PermissionsStartOnly=true",
+    f"ExecStartPre={' '.join(instance_files.CHECK_DATA_COMMAND)}",
+    f"ExecStartPost={' '.join(instance_files.MARK_DATA_COMMAND)}",
+    timeout="0",  # The old systemd does not understand "infinity".
 )
 
 
 def render(spec: MemberSpec, base: bytes) -> bytes:
-    """The script, with the user's own ``base`` in it. Raises InvalidRequest if it cannot work."""
+    """Render the boot script, which contains the user's document ``base``.
+
+    Raises InvalidRequest if the settings or the user's document cannot work with coreos-cloudinit.
+    """
     if spec.release or spec.image:
         name = "EtcdRelease" if spec.release else "EtcdImage"
         raise InvalidRequest(
-            f"{name} does not work with Dialect=coreos-cloudinit: leave it empty. The image's {UNIT} runs its own etcd"
+            f"{name} does not work with Dialect=coreos-cloudinit: leave it empty. The image's {ETCD_UNIT} runs its own etcd"
         )
-    if base and not spec.accepted:
-        user_document.check_coreos(base)
-    return lines(
+    if base and not spec.already_validated:
+        base_user_data.check_coreos(base)
+    return join_lines(
         "#!/bin/bash",
         "umask 022",
-        instance_files.once(_files(spec), UNIT, f"MEMBER={spec.identity.name}@{spec.identity.address}"),
-        written(RESTORE_PATH, _RESTORE),
-        written("/run/systemd/system/etcd-resize-restored.service", _restored(spec)),
-        # in base64, because coreos-cloudinit replaces $private_ipv4 in this script, too
-        f"(umask 077 && base64 -d | put {OWN_PATH} 600) <<'end-of-document'",
+        instance_files.render_first_boot_script(
+            _build_files(spec), ETCD_UNIT, f"MEMBER={spec.identity.name}@{spec.identity.address}"
+        ),
+        render_write_command(RESTORE_DROP_IN_PATH, _RESTORE_DROP_IN),
+        render_write_command(
+            "/run/systemd/system/etcd-resize-restored.service", _render_restore_cleanup_unit(spec)
+        ),
+        # The document is in base64, because coreos-cloudinit would also replace $private_ipv4 in this script.
+        f"(umask 077 && base64 -d | put {USER_DOCUMENT_PATH} 600) <<'end-of-document'",
         f"{base64.encodebytes(base).decode()}end-of-document",
-        f"exec bash {FOLDER}/coreos.sh",
+        f"exec bash {INSTANCE_CONFIG_DIR}/coreos.sh",
     ).encode()
 
 
-def fetching(url: str, sha256: str) -> bytes:
-    """A short script that fetches the other one, verifies its sha256 (hexadecimal), and runs it.
+def render_fetcher(url: str, sha256: str) -> bytes:
+    """Render a short script that fetches the full script, verifies its hexadecimal SHA-256, and runs it.
 
-    It tries for at least ten minutes. It keeps the script, because it runs at every boot, and the URL expires.
+    The download is retried for at least ten minutes. The fetched script is kept on disk, because it runs at every
+    boot and the URL expires.
     """
-    return lines(
-        *("#!/bin/bash", "set -eu", "umask 077", f"document={KEPT_PATH}"),
+    return join_lines(
+        *("#!/bin/bash", "set -eu", "umask 077", f"document={FETCHED_SCRIPT_PATH}"),
         f'right() {{ echo "{sha256}  $document" | sha256sum --check --status -; }}',
         'if ! [ -e "$document" ] || ! right; then',
         '  mkdir -p "${document%/*}"; tries=120',
@@ -78,28 +97,33 @@ def fetching(url: str, sha256: str) -> bytes:
     ).encode()
 
 
-def _files(spec: MemberSpec) -> dict[str, str]:
+def _build_files(spec: MemberSpec) -> dict[str, str]:
+    """Return the contents of all files that the script writes at the first boot, by path."""
     environment = {
-        **dict.fromkeys(instance_files.UNSET, ""),  # etcd ignores an empty variable
-        **spec.environment("/var/lib/etcd2"),
-        "ETCD_LISTEN_CLIENT_URLS": LISTEN_CLIENT_URLS.format(scheme=scheme(tls=spec.identity.tls)),
-        "NO_PROXY": "*",  # etcd would send its traffic for other members to a proxy of the instance
+        **dict.fromkeys(instance_files.UNSET_VARIABLES, ""),  # etcd ignores an empty variable.
+        **spec.build_environment("/var/lib/etcd2"),
+        "ETCD_LISTEN_CLIENT_URLS": LISTEN_CLIENT_URLS.format(scheme=get_url_scheme(tls=spec.identity.tls)),
+        # Otherwise, etcd would send its peer traffic to the instance's HTTP proxy.
+        "NO_PROXY": "*",
     }
-    hiding = {"config.file": "which would replace what the stack sets: remove it"}
+    refused_options = {"config.file": "which would replace what the stack sets: remove it"}
     return {
-        f"{UNITS}/{UNIT}.d/98-etcd-resize.conf": _DROP_IN,
-        f"{FOLDER}/coreos.sh": program("coreos.sh"),
-        instance_files.PROFILE_PATH: instance_files.profile(spec),
-        **instance_files.checked(spec, UNIT, environment, refused=hiding),
-        **{f"{UNITS}/{name}": text for name, text in instance_files.units(spec, ["true"]).items()},
+        f"{SYSTEMD_UNIT_DIR}/{ETCD_UNIT}.d/98-etcd-resize.conf": _DROP_IN,
+        f"{INSTANCE_CONFIG_DIR}/coreos.sh": program("coreos.sh"),
+        instance_files.PROFILE_PATH: instance_files.render_shell_profile(spec),
+        **instance_files.build_agent_files(spec, ETCD_UNIT, environment, refused=refused_options),
+        **{
+            f"{SYSTEMD_UNIT_DIR}/{name}": text
+            for name, text in instance_files.render_agent_units(spec, ["true"]).items()
+        },
     }
 
 
-def _restored(spec: MemberSpec) -> str:
-    """The unit that removes 99-restore.conf when the member is healthy. etcd goes on running."""
-    options = "".join(f"--{flag} {path} " for flag, path in instance_files.client_files(spec).items())
-    return lines(
+def _render_restore_cleanup_unit(spec: MemberSpec) -> str:
+    """Render the unit that removes 99-restore.conf once the member is healthy, without restarting etcd."""
+    options = "".join(f"--{flag} {path} " for flag, path in instance_files.get_client_tls_paths(spec).items())
+    return join_lines(
         "[Service]",
         f'ExecStart=/bin/sh -c "until curl -fsm 5 -o /dev/null --noproxy {spec.identity.address} {options}'
-        f'{spec.identity.client_url}/health; do sleep 1; done; rm -f {RESTORE_PATH}; systemctl daemon-reload"',
+        f'{spec.identity.client_url}/health; do sleep 1; done; rm -f {RESTORE_DROP_IN_PATH}; systemctl daemon-reload"',
     )

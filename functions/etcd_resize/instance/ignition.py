@@ -1,9 +1,9 @@
-"""The dialect ``ignition``: Flatcar and Fedora CoreOS, whose etcd is a container.
+"""Render UserData in the dialect ``ignition``, for Flatcar and Fedora CoreOS, which run etcd in a container.
 
-Flatcar has a unit of its own for it, ``etcd-member.service``, which runs the image in ``ETCD_IMAGE`` and hands its
-variables on. Fedora CoreOS has none. There, podman makes a unit of the same name of the document's Quadlet
-(https://docs.podman.io/en/latest/markdown/podman-systemd.unit.5.html), which Flatcar does not read. So one drop-in
-works for both. Without an image there is no Quadlet, and only Flatcar starts its own etcd.
+Flatcar has its own unit, ``etcd-member.service``, which runs the image in ``ETCD_IMAGE`` and passes its variables
+on. Fedora CoreOS has no such unit. There, podman generates a unit with the same name from the document's Quadlet
+(https://docs.podman.io/en/latest/markdown/podman-systemd.unit.5.html), which Flatcar ignores. One drop-in therefore
+works for both systems. Without an image there is no Quadlet, and only Flatcar starts its built-in etcd.
 
 Ignition runs once, at the first boot, and cannot read gzipped UserData.
 """
@@ -19,141 +19,172 @@ from typing import Any
 from urllib.parse import quote
 
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.instance import instance_files, user_document
-from etcd_resize.instance.instance_files import PROFILE_PATH, profile
+from etcd_resize.instance import base_user_data, instance_files
+from etcd_resize.instance.instance_files import PROFILE_PATH, render_shell_profile
 from etcd_resize.instance.on_instance import program
-from etcd_resize.model.specs import FOLDER, MemberSpec
+from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec
 
-VERSION = "3.3.0"
-"""Of the specification: Flatcar has read it since 3185, Ignition since 2.11."""
+SPEC_VERSION = "3.3.0"
+"""The version of the Ignition specification. Flatcar supports it since release 3185, and Ignition since 2.11."""
 
-UNIT = "etcd-member.service"
-DROP_IN = "99-etcd-resize.conf"
-"""systemd takes the last drop-in. That must be this one, because it has what the member needs."""
+ETCD_UNIT = "etcd-member.service"
+DROP_IN_NAME = "99-etcd-resize.conf"
+"""In systemd, the last drop-in wins. This one must sort last, because it has the settings that the member needs."""
 
 QUADLET_PATH = "/etc/containers/systemd/etcd-member.container"
 DATA_DIR = "/var/lib/etcd"
 
-_SAFE = "/:=@,*'"
-"""Characters that stay as they are in a ``data:`` URL, so that people can read it."""
+_UNESCAPED_CHARACTERS = "/:=@,*'"
+"""The characters that are not escaped in a ``data:`` URL, so that the URL stays readable."""
 
-CERTIFICATES = "/etc/ssl/certs"
-"""The place of FOLDER in the container. Flatcar's wrapper knows no other one."""
-_CALLED = "/usr/lib/flatcar/etcd-wrapper /usr/lib/coreos/etcd-wrapper /usr/bin/podman"
-_DAYS = ("Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat")
-_INSIDE = ("podman", "exec", "--interactive", "etcd-member", "etcdctl")
-_PULL = (
+CONTAINER_CERTIFICATE_DIR = "/etc/ssl/certs"
+"""Where ``FOLDER`` is mounted in the container. Flatcar's wrapper supports no other path."""
+_ETCD_LAUNCHERS = "/usr/lib/flatcar/etcd-wrapper /usr/lib/coreos/etcd-wrapper /usr/bin/podman"
+_WEEKDAYS = ("Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat")
+_CONTAINER_ETCDCTL = ("podman", "exec", "--interactive", "etcd-member", "etcdctl")
+_PULL_COMMAND = (
     "tool=$(command -v podman || echo docker); for pause in 5 5 5 0; do $tool pull {image} && exit; sleep $pause; done;"
     " exit 1"
 )
-"""docker itself tries only once, and if one instance cannot install etcd, the whole update fails."""
+"""The pull is retried, because docker tries only once, and the whole update fails if one instance cannot install
+etcd."""
 
 
 def render(spec: MemberSpec, base: bytes) -> bytes:
-    """The Ignition document, compact JSON in UTF-8. Raises InvalidRequest if it cannot work."""
+    """Render the Ignition document as compact JSON in UTF-8, merged with the user's document ``base``.
+
+    Raises InvalidRequest if the settings or the user's document cannot work with Ignition.
+    """
     if spec.release:
         raise InvalidRequest(
             "EtcdRelease does not work with Dialect=ignition, whose etcd is a container: leave it empty, and set"
             " EtcdVersion or EtcdImage"
         )
-    environment = spec.environment(DATA_DIR, CERTIFICATES)
+    environment = spec.build_environment(DATA_DIR, CONTAINER_CERTIFICATE_DIR)
     for name, value in environment.items():
-        if "\n" in value or "\r" in value:  # Flatcar's wrapper writes them into a file, each on a line
+        # Flatcar's wrapper writes the variables into a file, one per line.
+        if "\n" in value or "\r" in value:
             raise InvalidRequest(f"{name} has a line break, which Flatcar cannot hand to etcd")
-    source = {"ETCD_SSL_DIR": FOLDER} if spec.authority else {}
+    source = {"ETCD_SSL_DIR": INSTANCE_CONFIG_DIR} if spec.ca_certificate else {}
     source |= {"ETCD_IMAGE": spec.image} if spec.image else {}
-    fixed = {name: value for name, value in environment.items() if name not in instance_files.defaults(spec)}
-    # podman and Flatcar's wrapper need root, whichever user the user's own unit names
-    contents = instance_files.member_drop_in(fixed | source) + "User=\nGroup=\n"
-    pull = _PULL.format(image=spec.image) if spec.image else "true"
-    # etcd-1 to etcd-7 have different days, other members that of their address
+    enforced = {
+        name: value
+        for name, value in environment.items()
+        if name not in instance_files.get_overridable_variables(spec)
+    }
+    # podman and Flatcar's wrapper need root, whichever user the unit in BaseUserData names.
+    contents = instance_files.render_member_drop_in(enforced | source) + "User=\nGroup=\n"
+    pull = _PULL_COMMAND.format(image=spec.image) if spec.image else "true"
+    # etcd-1 to etcd-7 get different weekdays. Other members get the weekday from their address.
     number = int(re.findall(r"\d+", f"{spec.identity.address} {spec.identity.name}")[-1])
-    install = ["/bin/sh", "-c", f"sh {FOLDER}/container.sh {_DAYS[number % 7]} && {{ {pull}; }}"]
-    units = instance_files.units(spec, install)
+    install = [
+        "/bin/sh",
+        "-c",
+        f"sh {INSTANCE_CONFIG_DIR}/container.sh {_WEEKDAYS[number % 7]} && {{ {pull}; }}",
+    ]
+    units = instance_files.render_agent_units(spec, install)
     stack_document = {
-        "ignition": {"version": VERSION},
-        "storage": _storage(spec, environment),
+        "ignition": {"version": SPEC_VERSION},
+        "storage": _build_storage_section(spec, environment),
         "systemd": {
             "units": [
-                {"name": UNIT, "enabled": True, "dropins": [{"name": DROP_IN, "contents": contents}]},
-                *(_unit(name, text, enabled=name in instance_files.STARTED) for name, text in units.items()),
+                {
+                    "name": ETCD_UNIT,
+                    "enabled": True,
+                    "dropins": [{"name": DROP_IN_NAME, "contents": contents}],
+                },
+                *(
+                    _build_unit_entry(name, text, enabled=name in instance_files.ENABLED_UNITS)
+                    for name, text in units.items()
+                ),
             ]
         },
     }
-    if base and not spec.accepted:
-        user_document.check_ignition(base)
-    merge = [_packed(part_text) for part_text in (base, _dump(stack_document)) if part_text]
-    return _dump({"ignition": {"version": VERSION, "config": {"merge": merge}}})
+    if base and not spec.already_validated:
+        base_user_data.check_ignition(base)
+    merge = [
+        _build_inline_reference(part_text)
+        for part_text in (base, _dump_compact_json(stack_document))
+        if part_text
+    ]
+    return _dump_compact_json({"ignition": {"version": SPEC_VERSION, "config": {"merge": merge}}})
 
 
-def _packed(document: bytes) -> dict[str, str]:
-    """A reference that contains the document. Ignition merges them in their order, so the last one wins.
+def _build_inline_reference(document: bytes) -> dict[str, str]:
+    """Return a reference for Ignition's merge list that contains the gzipped document.
 
-    mtime=0: the same document gives the same bytes, or an Update would look like a change.
+    Ignition merges the references in order, so the last one wins. With ``mtime=0``, the same document always gives
+    the same bytes. Otherwise, every Update would look like a change.
     """
     packed = base64.b64encode(gzip.compress(document, mtime=0)).decode()
     return {"source": f"data:;base64,{packed}", "compression": "gzip"}
 
 
-def fetching(url: str, sha256: str) -> bytes:
-    """A short document that Ignition replaces by the one at ``url``, if that has this sha256 (hexadecimal).
+def render_fetcher(url: str, sha256: str) -> bytes:
+    """Render a short document that Ignition replaces with the one at ``url``, if that has this hexadecimal SHA-256.
 
-    Ignition waits for a server that does not answer, and stops the boot if the sha256 is wrong
+    Ignition keeps waiting for a server that does not respond, and stops the boot if the checksum is wrong
     (https://coreos.github.io/ignition/operator-notes/).
     """
     source = {"source": url, "verification": {"hash": f"sha256-{sha256}"}}
-    return _dump({"ignition": {"version": VERSION, "config": {"replace": source}}})
+    return _dump_compact_json({"ignition": {"version": SPEC_VERSION, "config": {"replace": source}}})
 
 
-def _storage(spec: MemberSpec, environment: Mapping[str, str]) -> dict[str, Any]:
-    data = environment["ETCD_DATA_DIR"]
-    texts = instance_files.guarded(spec, UNIT, environment, _CALLED, f"{FOLDER}/etcd")
-    texts[f"{FOLDER}/container.sh"] = program("container.sh")
-    files = [_file(path, text) for path, text in texts.items()]
+def _build_storage_section(spec: MemberSpec, environment: Mapping[str, str]) -> dict[str, Any]:
+    data_dir = environment["ETCD_DATA_DIR"]
+    texts = instance_files.build_agent_files_with_wrapper(
+        spec, ETCD_UNIT, environment, _ETCD_LAUNCHERS, f"{INSTANCE_CONFIG_DIR}/etcd"
+    )
+    texts[f"{INSTANCE_CONFIG_DIR}/container.sh"] = program("container.sh")
+    files = [_build_file_entry(path, text) for path, text in texts.items()]
     if not spec.image:
-        return {"files": [_file(PROFILE_PATH, profile(spec)), *files]}
-    # Flatcar has an etcdctl, Fedora CoreOS only the one in the container
-    inside = [f"--env={variable}" for variable in instance_files.etcdctl(spec, CERTIFICATES)]
-    command = " ".join(["sudo", *_INSIDE[:3], *inside, *_INSIDE[3:]])
+        return {"files": [_build_file_entry(PROFILE_PATH, render_shell_profile(spec)), *files]}
+    # Flatcar ships etcdctl, but Fedora CoreOS has only the one in the container.
+    env_options = [
+        f"--env={variable}"
+        for variable in instance_files.build_etcdctl_environment(spec, CONTAINER_CERTIFICATE_DIR)
+    ]
+    command = " ".join(["sudo", *_CONTAINER_ETCDCTL[:3], *env_options, *_CONTAINER_ETCDCTL[3:]])
     alias = f"command -v etcdctl >/dev/null || alias etcdctl='{command}'\n"
     return {
-        "directories": [{"path": data, "mode": 0o700}],
+        "directories": [{"path": data_dir, "mode": 0o700}],
         "files": [
-            _file(QUADLET_PATH, _quadlet(spec, data)),
-            _file(PROFILE_PATH, profile(spec) + alias),
+            _build_file_entry(QUADLET_PATH, _render_quadlet(spec, data_dir)),
+            _build_file_entry(PROFILE_PATH, render_shell_profile(spec) + alias),
             *files,
         ],
     }
 
 
-def _unit(name: str, text: str, *, enabled: bool) -> dict[str, Any]:
+def _build_unit_entry(name: str, text: str, *, enabled: bool) -> dict[str, Any]:
     return {"name": name, "contents": text} | ({"enabled": True} if enabled else {})
 
 
-def _quadlet(spec: MemberSpec, data: str) -> str:
-    return instance_files.lines(
+def _render_quadlet(spec: MemberSpec, data_dir: str) -> str:
+    """Render the Quadlet from which podman generates etcd's unit on Fedora CoreOS."""
+    return instance_files.join_lines(
         *("[Unit]", "Description=etcd", "Wants=network-online.target", "After=network-online.target", ""),
         *("[Container]", "ContainerName=etcd-member", f"Image={spec.image}"),
         *("Entrypoint=/usr/local/bin/etcd", "Network=host", "User=0"),
-        # with a label for containers on FOLDER, SELinux would keep systemd from the file that says which cluster
+        # If the folder had a container label, SELinux would keep systemd from reading the join file.
         "SecurityLabelDisable=true",
-        f"Volume={data}:{data}",
-        *([f"Volume={FOLDER}:{CERTIFICATES}:ro"] if spec.authority else []),
-        # the variables of the drop-in, which podman takes from systemd
+        f"Volume={data_dir}:{data_dir}",
+        *([f"Volume={INSTANCE_CONFIG_DIR}:{CONTAINER_CERTIFICATE_DIR}:ro"] if spec.ca_certificate else []),
+        # Pass on the variables of the drop-in, which podman gets from systemd.
         "PodmanArgs=--env=ETCD_* --env=GOMEMLIMIT",
-        # podman hands a proxy on, and etcd would send its traffic for other members there
+        # By default, podman passes on proxy variables, and etcd would send its peer traffic to the proxy.
         "PodmanArgs=--http-proxy=false",
         *("", "[Install]", "WantedBy=multi-user.target"),
     )
 
 
-def _file(path: str, text: str) -> dict[str, Any]:
+def _build_file_entry(path: str, text: str) -> dict[str, Any]:
     return {
         "path": path,
         "mode": 0o755 if text.startswith("#!") else 0o644,
-        "contents": {"source": f"data:,{quote(text, safe=_SAFE)}"},
+        "contents": {"source": f"data:,{quote(text, safe=_UNESCAPED_CHARACTERS)}"},
     }
 
 
-def _dump(document: Mapping[str, Any]) -> bytes:
+def _dump_compact_json(document: Mapping[str, Any]) -> bytes:
     return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode()

@@ -1,8 +1,9 @@
-"""The files and units that every dialect puts on an instance, so that it can become a member.
+"""Render the files and systemd units that every dialect installs, so that an instance can become a member.
 
-systemd listens at port 2378 and starts ``talk.sh`` for each connection. ``clock.sh`` sets up the time, then
-``prepare.sh`` installs etcd. etcd starts only with the file ``join``, which comes with an order. ``data.sh`` keeps it
-from starting if its data was lost. All images have systemd, sh and openssl.
+systemd listens on port 2378, and starts ``talk.sh`` for each connection. ``clock.sh`` sets up time synchronization,
+and then ``prepare.sh`` installs etcd. etcd starts only when the file ``join`` exists, which the join command
+creates. ``data.sh`` keeps etcd from starting if its data was lost. All supported images have systemd, sh and
+openssl.
 """
 
 from __future__ import annotations
@@ -12,67 +13,84 @@ import re
 import shlex
 from collections.abc import Mapping, Sequence
 
-from etcd_resize.instance import user_document
+from etcd_resize.instance import base_user_data
 from etcd_resize.instance.on_instance import program
-from etcd_resize.model.specs import AUTHORITY_FILE, CERTIFICATE_FILE, FOLDER, KEY_FILE, TUNING, MemberSpec
+from etcd_resize.model.specs import (
+    CA_FILE,
+    CERTIFICATE_FILE,
+    INSTANCE_CONFIG_DIR,
+    KEY_FILE,
+    STACK_MANAGED_VARIABLES,
+    MemberSpec,
+)
 
-NEVER = (
+CONFLICTING_VARIABLES = (
     *("ETCD_DISCOVERY", "ETCD_DISCOVERY_ENDPOINTS", "ETCD_DISCOVERY_FALLBACK", "ETCD_DISCOVERY_PROXY"),
     *("ETCD_DISCOVERY_SRV", "ETCD_DISCOVERY_SRV_NAME", "ETCD_DISCOVERY_TOKEN"),
     *("ETCD_CONFIG_FILE", "ETCD_FORCE_NEW_CLUSTER", "ETCD_PROXY"),
 )
-"""Variables that etcd must not have beside an initial cluster. It does not start with two ways to bootstrap, a
-configuration file hides every variable, a forced new cluster leaves the other members, and a proxy is not a member
-(https://etcd.io/docs/v3.5/op-guide/configuration/)."""
-QUIET_LEVELS = ("warn", "error", "dpanic", "panic", "fatal")
-"""Log levels that hide the lines for which ``talk.sh`` and ``restore.sh`` wait. etcd logs at the level info instead."""
+"""The variables that must not be set together with an initial cluster. etcd does not start with two bootstrap
+methods, a configuration file overrides every variable, a forced new cluster abandons the other members, and a proxy
+is not a member (https://etcd.io/docs/v3.5/op-guide/configuration/)."""
+QUIET_LOG_LEVELS = ("warn", "error", "dpanic", "panic", "fatal")
+"""The log levels that would hide the lines for which ``talk.sh`` and ``restore.sh`` wait. If one of them is set,
+etcd logs at the level info instead."""
 
-_CONTROLS = {chr(code): f"\\x{code:02x}" for code in range(1, 32)}
-_ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%", **_CONTROLS})
+_CONTROL_CHARACTER_ESCAPES = {chr(code): f"\\x{code:02x}" for code in range(1, 32)}
+_ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "%": "%%", **_CONTROL_CHARACTER_ESCAPES})
 
 
-def lines(*texts: str) -> str:
-    """A file with these lines."""
+def join_lines(*texts: str) -> str:
+    """Join the lines into the text of a file, with a line break at the end."""
     return "\n".join([*texts, ""])
 
 
-def escaped(value: str) -> str:
-    """The value as it stands between quotes (systemd.syntax(7)). It can start no specifier, and no line of its own."""
+def escape_systemd_value(value: str) -> str:
+    """Escape a value for use between quotes in a unit file (systemd.syntax(7)).
+
+    The result can start neither a specifier nor a new line.
+    """
     return value.translate(_ESCAPES)
 
 
-def command(words: Sequence[str]) -> str:
-    """The words for a setting like ``ExecStart=``: each one is quoted, and systemd replaces nothing in them."""
-    return " ".join(f'"{escaped(word).replace("$", "$$")}"' for word in words)
+def quote_systemd_command(arguments: Sequence[str]) -> str:
+    """Quote the arguments for a setting like ``ExecStart=``, so that systemd expands nothing in them."""
+    return " ".join(f'"{escape_systemd_value(argument).replace("$", "$$")}"' for argument in arguments)
 
 
-UNITS = "/etc/systemd/system"
+SYSTEMD_UNIT_DIR = "/etc/systemd/system"
 PROFILE_PATH = "/etc/profile.d/etcd-resize.sh"
 
 
-def client_files(spec: MemberSpec, folder: str = FOLDER) -> dict[str, str]:
-    """With TLS, the member's own certificate for a client, by the flags of etcdctl. Only root and etcd read the key."""
-    files = {"cacert": AUTHORITY_FILE, "cert": CERTIFICATE_FILE, "key": KEY_FILE} if spec.authority else {}
+def get_client_tls_paths(spec: MemberSpec, folder: str = INSTANCE_CONFIG_DIR) -> dict[str, str]:
+    """Return the paths of the member's TLS files by etcdctl flag, or an empty dictionary without TLS.
+
+    A client on the instance uses the member's own certificate. Only root and etcd can read the key.
+    """
+    files = {"cacert": CA_FILE, "cert": CERTIFICATE_FILE, "key": KEY_FILE} if spec.ca_certificate else {}
     return {name: f"{folder}/{file}" for name, file in files.items()}
 
 
-def etcdctl(spec: MemberSpec, folder: str = FOLDER) -> list[str]:
-    """The variables with which ``etcdctl`` talks to the instance's own member. Its IPv4 address needs no quotes."""
-    flags = {"endpoints": spec.identity.client_url, **client_files(spec, folder)}
+def build_etcdctl_environment(spec: MemberSpec, folder: str = INSTANCE_CONFIG_DIR) -> list[str]:
+    """Return the ``NAME=value`` assignments with which ``etcdctl`` connects to the instance's own member.
+
+    The values need no quoting, because the endpoint has an IPv4 address.
+    """
+    flags = {"endpoints": spec.identity.client_url, **get_client_tls_paths(spec, folder)}
     return [f"ETCDCTL_{name.upper()}={value}" for name, value in flags.items()]
 
 
-def profile(spec: MemberSpec) -> str:
-    """A file for the shell with these variables."""
-    return lines(*(f"export {variable}" for variable in etcdctl(spec)))
+def render_shell_profile(spec: MemberSpec) -> str:
+    """Render the shell profile that exports the variables for ``etcdctl``."""
+    return join_lines(*(f"export {variable}" for variable in build_etcdctl_environment(spec)))
 
 
-PORT = 2378
-"""Only the security group of the function can reach this port."""
-JOIN_FILE = f"{FOLDER}/join"
-TOLD = ("ETCD_INITIAL_CLUSTER", "ETCD_INITIAL_CLUSTER_STATE")
-"""The variables in that file."""
-_ALWAYS, _NEW = (
+AGENT_PORT = 2378
+"""The port of the agent. Only the security group of the proxy function can reach it."""
+JOIN_FILE = f"{INSTANCE_CONFIG_DIR}/join"
+JOIN_VARIABLES = ("ETCD_INITIAL_CLUSTER", "ETCD_INITIAL_CLUSTER_STATE")
+"""The variables in ``JOIN_FILE``."""
+_ALWAYS_REFUSED_OPTIONS, _NEWLY_REFUSED_OPTIONS = (
     {"force.new.cluster": "with which etcd leaves its cluster at each start: remove it"},
     {
         "wal.dir": "with which etcd could start without its data: remove it, and mount one volume for all data",
@@ -80,193 +98,240 @@ _ALWAYS, _NEW = (
         "(experimental.)?max.learners": "with which members can disagree about who is a member: remove it",
     },
 )
-"""Options of the user that keep an instance from joining, as patterns, with the end of the sentence about them. A stack
-that had the document before release 0.5.0 may keep those of ``_NEW``: they have no effect."""
-UNSET = (
-    *NEVER,
+"""The user's etcd options that keep an instance from joining, as patterns, each with the end of its error message.
+A stack whose document was accepted before release 0.5.0 may keep the newly refused options, which then have no
+effect."""
+UNSET_VARIABLES = (
+    *CONFLICTING_VARIABLES,
     "ETCD_WAL_DIR",
     "ETCD_UNSAFE_NO_FSYNC",
     "ETCD_MAX_LEARNERS",
     "ETCD_EXPERIMENTAL_MAX_LEARNERS",
 )
-"""With a write-ahead log elsewhere, etcd could start a new cluster after its loss, or vote without knowing what it has
-agreed to. Each member uses its own limit of learners when it applies the change that adds one, so members with
-different limits disagree (``ValidateConfigurationChange`` in etcd's ``membership/cluster.go``)."""
-_CHECKS = "feature.gates|corrupt.check|hash.check"
-"""etcd 3.6 does not start with a feature gate and one of the older variables for checks."""
-CHECK, MARK = (("/bin/sh", f"{FOLDER}/data.sh", order) for order in ("check", "mark"))
-"""The programs that root runs before and after each start of etcd."""
-TALK, PREPARE = "etcd-talk", "etcd-prepare"
-"""The names of the units, without their endings."""
+"""The variables that are removed from etcd's environment. If the write-ahead log were elsewhere and got lost, etcd
+could start a new cluster, or vote without knowing what it has agreed to. Each member uses its own learner limit
+when it applies the change that adds a learner, so members with different limits would disagree
+(``ValidateConfigurationChange`` in etcd's ``membership/cluster.go``)."""
+_CORRUPTION_CHECK_PATTERN = "feature.gates|corrupt.check|hash.check"
+"""These options count as one, because etcd 3.6 does not start with both a feature gate and one of the older
+variables for corruption checks."""
+CHECK_DATA_COMMAND, MARK_DATA_COMMAND = (
+    ("/bin/sh", f"{INSTANCE_CONFIG_DIR}/data.sh", order) for order in ("check", "mark")
+)
+"""The commands that root runs before and after each start of etcd."""
+AGENT_UNIT, PREPARE_UNIT = "etcd-talk", "etcd-prepare"
+"""The names of the units, without their suffixes."""
 
 
-def flag(variable: str) -> str:
-    """The name of etcd's flag for a variable, without its dashes."""
+def get_flag_name(variable: str) -> str:
+    """Return the name of etcd's command-line flag for an environment variable, without the leading dashes."""
     return variable.removeprefix("ETCD_").lower().replace("_", "-")
 
 
-def drop_in(*settings: str, timeout: str = "infinity") -> str:
-    """A drop-in for etcd's unit that starts etcd again after a failure, with further ``settings`` of the service.
+def render_drop_in(*settings: str, timeout: str = "infinity") -> str:
+    """Render a drop-in that restarts etcd after a failure, and that adds ``settings`` to the service section.
 
-    etcd does not start without JOIN_FILE, because it would create a cluster of its own. Until the cluster knows the new
-    member, etcd exits with status 1, and Debian's unit does not restart it for that (``Restart=on-abnormal``). A member
-    that was removed exits with status 0, and stays down. etcd has started when it has all data, which can take longer
-    than the 90 seconds that systemd allows: so there is no limit.
+    etcd must not start without ``JOIN_FILE``, because it would create a cluster of its own.
+
+    Until the cluster knows the new member, etcd exits with status 1, after which Debian's unit would not restart it
+    (``Restart=on-abnormal``). A member that was removed exits with status 0, and stays down.
+
+    The start has no timeout, because etcd counts as started only when it has received all data. That can take
+    longer than systemd's default of 90 seconds.
     """
-    return lines(
+    return join_lines(
         *("[Unit]", "StartLimitIntervalSec=0", f"ConditionPathExists={JOIN_FILE}"),
         *("[Service]", "Restart=on-failure", "RestartSec=1", f"TimeoutStartSec={timeout}", *settings),
     )
 
 
-def member_drop_in(environment: Mapping[str, str]) -> str:
-    """The same with variables, and with ``data.sh``. systemd removes the variables that etcd must not see last."""
-    quiet = [f"ETCD_LOG_LEVEL={level}" for level in QUIET_LEVELS]
-    return drop_in(
-        *(f'Environment="{name}={escaped(value)}"' for name, value in environment.items()),
-        *(f"EnvironmentFile={JOIN_FILE}", f"UnsetEnvironment={' '.join([*NEVER, *quiet])}"),
-        *(f"ExecStartPre=+{CHECK[0]} {command(CHECK[1:])}", f"ExecStartPost=+{MARK[0]} {command(MARK[1:])}"),
+def render_member_drop_in(environment: Mapping[str, str]) -> str:
+    """Render a drop-in that restarts etcd, sets its environment, and runs ``data.sh`` around each start.
+
+    systemd applies ``UnsetEnvironment`` last, so etcd never sees the variables that are listed there.
+    """
+    quiet_assignments = [f"ETCD_LOG_LEVEL={level}" for level in QUIET_LOG_LEVELS]
+    return render_drop_in(
+        *(f'Environment="{name}={escape_systemd_value(value)}"' for name, value in environment.items()),
+        *(
+            f"EnvironmentFile={JOIN_FILE}",
+            f"UnsetEnvironment={' '.join([*CONFLICTING_VARIABLES, *quiet_assignments])}",
+        ),
+        *(
+            f"ExecStartPre=+{CHECK_DATA_COMMAND[0]} {quote_systemd_command(CHECK_DATA_COMMAND[1:])}",
+            f"ExecStartPost=+{MARK_DATA_COMMAND[0]} {quote_systemd_command(MARK_DATA_COMMAND[1:])}",
+        ),
     )
 
 
-def checked(
+def build_agent_files(
     spec: MemberSpec,
     unit: str,
     environment: Mapping[str, str],
     refused: Mapping[str, str] | None = None,
     **settings: str,
 ) -> dict[str, str]:
-    """The files by their paths, with the check before the instance joins. ``unit`` runs etcd with ``environment``.
+    """Return the agent's scripts and configuration files by path, including the check that runs before joining.
 
-    ``refused``: further options like those of ``_NEW``. ``settings``: further variables for the programs.
+    ``unit`` is the unit that runs etcd with ``environment``. ``refused_options`` adds options in the format of
+    ``_NEWLY_REFUSED_OPTIONS``. ``settings`` are additional variables for the scripts.
     """
-    parameters = {variable: name for name, variable in TUNING.items() if variable in environment}
-    tuned = {
-        flag(variable).replace("-", "."): f"which the stack sets: use its parameter {name}"
+    parameters = {
+        variable: name for name, variable in STACK_MANAGED_VARIABLES.items() if variable in environment
+    }
+    stack_options = {
+        get_flag_name(variable).replace("-", "."): f"which the stack sets: use its parameter {name}"
         for variable, name in parameters.items()
     }
-    options = _ALWAYS if spec.lenient else {**_ALWAYS, **_NEW, **tuned, **(refused or {})}
-    data, address = environment["ETCD_DATA_DIR"], spec.identity.address
+    options = (
+        _ALWAYS_REFUSED_OPTIONS
+        if spec.lenient
+        else {**_ALWAYS_REFUSED_OPTIONS, **_NEWLY_REFUSED_OPTIONS, **stack_options, **(refused or {})}
+    )
+    data_dir, address = environment["ETCD_DATA_DIR"], spec.identity.address
     programs = ("talk.sh", "restore.sh", "prepare.sh", "data.sh", "clock.sh", "check.sh")
     contents = {
-        "member": _variables(environment),
-        "refused": "".join(f"{option} {why}\n" for option, why in options.items()),
+        "member": _render_shell_variables(environment),
+        "refused": "".join(f"{option} {reason}\n" for option, reason in options.items()),
         **{name: program(name) for name in programs},
-        **({AUTHORITY_FILE: spec.authority} if spec.authority else {}),
-        "settings": _variables(
+        **({CA_FILE: spec.ca_certificate} if spec.ca_certificate else {}),
+        "settings": _render_shell_variables(
             {
                 "UNIT": unit,
-                "DATA": data,
+                "DATA": data_dir,
                 "VERSION": spec.version,
-                "UPLOADS": spec.uploads,
+                "UPLOADS": spec.upload_url_prefix,
                 "ADDRESS": address,
                 **settings,
             }
         ),
     }
-    return {f"{FOLDER}/{name}": text for name, text in contents.items()}
+    return {f"{INSTANCE_CONFIG_DIR}/{name}": text for name, text in contents.items()}
 
 
-def defaults(spec: MemberSpec) -> dict[str, str]:
-    """The variables of etcd that the user may set otherwise: the stack has no parameter for them."""
-    fixed = (*TUNING.values(), "ETCD_LISTEN_METRICS_URLS")
-    return {name: value for name, value in spec.settings if name not in fixed}
+def get_overridable_variables(spec: MemberSpec) -> dict[str, str]:
+    """Return the etcd variables that the user may override, because the stack has no parameter for them."""
+    enforced = (*STACK_MANAGED_VARIABLES.values(), "ETCD_LISTEN_METRICS_URLS")
+    return {name: value for name, value in spec.settings if name not in enforced}
 
 
-def guarded(
-    spec: MemberSpec, unit: str, environment: Mapping[str, str], called: str, etcd: str
+def build_agent_files_with_wrapper(
+    spec: MemberSpec, unit: str, environment: Mapping[str, str], launcher_path: str, etcd_path: str
 ) -> dict[str, str]:
-    """The files of ``checked``, and ``run.sh``, which has the last word about the member.
+    """Return the files of ``build_agent_files``, and the wrapper ``run.sh``, which enforces the member's settings.
 
-    In the unit, ``run.sh`` lies over ``called``, the program that starts etcd. The real one is ``etcd``.
+    Inside the unit, ``run.sh`` is mounted over ``launcher_path``, the program that starts etcd. The real program is
+    then at ``etcd_path``.
     """
-    weak = defaults(spec)
-    fixed = {name: value for name, value in environment.items() if name not in weak}
-    replaced = [flag(name) for name in (*fixed, *TOLD, *UNSET) if name != "ETCD_FORCE_NEW_CLUSTER"]
-    names = {"NEVER": " ".join(UNSET), "REPLACED": " ".join(replaced)}
+    overridable = get_overridable_variables(spec)
+    enforced = {name: value for name, value in environment.items() if name not in overridable}
+    replaced_flags = [
+        get_flag_name(name)
+        for name in (*enforced, *JOIN_VARIABLES, *UNSET_VARIABLES)
+        if name != "ETCD_FORCE_NEW_CLUSTER"
+    ]
+    wrapper_settings = {"NEVER": " ".join(UNSET_VARIABLES), "REPLACED": " ".join(replaced_flags)}
     return {
-        f"{FOLDER}/defaults": "".join(f"{_alike(name)} {name}={value}\n" for name, value in weak.items()),
-        f"{FOLDER}/run.sh": program("run.sh"),
-        **checked(
-            spec, unit, fixed, None, ETCD=etcd, CALLED=called, NEW="" if spec.lenient else "yes", **names
+        f"{INSTANCE_CONFIG_DIR}/defaults": "".join(
+            f"{_build_option_pattern(name)} {name}={value}\n" for name, value in overridable.items()
+        ),
+        f"{INSTANCE_CONFIG_DIR}/run.sh": program("run.sh"),
+        **build_agent_files(
+            spec,
+            unit,
+            enforced,
+            None,
+            ETCD=etcd_path,
+            CALLED=launcher_path,
+            NEW="" if spec.lenient else "yes",
+            **wrapper_settings,
         ),
     }
 
 
-def once(files: Mapping[str, str], unit: str, instance: str) -> str:
-    """Lines of a script that write the files at the first boot of an instance, ``settings`` last.
+def render_first_boot_script(files: Mapping[str, str], unit: str, instance_marker: str) -> str:
+    """Render the shell code that writes the files at an instance's first boot. The file ``settings`` comes last.
 
-    ``instance``: a variable with its value, which tells this instance from the one of which its image was made.
+    ``instance_marker`` is a ``NAME=value`` assignment that distinguishes this instance from the instance from which
+    its image was made.
     """
-    settings = f"{FOLDER}/settings"
-    first = "\n".join(written(path, text) for path, text in files.items() if path != settings)
+    settings_path = f"{INSTANCE_CONFIG_DIR}/settings"
+    write_commands = "\n".join(
+        render_write_command(path, text) for path, text in files.items() if path != settings_path
+    )
     return f"""\
-{user_document.MARK} It makes the instance ready to become a member.
+{base_user_data.SCRIPT_MARKER} It makes the instance ready to become a member.
 put() {{ mkdir -p "${{1%/*}}" && cat >"$1.new" && chmod "$2" "$1.new" && mv "$1.new" "$1"; }}
-if ! grep -qsx "{instance}" {settings}; then
-if [ -e {FOLDER} ]; then # the image was made of another member, which this instance must not start again
+if ! grep -qsx "{instance_marker}" {settings_path}; then
+if [ -e {INSTANCE_CONFIG_DIR} ]; then # the image was made of another member, which this instance must not start again
 rm -f {JOIN_FILE}
-(. {settings} && [ -e "$DATA/member" ] && rm -rf "$DATA.left" && mv "$DATA/member" "$DATA.left")
-rm -rf {FOLDER} {UNITS}/{unit}.d/97-etcd-resize.conf
+(. {settings_path} && [ -e "$DATA/member" ] && rm -rf "$DATA.left" && mv "$DATA/member" "$DATA.left")
+rm -rf {INSTANCE_CONFIG_DIR} {SYSTEMD_UNIT_DIR}/{unit}.d/97-etcd-resize.conf
 fi
-{first}
+{write_commands}
 sync # a power cut must not leave empty files behind
 {{
-cat {_heredoc(files[settings])}
-echo "{instance}"; }} | put {settings} 644
+cat {_render_heredoc(files[settings_path])}
+echo "{instance_marker}"; }} | put {settings_path} 644
 systemctl daemon-reload
 fi"""
 
 
-def written(path: str, text: str) -> str:
-    """The lines of such a script that write a file."""
-    return f"put {path} {'755' if text.startswith('#!') else '644'} {_heredoc(text)}"
+def render_write_command(path: str, text: str) -> str:
+    """Render the shell command that writes one file. It needs ``put`` from ``render_first_boot_script``."""
+    return f"put {path} {'755' if text.startswith('#!') else '644'} {_render_heredoc(text)}"
 
 
-def _heredoc(text: str) -> str:
-    """The text as the input of a command. The shell replaces nothing in it."""
-    end = f"end-{hashlib.sha256(text.encode()).hexdigest()[:8]}"
-    return f"<<'{end}'\n{text.removesuffix(chr(10))}\n{end}"
+def _render_heredoc(text: str) -> str:
+    """Render the text as a here-document in which the shell expands nothing."""
+    delimiter = f"end-{hashlib.sha256(text.encode()).hexdigest()[:8]}"
+    return f"<<'{delimiter}'\n{text.removesuffix(chr(10))}\n{delimiter}"
 
 
-def _alike(variable: str) -> str:
-    """A pattern for the user's own setting of the same, which may have an older name."""
-    name = flag(variable).removeprefix("experimental-").replace("-", ".")
-    return _CHECKS if re.search(_CHECKS, name) else name
+def _build_option_pattern(variable: str) -> str:
+    """Return a pattern that matches the user's own setting of this variable, even under an older name."""
+    name = get_flag_name(variable).removeprefix("experimental-").replace("-", ".")
+    return _CORRUPTION_CHECK_PATTERN if re.search(_CORRUPTION_CHECK_PATTERN, name) else name
 
 
-def _variables(values: Mapping[str, str]) -> str:
+def _render_shell_variables(values: Mapping[str, str]) -> str:
     return "".join(f"{name}={shlex.quote(value)}\n" for name, value in values.items())
 
 
-def units(spec: MemberSpec, install: Sequence[str]) -> dict[str, str]:
-    """The units, by their names. ``install`` is the command that installs etcd."""
+def render_agent_units(spec: MemberSpec, install_command: Sequence[str]) -> dict[str, str]:
+    """Return the systemd units of the agent and of etcd's installation, by name.
+
+    ``install_command`` is the command that installs etcd.
+    """
     return {
-        f"{TALK}.socket": _unit(
+        f"{AGENT_UNIT}.socket": _render_unit(
             "Socket",
-            f"ListenStream={spec.identity.address}:{PORT}",
+            f"ListenStream={spec.identity.address}:{AGENT_PORT}",
             "FreeBind=yes",
             "Accept=yes",
             wanted_by="sockets.target",
         ),
-        f"{TALK}@.service": _unit(
-            "Service", f"ExecStart=-/bin/sh {FOLDER}/talk.sh", "StandardInput=socket", "StandardOutput=socket"
+        f"{AGENT_UNIT}@.service": _render_unit(
+            "Service",
+            f"ExecStart=-/bin/sh {INSTANCE_CONFIG_DIR}/talk.sh",
+            "StandardInput=socket",
+            "StandardOutput=socket",
         ),
-        f"{PREPARE}.service": "[Unit]\nWants=network-online.target\nAfter=network-online.target\n"
-        + _unit(
+        f"{PREPARE_UNIT}.service": "[Unit]\nWants=network-online.target\nAfter=network-online.target\n"
+        + _render_unit(
             "Service",
             "Type=oneshot",
-            f"ExecStartPre=-/bin/sh {FOLDER}/clock.sh",
-            f"ExecStart=/bin/sh {FOLDER}/prepare.sh {command(install)}",
+            f"ExecStartPre=-/bin/sh {INSTANCE_CONFIG_DIR}/clock.sh",
+            f"ExecStart=/bin/sh {INSTANCE_CONFIG_DIR}/prepare.sh {quote_systemd_command(install_command)}",
             wanted_by="multi-user.target",
         ),
     }
 
 
-STARTED = (f"{TALK}.socket", f"{PREPARE}.service")
+ENABLED_UNITS = (f"{AGENT_UNIT}.socket", f"{PREPARE_UNIT}.service")
 """The units that are enabled and started at the first boot, in this order."""
 
 
-def _unit(section: str, *settings: str, wanted_by: str = "") -> str:
+def _render_unit(section: str, *settings: str, wanted_by: str = "") -> str:
     install = [f"[Install]\nWantedBy={wanted_by}"] if wanted_by else []
-    return lines(f"[{section}]", *settings, *install)
+    return join_lines(f"[{section}]", *settings, *install)

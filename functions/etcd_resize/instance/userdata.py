@@ -1,7 +1,8 @@
-"""UserData: each dialect has a renderer, which makes a document of a ``MemberSpec``.
+"""Render and encode the UserData of an instance from a ``MemberSpec``, in any of the supported dialects.
 
-A dialect is a module here, with two functions that make a document's bytes, ``render`` and ``fetching``, and a row in
-``RENDERERS``, which says what its reader can do. The user's own document reaches the instance unchanged.
+Each dialect is a module in this package with two functions, ``render`` and ``render_fetcher``. Its entry in
+``RENDERERS`` describes what the program that reads the UserData supports. The user's document reaches the instance
+unchanged.
 """
 
 from __future__ import annotations
@@ -13,93 +14,105 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from etcd_resize.errors import InvalidRequest
-from etcd_resize.instance import cloud_init, coreos_cloudinit, ignition, user_document
+from etcd_resize.instance import base_user_data, cloud_init, coreos_cloudinit, ignition
 from etcd_resize.model.specs import MemberSpec
 
-USER_DATA_LIMIT = 16_384
-"""Bytes of UserData before base64 (https://docs.aws.amazon.com/AWSEC2/latest/UserGuide/user-data.html)."""
+MAX_USER_DATA_BYTES = 16_384
+"""EC2's limit for UserData, before base64 encoding
+(https://docs.aws.amazon.com/AWSEC2/latest/UserGuide/user-data.html)."""
 
 
 @dataclass(frozen=True)
 class Renderer:
-    """A dialect. Its functions raise InvalidRequest for what it cannot serve."""
+    """The functions and capabilities of one dialect. The functions raise InvalidRequest for unsupported input."""
 
     render: Callable[[MemberSpec, bytes], bytes]
-    """Makes the document of a member, and of the user's own one in the same dialect, which may be empty."""
-    fetching: Callable[[str, str], bytes]
-    """Makes a document with which an instance fetches the one at a URL, verifies its sha256, and uses it."""
+    """Renders the document for a member, together with the user's document in the same dialect, which may be empty."""
+    render_fetcher: Callable[[str, str], bytes]
+    """Renders a short document with which an instance fetches the document at a URL, verifies its SHA-256, and uses
+    it."""
     reads_gzip: bool
-    """Whether the dialect's reader unpacks gzip."""
-    asks_with_token: bool = True
-    """Whether the reader can fetch UserData from an instance that requires a token for it (IMDSv2)."""
-    installs: str = ""
-    """Form in which the dialect installs etcd: ``archive`` or ``image``; empty for the etcd of the operating system."""
+    """Whether the program on the instance can read gzipped UserData."""
+    supports_imdsv2: bool = True
+    """Whether the program on the instance can fetch the UserData when the metadata service requires a token."""
+    install_method: str = ""
+    """How the dialect installs etcd: ``archive``, ``image``, or empty for the etcd of the operating system."""
 
 
 class TooLarge(InvalidRequest):
-    """A document that does not fit, even gzipped."""
+    """The document is too large, even when it is gzipped."""
 
 
 RENDERERS: dict[str, Renderer] = {
-    "cloud-init": Renderer(cloud_init.render, cloud_init.fetching, reads_gzip=True, installs="archive"),
-    "coreos-cloudinit": Renderer(
-        coreos_cloudinit.render, coreos_cloudinit.fetching, reads_gzip=True, asks_with_token=False
+    "cloud-init": Renderer(
+        cloud_init.render, cloud_init.render_fetcher, reads_gzip=True, install_method="archive"
     ),
-    "ignition": Renderer(ignition.render, ignition.fetching, reads_gzip=False, installs="image"),
+    "coreos-cloudinit": Renderer(
+        coreos_cloudinit.render, coreos_cloudinit.render_fetcher, reads_gzip=True, supports_imdsv2=False
+    ),
+    "ignition": Renderer(ignition.render, ignition.render_fetcher, reads_gzip=False, install_method="image"),
 }
 
 
 def render(dialect: str, spec: MemberSpec, base: bytes) -> bytes:
-    """The whole document of ``spec`` and the user's own one. Raises InvalidRequest."""
+    """Render the complete UserData from ``spec`` and the user's document ``base``. Raises InvalidRequest."""
     try:
-        document = user_document.plain(base)
-    except ValueError as problem:
-        raise InvalidRequest(f"BaseUserData {problem}") from problem
-    return _renderer(dialect).render(spec, document)
+        document = base_user_data.decode_document(base)
+    except ValueError as error:
+        raise InvalidRequest(f"BaseUserData {error}") from error
+    return _get_renderer(dialect).render(spec, document)
 
 
-def configuring(base: bytes) -> bytes:
-    """The user's own document without comments, in which the stack looks for settings of etcd. Empty if it is none."""
+def extract_configuration_text(base: bytes) -> bytes:
+    """Return the user's document decoded and without comments, so that it can be searched for etcd settings.
+
+    The result is empty if the document cannot be decoded.
+    """
     try:
-        return user_document.uncommented(user_document.plain(base)).encode()
+        return base_user_data.strip_comments(base_user_data.decode_document(base)).encode()
     except ValueError:
         return b""
 
 
-def fetching(dialect: str, url: str, document: bytes) -> bytes:
-    """A short document with which the instance fetches ``document`` from ``url``, and uses that instead."""
-    return _renderer(dialect).fetching(url, hashlib.sha256(document).hexdigest())
+def render_fetcher(dialect: str, url: str, document: bytes) -> bytes:
+    """Render a short document with which the instance fetches ``document`` from ``url``, and uses that instead."""
+    return _get_renderer(dialect).render_fetcher(url, hashlib.sha256(document).hexdigest())
 
 
-def encode(dialect: str, document: bytes, room: int) -> str:
-    """``document`` in base64, gzipped if it would otherwise take more than ``room`` bytes and the dialect reads gzip.
+def encode(dialect: str, document: bytes, available_bytes: int) -> str:
+    """Encode the document in base64. It is gzipped first if that is needed to fit, and the dialect supports it.
 
-    Raises TooLarge if it is over EC2's limit, or does not fit in ``room``; the sentence gives the sizes.
+    Raises TooLarge, with the sizes in the message, if the document exceeds EC2's limit or ``available_bytes``.
     """
-    forms = [document]
-    if _renderer(dialect).reads_gzip:
-        # mtime=0: the same document gives the same bytes, or an Update would look like a change
-        forms.append(gzip.compress(document, mtime=0))
-    fitting = [form for form in forms if len(form) <= USER_DATA_LIMIT and _base64_length(form) <= room]
+    candidates = [document]
+    if _get_renderer(dialect).reads_gzip:
+        # With mtime=0, the same document always gives the same bytes. Otherwise, every Update would look like a
+        # change.
+        candidates.append(gzip.compress(document, mtime=0))
+    fitting = [
+        candidate
+        for candidate in candidates
+        if len(candidate) <= MAX_USER_DATA_BYTES and _get_base64_length(candidate) <= available_bytes
+    ]
     if not fitting:
-        smallest = min(forms, key=len)
+        smallest = min(candidates, key=len)
         raise TooLarge(
-            f"it has {len(smallest)} bytes, EC2 takes {USER_DATA_LIMIT};"
-            f" in base64 it has {_base64_length(smallest)}, the answer has room for {max(room, 0)}"
+            f"it has {len(smallest)} bytes, EC2 takes {MAX_USER_DATA_BYTES};"
+            f" in base64 it has {_get_base64_length(smallest)}, the answer has room for {max(available_bytes, 0)}"
         )
     return base64.b64encode(fitting[0]).decode()
 
 
-def http_tokens(dialect: str) -> str:
-    """``required``, or ``optional`` where the dialect's reader is older than EC2's tokens (``MetadataOptions``)."""
-    return "required" if _renderer(dialect).asks_with_token else "optional"
+def get_http_tokens_option(dialect: str) -> str:
+    """Return HttpTokens for ``MetadataOptions``: ``required``, or ``optional`` if the dialect predates IMDSv2."""
+    return "required" if _get_renderer(dialect).supports_imdsv2 else "optional"
 
 
-def _renderer(dialect: str) -> Renderer:
+def _get_renderer(dialect: str) -> Renderer:
     if dialect not in RENDERERS:
         raise InvalidRequest(f"Dialect {dialect!r} must be one of {', '.join(RENDERERS)}")
     return RENDERERS[dialect]
 
 
-def _base64_length(form: bytes) -> int:
-    return (len(form) + 2) // 3 * 4
+def _get_base64_length(data: bytes) -> int:
+    return (len(data) + 2) // 3 * 4

@@ -1,5 +1,7 @@
-"""The values that all other modules use. They are frozen, and have no I/O.
+"""Define the immutable values that all other modules use. This package does no I/O.
 
-``membership``: members and their state. ``specs``: what an instance says, and needs to become a member. ``plan``: the
-steps of a plan. ``records``: the stored state.
+- ``membership``: the members of a cluster, and their health.
+- ``specs``: what an instance reports, and what it needs to become a member.
+- ``plan``: the steps of a plan.
+- ``records``: the stored state.
 """

@@ -1,4 +1,4 @@
-"""The members of a cluster: their URLs, their identity, and the state of all at one moment, by their answers."""
+"""Model the members of a cluster: their URLs, their identities, and a view of the cluster built from probes."""
 
 from __future__ import annotations
 
@@ -9,79 +9,81 @@ from functools import cached_property, lru_cache
 from typing import Any
 from urllib.parse import urlsplit
 
-from etcd_resize.errors import REPAIR, Kind, Problem, Refused, Retryable
+from etcd_resize.errors import REPAIR_COMMAND, Problem, ProblemKind, Refused, Retryable
+from etcd_resize.model.serialization import json_keys
 
 PEER_PORT = 2380
 CLIENT_PORT = 2379
 METRICS_PORT = 2381
 HEALTH_KEY = "/etcd-resize/health"
-"""The only key that the health report writes: its time. Compaction removes the older ones."""
+"""The only etcd key that the health report writes. Its value is the time of the report, and compaction removes the
+older values."""
 
 
-def peer_url(address: str, *, tls: bool = False) -> str:
-    """The URL under which the member at ``address`` talks to its peers."""
-    return f"{scheme(tls=tls)}://{address}:{PEER_PORT}"
+def build_peer_url(address: str, *, tls: bool = False) -> str:
+    """Build the URL at which the member at ``address`` serves its peers."""
+    return f"{get_url_scheme(tls=tls)}://{address}:{PEER_PORT}"
 
 
-def client_url(address: str, *, tls: bool = False) -> str:
-    """The URL under which the member at ``address`` serves clients."""
-    return f"{scheme(tls=tls)}://{address}:{CLIENT_PORT}"
+def build_client_url(address: str, *, tls: bool = False) -> str:
+    """Build the URL at which the member at ``address`` serves clients."""
+    return f"{get_url_scheme(tls=tls)}://{address}:{CLIENT_PORT}"
 
 
-def metrics_url(address: str) -> str:
-    """Where Prometheus reads the metrics of the member at ``address``.
+def build_metrics_url(address: str) -> str:
+    """Build the URL at which Prometheus scrapes the member at ``address``.
 
-    It needs no certificate, and can read no keys of etcd.
+    This endpoint requires no certificate, and gives no access to etcd's keys.
     """
     return f"http://{address}:{METRICS_PORT}"
 
 
-def scheme(*, tls: bool) -> str:
-    """What a member's URLs begin with."""
+def get_url_scheme(*, tls: bool) -> str:
+    """Return the scheme of a member's URLs."""
     return "https" if tls else "http"
 
 
 def is_tls(url: str) -> bool:
-    """Whether a member's URL uses TLS."""
+    """Return whether a member's URL uses TLS."""
     return url.startswith("https://")
 
 
 @lru_cache
-def host_of(url: str) -> str:
-    """The address, or the name, in a member's URL."""
+def parse_host(url: str) -> str:
+    """Extract the IP address or host name from a member's URL."""
     return urlsplit(url).hostname or ""
 
 
 @dataclass(frozen=True)
 class Identity:
-    """Who a member is for CloudFormation: ``<cluster>/<name>@<address>``, the physical resource ID."""
+    """A member's identity in CloudFormation. Its string form ``<cluster>/<name>@<address>`` is the physical ID."""
 
     cluster: str
     name: str
     address: str
     tls: bool = field(default=False, compare=False)
-    """Whether the member uses TLS. Not part of the physical ID, and ignored when two identities are compared."""
+    """Whether the member uses TLS. This is not part of the physical ID, and is ignored when identities are compared."""
 
     def __str__(self) -> str:
         return f"{self.cluster}/{self.name}@{self.address}"
 
     @property
     def peer_url(self) -> str:
-        """The URL for its peers, under which etcd has registered it."""
-        return peer_url(self.address, tls=self.tls)
+        """Return the peer URL under which the member is registered in etcd."""
+        return build_peer_url(self.address, tls=self.tls)
 
     @property
     def client_url(self) -> str:
-        """The URL for clients."""
-        return client_url(self.address, tls=self.tls)
+        """Return the URL at which the member serves clients."""
+        return build_client_url(self.address, tls=self.tls)
 
-    def names(self, domain: str) -> tuple[str, ...]:
-        """Its DNS names: its own, and the name of the whole cluster; none without a domain."""
+    def build_dns_names(self, domain: str) -> tuple[str, ...]:
+        """Return the member's own DNS name and the cluster's DNS name, or nothing if ``domain`` is empty."""
         return (f"{self.name}.{domain}", domain) if domain else ()
 
     @classmethod
     def parse(cls, physical_id: str, *, tls: bool = False) -> Identity | None:
-        """The identity in a physical resource ID, or None if the ID has another form."""
+        """Parse a physical resource ID. Return None if the ID does not have the expected format."""
         cluster, slash, rest = physical_id.partition("/")
         name, at, address = rest.partition("@")
         if not (cluster and slash and name and at and address) or "/" in rest or "@" in address:
@@ -91,7 +93,7 @@ class Identity:
 
 @dataclass(frozen=True)
 class DesiredMember:
-    """One entry of the stack's list: a member, and the instance that it runs on. As text ``etcd-1@10.0.0.5/i-0abc``."""
+    """A member that the template declares, and its instance. Its string form is ``etcd-1@10.0.0.5/i-0abc``."""
 
     identity: Identity
     instance: str
@@ -101,91 +103,98 @@ class DesiredMember:
 
     @property
     def name(self) -> str:
-        """Its name in etcd."""
+        """Return the member's name in etcd."""
         return self.identity.name
 
     @classmethod
     def parse(cls, text: str) -> DesiredMember | None:
-        """The entry in a text, or None if the text has another form. The text does not have the cluster."""
+        """Parse the string form of a desired member. Return None if ``text`` does not have the expected format.
+
+        The string does not contain the cluster name, so the caller must add it with ``with_cluster``.
+        """
         member, _, instance = text.partition("/")
         identity = Identity.parse(f"?/{member}")
         return cls(identity, instance) if identity and instance else None
 
-    def of(self, cluster: str, *, tls: bool) -> DesiredMember:
-        """The same entry, as a member of that cluster."""
+    def with_cluster(self, cluster: str, *, tls: bool) -> DesiredMember:
+        """Return a copy with the given cluster name and TLS setting."""
         return replace(self, identity=replace(self.identity, cluster=cluster, tls=tls))
 
 
 @dataclass(frozen=True)
 class Credentials:
-    """The certificate and key of a client, and the certificate authority of the members, all in PEM.
+    """A client's certificate and private key, and the certificate of the members' CA, all in PEM.
 
-    The ``repr`` leaves the key out.
+    The ``repr`` omits the private key.
     """
 
     authority: str
-    """Certificate of the cluster's certificate authority."""
+    """The certificate of the cluster's CA."""
     certificate: str
     key: str = field(repr=False)
 
 
 @dataclass(frozen=True)
 class User:
-    """A user in etcd. The ``repr`` leaves the password out."""
+    """The name and password of an etcd user. The ``repr`` omits the password."""
 
     name: str
     password: str = field(repr=False)
 
 
-NO_SPACE, CORRUPT = "NOSPACE", "CORRUPT"
-"""etcd's alarms (https://etcd.io/docs/v3.6/op-guide/maintenance/). Under both it refuses writes."""
-UNKNOWN = "an unknown member"
-"""The name in an alarm if etcd does not know which member it is about."""
-LATE = "no answer in time"
-"""The problem of a member that is too slow for a call."""
-MISTRUSTED = "TLS: "
-"""How the problem of a member begins that answers, but has or wants another certificate."""
+NOSPACE_ALARM, CORRUPT_ALARM = "NOSPACE", "CORRUPT"
+"""The names of etcd's alarms (https://etcd.io/docs/v3.6/op-guide/maintenance/). etcd rejects writes while either
+alarm is active."""
+UNKNOWN_MEMBER_LABEL = "an unknown member"
+"""The label in an alarm's description if etcd does not know which member is affected."""
+TIMEOUT_PROBLEM = "no answer in time"
+"""The problem that is reported for a member that does not respond before the timeout."""
+TLS_PROBLEM_PREFIX = "TLS: "
+"""The start of the problem that is reported for a member that is reachable, but presents or requires a different
+certificate."""
 
 
-def hex_id(member_id: int) -> str:
-    """An ID as etcdctl writes it: hexadecimal, without leading zeros."""
+def format_hex_id(member_id: int) -> str:
+    """Format an ID the way etcdctl does: in hexadecimal, without leading zeros."""
     return f"{member_id:x}"
 
 
-def quorum(voters: int) -> int:
-    """How many of ``voters`` must agree before a write, or a change of the membership, counts."""
+def compute_quorum_size(voters: int) -> int:
+    """Return how many of ``voters`` must agree to commit a write or a membership change."""
     return voters // 2 + 1
 
 
+@json_keys(raft_index="applied", pending_entries="pending")
 @dataclass(frozen=True)
 class Health:
-    """What one member reports about itself, at its own client URL."""
+    """The health that one member reports at its own client URL."""
 
     serving: bool
-    """Whether a voter has answered a linearizable read, or a learner its status."""
+    """Whether the member is healthy: a voter has answered a linearizable read, or a learner has answered a status
+    request."""
     reachable: bool = False
-    """Whether the member has answered its status. A voter without a quorum still does that."""
+    """Whether the member has answered a status request. A voter does that even without a quorum."""
     leader: int = 0
-    """ID of the leader that the member knows; 0 for none."""
+    """The ID of the leader according to this member, or 0 if it knows no leader."""
     version: str = ""
-    applied: int = 0
-    """Raft index (entries), including the last ``pending`` entries."""
+    raft_index: int = 0
+    """The member's Raft index, which includes the last ``pending_entries`` entries."""
     term: int = 0
     db_size: int = 0
-    """Size of the database in bytes."""
+    """The size of the database in bytes."""
     problem: str = ""
-    """Why the member is not healthy; empty if it is."""
-    pending: int = 0
-    """Raft entries that are not applied to the database yet."""
+    """The reason why the member is unhealthy, or empty if it is healthy."""
+    pending_entries: int = 0
+    """The number of Raft entries that have not been applied to the database yet."""
     db_in_use: int = 0
-    """Bytes of ``db_size`` that hold data."""
+    """The number of bytes of ``db_size`` that hold data."""
     read_seconds: float = 0.0
-    """Duration of the linearizable read; 0 if there was none."""
+    """The duration of the linearizable read, or 0 if there was none."""
 
 
 @dataclass(frozen=True)
 class Member:
-    """One member as the cluster lists it. An unstarted one has neither a name nor client URLs."""
+    """A member as etcd lists it. A member that has not started yet has neither a name nor client URLs."""
 
     id: int
     name: str
@@ -196,119 +205,129 @@ class Member:
 
     @cached_property
     def hosts(self) -> frozenset[str]:
-        """The hosts in its URLs, which identify it. Ports and schemes do not count.
+        """Return the hosts in the member's URLs, which identify the member regardless of port and scheme.
 
-        ``etcdctl member update`` can change the peer URLs. The client URLs are what the member itself advertises.
+        Both kinds of URLs are included, because ``etcdctl member update`` can change the peer URLs, whereas the
+        member itself advertises its client URLs.
         """
-        return frozenset(map(host_of, (*self.peer_urls, *self.client_urls)))
+        return frozenset(map(parse_host, (*self.peer_urls, *self.client_urls)))
 
     @property
     def started(self) -> bool:
-        """Whether it has ever told the cluster its name."""
+        """Return whether the member has ever started, and thus published its name to the cluster."""
         return bool(self.name)
 
     @property
     def label(self) -> str:
-        """Its name in an error message: by peer URL as long as it has no name."""
-        return f"{self.name or self.peer_urls[0]} ({hex_id(self.id)})"
+        """Return the member's name and ID for messages. A member without a name is shown by its peer URL."""
+        return f"{self.name or self.peer_urls[0]} ({format_hex_id(self.id)})"
 
 
-_IDS = re.compile(r" \([0-9a-f]{12,16}\)")
-_SAME_NAME = re.compile(r"(\S+) (\([0-9a-f]{12,16}\))(.* )\1 (?!\2)\([0-9a-f]{12,16}\)")
+_MEMBER_ID_PATTERN = re.compile(r" \([0-9a-f]{12,16}\)")
+_DUPLICATE_NAME_PATTERN = re.compile(r"(\S+) (\([0-9a-f]{12,16}\))(.* )\1 (?!\2)\([0-9a-f]{12,16}\)")
 
 
-def without_ids(text: str) -> str:
-    """The text with only the names of its ``Member.label``s. During a replacement, two members have the same name."""
-    return _IDS.sub("", _SAME_NAME.sub(r"the old \1\3the new one", text))
+def strip_member_ids(text: str) -> str:
+    """Remove the IDs from the member labels in ``text``, and leave only the names.
+
+    During a replacement, two members have the same name. They are then called "the old" and "the new one".
+    """
+    return _MEMBER_ID_PATTERN.sub("", _DUPLICATE_NAME_PATTERN.sub(r"the old \1\3the new one", text))
 
 
 @dataclass(frozen=True)
 class ClusterView:
-    """The cluster at one moment."""
+    """The members and health of a cluster at one point in time."""
 
     cluster_id: int
     members: tuple[Member, ...]
     has_quorum: bool
     """Whether a voter has just answered a linearizable read."""
     alarms: tuple[str, ...] = ()
-    """Texts like ``NOSPACE on etcd-2``."""
+    """The descriptions of the active alarms, such as ``NOSPACE on etcd-2``."""
 
     @property
     def voters(self) -> tuple[Member, ...]:
-        """The members that vote, in the order of the list."""
+        """Return the voting members, in the order in which etcd lists them."""
         return tuple(member for member in self.members if not member.is_learner)
 
     @property
     def learners(self) -> tuple[Member, ...]:
-        """The members that do not vote."""
+        """Return the members that do not vote."""
         return tuple(member for member in self.members if member.is_learner)
 
     @property
     def leader(self) -> Member | None:
-        """The voter that most of the voters that answered call their leader."""
-        leaders = [member.health.leader for member in self.voters if member.health.serving]
-        candidates = [member for member in self.voters if member.id in leaders]
-        return max(candidates, key=lambda member: leaders.count(member.id), default=None)
+        """Return the voter that most of the healthy voters report as their leader."""
+        reported_leader_ids = [member.health.leader for member in self.voters if member.health.serving]
+        candidates = [member for member in self.voters if member.id in reported_leader_ids]
+        return max(candidates, key=lambda member: reported_leader_ids.count(member.id), default=None)
 
-    def raised(self, kind: str) -> tuple[str, ...]:
-        """The alarms of one kind."""
+    def find_alarms(self, kind: str) -> tuple[str, ...]:
+        """Return the active alarms of the given kind."""
         return tuple(alarm for alarm in self.alarms if alarm.startswith(kind))
 
     @property
     def version(self) -> str:
-        """The lowest version of etcd among the members that answered."""
+        """Return the lowest etcd version among the members that responded."""
         versions = [member.health.version for member in self.members if member.health.version]
-        return min(versions, key=_version_key, default="")
+        return min(versions, key=_parse_version_numbers, default="")
 
-    def at(self, url: str) -> Member | None:
-        """The member at the host of ``url``."""
-        host = host_of(url)
+    def find_member_by_url(self, url: str) -> Member | None:
+        """Return the member that runs on the host of ``url``, or None."""
+        host = parse_host(url)
         return next((member for member in self.members if host in member.hosts), None)
 
-    def named(self, name: str) -> Member | None:
-        """The member called ``name``."""
+    def find_member_by_name(self, name: str) -> Member | None:
+        """Return the member with the given name, or None."""
         return next((member for member in self.members if member.name == name), None)
 
 
-def _version_key(version: str) -> tuple[int, ...]:
+def _parse_version_numbers(version: str) -> tuple[int, ...]:
     return tuple(int(part) for part in version.partition("-")[0].split(".") if part.isdigit())
 
 
+@json_keys(member_id="member", certificate_expiry="ends")
 @dataclass(frozen=True)
-class Tried:
-    """The test of a voter that answers."""
+class VoterCheck:
+    """The result of checking one healthy voter with a test write."""
 
-    member: int
-    """ID of the voter."""
+    member_id: int
+    """The ID of the voter."""
     write_seconds: float | None = None
-    """Duration of a write through the voter; None if it was refused, not answered or not tried."""
+    """The duration of a write through the voter, or None if the write was rejected, got no response, or was not
+    attempted."""
     problem: str = ""
-    """Why the write was not answered."""
-    ends: float | None = None
-    """Expiry of the certificate, in seconds since the epoch; None without TLS."""
+    """The reason why the write got no response."""
+    certificate_expiry: float | None = None
+    """The expiry of the voter's certificate in seconds since the epoch, or None without TLS."""
     serves_v2: bool = False
-    """Whether the voter answers requests of the v2 API."""
+    """Whether the voter serves the v2 API."""
 
 
+@json_keys(voter_checks="tried", permission_error="forbidden")
 @dataclass(frozen=True)
-class Examined:
-    """The cluster at one moment, and the test of its voters."""
+class ClusterExamination:
+    """A view of the cluster, together with the results of checking its voters."""
 
     view: ClusterView
-    tried: tuple[Tried, ...] = ()
-    forbidden: str = ""
-    """Why the functions may not take snapshots or change members; empty if they may."""
+    voter_checks: tuple[VoterCheck, ...] = ()
+    permission_error: str = ""
+    """The reason why the functions are not permitted to take snapshots or change members, or empty if they are."""
 
     @property
-    def serving_v2(self) -> list[str]:
-        """The names of the members that serve the v2 API."""
-        serving = {tried.member for tried in self.tried if tried.serves_v2}
-        return [member.name for member in self.view.members if member.id in serving]
+    def v2_member_names(self) -> list[str]:
+        """Return the names of the members that serve the v2 API."""
+        member_ids = {check.member_id for check in self.voter_checks if check.serves_v2}
+        return [member.name for member in self.view.members if member.id in member_ids]
 
 
 @dataclass(frozen=True)
 class Probe:
-    """The answer of one endpoint. If it is ``serving``, ``members`` is as new as a linearizable read."""
+    """The result of probing one endpoint.
+
+    If the endpoint is healthy, ``members`` is as up to date as a linearizable read.
+    """
 
     cluster_id: int
     member_id: int
@@ -318,10 +337,11 @@ class Probe:
     errors: tuple[str, ...]
 
 
-def probe(status: Any, listed: Iterable[Any], problem: str, read_seconds: float) -> Probe:
-    """The answer of an endpoint: its status, its list of members, and a linearizable read.
+def build_probe(status: Any, raw_members: Iterable[Any], problem: str, read_seconds: float) -> Probe:
+    """Build a probe result from an endpoint's status, its member list and the outcome of a linearizable read.
 
-    ``problem``: why the read failed, else empty. ``read_seconds``: how long it took.
+    ``problem`` is the reason why the read failed, or empty if it succeeded. ``read_seconds`` is the duration of the
+    read.
     """
     serving = not problem and status.leader != 0
     return Probe(
@@ -333,111 +353,127 @@ def probe(status: Any, listed: Iterable[Any], problem: str, read_seconds: float)
             reachable=True,
             leader=status.leader,
             version=status.version,
-            applied=status.raftIndex,
+            raft_index=status.raftIndex,
             term=status.raftTerm,
             db_size=status.dbSize,
-            pending=max(0, status.raftIndex - status.raftAppliedIndex),
+            pending_entries=max(0, status.raftIndex - status.raftAppliedIndex),
             db_in_use=status.dbSizeInUse,
             read_seconds=0.0 if problem else read_seconds,
             problem=problem or ("" if serving else "it knows no leader"),
         ),
-        members=tuple(map(_member, listed)),
+        members=tuple(map(_parse_member, raw_members)),
         errors=tuple(status.errors),
     )
 
 
-def problem_of(answer: Probe | str) -> str:
-    """Why the endpoint is not healthy, in a few words; empty if it is."""
-    return answer if isinstance(answer, str) else answer.health.problem
+def get_probe_problem(result: Probe | str) -> str:
+    """Return a short reason why the probed endpoint is unhealthy, or an empty string if it is healthy."""
+    return result if isinstance(result, str) else result.health.problem
 
 
-def with_problem(answer: Probe | str, problem: str) -> Probe | str:
-    """The same answer with another reason why the endpoint is not healthy."""
-    if isinstance(answer, str):
+def replace_probe_problem(result: Probe | str, problem: str) -> Probe | str:
+    """Return a copy of a probe result with a different reason why the endpoint is unhealthy."""
+    if isinstance(result, str):
         return problem
-    return replace(answer, health=replace(answer.health, problem=problem))
+    return replace(result, health=replace(result.health, problem=problem))
 
 
-def _member(listed: Any) -> Member:
+def _parse_member(raw_member: Any) -> Member:
     return Member(
-        id=listed.ID,
-        name=listed.name,
-        peer_urls=tuple(listed.peerURLs),
-        client_urls=tuple(listed.clientURLs),
-        is_learner=listed.isLearner,
+        id=raw_member.ID,
+        name=raw_member.name,
+        peer_urls=tuple(raw_member.peerURLs),
+        client_urls=tuple(raw_member.clientURLs),
+        is_learner=raw_member.isLearner,
     )
 
 
-def newest_list(probes: Mapping[str, Probe | str]) -> tuple[Member, ...]:
-    """The newest list of members. ``probes``: the answer of each client URL, or the reason why there is none.
+def select_newest_member_list(probes: Mapping[str, Probe | str]) -> tuple[Member, ...]:
+    """Return the most up-to-date member list that any endpoint has reported.
 
-    Retryable if nobody answers, Refused if they belong to different clusters.
+    ``probes`` maps each client URL to its probe result, or to the reason why it did not respond.
+
+    Raises Retryable if no endpoint responded, and Refused if the endpoints belong to different clusters.
     """
-    answered = {url: probe for url, probe in probes.items() if isinstance(probe, Probe)}
-    if not answered:
+    responses = {url: probe for url, probe in probes.items() if isinstance(probe, Probe)}
+    if not responses:
         reasons = "; ".join(f"{url}: {problem}" for url, problem in list(probes.items())[:3])
-        kind: Kind = "refused"
+        kind: ProblemKind = "refused"
         remedy = "check that the members run, and that their security group opens ports 2379 and 2380"
-        if any(str(problem).startswith(MISTRUSTED) for problem in probes.values()):
+        if any(str(problem).startswith(TLS_PROBLEM_PREFIX) for problem in probes.values()):
             kind = "certificate"
-            remedy = f"check ExistingEndpoints and ExistingTlsBucketKey. If a certificate has expired, run {REPAIR}"
-        raise Retryable.of(Problem(kind, f"no endpoint answers: {reasons}", remedy))
-    _same_cluster(answered)
-    return max(answered.values(), key=_freshness).members
+            remedy = f"check ExistingEndpoints and ExistingTlsBucketKey. If a certificate has expired, run {REPAIR_COMMAND}"
+        raise Retryable.from_problem(Problem(kind, f"no endpoint answers: {reasons}", remedy))
+    _check_same_cluster(responses)
+    return max(responses.values(), key=_rank_by_freshness).members
 
 
-def _freshness(probe: Probe) -> tuple[bool, bool, int]:
-    return (bool(probe.members), probe.health.serving and not probe.is_learner, probe.health.applied)
+def _rank_by_freshness(probe: Probe) -> tuple[bool, bool, int]:
+    return (bool(probe.members), probe.health.serving and not probe.is_learner, probe.health.raft_index)
 
 
-def _same_cluster(answered: Mapping[str, Probe]) -> None:
-    clusters: dict[int, str] = {}
-    for url, probe in answered.items():
-        clusters.setdefault(probe.cluster_id, url)
-    if len(clusters) > 1:
-        answers = ", ".join(f"{url} to {hex_id(cluster_id)}" for cluster_id, url in clusters.items())
+def _check_same_cluster(responses: Mapping[str, Probe]) -> None:
+    """Raise Refused if the endpoints that responded belong to different clusters."""
+    url_by_cluster_id: dict[int, str] = {}
+    for url, probe in responses.items():
+        url_by_cluster_id.setdefault(probe.cluster_id, url)
+    if len(url_by_cluster_id) > 1:
+        details = ", ".join(
+            f"{url} to {format_hex_id(cluster_id)}" for cluster_id, url in url_by_cluster_id.items()
+        )
         raise Refused(
-            f"the endpoints belong to different clusters: {answers}",
+            f"the endpoints belong to different clusters: {details}",
             "set ExistingEndpoints to those of one cluster",
         )
 
 
-def assemble(listed: tuple[Member, ...], probes: Mapping[str, Probe | str]) -> ClusterView:
-    """The view: each listed member with its health. Retryable if the list is empty."""
-    answered = {probe.member_id: probe for probe in probes.values() if isinstance(probe, Probe)}
-    if not listed:
+def build_cluster_view(listed_members: tuple[Member, ...], probes: Mapping[str, Probe | str]) -> ClusterView:
+    """Build a view of the cluster by combining the member list with each member's probe result.
+
+    Raises Retryable if the member list is empty.
+    """
+    probes_by_id = {probe.member_id: probe for probe in probes.values() if isinstance(probe, Probe)}
+    if not listed_members:
         raise Retryable("only learners answer, and a learner cannot list the members")
-    members = tuple(replace(member, health=_health(member, answered, probes)) for member in listed)
-    names = {member.id: member.label for member in members}
+    members = tuple(
+        replace(member, health=_get_member_health(member, probes_by_id, probes)) for member in listed_members
+    )
+    labels_by_id = {member.id: member.label for member in members}
     return ClusterView(
-        cluster_id=next(iter(answered.values())).cluster_id,
+        cluster_id=next(iter(probes_by_id.values())).cluster_id,
         members=members,
         has_quorum=any(member.health.serving and not member.is_learner for member in members),
-        alarms=tuple(sorted({alarm for probe in answered.values() for alarm in _alarms(probe, names)})),
+        alarms=tuple(
+            sorted({alarm for probe in probes_by_id.values() for alarm in _parse_alarms(probe, labels_by_id)})
+        ),
     )
 
 
-def _health(member: Member, answered: Mapping[int, Probe], probes: Mapping[str, Probe | str]) -> Health:
-    if member.id in answered:
-        return answered[member.id].health
+def _get_member_health(
+    member: Member, probes_by_id: Mapping[int, Probe], probes: Mapping[str, Probe | str]
+) -> Health:
+    """Return the health that a member has reported, or an unhealthy status that explains why it has not."""
+    if member.id in probes_by_id:
+        return probes_by_id[member.id].health
     problems = [problem for url in member.client_urls if isinstance(problem := probes.get(url), str)]
-    otherwise = "another member answers at its URL" if member.started else "it has not started"
-    return Health(serving=False, problem=problems[0] if problems else otherwise)
+    default_problem = "another member answers at its URL" if member.started else "it has not started"
+    return Health(serving=False, problem=problems[0] if problems else default_problem)
 
 
-def alarmed(alarm: str) -> str:
-    """The ID of the member that one of ``_alarms`` is about; empty if etcd does not know which one."""
-    return "" if alarm.endswith(UNKNOWN) else alarm.rsplit(maxsplit=1)[-1].strip("()")
+def parse_alarm_member_id(alarm: str) -> str:
+    """Extract the member ID from an alarm's description. Return an empty string if etcd does not know the member."""
+    return "" if alarm.endswith(UNKNOWN_MEMBER_LABEL) else alarm.rsplit(maxsplit=1)[-1].strip("()")
 
 
-def _alarms(probe: Probe, names: dict[int, str]) -> Iterator[str]:
-    """etcd reports an alarm among a status's errors, as ``memberID:<decimal> alarm:NOSPACE``.
+def _parse_alarms(probe: Probe, labels_by_id: dict[int, str]) -> Iterator[str]:
+    """Yield a description of each alarm in a probe result.
 
-    The ID is 0 if it has found different data, and no majority that agrees.
+    etcd reports an alarm among the errors of a status response, as ``memberID:<decimal> alarm:NOSPACE``. The ID is
+    0 if etcd has found inconsistent data, and no majority of the members agrees.
     """
     for error in probe.errors:
         fields = dict(part.split(":", 1) for part in error.split() if ":" in part)
         if "alarm" in fields:
-            member = fields.get("memberID", "0")
-            number = int(member) if member.isdigit() else 0
-            yield f"{fields['alarm']} on {names.get(number, hex_id(number)) if number else UNKNOWN}"
+            raw_id = fields.get("memberID", "0")
+            member_id = int(raw_id) if raw_id.isdigit() else 0
+            yield f"{fields['alarm']} on {labels_by_id.get(member_id, format_hex_id(member_id)) if member_id else UNKNOWN_MEMBER_LABEL}"

@@ -1,4 +1,4 @@
-"""The steps of a plan, in a form that can be printed, compared and logged; ``steps`` alone carries them out."""
+"""Define the steps of a plan as values that can be printed, compared and logged. Only ``steps`` executes them."""
 
 from __future__ import annotations
 
@@ -6,30 +6,30 @@ import re
 from dataclasses import dataclass, field
 from typing import ClassVar, Protocol
 
-from etcd_resize.model.membership import DesiredMember, Identity, Member, without_ids
+from etcd_resize.model.membership import DesiredMember, Identity, Member, strip_member_ids
 
 
 class Clock(Protocol):
-    """What the module ``time`` has."""
+    """The part of the ``time`` module that this package uses."""
 
     def monotonic(self) -> float:
-        """Seconds that only ever grow."""
+        """Return the seconds of a clock that never goes backwards."""
 
     def time(self) -> float:
-        """Seconds since the epoch."""
+        """Return the current time in seconds since the epoch."""
 
     def sleep(self, seconds: float) -> None:
-        """Wait."""
+        """Sleep for the given number of seconds."""
 
 
-STATUS = "run etcd-resize status"
+CHECK_STATUS_REMEDY = "run etcd-resize status"
 
 
 class Step:
-    """One step of a plan."""
+    """The base class of all steps of a plan."""
 
     text: ClassVar[str]
-    """What it does, with its fields in braces."""
+    """A format string that describes the step. It can refer to the step's fields in braces."""
 
     def __str__(self) -> str:
         return self.text.format_map(vars(self))
@@ -37,25 +37,25 @@ class Step:
 
 @dataclass(frozen=True)
 class Wait(Step):
-    """Wait, then look again."""
+    """Wait, and then observe the cluster again."""
 
     cause: str
-    """What the timeout belongs to. Another cause starts a new timeout."""
+    """The key that identifies what is being waited for. The timeout restarts when the cause changes."""
     reason: str
     patience: float = float("inf")
-    """Timeout in seconds for the same ``cause``. After that, the change is refused."""
+    """The number of seconds to wait for the same ``cause`` before the change is refused."""
     soon: bool = False
-    """Whether the wait is usually short. Then the next look follows almost at once."""
+    """Whether the wait is usually short, so that the cluster should be polled again almost immediately."""
     remedy: str = ""
-    """What to do after the timeout; empty for ``STATUS``."""
+    """What the user should do after a timeout. If it is empty, ``CHECK_STATUS_REMEDY`` is used."""
     command: str = ""
-    """The command that ends the wait."""
+    """The command that the user can run to end the wait."""
     text = "wait: {reason}"
 
 
 @dataclass(frozen=True)
 class Refuse(Step):
-    """Refuse the change, with the error message for the stack's events."""
+    """Refuse the change, with an error message for the stack's events."""
 
     reason: str
     remedy: str
@@ -63,28 +63,29 @@ class Refuse(Step):
 
 
 @dataclass(frozen=True)
-class Order(Step):
-    """Tell the instance which cluster its etcd starts with.
+class JoinCommand(Step):
+    """Tell an instance which cluster its etcd must start or join.
 
-    The learner is added after that. So its etcd tries until the cluster knows it, and no learner waits for a function
-    that has died.
+    The learner is added only afterwards, and the instance's etcd retries until the cluster knows it. This order
+    ensures that a learner never waits for a function that has crashed.
     """
 
     listed: DesiredMember
     initial_cluster: str
-    """Members in etcd's format, ``name=url,name=url``."""
+    """The members in etcd's format, ``name=url,name=url``."""
     state: str = "existing"
-    """``new`` or ``existing``."""
+    """etcd's initial cluster state, either ``new`` or ``existing``."""
     meanwhile: bool = field(default=False, compare=False)
-    """Whether the plan still waits for other instances. Their timeout then continues."""
+    """Whether the command is sent while the plan still waits for other instances. If so, it does not reset their
+    timeout."""
 
     def __str__(self) -> str:
         return f"tell {self.listed.name} to {'start' if self.state == 'new' else 'join'} the cluster"
 
 
 @dataclass(frozen=True)
-class Rest(Step):
-    """Let the instance stop its etcd and keep the data, until it gets another order."""
+class StopEtcd(Step):
+    """Tell an instance to stop its etcd and keep the data, until it receives another command."""
 
     listed: DesiredMember
     text = "stop the etcd of {listed.name}"
@@ -92,7 +93,7 @@ class Rest(Step):
 
 @dataclass(frozen=True)
 class AddLearner(Step):
-    """Register the peer URL as a learner: it costs no quorum, whatever its instance does."""
+    """Register a peer URL as a learner, which cannot affect the quorum, whatever its instance does."""
 
     identity: Identity
     text = "add {identity.peer_url} as a learner"
@@ -100,7 +101,7 @@ class AddLearner(Step):
 
 @dataclass(frozen=True)
 class StartEtcd(Step):
-    """Let an instance start its etcd at once, when its member was added: systemd would wait for a second."""
+    """Tell an instance to start etcd as soon as its member is added, instead of waiting a second for systemd."""
 
     listed: DesiredMember
     text = "start the etcd of {listed.name}"
@@ -108,33 +109,33 @@ class StartEtcd(Step):
 
 @dataclass(frozen=True)
 class Promote(Step):
-    """Make the learner a voter; etcd refuses until it is in sync with the leader."""
+    """Promote a learner to a voter. etcd refuses this until the learner has caught up with the leader."""
 
     member: Member
     text = "promote {member.label}"
 
 
 @dataclass(frozen=True)
-class Hold(Step):
-    """Watch the members stay healthy without a break, for ``seconds``."""
+class WaitUntilStable(Step):
+    """Wait until the members have been continuously healthy for ``seconds``."""
 
     seconds: float
     text = "watch the members for {seconds:g} s"
 
 
 @dataclass(frozen=True)
-class Snapshot(Step):
-    """Copy the data of ``source``, a healthy voter, into the bucket."""
+class TakeSnapshot(Step):
+    """Save a snapshot of ``source``, a healthy voter, to the bucket."""
 
     source: Member
     last: bool = False
-    """Whether this is the last snapshot before the whole stack is deleted."""
+    """Whether this is the final snapshot before the whole stack is deleted."""
     text = "snapshot from {source.label}"
 
 
 @dataclass(frozen=True)
 class MoveLeader(Step):
-    """Let ``target`` lead, so that the removal of the leader costs no election."""
+    """Transfer the leadership to ``target``, so that removing the old leader does not cause an election."""
 
     leader: Member
     target: Member
@@ -142,24 +143,24 @@ class MoveLeader(Step):
 
 
 @dataclass(frozen=True)
-class Remove(Step):
-    """Take the member out of the cluster. Its etcd then exits by itself."""
+class RemoveMember(Step):
+    """Remove a member from the cluster. Its etcd then exits by itself."""
 
     member: Member
     text = "remove {member.label}"
 
 
 @dataclass(frozen=True)
-class Protect(Step):
-    """Let EC2 refuse to stop and to terminate the instance, as long as its member votes."""
+class ProtectInstance(Step):
+    """Enable EC2's stop and termination protection for an instance, for as long as its member votes."""
 
     instance: str
     text = "protect the instance {instance}"
 
 
 @dataclass(frozen=True)
-class Unprotect(Step):
-    """Let CloudFormation terminate the instance: its member has left."""
+class UnprotectInstance(Step):
+    """Disable the protection of an instance whose member has left, so that CloudFormation can terminate it."""
 
     instance: str
     text = "lift the protection of the instance {instance}"
@@ -167,7 +168,7 @@ class Unprotect(Step):
 
 @dataclass(frozen=True)
 class Drain(Step):
-    """Restart the member gracefully. Its clients move their streams to other members, where they stay."""
+    """Restart a member gracefully, so that its clients move their streams to other members and stay there."""
 
     member: Member
     text = "send the clients of {member.label} to other members"
@@ -175,62 +176,65 @@ class Drain(Step):
 
 @dataclass(frozen=True)
 class Defragment(Step):
-    """Let the member give unused space back to its file system. It does not answer meanwhile."""
+    """Defragment a member's database to return unused space to the file system.
+
+    The member does not respond during the defragmentation.
+    """
 
     member: Member
     text = "defragment {member.label}"
 
 
 @dataclass(frozen=True)
-class Disarm(Step):
-    """Turn off the alarm NOSPACE of all members, so that etcd takes writes again."""
+class DisarmAlarm(Step):
+    """Disarm the NOSPACE alarm of all members, so that etcd accepts writes again."""
 
     text = "disarm the alarm NOSPACE"
 
 
 @dataclass(frozen=True)
-class Certify(Step):
-    """Give the member a certificate of the authority that signs now. Its etcd goes on."""
+class RenewCertificate(Step):
+    """Give a member a certificate from the current signing CA, without restarting its etcd."""
 
     member: Member
     text = "renew the certificate of {member.label}"
 
 
 @dataclass(frozen=True)
-class Restart(Step):
-    """Let the member trust other authorities, which etcd reads only when it starts."""
+class RestartMember(Step):
+    """Restart a member so that it trusts a new set of CAs, because etcd reads its CAs only at startup."""
 
     member: Member
     text = "restart {member.label} with the new authorities"
 
 
 @dataclass(frozen=True)
-class Start(Step):
-    """Start an instance that was stopped. Its member still has its data."""
+class StartInstance(Step):
+    """Start a stopped instance, whose member still has its data."""
 
     listed: DesiredMember
     text = "start {listed.instance}, the instance of {listed.name}"
 
 
 @dataclass(frozen=True)
-class Reboot(Step):
-    """Restart an instance whose etcd does not answer. Its member still has its data."""
+class RebootInstance(Step):
+    """Reboot an instance whose etcd does not respond, but whose member still has its data."""
 
     listed: DesiredMember
     text = "restart {listed.instance}, the instance of {listed.name}"
 
 
 @dataclass(frozen=True)
-class Replace(Step):
-    """Update the stack, so that it replaces this member."""
+class ReplaceMember(Step):
+    """Start a stack update that replaces one member."""
 
     listed: DesiredMember
     text = "replace {listed.name}"
 
 
 @dataclass(frozen=True)
-class ReplaceAll(Step):
-    """Update the stack, so that it replaces all members, which get this image."""
+class ReplaceAllMembers(Step):
+    """Start a stack update that replaces all members with instances of the given image."""
 
     image: str
     text = "replace all members, which get {image}"
@@ -238,25 +242,28 @@ class ReplaceAll(Step):
 
 @dataclass(frozen=True)
 class Plan:
-    """What is left to do, in order. Empty: the goal is reached.
+    """The remaining steps towards a goal, in order. A plan without steps means that the goal has been reached.
 
-    After the first step, the function looks at the cluster again, and makes a new plan.
+    After executing the first step, the function observes the cluster again and makes a new plan.
     """
 
     goal: str
     steps: tuple[Step, ...] = ()
 
     def __str__(self) -> str:
-        return f"{self.goal}: " + ("; ".join(map(str, self.steps)) or _DONE)
+        return f"{self.goal}: " + ("; ".join(map(str, self.steps)) or _DONE_TEXT)
 
 
-LOGGED, _DONE = "plan: ", "done"
-"""The function logs its plan before each step. The commands of earlier releases read these lines, too."""
-_FIRST_STEP = re.compile(rf"{LOGGED}[^:]+: ([^;]+)")
+PLAN_LOG_PREFIX, _DONE_TEXT = "plan: ", "done"
+"""The function logs its plan before each step. The CLI of earlier releases also parses these log lines."""
+_FIRST_STEP_PATTERN = re.compile(rf"{PLAN_LOG_PREFIX}[^:]+: ([^;]+)")
 
 
-def first_step(line: str) -> tuple[str, bool]:
-    """What the function does next, by a line of its log, and whether it only waits; empty if there is no step."""
-    match, waits = _FIRST_STEP.search(line), Wait.text.format(reason="")
-    text = match[1].strip() if match and match[1].strip() != _DONE else ""
-    return without_ids(text.removeprefix(waits)), text.startswith(waits)
+def parse_first_step(line: str) -> tuple[str, bool]:
+    """Extract the first step from a logged plan, and return its description and whether it is a wait.
+
+    The description is empty if the log line contains no step.
+    """
+    match, wait_prefix = _FIRST_STEP_PATTERN.search(line), Wait.text.format(reason="")
+    text = match[1].strip() if match and match[1].strip() != _DONE_TEXT else ""
+    return strip_member_ids(text.removeprefix(wait_prefix)), text.startswith(wait_prefix)

@@ -1,7 +1,7 @@
-"""The stored state of a stack, as JSON in its bucket, and how CloudFormation describes a stack.
+"""Define the state that a stack stores as JSON in its bucket, and CloudFormation's description of a stack.
 
-An earlier release or a later one may have written the JSON. A missing field gets its default, and an unknown field is
-left out.
+The JSON may have been written by an older or a newer release. A missing field therefore gets its default value, and
+an unknown field is ignored.
 """
 
 from __future__ import annotations
@@ -11,390 +11,454 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from etcd_resize.model.membership import DesiredMember, Identity
-from etcd_resize.model.specs import OPTIONAL, ROOT_DEVICE, UNTUNED, Archives, Restoration
+from etcd_resize.model.serialization import json_keys
+from etcd_resize.model.specs import (
+    DEFAULT_ROOT_DEVICE,
+    ETCD_DEFAULTS,
+    OPTIONAL_OPTION_DEFAULTS,
+    ArchiveChecksums,
+    RestoreSnapshot,
+)
 
-MEMBERS = range(1, 8)
-"""The numbers of the members that a stack can have."""
-AUTOMATIC = "AutomaticReplacement"
-"""The parameter with which the stack and ``etcd-resize`` replace members."""
-_ALL = "all"
+MEMBER_NUMBERS = range(1, 8)
+"""The numbers that the members of a stack can have."""
+AUTOMATIC_REPLACEMENT_PARAMETER = "AutomaticReplacement"
+"""The stack parameter that the stack itself and ``etcd-resize`` change in order to replace members."""
+_ALL_MEMBERS = "all"
 
 
+@json_keys(parameter_values="asked", last_automatic_number="automatic")
 @dataclass(frozen=True)
-class Markers:
-    """The replacement markers of the members 1 to 7, which only ``planning.replacing`` changes. Empty if not known."""
+class ReplacementMarkers:
+    """The replacement markers of members 1 to 7. The fields are empty if the markers are unknown.
+
+    Only the replacement planner computes new markers.
+    """
 
     current: tuple[str, ...] = ()
-    """``blue`` or ``green`` for each member. Changing the marker replaces the member."""
-    asked: tuple[str, ...] = ()
-    """Parameters ``Members`` and ``Replace<number>`` for each member, when ``current`` was chosen."""
-    automatic: int = 0
-    """Number of the last ``AutomaticReplacement``."""
+    """The marker of each member, ``blue`` or ``green``. Changing a marker replaces the member."""
+    parameter_values: tuple[str, ...] = ()
+    """For each member, the values that the parameters ``Members`` and ``Replace<number>`` had when ``current`` was
+    computed."""
+    last_automatic_number: int = 0
+    """The sequence number of the last ``AutomaticReplacement``."""
 
 
-NO_MARKERS = Markers()
+NO_MARKERS = ReplacementMarkers()
 
 
 @dataclass(frozen=True)
 class AutomaticReplacement:
-    """A replacement of members that the stack or ``etcd-resize`` requests."""
+    """A request by the stack or by ``etcd-resize`` to replace members."""
 
     number: int = 0
-    """Each replacement has a higher number than the last."""
+    """The sequence number, which is higher than that of every earlier replacement."""
     members: tuple[int, ...] = ()
-    """Numbers of the members; empty for all."""
+    """The numbers of the members to replace. An empty tuple means all members."""
 
     @classmethod
     def parse(cls, text: str) -> AutomaticReplacement:
-        """From a text like ``3-2``, ``4-1,3`` or ``5-all``. An empty one asks for nothing."""
+        """Parse a value like ``3-2``, ``4-1,3`` or ``5-all``. An empty string requests no replacement."""
         number, _, members = text.partition("-")
-        return cls(int(number or 0), () if members in {"", _ALL} else tuple(map(int, members.split(","))))
+        return cls(
+            int(number or 0), () if members in {"", _ALL_MEMBERS} else tuple(map(int, members.split(",")))
+        )
 
     def __str__(self) -> str:
-        return f"{self.number}-{','.join(map(str, self.members)) or _ALL}"
+        return f"{self.number}-{','.join(map(str, self.members)) or _ALL_MEMBERS}"
 
 
-CLEAN_UP = "UPDATE_COMPLETE_CLEANUP_IN_PROGRESS"
-"""The state of a stack whose update has succeeded, while CloudFormation deletes what the new template lacks."""
+UPDATE_CLEANUP_STATUS = "UPDATE_COMPLETE_CLEANUP_IN_PROGRESS"
+"""The status of a stack whose update has succeeded, while CloudFormation deletes the resources that are no longer
+in the template."""
 
 
 @dataclass(frozen=True)
-class Deployed:
-    """What CloudFormation reports about a stack."""
+class StackDescription:
+    """CloudFormation's description of a deployed stack."""
 
     status: str
     role: str = ""
-    """Service role that the stack was deployed with; empty for none."""
+    """The service role that the stack was deployed with, or empty if it has none."""
     parent: str = ""
-    """Stack that this stack is nested in; empty for none."""
+    """The stack that this stack is nested in, or empty for a top-level stack."""
     parameters: Mapping[str, str] = field(default_factory=dict)
     tags: Mapping[str, str] = field(default_factory=dict)
 
 
-def stack_name(stack_id: str) -> str:
-    """The name in a stack's ARN: ``arn:…:stack/<name>/<uuid>``."""
+def parse_stack_name(stack_id: str) -> str:
+    """Extract the name from a stack's ARN, which has the form ``arn:…:stack/<name>/<uuid>``."""
     return stack_id.partition("/")[2].partition("/")[0]
 
 
-def cluster_token(cluster: str, stack_id: str, recoveries: int = 0) -> str:
-    """etcd's token of a stack's cluster. Another one for each time that the cluster has begun anew."""
+def build_cluster_token(cluster: str, stack_id: str, recoveries: int = 0) -> str:
+    """Build etcd's initial cluster token for a stack. Each recovery gets a different token."""
     return "-".join([cluster, stack_id.rsplit("/", 1)[-1][:8], *([str(recoveries)] if recoveries else [])])
 
 
-def child_of(parent: str, stack_id: str) -> bool:
-    """Whether this is the ID of a stack that is, or was, nested in ``parent``.
+def is_nested_stack(parent: str, stack_id: str) -> bool:
+    """Return whether ``stack_id`` belongs to a stack that is, or was, nested in ``parent``.
 
-    CloudFormation calls it ``<parent>-<logical ID>-<6 to 13 capital letters and digits>``.
+    CloudFormation names a nested stack ``<parent>-<logical ID>-<6 to 13 capital letters and digits>``.
     """
-    nested = rf"{re.escape(stack_name(parent))}-[A-Za-z0-9]+-[A-Z0-9]{{6,13}}"
+    name_pattern = rf"{re.escape(parse_stack_name(parent))}-[A-Za-z0-9]+-[A-Z0-9]{{6,13}}"
     same_account = parent.partition("/")[0] == stack_id.partition("/")[0]
-    return same_account and re.fullmatch(nested, stack_name(stack_id)) is not None
+    return same_account and re.fullmatch(name_pattern, parse_stack_name(stack_id)) is not None
 
 
+@json_keys(response="answer")
 @dataclass(frozen=True)
 class MemberRecord:
-    """The answer of ``Custom::EtcdMember``. It is repeated word for word as long as the instance exists."""
+    """The stored response of ``Custom::EtcdMember``, which is repeated unchanged while the instance exists."""
 
     state: str
-    """``added``, or ``left`` after the Delete of the resource."""
+    """Either ``added``, or ``left`` once the resource has been deleted."""
     request_id: str = ""
-    """ID of the event that created the member."""
-    answer: tuple[tuple[str, str], ...] = ()
+    """The ID of the event that created the member."""
+    response: tuple[tuple[str, str], ...] = ()
     settings: tuple[tuple[str, str], ...] = ()
-    """Settings of the instance, by property."""
+    """The settings that the instance was created with, by property name."""
 
 
+@json_keys(desired="listed")
 @dataclass(frozen=True)
 class ManagedMember:
-    """A member that the function has added, until it has left and its instance may be terminated."""
+    """A member that this stack has added. It is tracked until it has left and its instance may be terminated."""
 
-    listed: DesiredMember
+    desired: DesiredMember
     protected: bool = False
-    """Whether EC2 refuses to stop or terminate the instance."""
+    """Whether EC2 protects the instance against being stopped or terminated."""
     certificates: tuple[tuple[str, float], ...] = ()
-    """Serials (hexadecimal) and expiry (seconds since the epoch) of the certificates issued when the member joined."""
+    """The serial number (hexadecimal) and expiry (seconds since the epoch) of each certificate issued when the
+    member joined."""
     settings: tuple[tuple[str, str], ...] = ()
-    """Settings of the instance, by property."""
+    """The settings that the instance was created with, by property name."""
 
     @property
     def identity(self) -> Identity:
-        """Its cluster, name and address."""
-        return self.listed.identity
+        """Return the member's cluster, name and address."""
+        return self.desired.identity
 
     @property
     def name(self) -> str:
-        """Its name in etcd."""
-        return self.listed.name
+        """Return the member's name in etcd."""
+        return self.desired.name
 
     @property
     def instance(self) -> str:
-        """The ID of its instance."""
-        return self.listed.instance
+        """Return the ID of the member's instance."""
+        return self.desired.instance
 
     @property
-    def made_with(self) -> dict[str, str]:
-        """The settings of its instance. Those that an older release did not know are empty, or etcd's defaults."""
-        return {"Domain": "", "Release": "", **OPTIONAL, **dict(self.settings)}
+    def launch_settings(self) -> dict[str, str]:
+        """Return the settings that the member's instance was created with.
+
+        Settings that an older release did not record are empty, or have etcd's default values.
+        """
+        return {"Domain": "", "Release": "", **OPTIONAL_OPTION_DEFAULTS, **dict(self.settings)}
 
     @property
     def image(self) -> str:
-        """The image of its instance; empty if an older release has not written it down."""
-        return self.made_with.get("ImageId", "")
+        """Return the image ID of the member's instance, or an empty string if an older release did not record it."""
+        return self.launch_settings.get("ImageId", "")
 
     @property
     def quota(self) -> int:
-        """Bytes that its database may have. This never changes for an instance."""
-        return int({**UNTUNED, **dict(self.settings)}["QuotaBackendBytes"])
+        """Return the maximum size of the member's database in bytes, which never changes for an instance."""
+        return int({**ETCD_DEFAULTS, **dict(self.settings)}["QuotaBackendBytes"])
 
 
+@json_keys(event_id="event", attempt="life", started_at="since", previous_event_ids="past")
 @dataclass(frozen=True)
 class LockRecord:
-    """The event that holds the lock: only this event may change the cluster."""
+    """The stored lock, which names the only event that may change the cluster."""
 
-    event: str = ""
-    """Hash of the event's response URL."""
-    life: int = 0
-    """Number of the current attempt. Lambda runs an event up to three times."""
-    since: float = 0.0
-    """Start of the first attempt, in seconds since the epoch."""
-    past: tuple[str, ...] = ()
-    """Earlier events, the newest first. They may never change the cluster again."""
+    event_id: str = ""
+    """The hash of the event's response URL."""
+    attempt: int = 0
+    """The number of the current attempt. Lambda runs an event up to three times."""
+    started_at: float = 0.0
+    """The start of the first attempt, in seconds since the epoch."""
+    previous_event_ids: tuple[str, ...] = ()
+    """The events that held the lock earlier, newest first. They must never change the cluster again."""
     ended: bool = False
     """Whether the event was refused, and none of its changes is still in progress."""
 
 
-RENEW = {"renew": True}
-"""The event with which ``Provider`` renews certificates, and makes its own if that is missing."""
-RECOVER = "recover"
-"""The key of the event with which ``etcd-resize`` asks for a recovery."""
+RENEW_CERTIFICATES_EVENT = {"renew": True}
+"""The event that makes ``Provider`` renew certificates, and create its own certificate if that is missing."""
+RECOVERY_EVENT_KEY = "recover"
+"""The key of the event with which ``etcd-resize`` requests a recovery."""
 
 
+@json_keys(
+    snapshot="restoration",
+    revision_bump="bump",
+    run_id="run",
+    last_heartbeat="seen",
+    started_at="since",
+    snapshot_uri="origin",
+    stale_addresses="discarded",
+    paused_instances="paused",
+)
 @dataclass(frozen=True)
-class Recovery:
-    """The last time that the cluster began anew, on one member: after a lost quorum, or from a snapshot."""
+class RecoveryRecord:
+    """The most recent recovery, which restarts the cluster on one member after a lost quorum or from a snapshot."""
 
     number: int = 0
-    """How often the cluster has begun anew. The cluster token has it, so that old members do not join again."""
-    restoration: Restoration | None = None
-    """The snapshot that it begins with; None for the data of the member."""
+    """The number of recoveries so far. It is part of the cluster token, so that old members cannot rejoin."""
+    snapshot: RestoreSnapshot | None = None
+    """The snapshot that the cluster restarts from, or None if it restarts from a member's own data."""
     revision: int = 0
-    """Revision at which it begins. It is higher than all that clients have seen."""
-    bump: int = 0
-    """How much higher this is than the revision of the data."""
-    run: str = ""
-    """ID of the command that does it."""
-    seen: float = 0.0
-    """Last sign of life of that command's function, in seconds since the epoch."""
+    """The revision at which the cluster restarts. It is higher than any revision that clients have seen."""
+    revision_bump: int = 0
+    """The difference between ``revision`` and the revision of the recovered data."""
+    run_id: str = ""
+    """The ID of the CLI run that performs the recovery."""
+    last_heartbeat: float = 0.0
+    """The time of the last heartbeat of that run's Lambda invocation, in seconds since the epoch."""
     unfinished: bool = False
-    """Whether members that were stopped for it still have to join."""
-    since: float = 0.0
-    """When it began, in seconds since the epoch. Earlier snapshots have data that it has discarded."""
-    origin: str = ""
-    """URI of ``restoration``. It stays while the next recovery stops the members."""
-    discarded: tuple[str, ...] = ()
-    """Addresses of members that have not joined since a restore, and still have the data of before."""
-    paused: tuple[str, ...] = ()
-    """Instances that a restore has stopped in a cluster that worked, as long as they can serve again as they were."""
+    """Whether members that were stopped for the recovery still have to rejoin."""
+    started_at: float = 0.0
+    """The start of the recovery, in seconds since the epoch. Older snapshots contain data that the recovery has
+    discarded."""
+    snapshot_uri: str = ""
+    """The URI of ``snapshot``. It is preserved while the next recovery stops the members."""
+    stale_addresses: tuple[str, ...] = ()
+    """The addresses of members that have not rejoined since a restore, and still hold the data from before it."""
+    paused_instances: tuple[str, ...] = ()
+    """The instances whose etcd a restore has stopped in a working cluster, as long as they can still resume with
+    their old data."""
 
 
+@json_keys(
+    lock="turn",
+    bootstrap_member="first",
+    reconciled_member_lists="accepted",
+    response="answer",
+    ca_rotation_pending="between",
+)
 @dataclass(frozen=True)
 class State:
-    """What the stored state says of a stack's cluster.
+    """The stored state of a stack's cluster.
 
-    Only the event that has read the state last can replace it, so an older event cannot write.
+    Writes are conditional. Only the event that read the state last can replace it, so an older event cannot
+    overwrite it.
     """
 
     stack_id: str = ""
-    turn: LockRecord = LockRecord()
-    """The lock. This field and ``life`` keep the names under which earlier releases read them."""
+    lock: LockRecord = LockRecord()
+    """The lock that allows only one event to change the cluster. In JSON, the lock and its attempt keep the keys
+    that earlier releases read."""
     cluster_id: int = 0
-    """etcd's cluster ID; 0 before the cluster has started."""
-    first: str = ""
-    """List entry of the member that starts the cluster. Stored before its order is sent, so there are never two."""
-    accepted: tuple[tuple[str, ...], ...] = ()
-    """The last list that was reached, and the one before it."""
-    answer: tuple[tuple[str, str], ...] = ()
-    """Response when the last list was reached."""
+    """etcd's cluster ID, or 0 before the cluster has started."""
+    bootstrap_member: str = ""
+    """The member that bootstraps the cluster, as a serialized ``DesiredMember``. It is stored before the command is
+    sent, so that two members can never both bootstrap."""
+    reconciled_member_lists: tuple[tuple[str, ...], ...] = ()
+    """The desired members of the last successful reconciliation, followed by those of the one before."""
+    response: tuple[tuple[str, str], ...] = ()
+    """The response of the last successful reconciliation."""
     settled: bool = False
-    """Whether nothing has changed since the last list was reached."""
+    """Whether nothing has changed since the last successful reconciliation."""
     digest: str = ""
-    """Hash of the settings when the last list was reached."""
+    """The hash of the settings at the last successful reconciliation."""
     members: tuple[ManagedMember, ...] = ()
     deleting: bool = False
-    """Whether the stack is being deleted and has its last snapshot."""
+    """Whether the stack is being deleted, and its final snapshot has been taken."""
     authorities: tuple[int, ...] = (1,)
-    """Numbers of the certificate authorities that all members trust, or trusted before an unfinished change."""
-    between: bool = False
-    """Whether the change from ``authorities`` to others is unfinished."""
-    recovery: Recovery = Recovery()
+    """The numbers of the CAs that all members trust. During a CA rotation, these are the CAs from before the
+    rotation."""
+    ca_rotation_pending: bool = False
+    """Whether a rotation from ``authorities`` to other CAs has started, but not finished."""
+    recovery: RecoveryRecord = RecoveryRecord()
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """Client URLs of the members that the function has added."""
+        """Return the client URLs of the members that this stack has added."""
         return tuple(managed.identity.client_url for managed in self.members)
 
     @property
-    def others(self) -> tuple[str, ...]:
-        """Client URLs of the members that others had in the cluster at the last look. These leave without an event."""
-        answered = dict(self.answer).get("Endpoints", "").split(",")
-        return tuple(url for url in answered if url and url not in self.endpoints)
+    def external_endpoints(self) -> tuple[str, ...]:
+        """Return the client URLs of the members that this stack does not manage, as last observed.
+
+        Such members can leave the cluster without any event reaching this stack.
+        """
+        all_endpoints = dict(self.response).get("Endpoints", "").split(",")
+        return tuple(url for url in all_endpoints if url and url not in self.endpoints)
 
     @property
     def quotas(self) -> dict[str, int]:
-        """Bytes that the databases of these members may have, by the member's address."""
+        """Return the database quota of each managed member in bytes, by the member's address."""
         return {managed.identity.address: managed.quota for managed in self.members}
 
     @property
-    def begins_anew(self) -> bool:
-        """Whether new instances will begin the cluster, from a snapshot, because no member has its data any more."""
+    def restarts_on_new_instances(self) -> bool:
+        """Return whether new instances will restart the cluster from a snapshot, because no member has its data."""
         return bool(self.recovery.number and not self.recovery.unfinished and not self.cluster_id)
 
     @property
     def has_data(self) -> bool:
-        """Whether the stack was once complete, so that there is data to lose. A stack of release 0.2 was."""
-        return bool(self.accepted or (self.cluster_id and not self.first))
+        """Return whether the stack was ever created completely, so that it has data to lose.
+
+        A stack of release 0.2 always counts as complete.
+        """
+        return bool(self.reconciled_member_lists or (self.cluster_id and not self.bootstrap_member))
 
     @property
     def version(self) -> str:
-        """The lowest version of etcd in the cluster when its last list was reached; empty before that."""
-        return dict(self.answer).get("Version", "")
+        """Return the lowest etcd version in the cluster at the last reconciliation, or an empty string before it."""
+        return dict(self.response).get("Version", "")
 
     def with_member(self, member: ManagedMember) -> State:
-        """The same state with this member. It replaces an older entry with the same identity."""
-        unchanged = tuple(managed for managed in self.members if managed.identity != member.identity)
-        return replace(self, members=(*unchanged, member))
+        """Return a copy of the state that contains this member, replacing any entry with the same identity."""
+        other_members = tuple(managed for managed in self.members if managed.identity != member.identity)
+        return replace(self, members=(*other_members, member))
 
 
 @dataclass(frozen=True)
-class Contents:
-    """The keys of a member at one revision. A snapshot that is taken after that has the same."""
+class KeyspaceSummary:
+    """A summary of a member's keys at one revision. Any later snapshot has the same keys at that revision."""
 
     revision: int
     keys: int
-    """Number of keys."""
+    """The number of keys."""
     hash: int
-    """etcd's own hash over everything that was written up to ``revision`` and is not compacted."""
+    """etcd's own hash of everything that was written up to ``revision`` and has not been compacted."""
     compacted: int
-    """Revision up to which the history is compacted."""
+    """The revision up to which the history has been compacted."""
 
 
 @dataclass(frozen=True)
-class Stored:
-    """A snapshot in the bucket."""
+class StoredSnapshot:
+    """A snapshot that is stored in the bucket."""
 
     uri: str
-    """``s3://bucket/key``."""
+    """The location, as ``s3://bucket/key``."""
     size: int
-    """Size in bytes."""
+    """The size in bytes."""
     version: str = ""
-    """Version of the etcd that wrote the snapshot; empty for a snapshot of release 0.2."""
-    contents: Contents | None = None
-    """None if the member was not asked for its contents."""
+    """The version of etcd that wrote the snapshot, or empty for a snapshot of release 0.2."""
+    contents: KeyspaceSummary | None = None
+    """The member's summary of its keys, or None if the summary was not requested."""
 
 
+@json_keys(finished_at="at")
 @dataclass(frozen=True)
-class Checked:
-    """The result of the check of a snapshot, in which the snapshot is restored."""
+class SnapshotCheckResult:
+    """The result of verifying a snapshot with a test restore."""
 
-    at: float
-    """End of the check, in seconds since the epoch."""
+    finished_at: float
+    """The end of the check, in seconds since the epoch."""
     snapshot: str
     problem: str = ""
-    """Empty if the snapshot is good."""
+    """The reason why the check failed, or empty if the snapshot is good."""
     keys: int = 0
-    """Number of keys that were read."""
+    """The number of keys that were read."""
     seconds: float = 0.0
-    """Duration of the check."""
+    """The duration of the check."""
     command: str = ""
     """The command that lifts the limit which the check has hit; empty if it has hit none."""
     memory_mb: int = 0
     """The memory size of the function during the check; 0 if it is unknown."""
 
 
+@json_keys(taken_at="at")
 @dataclass(frozen=True)
-class Copied:
-    """The newest copy of a snapshot in ``SnapshotCopyBucket``, and the last attempt to make one."""
+class SnapshotCopyRecord:
+    """The newest copy of a snapshot in ``SnapshotCopyBucket``, and the result of the last attempt to make a copy."""
 
     bucket: str = ""
-    """Name of that bucket when the copy was made."""
-    at: float = 0.0
-    """When its snapshot was taken, in seconds since the epoch; 0 without a copy."""
+    """The name of the destination bucket at the time of the copy."""
+    taken_at: float = 0.0
+    """The time at which the copied snapshot was taken, in seconds since the epoch, or 0 if there is no copy."""
     problem: str = ""
-    """Why the last attempt failed; empty if it did not."""
+    """The reason why the last attempt failed, or empty if it succeeded."""
 
 
+@json_keys(started_at="since", restart_attempted="revived")
 @dataclass(frozen=True)
 class Outage:
-    """A member of this stack that is not healthy."""
+    """The outage of one unhealthy member of this stack."""
 
     instance: str
-    since: float
-    """Start of the outage, in seconds since the epoch."""
-    revived: bool = False
-    """Whether the instance was started or restarted during the outage, which happens only once."""
+    started_at: float
+    """The start of the outage, in seconds since the epoch."""
+    restart_attempted: bool = False
+    """Whether the instance has been started or rebooted during this outage. That is attempted only once."""
 
 
+@json_keys(observed_at="seen")
 @dataclass(frozen=True)
 class Outages:
-    """All outages at the last look."""
+    """All outages at the time of the last observation."""
 
     members: tuple[Outage, ...] = ()
-    seen: float = 0.0
-    """Time of the last look, in seconds since the epoch."""
+    observed_at: float = 0.0
+    """The time of the last observation, in seconds since the epoch."""
 
 
+@json_keys(started_at="at", failed_images="failed")
 @dataclass(frozen=True)
-class Refresh:
-    """The last time that the stack replaced all its members by itself; empty before the first one."""
+class RefreshRecord:
+    """The last refresh, in which the stack replaced all its members automatically. It is empty before the first."""
 
     image: str = ""
-    """Image that the new members were to get."""
-    at: float = 0.0
-    """Start of the replacement, in seconds since the epoch."""
+    """The image that the new members were supposed to get."""
+    started_at: float = 0.0
+    """The start of the refresh, in seconds since the epoch."""
     instances: tuple[str, ...] = ()
-    """Instances that were to be replaced."""
-    failed: tuple[str, ...] = ()
-    """Images of earlier attempts that did not replace all members."""
+    """The instances that were supposed to be replaced."""
+    failed_images: tuple[str, ...] = ()
+    """The images of earlier refreshes that did not replace all members."""
     release: str = ""
-    """Release of etcd that the new members were to get; empty if the settings name it."""
+    """The etcd release that the new members were supposed to get, or empty if the settings pin the release."""
 
 
+@json_keys(
+    previous_properties="before",
+    restore_snapshot="restoration",
+    previous_markers="markers_before",
+    lock="turn",
+    published_releases="published",
+    legacy_user_data="merged_document",
+)
 @dataclass(frozen=True)
-class KeptSettings:
-    """The properties of ``Custom::EtcdSettings`` as they came, which the other resources read."""
+class StoredSettings:
+    """The raw properties of ``Custom::EtcdSettings``, stored so that the other resources can read them."""
 
     stack_id: str
     properties: tuple[tuple[str, str], ...]
-    before: tuple[tuple[str, str], ...] = ()
-    """The previous ``properties``, to which a rollback returns."""
+    previous_properties: tuple[tuple[str, str], ...] = ()
+    """The previous value of ``properties``, which a rollback restores."""
     version: str = ""
-    """Version of the etcd in the cluster; empty before the cluster has started."""
-    restoration: Restoration | None = None
-    """Snapshot that a new cluster starts from. Its URL is signed only when it is used."""
-    root_device: str = ROOT_DEVICE
+    """The etcd version of the cluster, or empty before the cluster has started."""
+    restore_snapshot: RestoreSnapshot | None = None
+    """The snapshot that a new cluster starts from. Its URL is presigned only when it is needed."""
+    root_device: str = DEFAULT_ROOT_DEVICE
     architecture: str = ""
-    """CPU architecture of the image; empty if an earlier release wrote these settings."""
+    """The CPU architecture of the image, or empty if an earlier release wrote these settings."""
     documents: tuple[tuple[str, str], ...] = ()
-    """The user's own UserData that was read from a bucket, in base64, by its URI."""
-    markers: Markers = NO_MARKERS
-    """Markers that belong to ``properties``."""
-    markers_before: Markers = NO_MARKERS
-    """Markers that belong to ``before``."""
-    turn: LockRecord = LockRecord()
-    """The newest event, the only one that may write these settings."""
-    published: Archives = field(default_factory=dict)
-    """Releases of etcd that new members can get, and that the table in ``releases`` does not have."""
-    merged_document: str | None = None
-    """``BaseUserData`` that a release before 0.5.0 accepted, and merged itself.
+    """The ``BaseUserData`` documents that were downloaded from a bucket, in base64, by URI."""
+    markers: ReplacementMarkers = NO_MARKERS
+    """The replacement markers that belong to ``properties``."""
+    previous_markers: ReplacementMarkers = NO_MARKERS
+    """The replacement markers that belong to ``previous_properties``."""
+    lock: LockRecord = LockRecord()
+    """The lock that names the newest event, which is the only one that may write these settings."""
+    published_releases: ArchiveChecksums = field(default_factory=dict)
+    """The etcd releases that are available to new members in addition to the built-in table in ``releases``."""
+    legacy_user_data: str | None = None
+    """The ``BaseUserData`` that a release before 0.5.0 accepted and merged itself.
 
-    None if such a release wrote these settings, and a dash for a new stack.
+    It is None if such a release wrote these settings, and a dash for a new stack.
     """
     warnings: tuple[str, ...] = ()
-    """What the checks have found that clients may notice, and that is no reason to refuse."""
+    """The findings of the checks that may affect clients, but are no reason to refuse the change."""
     image_size: int = 0
-    """GiB that the root volume of a new member needs at least."""
+    """The minimum size of a new member's root volume, in GiB."""
 
     @property
     def lenient(self) -> bool:
-        """Whether new members ignore options in the user's own UserData that have no effect, as earlier ones did."""
-        return self.merged_document in {None, dict(self.properties).get("BaseUserData", "")}
+        """Return whether new members ignore ineffective options in ``BaseUserData``, as in earlier releases."""
+        return self.legacy_user_data in {None, dict(self.properties).get("BaseUserData", "")}

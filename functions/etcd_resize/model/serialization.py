@@ -15,7 +15,7 @@ from functools import cache, partial
 from types import NoneType, UnionType
 from typing import Any, Literal, TypeAlias, TypeVar, Union, get_args, get_origin, get_type_hints
 
-from etcd_resize.errors import BUG, MalformedRecord
+from etcd_resize.errors import REPORT_BUG_REMEDY, MalformedRecord
 
 _T = TypeVar("_T")
 _Decoder: TypeAlias = Callable[[Any], Any]
@@ -68,7 +68,7 @@ def from_dict(record_type: type[_T], data: Any, object_key: str = "") -> _T:
         problem = f"{mismatch.path.lstrip('.') or 'the document'} {mismatch}"
         if object_key:
             raise MalformedRecord(f"{object_key} is damaged: {problem}", _RESTORE_VERSION) from None
-        raise MalformedRecord(f"cannot read a {record_type.__name__}: {problem}", BUG) from None
+        raise MalformedRecord(f"cannot read a {record_type.__name__}: {problem}", REPORT_BUG_REMEDY) from None
     return record
 
 

@@ -1,6 +1,7 @@
-"""Writes and reads the name of a snapshot, like ``last-20261220T155503Z-r42-etcd-1``.
+"""Format and parse snapshot names, such as ``last-20261220T155503Z-r42-etcd-1``.
 
-The bucket deletes old snapshots whose names begin with the time, so ``last-`` keeps a cluster's last one for ever.
+The bucket expires old snapshots whose names start with a timestamp. The prefix ``last-`` therefore keeps the final
+snapshot of a cluster forever.
 """
 
 from __future__ import annotations
@@ -10,36 +11,39 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-_LAST, _TIME = "last-", "%Y%m%dT%H%M%SZ"
-_TIMESTAMPED = re.compile(rf"({_LAST})?([0-9]{{8}}T[0-9]{{6}}Z)-")
-_NAME = re.compile(rf"{_TIMESTAMPED.pattern}r([0-9]+)-")
+_FINAL_PREFIX, _TIME_FORMAT = "last-", "%Y%m%dT%H%M%SZ"
+_TIMESTAMPED = re.compile(rf"({_FINAL_PREFIX})?([0-9]{{8}}T[0-9]{{6}}Z)-")
+_SNAPSHOT_NAME_PATTERN = re.compile(rf"{_TIMESTAMPED.pattern}r([0-9]+)-")
 
 
 class SnapshotName(NamedTuple):
-    """What a name tells."""
+    """The information that is encoded in a snapshot's name."""
 
-    is_last: bool
-    """After it comes another cluster."""
+    is_final: bool
+    """Whether this is the final snapshot of a cluster. Later snapshots belong to a different cluster."""
     time: datetime
     revision: int
-    """The snapshot contains it."""
+    """A revision that the snapshot is known to contain."""
 
 
-def beginning(now: float, *, last: bool) -> str:
-    """The part that is known before the member is asked. ``now``: in seconds since the epoch."""
-    return (_LAST if last else "") + datetime.fromtimestamp(now, UTC).strftime(_TIME)
+def format_name_prefix(now: float, *, last: bool) -> str:
+    """Format the start of a snapshot's name, which is known before the member reports its revision.
+
+    ``now`` is in seconds since the epoch. ``last`` marks the final snapshot of a cluster.
+    """
+    return (_FINAL_PREFIX if last else "") + datetime.fromtimestamp(now, UTC).strftime(_TIME_FORMAT)
 
 
-def complete(begin: str, revision: int, member: str) -> str:
-    """The whole name."""
-    return f"{begin}-r{revision}-{member}"
+def format_name(prefix: str, revision: int, member: str) -> str:
+    """Format the full name of a snapshot from its prefix, its revision and the member's name."""
+    return f"{prefix}-r{revision}-{member}"
 
 
-def parse(uri: str) -> SnapshotName | None:
-    """The name at the end of a URI or a key; None if a user has named the file."""
-    if match := _NAME.match(uri.rpartition("/")[2]):
-        with suppress(ValueError):  # no date
-            time = datetime.strptime(match[2], _TIME).replace(tzinfo=UTC)
+def parse_name(uri: str) -> SnapshotName | None:
+    """Parse the snapshot name at the end of a URI or key. Return None if the file has a custom name."""
+    if match := _SNAPSHOT_NAME_PATTERN.match(uri.rpartition("/")[2]):
+        with suppress(ValueError):  # The digits are not a valid date.
+            time = datetime.strptime(match[2], _TIME_FORMAT).replace(tzinfo=UTC)
             return SnapshotName(bool(match[1]), time, int(match[3]))
     return None
 

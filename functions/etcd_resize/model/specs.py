@@ -1,6 +1,7 @@
-"""Instances: what EC2 and the instance itself say, and all that one needs to become a member.
+"""Describe instances: what EC2 and the agent report about them, and what they need to become members.
 
-A ``Parser`` returns the value of a property, or raises ValueError with the second half of the error message.
+This module also defines the basic property parsers. A ``Parser`` returns the parsed value of a property, or raises
+ValueError with a message that continues after the property's name, such as "must be a number".
 """
 
 from __future__ import annotations
@@ -11,29 +12,30 @@ from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
 from etcd_resize.model.membership import Identity
+from etcd_resize.model.serialization import json_keys
 
 Parser: TypeAlias = Callable[[Any], Any]
 
 
-def pasted(parser: Parser) -> Parser:
-    """The same parser for a value that people paste, with spaces or a line break around it."""
+def make_stripping_parser(parser: Parser) -> Parser:
+    """Wrap a parser so that it ignores surrounding whitespace, which pasted values often have."""
     return lambda value: parser(value.strip() if isinstance(value, str) else value)
 
 
-def matching(pattern: str, form: str) -> Parser:
-    """A text that ``pattern`` matches whole; ``form`` says in words what that is."""
+def make_regex_parser(pattern: str, description: str) -> Parser:
+    """Build a parser for strings that fully match ``pattern``. ``description`` explains the format in errors."""
     compiled = re.compile(pattern)
 
     def parse_text(value: Any) -> str:
         if not isinstance(value, str) or not compiled.fullmatch(value):
-            raise ValueError(f"must be {form}")
+            raise ValueError(f"must be {description}")
         return value
 
     return parse_text
 
 
-def whole_number(low: int, high: int) -> Parser:
-    """A number from ``low`` to ``high``, both included."""
+def make_integer_parser(low: int, high: int) -> Parser:
+    """Build a parser for integers from ``low`` to ``high``, inclusive."""
 
     def parse_number(value: Any) -> int:
         if not re.fullmatch(r"[0-9]{1,10}", str(value)) or not low <= int(value) <= high:
@@ -43,8 +45,8 @@ def whole_number(low: int, high: int) -> Parser:
     return parse_number
 
 
-def one_of(*choices: str) -> Parser:
-    """A text that is one of ``choices``."""
+def make_choice_parser(*choices: str) -> Parser:
+    """Build a parser that accepts only the strings in ``choices``."""
 
     def parse_choice(value: Any) -> str:
         if value not in choices:
@@ -54,189 +56,207 @@ def one_of(*choices: str) -> Parser:
     return parse_choice
 
 
-SILENT, INSTALLING, READY, FAILED = "silent", "installing", "ready", "failed"
-SCRIPTS = "running scripts"
-"""An instance says this when it has installed etcd, and still runs the user's scripts."""
+UNREACHABLE, INSTALLING, READY, FAILED = "silent", "installing", "ready", "failed"
+RUNNING_SCRIPTS_MESSAGE = "running scripts"
+"""The message of an instance that has installed etcd, but is still running the user's scripts."""
 
-UNFIT = "cannot become a member: "
-"""How the words of an instance begin that has installed etcd, and on which something is in the way."""
+UNFIT_MESSAGE_PREFIX = "cannot become a member: "
+"""The start of the message of an instance that has installed etcd, but cannot become a member for another reason."""
 
 
-UNRESTORED = "cannot restore"
-"""How they begin if it could not begin with a snapshot or its own data. It rests with its data as before."""
+RESTORE_FAILED_PREFIX = "cannot restore"
+"""The start of the message of an instance that could not restore a snapshot or its own data. Its etcd stays
+stopped, and its old data is unchanged."""
 
 
 @dataclass(frozen=True)
-class Upload:
-    """The result of the last order to upload the member's data; empty before the first one."""
+class UploadResult:
+    """The result of the last command to upload the member's data. It is empty before the first command."""
 
     name: str = ""
     revision: int = 0
     parts: int = 0
-    """0 after a failure."""
+    """The number of uploaded parts, or 0 after a failure."""
     problem: str = ""
 
 
+@json_keys(
+    last_message="words",
+    public_key="key",
+    exit_count="ends",
+    data_lost="gone",
+    stopped="resting",
+    supports_drain="drains",
+)
 @dataclass(frozen=True)
 class InstanceStatus:
-    """What an instance reports about itself, before its etcd is a member and after."""
+    """The status that an instance's agent reports, both before and after its etcd has become a member."""
 
-    state: str = SILENT
-    """SILENT if the instance does not answer, INSTALLING, READY to join, or FAILED."""
+    state: str = UNREACHABLE
+    """UNREACHABLE if the instance does not respond. Otherwise INSTALLING, READY to join, or FAILED."""
     version: str = ""
-    """Version of the instance's etcd."""
-    words: str = ""
-    """Why the instance failed, the last log message of its etcd, or SCRIPTS."""
-    key: str = ""
-    """Public key of the member, in PEM. The private key never leaves the instance."""
+    """The version of the instance's etcd."""
+    last_message: str = ""
+    """The reason why the instance failed, the last log message of its etcd, or ``RUNNING_SCRIPTS_MESSAGE``."""
+    public_key: str = ""
+    """The member's public key, in PEM. The private key never leaves the instance."""
     certificate: str = ""
-    """Certificate of the member, in PEM; empty before the member has one."""
+    """The member's certificate in PEM, or empty if the member does not have one yet."""
     authorities: str = ""
-    """Certificate authorities that the member trusts, in PEM."""
+    """The certificates of the CAs that the member trusts, in PEM."""
     joined: bool = False
     """Whether etcd has joined the cluster. It may still be receiving the data."""
-    ends: int = 0
-    """How often etcd has exited since it joined."""
-    gone: bool = False
-    """Whether the data of a member that has joined is missing on the instance."""
-    resting: bool = False
-    """Whether an order has stopped etcd. It stays down until another order starts it."""
+    exit_count: int = 0
+    """The number of times that etcd has exited since it joined."""
+    data_lost: bool = False
+    """Whether the member has joined, but its data is now missing from the instance."""
+    stopped: bool = False
+    """Whether a command has stopped etcd. It stays stopped until another command starts it."""
     revision: int = 0
-    """Revision of the resting data; 0 without readable data."""
-    upload: Upload | None = None
-    """None if the instance is of release 0.5 or older. It can neither upload its data nor wake after a rest."""
-    drains: bool = False
-    """Whether the instance takes the order to send the clients of its member away. Older ones do not know it."""
+    """The revision of the data while etcd is stopped, or 0 if there is no readable data."""
+    upload: UploadResult | None = None
+    """The result of the last upload, or None for an instance of release 0.5 or older. Such an instance can neither
+    upload its data nor resume after its etcd was stopped."""
+    supports_drain: bool = False
+    """Whether the agent supports the command to drain the member's clients. Older agents do not."""
 
     @property
-    def waits(self) -> str:
-        """Why an instance is not ready, for an error message."""
-        if self.words == SCRIPTS:
+    def not_ready_reason(self) -> str:
+        """Return the reason why the instance is not ready, for use in an error message."""
+        if self.last_message == RUNNING_SCRIPTS_MESSAGE:
             return "is still running the scripts of BaseUserData"
         return "is still installing etcd" if self.state == INSTALLING else "does not answer yet"
 
     @property
-    def waits_to_be_added(self) -> bool:
-        """Whether its etcd has reached the other members, and only needs to be added: the cluster lacks one member."""
-        return "member count is unequal" in self.words and not self.joined
+    def is_waiting_to_be_added(self) -> bool:
+        """Return whether the instance's etcd has reached the other members, and only needs to be added.
+
+        In that situation, etcd logs that the cluster has fewer members than it expects.
+        """
+        return "member count is unequal" in self.last_message and not self.joined
 
 
 TERMINATED = "terminated"
-"""The state of an instance that does not exist any more."""
+"""The EC2 state of an instance that no longer exists."""
 
 
 @dataclass(frozen=True)
-class Condition:
-    """What EC2 reports about an instance."""
+class Ec2Status:
+    """The status that EC2 reports for an instance."""
 
     state: str
-    """EC2's name of the state, like ``running``."""
-    ends: str = ""
-    """Date on which AWS will stop the instance; empty if none is announced."""
+    """The name of the EC2 instance state, such as ``running``."""
+    scheduled_stop_date: str = ""
+    """The date on which AWS will stop the instance, or empty if no stop is scheduled."""
 
 
 @dataclass(frozen=True)
-class Image:
-    """What EC2 reports about an image."""
+class ImageDescription:
+    """EC2's description of a machine image."""
 
     root_device: str
-    """Name of the root device, like ``/dev/xvda``."""
+    """The name of the root device, such as ``/dev/xvda``."""
     architecture: str
-    """CPU architecture."""
+    """The CPU architecture."""
     owner: str = ""
-    """AWS account that owns the image."""
+    """The AWS account that owns the image."""
     size: int = 0
-    """GiB that its root volume needs at least; 0 if EC2 does not say."""
+    """The minimum size of the root volume in GiB, or 0 if EC2 does not report it."""
 
 
-Archives: TypeAlias = Mapping[str, Mapping[str, str]]
-"""The sha256 of each release's archive for Linux, by version and architecture."""
+ArchiveChecksums: TypeAlias = Mapping[str, Mapping[str, str]]
+"""The SHA-256 checksums of etcd's Linux archives, by version and then by architecture."""
 
 
 @dataclass(frozen=True)
 class EtcdVersion:
-    """The etcd that the user wants."""
+    """The etcd version that the user has requested."""
 
     name: str = ""
-    """A release like ``3.6.17``, ``distribution``, or empty for any version that fits."""
+    """A release such as ``3.6.17``, the word ``distribution``, or empty for any compatible version."""
     sha256: str = ""
-    """Checksum of the archive or the image, in hexadecimal; empty if the user has given none."""
-    published: Archives = field(default_factory=dict)
-    """Releases that are newer than this code. They extend the table ``ARCHIVES``."""
+    """The checksum of the archive or image in hexadecimal, or empty if the user did not provide one."""
+    published: ArchiveChecksums = field(default_factory=dict)
+    """The releases that were published after this code. They extend the built-in table of checksums."""
 
 
 @dataclass(frozen=True)
-class Release:
-    """An official archive of etcd."""
+class ReleaseArchive:
+    """The archive of an official etcd release."""
 
     url: str
-    """``{arch}`` in the URL stands for the CPU architecture, which only the instance knows."""
-    sums: tuple[str, ...]
-    """SHA-256 checksums in hexadecimal, several if the URL has ``{arch}``. The archive must match one of them."""
+    """The download URL. ``{arch}`` is a placeholder for the CPU architecture, which only the instance knows."""
+    checksums: tuple[str, ...]
+    """The accepted SHA-256 checksums in hexadecimal. There are several if the URL contains ``{arch}``, and the
+    archive must match one of them."""
 
 
 @dataclass(frozen=True)
 class EtcdSource:
-    """The source of an instance's etcd: an archive, a container image, or else its operating system."""
+    """The source of an instance's etcd: an archive, a container image, or otherwise the operating system."""
 
     version: str = ""
-    """Empty if only the instance knows the version."""
-    release: Release | None = None
+    """The etcd version, or empty if only the instance knows it."""
+    release: ReleaseArchive | None = None
     image: str = ""
-    """Container image with its digest."""
+    """The container image, including its digest."""
 
 
 @dataclass(frozen=True)
-class Restoration:
+class RestoreSnapshot:
     """The snapshot that a new cluster starts from."""
 
     uri: str = ""
     sha256: str = ""
-    """Checksum in hexadecimal."""
+    """The checksum in hexadecimal."""
     size: int = 0
-    """Size in bytes."""
+    """The size in bytes."""
     version: str = ""
-    """etcd version of the data; empty before etcd 3.6."""
+    """The etcd version of the data, or empty for versions before 3.6."""
     admins: tuple[str, ...] = ()
-    """Users with the role root; empty if the snapshot has etcd's authentication disabled."""
+    """The users with the root role, or empty if authentication is disabled in the snapshot."""
     revision: int = 0
-    """Revision of its last write."""
+    """The revision of the last write in the snapshot."""
     members: tuple[str, ...] = ()
-    """Members of the cluster that it was taken of, as ``name@host``."""
+    """The members of the cluster that the snapshot was taken from, as ``name@host``."""
     passwords: tuple[tuple[str, str], ...] = field(default=(), repr=False)
-    """The bcrypt hash of each admin's password, for the check. It is never stored."""
+    """The bcrypt hash of each admin's password, which is used to verify the configured password. The hashes are
+    never stored."""
 
 
-LEAST_QUOTA, MOST_QUOTA = 100 * 10**6, 8 * 1024**3
-"""Bytes. etcd warns of more than 8 GiB at its start (https://etcd.io/docs/v3.5/dev-guide/limit/)."""
-USUAL_REQUEST, LARGEST_REQUEST = 3 * 1024**2 // 2, 10 * 1024**2
-"""Bytes. etcd warns of a limit of more than 10 MiB at its start."""
-LEAST_HEARTBEATS, LONGEST_ELECTION = 5, 50_000
-"""Heartbeats that an election's timeout must last, and milliseconds that it may: with others etcd does not start
-(https://etcd.io/docs/v3.5/tuning/)."""
+MIN_QUOTA_BYTES, MAX_QUOTA_BYTES = 100 * 10**6, 8 * 1024**3
+"""The limits of the database quota. etcd warns at startup about more than 8 GiB
+(https://etcd.io/docs/v3.5/dev-guide/limit/)."""
+DEFAULT_REQUEST_LIMIT_BYTES, MAX_REQUEST_LIMIT_BYTES = 3 * 1024**2 // 2, 10 * 1024**2
+"""The default and the highest limit for the size of a request. etcd warns at startup about a limit of more than 10
+MiB."""
+MIN_HEARTBEATS_PER_ELECTION, MAX_ELECTION_TIMEOUT_MS = 5, 50_000
+"""The limits of the election timeout: its minimum in heartbeat intervals, and its maximum in milliseconds. etcd
+does not start with a value outside these limits (https://etcd.io/docs/v3.5/tuning/)."""
 
 
 @dataclass(frozen=True)
 class EtcdOption:
-    """An option of etcd that is a property of ``Custom::EtcdSettings``."""
+    """An etcd option that is exposed as a property of ``Custom::EtcdSettings``."""
 
     parser: Parser
     variable: str
-    """Variable that sets the option."""
+    """The environment variable that sets the option."""
     default: str
-    """etcd's default. Members that are older than the property have it."""
+    """etcd's default value, which applies to members that were created before the property existed."""
     optional: bool = False
-    """Whether templates may lack the property. True for each new one: earlier templates do not have it, and a user may
-    have set the variable in ``BaseUserData``, which then wins."""
+    """Whether a template may omit the property. This must be True for every new option, because older templates do
+    not have the property, and because a user may already set the variable in ``BaseUserData``, which then takes
+    precedence."""
 
 
 ETCD_OPTIONS = {
     "AutoCompactionMode": EtcdOption(
-        one_of("periodic", "revision"), "ETCD_AUTO_COMPACTION_MODE", default="periodic"
+        make_choice_parser("periodic", "revision"), "ETCD_AUTO_COMPACTION_MODE", default="periodic"
     ),
     "AutoCompactionRetention": EtcdOption(
-        pasted(
-            matching(
+        make_stripping_parser(
+            make_regex_parser(
                 r"0|[1-9][0-9]{0,3}[hm]|[1-9][0-9]{0,8}", "a time like 1h or 30m, a number of revisions, or 0"
             )
         ),
@@ -244,83 +264,99 @@ ETCD_OPTIONS = {
         default="0",
     ),
     "QuotaBackendBytes": EtcdOption(
-        whole_number(LEAST_QUOTA, MOST_QUOTA), "ETCD_QUOTA_BACKEND_BYTES", default=str(2 * 1024**3)
+        make_integer_parser(MIN_QUOTA_BYTES, MAX_QUOTA_BYTES),
+        "ETCD_QUOTA_BACKEND_BYTES",
+        default=str(2 * 1024**3),
     ),
     "HeartbeatMilliseconds": EtcdOption(
-        whole_number(10, LONGEST_ELECTION // LEAST_HEARTBEATS), "ETCD_HEARTBEAT_INTERVAL", default="100"
+        make_integer_parser(10, MAX_ELECTION_TIMEOUT_MS // MIN_HEARTBEATS_PER_ELECTION),
+        "ETCD_HEARTBEAT_INTERVAL",
+        default="100",
     ),
     "ElectionMilliseconds": EtcdOption(
-        whole_number(10 * LEAST_HEARTBEATS, LONGEST_ELECTION), "ETCD_ELECTION_TIMEOUT", default="1000"
+        make_integer_parser(10 * MIN_HEARTBEATS_PER_ELECTION, MAX_ELECTION_TIMEOUT_MS),
+        "ETCD_ELECTION_TIMEOUT",
+        default="1000",
     ),
     "MaxRequestBytes": EtcdOption(
-        whole_number(USUAL_REQUEST, LARGEST_REQUEST),
+        make_integer_parser(DEFAULT_REQUEST_LIMIT_BYTES, MAX_REQUEST_LIMIT_BYTES),
         "ETCD_MAX_REQUEST_BYTES",
-        default=str(USUAL_REQUEST),
+        default=str(DEFAULT_REQUEST_LIMIT_BYTES),
         optional=True,
     ),
 }
-"""The options that become a variable of etcd's as they are (https://etcd.io/docs/v3.5/op-guide/configuration/)."""
-TUNING = {name: option.variable for name, option in ETCD_OPTIONS.items() if not option.optional}
-"""The variables that only the stack may set, by their property."""
-OPTIONAL = {name: option.default for name, option in ETCD_OPTIONS.items() if option.optional}
-UNTUNED = {**{name: option.default for name, option in ETCD_OPTIONS.items()}, "Prometheus": "off"}
-"""etcd's defaults. Members that are older than these properties have them."""
-PROGRAMS = "0.6.0"
-"""The release that last changed the programs on instances. Older instances start etcd even if its data was lost (before
-0.4.0), have no limits for its memory (before 0.5.0), or cannot upload their data.
+"""The options whose values are passed unchanged to etcd as environment variables
+(https://etcd.io/docs/v3.5/op-guide/configuration/)."""
+STACK_MANAGED_VARIABLES = {
+    name: option.variable for name, option in ETCD_OPTIONS.items() if not option.optional
+}
+"""The environment variables that only the stack may set, by property name."""
+OPTIONAL_OPTION_DEFAULTS = {name: option.default for name, option in ETCD_OPTIONS.items() if option.optional}
+ETCD_DEFAULTS = {**{name: option.default for name, option in ETCD_OPTIONS.items()}, "Prometheus": "off"}
+"""etcd's default values by property name. They apply to members that were created before these properties existed."""
+AGENT_VERSION = "0.6.0"
+"""The release that last changed the programs that run on the instances.
 
-A member keeps what its instance was made with, so the output ``Outdated`` names those that are older.
+Older instances start etcd even if its data was lost (before 0.4.0), do not limit its memory (before 0.5.0), or
+cannot upload their data. A member keeps the programs that its instance was created with, so the output ``Outdated``
+lists the members with older programs.
 """
-ROOT_DEVICE = "/dev/xvda"
-"""The root device of most images: those of Debian, Flatcar and Fedora CoreOS, but not those of Ubuntu."""
-FOLDER = "/etc/etcd-resize"
-"""The folder on an instance for its state and its orders, and with TLS for its key and certificates."""
-AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, REVOKED_FILE = (
+DEFAULT_ROOT_DEVICE = "/dev/xvda"
+"""The root device of most images, including those of Debian, Flatcar and Fedora CoreOS, but not those of Ubuntu."""
+INSTANCE_CONFIG_DIR = "/etc/etcd-resize"
+"""The directory in which an instance stores its state and its commands, and with TLS also its key and certificates."""
+CA_FILE, CERTIFICATE_FILE, KEY_FILE, CRL_FILE = (
     "ca.pem",
     "member.pem",
     "member-key.pem",
     "revoked.crl",
 )
-REVOKED_KEY = "/etcd-resize/revoked"
-"""The key in etcd with the list of revoked certificates, in PEM, for instances of release 0.2.
+CRL_ETCD_KEY = "/etcd-resize/revoked"
+"""The etcd key that holds the revocation list in PEM, for instances of release 0.2.
 
-They read it there every minute. The function sends the list to all others.
+Those instances read the key every minute. The function sends the list directly to all newer instances.
 """
 
 
 @dataclass(frozen=True)
 class MemberSpec:
-    """All that an instance must know to get ready to join. Each UserData renderer gets this.
+    """Everything that an instance needs in order to get ready to join. It is the input of every UserData renderer.
 
     The function tells the instance later which cluster to join.
     """
 
     identity: Identity
     token: str
-    """Cluster token. It becomes part of the cluster ID if this member starts a cluster."""
+    """The cluster token. It becomes part of the cluster ID if this member bootstraps a cluster."""
     settings: tuple[tuple[str, str], ...] = field(default=())
-    """Additional ``ETCD_*`` variables."""
-    release: Release | None = None
-    """Archive of etcd. Without ``release`` and ``image``, the member runs the etcd of the operating system."""
+    """Additional ``ETCD_*`` environment variables."""
+    release: ReleaseArchive | None = None
+    """The etcd archive to install. Without ``release`` and ``image``, the member runs the operating system's etcd."""
     image: str = ""
-    """Container image of etcd with its digest. A dialect that cannot install the requested source refuses."""
+    """The etcd container image, including its digest. A dialect raises an error if it cannot install the requested
+    source."""
     version: str = ""
-    """Version of etcd; empty if only the instance knows it."""
-    authority: str = ""
-    """Certificate of the cluster's certificate authority, in PEM; empty without TLS."""
-    peers: str = ""
-    """Common name that a peer's certificate must have; empty for any that ``authority`` has signed."""
-    uploads: str = ""
-    """How each URL begins to which the instance uploads its data; empty for none."""
-    accepted: bool = False
-    """Whether the user's own UserData was accepted before. Then it is not checked again."""
+    """The etcd version, or empty if only the instance knows it."""
+    ca_certificate: str = ""
+    """The certificate of the cluster's CA in PEM, or empty without TLS."""
+    peer_common_name: str = ""
+    """The common name that a peer's certificate must have. If it is empty, any certificate signed by the CA is
+    accepted."""
+    upload_url_prefix: str = ""
+    """The required prefix of every URL to which the instance uploads its data, or empty if uploads are not allowed."""
+    already_validated: bool = False
+    """Whether ``BaseUserData`` has been accepted before, in which case it is not validated again."""
     lenient: bool = False
-    """Whether a release before 0.5.0 accepted the UserData. Then options without effect are ignored, not refused."""
+    """Whether a release before 0.5.0 accepted the UserData. If so, options that have no effect are ignored instead
+    of refused."""
 
-    def environment(self, data_dir: str = "/var/lib/etcd/default", folder: str = FOLDER) -> dict[str, str]:
-        """The variables that configure etcd (https://etcd.io/docs/v3.5/op-guide/configuration/).
+    def build_environment(
+        self, data_dir: str = "/var/lib/etcd/default", folder: str = INSTANCE_CONFIG_DIR
+    ) -> dict[str, str]:
+        """Build the environment variables that configure etcd.
 
-        ``folder``: where etcd finds its certificates.
+        ``folder`` is the directory in which etcd finds its certificates. See
+        https://etcd.io/docs/v3.5/op-guide/configuration/.
         """
         return {
             "ETCD_NAME": self.identity.name,
@@ -330,23 +366,26 @@ class MemberSpec:
             "ETCD_INITIAL_ADVERTISE_PEER_URLS": self.identity.peer_url,
             "ETCD_ADVERTISE_CLIENT_URLS": self.identity.client_url,
             "ETCD_INITIAL_CLUSTER_TOKEN": self.token,
-            **(self._tls(folder) if self.authority else {}),
+            **(self._build_tls_environment(folder) if self.ca_certificate else {}),
             **dict(self.settings),
         }
 
-    def _tls(self, folder: str) -> dict[str, str]:
-        """Members, peers and clients all need a certificate (https://etcd.io/docs/v3.5/op-guide/security/)."""
+    def _build_tls_environment(self, folder: str) -> dict[str, str]:
+        """Build the variables that enable TLS and require a certificate from every peer and client.
+
+        See https://etcd.io/docs/v3.5/op-guide/security/.
+        """
         common = {
-            "TRUSTED_CA_FILE": f"{folder}/{AUTHORITY_FILE}",
+            "TRUSTED_CA_FILE": f"{folder}/{CA_FILE}",
             "CERT_FILE": f"{folder}/{CERTIFICATE_FILE}",
             "KEY_FILE": f"{folder}/{KEY_FILE}",
             "CLIENT_CERT_AUTH": "true",
         }
-        revoked = f"{folder}/{REVOKED_FILE}"
+        crl_path = f"{folder}/{CRL_FILE}"
         return {
             **{f"ETCD_{name}": value for name, value in common.items()},
-            "ETCD_CLIENT_CRL_FILE": revoked,
+            "ETCD_CLIENT_CRL_FILE": crl_path,
             **{f"ETCD_PEER_{name}": value for name, value in common.items()},
-            "ETCD_PEER_CRL_FILE": revoked,
-            **({"ETCD_PEER_CERT_ALLOWED_CN": self.peers} if self.peers else {}),
+            "ETCD_PEER_CRL_FILE": crl_path,
+            **({"ETCD_PEER_CERT_ALLOWED_CN": self.peer_common_name} if self.peer_common_name else {}),
         }

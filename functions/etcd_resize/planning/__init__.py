@@ -1,11 +1,16 @@
-"""The decisions: from what was seen, and what is wanted, to a plan that can be printed. PURE.
+"""Turn the observed state and the desired state into a plan that can be printed. This package does no I/O.
 
-``resize``: the members become those of the stack's list. ``replacing``: when the stack replaces members by itself.
-``housekeeping``: snapshots, defragmentation, another certificate authority. ``vpc``: names, and the S3 endpoint.
-``users``: the databases that share an etcd. ``v2_api``: the upgrade to etcd 3.6. ``advertised``: the URLs of an
-existing cluster. ``rules``: what keeps a cluster from being changed. They are etcd's own rules, and where they are not
-obvious, the source is named.
+- ``resize``: reconcile the cluster's members with the desired members.
+- ``replacement``: decide when the stack replaces members automatically.
+- ``housekeeping``: plan snapshots, defragmentation and CA rotation.
+- ``vpc``: plan DNS records and the S3 endpoint.
+- ``users``: manage the users of the databases that share a cluster.
+- ``v2_api``: guard the upgrade to etcd 3.6.
+- ``advertised_urls``: validate the URLs of an existing cluster.
+- ``rules``: detect the conditions that block a change. These are etcd's own rules, and the source is cited where a
+  rule is not obvious.
 
-No function here has a clock, a network or a log. Every function can be called again after every step, and says what is
-left to do. So a repeated event, a second run and a crash in the middle all go the same way.
+No function in this package uses a clock, the network or a logger. Each function can be called again after every
+step, and returns what remains to be done. A repeated event, a second attempt and a crash in the middle of a change
+therefore all take the same code path.
 """

@@ -1,4 +1,7 @@
-"""The certificates of applications: which are issued and revoked, and which will stop working. PURE."""
+"""Decide which client certificates to issue and revoke, and detect those that will stop working.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -9,30 +12,36 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import chain, count
 
-from etcd_resize.errors import REPAIR, Problem, Refused
-from etcd_resize.model.issued import SHARED, Clients, Issued
+from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused
+from etcd_resize.model.client_registry import SHARED_CLIENT_NAME, ClientRegistry, IssuedCertificate
 from etcd_resize.model.records import ManagedMember
-from etcd_resize.planning.users import ROOT, Account
+from etcd_resize.planning.users import ROOT, UserAccount
 
-NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
-"""Also the name of a folder, and of a user in etcd."""
-MOST_REVOKED = 800
-"""An agent reads 64 KiB of an order, and a revoked certificate takes 53 bytes. The rest is for members that leave."""
+CLIENT_NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
+"""The valid client names. A name is also used as the name of a directory and of an etcd user."""
+MAX_REVOKED_CERTIFICATES = 800
+"""The limit for revocations of clients. An agent reads at most 64 KiB of a command, and each revoked certificate
+takes 53 bytes. The remaining space is reserved for members that leave."""
 DAY_SECONDS = 86400.0
-KUBERNETES_KEYS = ((b"/registry/", b"/registry0"), (b"compact_rev_key", b"compact_rev_key\0"))
-"""The ranges of keys that kube-apiserver writes by default."""
+KUBERNETES_KEY_RANGES = ((b"/registry/", b"/registry0"), (b"compact_rev_key", b"compact_rev_key\0"))
+"""The key ranges that kube-apiserver writes by default."""
 
 
-def check_new(clients: Clients, name: str, own: Collection[str], *, kubernetes: bool = False) -> None:
-    """Raise Refused if no new application can have this name. ``own``: see ``users.own_names``."""
-    if not NAME.fullmatch(name):
+def check_new_client_name(
+    clients: ClientRegistry, name: str, reserved_names: Collection[str], *, kubernetes: bool = False
+) -> None:
+    """Raise Refused if a new application cannot have this name.
+
+    ``reserved_names`` comes from ``users.get_reserved_user_names``.
+    """
+    if not CLIENT_NAME_PATTERN.fullmatch(name):
         raise Refused(
             f"the name {name!r} is not valid",
             "it must be a letter or digit, then up to 63 of these or of . _ @ -, like orders",
         )
-    if name in {*own, SHARED}:
+    if name in {*reserved_names, SHARED_CLIENT_NAME}:
         raise Refused(f"the cluster itself uses the name {name}", "choose another one")
-    existing = clients.of(name)
+    existing = clients.find_unrevoked(name)
     if existing and kubernetes and not existing[-1].kubernetes:  # A renewal would keep the kind.
         raise Refused(
             f"the client {name} exists, and its certificate is not for Kubernetes",
@@ -44,8 +53,12 @@ def check_new(clients: Clients, name: str, own: Collection[str], *, kubernetes: 
         )
 
 
-def check_user(account: Account) -> None:
-    """Raise Refused if Kubernetes cannot be this user, whose password would then give the role root."""
+def check_kubernetes_user(account: UserAccount) -> None:
+    """Raise Refused if Kubernetes cannot use this existing user.
+
+    Kubernetes needs the root role. Granting that role to a restricted user would give root access to anyone who
+    knows that user's password.
+    """
     if account.roles and ROOT not in account.roles:
         raise Refused(
             f"Kubernetes needs the role root, and the user {account.name} exists without it",
@@ -53,9 +66,9 @@ def check_user(account: Account) -> None:
         )
 
 
-def current(clients: Clients, name: str) -> list[Issued]:
-    """Like ``Clients.of``, but raises Refused if there are none."""
-    if certificates := clients.of(name):
+def require_unrevoked_certificates(clients: ClientRegistry, name: str) -> list[IssuedCertificate]:
+    """Return a client's certificates that are not revoked, oldest first. Raise Refused if there are none."""
+    if certificates := clients.find_unrevoked(name):
         return certificates
     if revoked := [issued for issued in clients.certificates if issued.name == name]:
         raise Refused(
@@ -64,7 +77,7 @@ def current(clients: Clients, name: str) -> list[Issued]:
     raise Refused(f"there is no client {name}", "run etcd-resize client list")
 
 
-def _format_add_command(previous: Issued) -> str:
+def _format_add_command(previous: IssuedCertificate) -> str:
     """Build the command that issues a certificate of the same kind as ``previous``, into the same secret."""
     words = ["etcd-resize", "client", "add", previous.name]
     if previous.kubernetes:
@@ -74,58 +87,83 @@ def _format_add_command(previous: Issued) -> str:
     return shlex.join(words)
 
 
-def with_issued(clients: Clients, new: Issued, now: float) -> Clients:
-    """With one more certificate, and without the expired ones, except for the newest of each other application."""
-    newest = [issued for issued in clients.newest if issued.name != new.name]
+def add_certificate(clients: ClientRegistry, new: IssuedCertificate, now: float) -> ClientRegistry:
+    """Return a copy of the registry with the new certificate added and the expired certificates removed.
+
+    The newest certificate of every other application is kept, even if it has expired.
+    """
+    newest = [issued for issued in clients.newest_certificates if issued.name != new.name]
     kept = (issued for issued in clients.certificates if issued.expires > now or issued in newest)
     return replace(clients, certificates=(*kept, new))
 
 
-def with_shared(clients: Clients, bundle: Issued, now: float, *, everywhere: bool = False) -> Clients:
-    """With this shared bundle. ``everywhere``: the user replaces all earlier ones, so their ends no longer matter."""
+def add_shared_certificate(
+    clients: ClientRegistry, bundle: IssuedCertificate, now: float, *, everywhere: bool = False
+) -> ClientRegistry:
+    """Return a copy of the registry that contains the certificate of the shared bundle.
+
+    ``everywhere`` means that the user is replacing all earlier shared bundles. Those are then dropped from the
+    registry, because their expiry no longer matters.
+    """
     if all(issued.serial != bundle.serial for issued in clients.certificates):
-        clients = with_issued(clients, bundle, now)
-    earlier = [issued for issued in clients.of(SHARED) if everywhere and issued.serial != bundle.serial]
+        clients = add_certificate(clients, bundle, now)
+    superseded = [
+        issued
+        for issued in clients.find_unrevoked(SHARED_CLIENT_NAME)
+        if everywhere and issued.serial != bundle.serial
+    ]
     return replace(
-        clients, certificates=tuple(issued for issued in clients.certificates if issued not in earlier)
+        clients, certificates=tuple(issued for issued in clients.certificates if issued not in superseded)
     )
 
 
-def to_revoke(clients: Clients, name: str, *, old: bool = False, serial: str = "") -> list[Issued]:
-    """All certificates of an application, its ``old`` ones, or that with a ``serial``. Raises Refused for none."""
-    if name == SHARED:
+def select_certificates_to_revoke(
+    clients: ClientRegistry, name: str, *, old: bool = False, serial: str = ""
+) -> list[IssuedCertificate]:
+    """Select an application's certificates to revoke: all, only the ``old`` ones, or the one with ``serial``.
+
+    Raises Refused if no certificate matches.
+    """
+    if name == SHARED_CLIENT_NAME:
         raise Refused(
             "the shared bundle cannot be revoked",
             "change the certificate authority, see docs/tls.md#change-the-certificate-authority",
         )
-    certificates = current(clients, name)
+    certificates = require_unrevoked_certificates(clients, name)
     chosen = [issued for issued in certificates[: -1 if old else None] if serial in {"", issued.serial}]
     if not chosen:
         raise Refused(f"{name} has no older certificate", "to revoke its only one, leave out --old")
     return chosen
 
 
-def with_revoked(
-    clients: Clients, chosen: Collection[Issued], members: Collection[str], listed: int
-) -> Clients:
-    """With these certificates revoked, which neither the members at these addresses nor the copy know yet.
+def mark_certificates_revoked(
+    clients: ClientRegistry, chosen: Collection[IssuedCertificate], members: Collection[str], crl_size: int
+) -> ClientRegistry:
+    """Return a copy of the registry in which the chosen certificates are revoked.
 
-    ``listed``: how many certificates the revocation list has. Raises Refused if it is full.
+    The new revocation list is marked as pending for the members at the addresses in ``members``, and for the copy
+    bucket. ``crl_size`` is the current number of certificates on that list. Raises Refused if the list is full.
     """
-    if listed + len(chosen) > MOST_REVOKED:
+    if crl_size + len(chosen) > MAX_REVOKED_CERTIFICATES:
         raise Refused(
-            f"the revocation list is full, with {listed} certificates of the last three years",
+            f"the revocation list is full, with {crl_size} certificates of the last three years",
             "change the certificate authority instead, see docs/tls.md#change-the-certificate-authority",
         )
     certificates = (
         replace(issued, revoked=True) if issued in chosen else issued for issued in clients.certificates
     )
-    uninformed = tuple(sorted({*clients.uninformed, *members}))
-    return replace(clients, certificates=tuple(certificates), uninformed=uninformed, uncopied=True)
+    pending_members = tuple(sorted({*clients.members_missing_crl, *members}))
+    return replace(
+        clients, certificates=tuple(certificates), members_missing_crl=pending_members, crl_copy_pending=True
+    )
 
 
-def state_of(issued: Issued, authorities: Sequence[int], now: float) -> str:
-    """Whether members accept a certificate, and its client the members. ``authorities``: TlsAuthorities."""
+def get_certificate_state(issued: IssuedCertificate, authorities: Sequence[int], now: float) -> str:
+    """Return whether a certificate is ``valid``, ``revoked``, ``expired`` or ``untrusted``.
+
+    It is valid only if the members trust the client, and the client trusts the members. ``authorities`` is the
+    value of TlsAuthorities.
+    """
     if issued.revoked:
         return "revoked"
     if issued.expires <= now:
@@ -134,25 +172,43 @@ def state_of(issued: Issued, authorities: Sequence[int], now: float) -> str:
     return "valid" if trusted else "untrusted"
 
 
-def days_left(clients: Clients, authorities: Sequence[int], now: float) -> dict[Issued, float]:
-    """The days of each application's newest certificate, and of the oldest shared one that clients may still use."""
-    shared = [issued for issued in clients.of(SHARED) if state_of(issued, authorities, now) == "valid"]
-    return {issued: (issued.expires - now) / DAY_SECONDS for issued in (*clients.newest, *shared[:1])}
+def compute_days_until_expiry(
+    clients: ClientRegistry, authorities: Sequence[int], now: float
+) -> dict[IssuedCertificate, float]:
+    """Compute the days until each application's newest certificate and the oldest valid shared certificate expire."""
+    shared = [
+        issued
+        for issued in clients.find_unrevoked(SHARED_CLIENT_NAME)
+        if get_certificate_state(issued, authorities, now) == "valid"
+    ]
+    return {
+        issued: (issued.expires - now) / DAY_SECONDS for issued in (*clients.newest_certificates, *shared[:1])
+    }
 
 
-def find_rejected(clients: Clients, authorities: Sequence[int], now: float) -> list[str]:
+def find_rejected(clients: ClientRegistry, authorities: Sequence[int], now: float) -> list[str]:
     """Return the names of the applications that cannot connect, because their files have expired or are untrusted."""
-    return [issued.name for issued in clients.newest if state_of(issued, authorities, now) != "valid"]
+    return [
+        issued.name
+        for issued in clients.newest_certificates
+        if get_certificate_state(issued, authorities, now) != "valid"
+    ]
 
 
-def warnings(clients: Clients, authorities: Sequence[int], now: float, limit: float) -> Iterator[Problem]:
+def find_certificate_warnings(
+    clients: ClientRegistry, authorities: Sequence[int], now: float, limit: float
+) -> Iterator[Problem]:
     """Report the clients that cannot connect, or soon cannot. ``limit`` is the warning period in days.
 
     There is one warning for each cause, the most urgent first, because a cause often affects all clients at once.
     """
-    remaining = days_left(clients, authorities, now)
+    remaining = compute_days_until_expiry(clients, authorities, now)
     expired, untrusted, valid = (
-        [issued for issued in clients.newest if state_of(issued, authorities, now) == state]
+        [
+            issued
+            for issued in clients.newest_certificates
+            if get_certificate_state(issued, authorities, now) == state
+        ]
         for state in ("expired", "untrusted", "valid")
     )
     expiring = [issued for issued in valid if remaining[issued] < limit]
@@ -160,7 +216,7 @@ def warnings(clients: Clients, authorities: Sequence[int], now: float, limit: fl
 
     install = "and install the new files"
     if expired:
-        date = day(max(issued.expires for issued in expired))
+        date = format_date(max(issued.expires for issued in expired))
         yield _warn_clients(
             expired,
             f"the certificate of {expired[0].name} expired on {date}",
@@ -172,17 +228,19 @@ def warnings(clients: Clients, authorities: Sequence[int], now: float, limit: fl
         yield _warn_clients(untrusted, f"{untrusted[0].name} {cause}", cause, install)
     if expiring:
         expiring.sort(key=remaining.__getitem__)
-        when = f"in {remaining[expiring[0]]:.0f} days"
+        expiry_text = f"in {remaining[expiring[0]]:.0f} days"
         yield _warn_clients(
             expiring,
-            f"the certificate of {expiring[0].name} expires {when}",
-            f"have certificates that expire soon, the first {when}",
+            f"the certificate of {expiring[0].name} expires {expiry_text}",
+            f"have certificates that expire soon, the first {expiry_text}",
             install,
         )
     for issued, days in remaining.items():
-        if issued.name == SHARED and days < limit:
+        if issued.name == SHARED_CLIENT_NAME and days < limit:
             text = f"a shared bundle that clients may have expires in {days:.0f} days"
-            yield Problem("client", text, f"renew it, {install}", f"etcd-resize client renew {SHARED}")
+            yield Problem(
+                "client", text, f"renew it, {install}", f"etcd-resize client renew {SHARED_CLIENT_NAME}"
+            )
     if outdated:
         files = "files from before the last change of TlsAuthorities"
         yield _warn_clients(
@@ -190,12 +248,12 @@ def warnings(clients: Clients, authorities: Sequence[int], now: float, limit: fl
         )
 
 
-def _is_outdated(issued: Issued, authorities: Sequence[int]) -> bool:
+def _is_outdated(issued: IssuedCertificate, authorities: Sequence[int]) -> bool:
     """Check whether a client got its files before the last change of TlsAuthorities."""
     return issued.authorities[0] != authorities[0] or not {*authorities} <= {*issued.authorities}
 
 
-def _warn_clients(affected: Sequence[Issued], singular: str, plural: str, advice: str) -> Problem:
+def _warn_clients(affected: Sequence[IssuedCertificate], singular: str, plural: str, advice: str) -> Problem:
     """Build one warning for clients with the same problem. Its command renews the first of them.
 
     ``singular`` is the whole text for one client, and ``plural`` follows the number of several. ``advice`` ends the
@@ -210,14 +268,14 @@ def _warn_clients(affected: Sequence[Issued], singular: str, plural: str, advice
     )
 
 
-def unfinished(
-    clients: Clients, members: Mapping[str, str], copy_bucket: str, managed: Iterable[ManagedMember]
+def find_incomplete_revocations(
+    clients: ClientRegistry, members: Mapping[str, str], copy_bucket: str, managed: Iterable[ManagedMember]
 ) -> Iterator[Problem]:
     """Report where a revoked certificate may still work.
 
     ``members`` has the names of all members by address, and ``managed`` are the stack's own members.
     """
-    if names := sorted(members[address] for address in clients.uninformed if address in members):
+    if names := sorted(members[address] for address in clients.members_missing_crl if address in members):
         text = (
             f"the revocation list has not reached {', '.join(names)}, where revoked certificates still work"
         )
@@ -227,21 +285,35 @@ def unfinished(
         if unversioned := [
             member.name
             for member in managed
-            if member.identity.address in clients.uninformed and not member.made_with["Release"]
+            if member.identity.address in clients.members_missing_crl
+            and not member.launch_settings["Release"]
         ]:
             remedy += f", and replace {', '.join(unversioned)}, which may be too old to receive the list"
         yield Problem(
-            "revocation", text, f"{remedy}. The list is sent again each hour, and by {REPAIR}", REPAIR
+            "revocation",
+            text,
+            f"{remedy}. The list is sent again each hour, and by {REPAIR_COMMAND}",
+            REPAIR_COMMAND,
         )
-    if clients.uncopied and copy_bucket:
+    if clients.crl_copy_pending and copy_bucket:
         text = f"the revocation list has not reached {copy_bucket}, so a restore from there would undo a revocation"
-        yield Problem("revocation", text, f"run {REPAIR}, which tries again and prints the reason", REPAIR)
+        yield Problem(
+            "revocation",
+            text,
+            f"run {REPAIR_COMMAND}, which tries again and prints the reason",
+            REPAIR_COMMAND,
+        )
 
 
-def locked_out(clients: Clients, accounts: Collection[Account], *, has_kubernetes: bool) -> Iterator[Problem]:
-    """The clients that etcd refuses when it asks for users. ``has_kubernetes``: whether it has keys of Kubernetes."""
+def find_locked_out_clients(
+    clients: ClientRegistry, accounts: Collection[UserAccount], *, has_kubernetes: bool
+) -> Iterator[Problem]:
+    """Yield a problem for each client that etcd would reject once authentication is enabled.
+
+    ``has_kubernetes`` tells whether the cluster contains keys of Kubernetes.
+    """
     roles = {account.name: account.roles for account in accounts}
-    for issued in clients.newest:
+    for issued in clients.newest_certificates:
         name = issued.name
         if issued.kubernetes and ROOT not in roles.get(name, ()):
             text = f"{name} would be locked out, because Kubernetes needs the user {name} with the role root"
@@ -249,11 +321,13 @@ def locked_out(clients: Clients, accounts: Collection[Account], *, has_kubernete
         elif name not in roles:
             text = f"{name} would be locked out, unless it logs in as a user of another name"
             yield Problem("client", text, f"run etcd-resize user add {name} with its --prefix")
-    if has_kubernetes and not any(issued.kubernetes for issued in clients.newest):
+    if has_kubernetes and not any(issued.kubernetes for issued in clients.newest_certificates):
         candidates = chain(["k8s"], (f"k8s-{number}" for number in count(2)))
         # client add refuses the name of a client, and that of a user without the role root.
         unused = next(
-            name for name in candidates if not clients.of(name) and ROOT in roles.get(name, (ROOT,))
+            name
+            for name in candidates
+            if not clients.find_unrevoked(name) and ROOT in roles.get(name, (ROOT,))
         )
         yield Problem(
             "client",
@@ -262,6 +336,6 @@ def locked_out(clients: Clients, accounts: Collection[Account], *, has_kubernete
         )
 
 
-def day(moment: float) -> str:
-    """The date in UTC."""
-    return f"{datetime.fromtimestamp(moment, UTC):%Y-%m-%d}"
+def format_date(timestamp: float) -> str:
+    """Format a timestamp as a date in UTC."""
+    return f"{datetime.fromtimestamp(timestamp, UTC):%Y-%m-%d}"

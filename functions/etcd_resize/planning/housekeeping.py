@@ -1,4 +1,4 @@
-"""Plans for a cluster between two resizes: snapshots, defragmentation, a new certificate authority. PURE."""
+"""Plan the maintenance between resizes: snapshots, defragmentation and CA rotation. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -9,119 +9,132 @@ from etcd_resize.etcd import releases
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.model.plan import (
-    Certify,
     Defragment,
     Drain,
-    Hold,
     MoveLeader,
     Plan,
     Refuse,
-    Restart,
-    Snapshot,
+    RenewCertificate,
+    RestartMember,
     Step,
+    TakeSnapshot,
     Wait,
+    WaitUntilStable,
 )
-from etcd_resize.model.records import Contents
-from etcd_resize.model.specs import UNTUNED
+from etcd_resize.model.records import KeyspaceSummary
+from etcd_resize.model.specs import ETCD_DEFAULTS
 from etcd_resize.planning.rules import (
-    HEALTH_PATIENCE,
+    HEALTH_TIMEOUT_SECONDS,
     Progress,
-    corrupt,
-    disarming,
-    labels,
-    may_restart,
-    next_leader,
-    no_quorum,
-    pending_learner,
-    snapshot_source,
-    unhealthy,
+    can_restart_voter,
+    choose_next_leader,
+    choose_snapshot_source,
+    format_member_labels,
+    plan_disarm_alarm,
+    refuse_if_corrupt,
+    wait_if_learner_pending,
+    wait_if_no_quorum,
+    wait_if_unhealthy,
 )
 
 
 @dataclass(frozen=True)
 class MemberTrust:
-    """The certificate status of a member, as its instance reports it."""
+    """The certificate status of a member, as reported by its instance."""
 
-    certified: bool
-    """The current signing authority has signed the member's certificate."""
-    trusts: bool
-    """The member trusts exactly the current certificate authorities."""
+    signed_by_current_ca: bool
+    """Whether the member's certificate was signed by the current signing CA."""
+    trusts_current_authorities: bool
+    """Whether the member trusts exactly the current set of CAs."""
 
 
-def plan_authorities(
-    view: ClusterView, trusts: Mapping[int, MemberTrust], stabilization: float, progress: Progress
+def plan_ca_rotation(
+    view: ClusterView, trust_by_id: Mapping[int, MemberTrust], stabilization: float, progress: Progress
 ) -> Plan:
-    """First, all members get new certificates. Then they restart one after the other, the leader last.
+    """Plan a CA rotation: renew all member certificates, then restart the members one by one, the leader last.
 
-    ``trusts``: by the ID of the member. A member is missing in it if its instance does not answer. ``stabilization``:
-    seconds for which all must be healthy after each restart.
+    ``trust_by_id`` maps member IDs to their certificate status, and omits members whose instances do not respond.
+    ``stabilization`` is the number of seconds for which all members must be healthy after each restart.
 
-    A member drops an authority only when no member uses its certificates any more. All members already trust the
-    authority that signs now, since the change before this one.
+    This order ensures that a member stops trusting a CA only when no member uses its certificates any more. All
+    members have trusted the current signing CA since the previous stage of the rotation.
     """
     goal = "change the certificate authority"
-    if obstacle := no_quorum(view) or corrupt(view) or pending_learner(view) or unhealthy(view.voters):
-        return Plan(goal, (obstacle,))
-    if silent := [member for member in view.voters if member.id not in trusts]:
+    if (
+        blocker := wait_if_no_quorum(view)
+        or refuse_if_corrupt(view)
+        or wait_if_learner_pending(view)
+        or wait_if_unhealthy(view.voters)
+    ):
+        return Plan(goal, (blocker,))
+    if unreachable := [member for member in view.voters if member.id not in trust_by_id]:
         reason = (
-            f"{labels(silent)} reports no certificate on port 2378, and so cannot take another certificate"
+            f"{format_member_labels(unreachable)} reports no certificate on port 2378, and so cannot take another certificate"
             " authority: replace each member that stays silent"
         )
-        return Plan(goal, (Wait("silent", reason, HEALTH_PATIENCE),))
-    steps: list[Step] = [Certify(member) for member in view.voters if not trusts[member.id].certified]
+        return Plan(goal, (Wait("silent", reason, HEALTH_TIMEOUT_SECONDS),))
+    steps: list[Step] = [
+        RenewCertificate(member) for member in view.voters if not trust_by_id[member.id].signed_by_current_ca
+    ]
     if progress.joined and progress.healthy_for < stabilization:
-        steps.append(Hold(stabilization))
-    remaining = [member for member in view.voters if not trusts[member.id].trusts]
+        steps.append(WaitUntilStable(stabilization))
+    remaining = [member for member in view.voters if not trust_by_id[member.id].trusts_current_authorities]
     for member in sorted(remaining, key=lambda member: (member == view.leader, member.name)):
-        steps += [*_handing_over(view, member), Restart(member)]
+        steps += [*_plan_leadership_transfer(view, member), RestartMember(member)]
     return Plan(goal, tuple(steps))
 
 
-LEAST_FREE_BYTES = 100 * 10**6
-"""A member with less free space in its database is not defragmented automatically."""
-MUCH_FREE, SOME_FREE = 0.5, 0.2
-"""The part of its database that must be free for that. The second one counts if the database is NEARLY_FULL."""
-CALM_BYTES = 500 * 10**6
-"""With more data, a pause lets requests time out. So a leader does not read its whole database for a comparison, and a
-member is defragmented automatically only if it is NEARLY_FULL."""
-BRIEF_BYTES = 100 * 10**6
-"""With more data, a member sends its clients away before its defragmentation, during which it renews no lease. A slow
-disk needs four seconds for so much, and a lease of ten seconds allows six."""
-RESTART_PATIENCE = 300.0
-"""Seconds in which such a member must be healthy again. It may need the whole database of the leader."""
-NEARLY_FULL = 0.8
-"""Part of its quota. For etcd, free space in the database counts, too."""
+MIN_FREE_BYTES = 100 * 10**6
+"""A member is defragmented automatically only if its database has at least this much free space."""
+MIN_FREE_FRACTION, URGENT_MIN_FREE_FRACTION = 0.5, 0.2
+"""The fraction of a database that must be free for an automatic defragmentation. The lower fraction applies if the
+database is nearly full."""
+LARGE_DATABASE_BYTES = 500 * 10**6
+"""Above this amount of data, pausing a member makes requests time out. A leader then does not hash its whole
+database for a comparison, and a member is defragmented automatically only if it is nearly full."""
+DRAIN_THRESHOLD_BYTES = 100 * 10**6
+"""Above this amount of data, a member's clients are drained before its defragmentation, during which it renews no
+leases. A slow disk needs four seconds for this much data, and a ten-second lease tolerates a pause of six."""
+RESTART_TIMEOUT_SECONDS = 300.0
+"""How long a drained member may take to become healthy again. It may have to receive the leader's whole database."""
+NEARLY_FULL_FRACTION = 0.8
+"""The fraction of its quota above which a database is nearly full. etcd counts the free space inside the database
+towards the quota."""
 
 
 def plan_snapshot(view: ClusterView, progress: Progress) -> Plan:
-    """A snapshot between two resizes, not under the alarm CORRUPT."""
+    """Plan a snapshot outside a resize. The plan refuses while the CORRUPT alarm is active."""
     goal = "take a snapshot"
     if progress.snapshot_taken:
         return Plan(goal)
-    return Plan(goal, (no_quorum(view) or corrupt(view) or Snapshot(snapshot_source(view)),))
+    return Plan(
+        goal,
+        (wait_if_no_quorum(view) or refuse_if_corrupt(view) or TakeSnapshot(choose_snapshot_source(view)),),
+    )
 
 
 def plan_defragmentation(
     view: ClusterView, progress: Progress, *, quotas: Mapping[str, int], draining: Collection[int]
 ) -> Plan:
-    """One member after the other, the leader last, because a member does not answer while it is defragmented.
+    """Plan to defragment all members one at a time, the leader last, because a member is unresponsive meanwhile.
 
-    ``quotas``: bytes that a database may have, by the member's address. If all have room then, etcd takes writes again.
-    ``draining``: IDs of the members whose instances can send their clients away.
+    ``quotas`` maps each member's address to its quota in bytes. If all members have enough space afterwards, the
+    plan disarms the NOSPACE alarm, so that etcd accepts writes again. ``draining`` contains the IDs of the members
+    whose instances support draining.
     """
     goal = "defragment the cluster"
     remaining = [member for member in view.voters if member.id not in progress.defragmented]
-    obstacle = _restarting(view, progress) or (
-        _obstacle(view, quotas)
+    blocker = _wait_for_drained_member(view, progress) or (
+        _find_defragmentation_blocker(view, quotas)
         if remaining
-        else no_quorum(view) or corrupt(view) or unhealthy(view.voters, quotas)
+        else wait_if_no_quorum(view) or refuse_if_corrupt(view) or wait_if_unhealthy(view.voters, quotas)
     )
-    if obstacle:
-        return Plan(goal, (obstacle,))
-    return Plan(goal, _defragmenting(view, remaining, progress, quotas, draining))
+    if blocker:
+        return Plan(goal, (blocker,))
+    return Plan(goal, _build_defragmentation_steps(view, remaining, progress, quotas, draining))
 
 
-def plan_tidying(
+def plan_auto_defragmentation(
     view: ClusterView,
     progress: Progress,
     *,
@@ -129,124 +142,141 @@ def plan_tidying(
     draining: Collection[int],
     resizing: bool,
 ) -> Plan:
-    """The automatic defragmentation: only members for which it is worth it, and only if nothing is in the way.
+    """Plan the automatic defragmentation of the members that benefit from it, unless something blocks it.
 
-    The others have their turn the next time. But if a member is not healthy after its defragmentation, the plan waits
-    for it, and then refuses with its name. ``resizing``: a resize is under way.
+    Members that are skipped are considered again in the next run. However, if a member is unhealthy after its
+    defragmentation, the plan waits for that member, and eventually fails with its name. ``resizing`` tells whether
+    a resize is in progress.
     """
     goal = "defragment the members for which it is worth it"
     has_begun = progress.defragmented or progress.drained
-    if has_begun and (missing := _restarting(view, progress) or unhealthy(view.voters, quotas)):
-        return Plan(goal, (missing,))
-    if resizing or _obstacle(view, quotas):
+    if has_begun and (
+        wait_step := _wait_for_drained_member(view, progress) or wait_if_unhealthy(view.voters, quotas)
+    ):
+        return Plan(goal, (wait_step,))
+    if resizing or _find_defragmentation_blocker(view, quotas):
         return Plan(goal)
-    quota = min(quotas.values(), default=int(UNTUNED["QuotaBackendBytes"]))
+    quota = min(quotas.values(), default=int(ETCD_DEFAULTS["QuotaBackendBytes"]))
     remaining = [
         member
         for member in view.voters
-        if member.id not in progress.defragmented and worth_it(member.health, quota)
+        if member.id not in progress.defragmented and is_worth_defragmenting(member.health, quota)
     ]
-    return Plan(goal, _defragmenting(view, remaining, progress, quotas, draining))
+    return Plan(goal, _build_defragmentation_steps(view, remaining, progress, quotas, draining))
 
 
-def pauses_long(member: Member) -> bool:
-    """Whether the defragmentation of a member could outlast the short leases of its clients."""
-    return member.health.db_in_use > BRIEF_BYTES
+def needs_drain_before_defragmentation(member: Member) -> bool:
+    """Return whether a member's defragmentation could take longer than the short leases of its clients last."""
+    return member.health.db_in_use > DRAIN_THRESHOLD_BYTES
 
 
-def worth_it(health: Health, quota: int) -> bool:
-    """Whether a defragmentation gives back enough of a member's database, and its etcd does it safely."""
+def is_worth_defragmenting(health: Health, quota: int) -> bool:
+    """Return whether a defragmentation would free enough space, and is safe in the member's etcd version."""
     free, size = health.db_size - health.db_in_use, health.db_size
-    is_urgent = size > NEARLY_FULL * quota
-    if health.db_in_use > CALM_BYTES and not is_urgent:
+    is_urgent = size > NEARLY_FULL_FRACTION * quota
+    if health.db_in_use > LARGE_DATABASE_BYTES and not is_urgent:
         return False
-    part = SOME_FREE if is_urgent else MUCH_FREE
-    return free >= max(LEAST_FREE_BYTES, part * size) and releases.defragments_safely(health.version)
+    min_free_fraction = URGENT_MIN_FREE_FRACTION if is_urgent else MIN_FREE_FRACTION
+    return free >= max(MIN_FREE_BYTES, min_free_fraction * size) and releases.can_defragment_safely(
+        health.version
+    )
 
 
-def may_pause(member: Member) -> bool:
-    """Whether the member may apply no writes while it reads its whole database, about half a second a gigabyte."""
-    return member.health.leader != member.id or member.health.db_in_use <= CALM_BYTES
+def can_pause_for_hashing(member: Member) -> bool:
+    """Return whether the member can afford to pause writes while it hashes its whole database.
 
-
-def difference(written: Contents, contents: Contents) -> str:
-    """Why a restored snapshot is not what was copied; empty if it is.
-
-    ``written``: what the member said when it was taken; ``contents``: the same of the restored one. If etcd compacted
-    more history in between, which happens very rarely, the two hashes cannot be compared.
+    Hashing takes about half a second per gigabyte.
     """
-    if contents.revision < written.revision:
-        return f"it ends at revision {contents.revision}, and its member had reached {written.revision}"
-    if contents.keys != written.keys:
+    return member.health.leader != member.id or member.health.db_in_use <= LARGE_DATABASE_BYTES
+
+
+def describe_snapshot_mismatch(expected: KeyspaceSummary, actual: KeyspaceSummary) -> str:
+    """Describe how a restored snapshot differs from its source. Return an empty string if they match.
+
+    ``expected`` is what the member reported when the snapshot was taken, and ``actual`` is what the restored
+    snapshot contains. The hashes are not compared in the rare case that etcd compacted more history in between.
+    """
+    if actual.revision < expected.revision:
+        return f"it ends at revision {actual.revision}, and its member had reached {expected.revision}"
+    if actual.keys != expected.keys:
+        return f"it has {actual.keys} keys at revision {actual.revision}, and its member had {expected.keys}"
+    if actual.compacted == expected.compacted and actual.hash != expected.hash:
         return (
-            f"it has {contents.keys} keys at revision {contents.revision}, and its member had {written.keys}"
-        )
-    if contents.compacted == written.compacted and contents.hash != written.hash:
-        return (
-            f"its keys differ from those of its member at revision {contents.revision}: their hash is another"
+            f"its keys differ from those of its member at revision {actual.revision}: their hash is another"
         )
     return ""
 
 
-def fuller(snapshots: Iterable[str]) -> str:
-    """The one that ends at a higher revision than the last one; empty if there is none, as it should be.
+def find_revision_regression(snapshots: Iterable[str]) -> str:
+    """Find an older snapshot that has a higher revision than the newest snapshot.
 
-    ``snapshots``: where they are, the oldest first. Their names tell the revision.
+    Return its URI, or an empty string in the normal case that there is none. ``snapshots`` contains the URIs,
+    oldest first. The revisions are parsed from the snapshots' names.
     """
-    highest, fullest, latest = 0, "", 0
+    highest_revision, highest_snapshot, latest_revision = 0, "", 0
     for snapshot in snapshots:
-        if name := snapshot_names.parse(snapshot):
-            latest = name.revision
-            if name.is_last:
-                highest, fullest, latest = 0, "", 0
-            elif latest >= highest:
-                highest, fullest = latest, snapshot
-    return fullest if latest < highest else ""
+        if name := snapshot_names.parse_name(snapshot):
+            latest_revision = name.revision
+            if name.is_final:
+                highest_revision, highest_snapshot, latest_revision = 0, "", 0
+            elif latest_revision >= highest_revision:
+                highest_revision, highest_snapshot = latest_revision, snapshot
+    return highest_snapshot if latest_revision < highest_revision else ""
 
 
-def _obstacle(view: ClusterView, own_hosts: Collection[str]) -> Wait | Refuse | None:
-    """Every other member must be healthy, and none may join: else the quorum would need the defragmented one.
+def _find_defragmentation_blocker(view: ClusterView, own_hosts: Collection[str]) -> Wait | Refuse | None:
+    """Return the step that blocks a defragmentation, or None.
 
-    ``NOSPACE`` is no obstacle, because a defragmentation helps against it
+    All members must be healthy and no member may be joining, because the quorum could otherwise depend on the
+    member that is being defragmented. The NOSPACE alarm is not a blocker, because defragmentation is its remedy
     (https://etcd.io/docs/v3.5/op-guide/maintenance/#defragmentation).
     """
-    return no_quorum(view) or corrupt(view) or unhealthy(view.voters, own_hosts) or pending_learner(view)
+    return (
+        wait_if_no_quorum(view)
+        or refuse_if_corrupt(view)
+        or wait_if_unhealthy(view.voters, own_hosts)
+        or wait_if_learner_pending(view)
+    )
 
 
-def _restarting(view: ClusterView, progress: Progress) -> Wait | None:
-    """The member that has sent its clients away, until it is healthy again."""
-    waiting = unhealthy(
+def _wait_for_drained_member(view: ClusterView, progress: Progress) -> Wait | None:
+    """Return a wait step until the member that was drained is healthy again."""
+    wait_step = wait_if_unhealthy(
         [voter for voter in view.voters if voter.id in progress.drained - progress.defragmented]
     )
-    return waiting and replace(waiting, cause="restart", patience=RESTART_PATIENCE)
+    return wait_step and replace(wait_step, cause="restart", patience=RESTART_TIMEOUT_SECONDS)
 
 
-def _handing_over(view: ClusterView, member: Member) -> list[Step]:
-    """What comes before the restart of a member, so that there is no election."""
+def _plan_leadership_transfer(view: ClusterView, member: Member) -> list[Step]:
+    """Plan a leadership transfer if ``member`` is the leader, so that its restart does not cause an election."""
     successors = [voter for voter in view.voters if voter != member]
-    return [MoveLeader(member, next_leader(successors))] if member == view.leader and successors else []
+    return (
+        [MoveLeader(member, choose_next_leader(successors))] if member == view.leader and successors else []
+    )
 
 
-def _defragmenting(
+def _build_defragmentation_steps(
     view: ClusterView,
     members: Iterable[Member],
     progress: Progress,
     quotas: Mapping[str, int],
     draining: Collection[int],
 ) -> tuple[Step, ...]:
-    """The steps for these members, the leader last. One that has sent its clients away is next, before new ones come.
+    """Build the steps that defragment the given members, the leader last.
 
-    A leader renews the leases of all clients, so one that would pause long hands the leadership over first. The member
-    is defragmented after its restart, not while it is down: then it would often fall so far behind that it got the
-    leader's database, with all its free space.
+    A member that has already been drained goes first, before new clients connect to it.
+
+    The leader renews the leases of all clients, so it transfers the leadership first if its pause would be long. A
+    drained member is defragmented after its restart, and not while it is down. Otherwise, it would often fall so
+    far behind that it received the leader's database, including all its free space.
     """
     steps: list[Step] = []
     for member in sorted(
         members, key=lambda voter: (voter.id not in progress.drained, voter == view.leader, voter.name)
     ):
-        if pauses_long(member) and member.id in draining and may_restart(view):
-            steps += _handing_over(view, member)
+        if needs_drain_before_defragmentation(member) and member.id in draining and can_restart_voter(view):
+            steps += _plan_leadership_transfer(view, member)
             if member.id not in progress.drained:
                 steps.append(Drain(member))
         steps.append(Defragment(member))
-    return tuple(steps) or disarming(view, quotas, disarmed=progress.disarmed)
+    return tuple(steps) or plan_disarm_alarm(view, quotas, disarmed=progress.disarmed)

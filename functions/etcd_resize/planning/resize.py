@@ -1,4 +1,4 @@
-"""How members join and leave until they are those of the stack's list, or stop for a recovery. PURE."""
+"""Plan how members join and leave until the cluster has the desired members. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -9,481 +9,555 @@ from itertools import takewhile
 
 from etcd_resize.etcd import releases
 from etcd_resize.model.membership import (
-    NO_SPACE,
+    NOSPACE_ALARM,
     ClusterView,
     DesiredMember,
     Identity,
     Member,
-    hex_id,
-    quorum,
+    compute_quorum_size,
+    format_hex_id,
 )
 from etcd_resize.model.plan import (
     AddLearner,
-    Hold,
+    JoinCommand,
     MoveLeader,
-    Order,
     Plan,
     Promote,
-    Protect,
+    ProtectInstance,
     Refuse,
-    Remove,
-    Snapshot,
+    RemoveMember,
     StartEtcd,
     Step,
-    Unprotect,
+    TakeSnapshot,
+    UnprotectInstance,
     Wait,
+    WaitUntilStable,
 )
-from etcd_resize.model.specs import FAILED, READY, SILENT, UNFIT, UNRESTORED, InstanceStatus
+from etcd_resize.model.specs import (
+    FAILED,
+    READY,
+    RESTORE_FAILED_PREFIX,
+    UNFIT_MESSAGE_PREFIX,
+    UNREACHABLE,
+    InstanceStatus,
+)
 from etcd_resize.planning import v2_api
 from etcd_resize.planning.rules import (
-    HEALTH_PATIENCE,
+    HEALTH_TIMEOUT_SECONDS,
     Progress,
-    can_elect,
-    corrupt,
-    disarming,
-    labels,
-    misdirected,
-    next_leader,
-    no_quorum,
-    outgrown,
-    pending_learner,
-    snapshot_source,
-    unhealthy,
+    can_elect_leader,
+    choose_next_leader,
+    choose_snapshot_source,
+    format_member_labels,
+    plan_disarm_alarm,
+    refuse_if_corrupt,
+    refuse_if_over_quota,
+    refuse_if_wrong_peer_port,
+    wait_if_learner_pending,
+    wait_if_no_quorum,
+    wait_if_unhealthy,
 )
 
-DEATH_SECONDS = 10.0
-"""If a member that shall leave is unhealthy for so many seconds, it is removed before the others join.
+DEAD_MEMBER_SECONDS = 10.0
+"""If a departing member stays unhealthy for this long, it is removed before the new members join.
 
-This is longer than a restart of etcd. If it comes back later, nothing is lost: the others have a quorum without it.
+This is longer than a restart of etcd takes. Nothing is lost if the member comes back later, because the others have
+a quorum without it.
 """
-_OPTIONS = "check the options of etcd in BaseUserData, and VolumeSize"
-_PLAIN_NAME = re.compile(r"[A-Za-z0-9_.-]+")
-UNSTARTED_SECONDS = 5.0
-"""How long a learner may take to start. Its etcd tries once a second. After that, it is removed, gets its order again,
-and is added again."""
-TRIES = 3
-"""How often a member is added whose etcd does not start."""
-ENDS = 3
-"""How often the etcd of a new member may stop before it votes. systemd starts it again each time."""
+_CHECK_OPTIONS_REMEDY = "check the options of etcd in BaseUserData, and VolumeSize"
+_SAFE_NAME_PATTERN = re.compile(r"[A-Za-z0-9_.-]+")
+LEARNER_START_TIMEOUT_SECONDS = 5.0
+"""How long a learner may take to start, while its etcd retries once a second. After the timeout, the learner is
+removed, receives its join command again, and is added again."""
+MAX_JOIN_ATTEMPTS = 3
+"""The maximum number of times that a member is added if its etcd does not start."""
+MAX_ETCD_EXITS = 3
+"""The number of times that a new member's etcd may exit before the join is refused. systemd restarts it after each
+exit."""
 
 
 @dataclass(frozen=True)
-class Desired:
-    """The goal of one event. Members that are neither in ``listed`` nor in ``own_members`` are never changed."""
+class DesiredState:
+    """The state that one event must reach.
 
-    listed: tuple[DesiredMember, ...]
-    """The members that the stack wants, in the order in which they join."""
-    own_members: tuple[DesiredMember, ...] = ()
-    """The members that this function has added, including those that must leave."""
-    before: int = 0
-    """Length of the previous list of members."""
+    Members that are neither in ``members`` nor in ``managed_members`` are never changed.
+    """
+
+    members: tuple[DesiredMember, ...]
+    """The desired members, in the order in which they join."""
+    managed_members: tuple[DesiredMember, ...] = ()
+    """The members that this stack has added, including those that must leave."""
+    previous_size: int = 0
+    """The previous number of desired members."""
     patience: float = float("inf")
-    """Seconds that new instances may still take to become ready."""
-    stabilization: float = 0.0
-    """Seconds for which all members must stay healthy after a join or a removal, before another member leaves."""
+    """The remaining number of seconds for new instances to become ready."""
+    stabilization_seconds: float = 0.0
+    """How long all members must stay healthy after a join or a removal, before another member leaves."""
     protect: bool = False
-    """EC2 must refuse to stop or terminate the instances of voters."""
+    """Whether EC2 must protect the instances of voters against being stopped or terminated."""
     protected: frozenset[str] = frozenset()
-    """IDs of the instances that EC2 protects already."""
+    """The IDs of the instances that are already protected."""
     quota: float = float("inf")
-    """Maximum database size of a new member, in bytes."""
+    """The database quota of a new member, in bytes."""
     quotas: Mapping[str, int] = field(default_factory=dict)
-    """Maximum database size of each member added so far, in bytes, by the member's address."""
+    """The database quota of each member that has already been added, in bytes, by the member's address."""
     rollback: bool = False
 
     @property
     def addresses(self) -> frozenset[str]:
-        """The addresses of the stack's members. All other members belong to somebody else."""
-        return frozenset(entry.identity.address for entry in (*self.listed, *self.own_members))
+        """Return the addresses of the stack's members. All other members are managed outside this stack."""
+        return frozenset(entry.identity.address for entry in (*self.members, *self.managed_members))
 
     @property
     def goal(self) -> str:
-        """In a few words, for the log."""
-        names = ", ".join(desired.name for desired in self.listed)
-        return f"{self.before} → {len(self.listed)} members ({names or 'none'})"
+        """Return a short description of the desired state for the log."""
+        names = ", ".join(desired.name for desired in self.members)
+        return f"{self.previous_size} → {len(self.members)} members ({names or 'none'})"
 
 
 @dataclass(frozen=True)
-class Observed:
-    """The cluster and the new instances, at one moment."""
+class ObservedState:
+    """The state of the cluster and of the new instances at one point in time."""
 
     view: ClusterView | None
-    """None until the cluster has started."""
+    """The view of the cluster, or None until the cluster has started."""
     instances: Mapping[Identity, InstanceStatus]
-    """Status of the instances whose members have not joined, or are not healthy yet."""
+    """The status of each instance whose member has not joined, or is not healthy yet."""
 
-    def status(self, desired: DesiredMember) -> InstanceStatus:
-        """The status of the instance; silent if it was not asked."""
+    def get_instance_status(self, desired: DesiredMember) -> InstanceStatus:
+        """Return the status of a member's instance. An instance that was not polled counts as unreachable."""
         return self.instances.get(desired.identity, InstanceStatus())
 
 
-# --- reaching the list ----------------------------------------------------------------------------
+# --- Reconciliation ---
 
 
-def plan_list(target: Desired, observed: Observed, progress: Progress) -> Plan:
-    """The steps to the list: all new instances are ready, they join, and then the others leave.
+def plan_reconciliation(target: DesiredState, observed: ObservedState, progress: Progress) -> Plan:
+    """Plan the steps to the desired members: wait for the new instances, add them, then remove the old members.
 
-    Nothing changes in the cluster before all instances are ready, and no member leaves before all have joined.
-    CloudFormation deletes instances only after this event. So if something fails here, the update is rolled back, and
-    every instance still exists.
+    The cluster is not changed until all new instances are ready, and no member leaves until all new members have
+    joined. CloudFormation deletes instances only after this event. If a step fails, the update is therefore rolled
+    back while every instance still exists.
     """
     view = observed.view
-    new_members = [desired for desired in target.listed if view is None or _of(view, desired) is None]
+    new_members = [
+        desired for desired in target.members if view is None or _find_cluster_member(view, desired) is None
+    ]
     if view is None:
         steps = (
-            _broken(observed, new_members, ())
-            or _unready(target, observed, new_members)
-            or _start(target, observed, progress)
+            _refuse_failed_instances(observed, new_members, ())
+            or _wait_for_instances(target, observed, new_members)
+            or _plan_bootstrap(target, observed, progress)
         )
     else:
         steps = (
-            _occupied(target, view)
-            # when all full members have left, and before the first one joins: a restored snapshot may have the alarm
-            or disarming(view, target.quotas, disarmed=progress.disarmed)
-            or (new_members and _join_obstacle(target, view))
-            or _broken(observed, new_members, [member.health.version for member in view.voters])
-            or _ordered_early(target, view, observed, progress, new_members)
-            or _unready(target, observed, new_members)
-            or _join(target, view, observed, progress, new_members)
-            or plan_protection(target, progress)
-            or _settle(target, view, progress)
-            or (*_leave(target, view, progress), *_release(target, view, progress))
+            _plan_conflict_resolution(target, view)
+            # Disarm NOSPACE after all members with a full database have left, and also before the first member
+            # joins, because a restored snapshot may contain the alarm.
+            or plan_disarm_alarm(view, target.quotas, disarmed=progress.disarmed)
+            or (new_members and _find_join_blocker(target, view))
+            or _refuse_failed_instances(
+                observed, new_members, [member.health.version for member in view.voters]
+            )
+            or _plan_early_join_commands(target, view, observed, progress, new_members)
+            or _wait_for_instances(target, observed, new_members)
+            or _plan_join(target, view, observed, progress, new_members)
+            or plan_instance_protection(target, progress)
+            or _plan_stabilization(target, view, progress)
+            or (*_plan_removals(target, view, progress), *_plan_unprotect_removed(target, view, progress))
         )
-        if steps and isinstance(steps[0], Remove) and (blocked := no_quorum(view)):
-            steps = (blocked,)  # etcd would not answer, and a rollback would wait for it
+        if steps and isinstance(steps[0], RemoveMember) and (blocked := wait_if_no_quorum(view)):
+            steps = (blocked,)  # etcd would not respond, and a rollback would wait for it.
     return Plan(target.goal, tuple(steps))
 
 
-def _of(view: ClusterView, listed: DesiredMember) -> Member | None:
-    return view.at(listed.identity.peer_url)
+def _find_cluster_member(view: ClusterView, desired: DesiredMember) -> Member | None:
+    """Return the cluster's member at the address of a desired member, or None."""
+    return view.find_member_by_url(desired.identity.peer_url)
 
 
-def _find(entries: Iterable[DesiredMember], member: Member) -> DesiredMember | None:
-    """The entry whose address the member has."""
+def _find_desired_member(entries: Iterable[DesiredMember], member: Member) -> DesiredMember | None:
+    """Return the entry that has the same address as ``member``, or None."""
     return next((entry for entry in entries if entry.identity.address in member.hosts), None)
 
 
-def _leaves(target: Desired, member: Member) -> bool:
-    """Whether this function has added the member, and the list does not have it."""
-    return _find(target.listed, member) is None and _find(target.own_members, member) is not None
+def _is_departing(target: DesiredState, member: Member) -> bool:
+    """Return whether this stack has added the member, and the member is no longer desired."""
+    return (
+        _find_desired_member(target.members, member) is None
+        and _find_desired_member(target.managed_members, member) is not None
+    )
 
 
-def _occupied(target: Desired, view: ClusterView) -> tuple[Step, ...]:
-    """Refuse if a member of somebody else has an address or a name of the list."""
+def _plan_conflict_resolution(target: DesiredState, view: ClusterView) -> tuple[Step, ...]:
+    """Handle an existing member that already has the address or the name of a desired member.
+
+    The change is refused if this stack does not manage that member. If the member belongs to an earlier instance of
+    this stack with the same address, it is removed.
+    """
     for member in view.members:
-        desired, managed = _find(target.listed, member), _find(target.own_members, member)
+        desired, managed = (
+            _find_desired_member(target.members, member),
+            _find_desired_member(target.managed_members, member),
+        )
         if desired and managed and managed.instance not in {"", desired.instance}:
-            return (Remove(member),)  # of an earlier instance, whose address the new one was given
+            return (RemoveMember(member),)  # The new instance reuses an old instance's address.
         if desired and not managed:
             reason = f"{member.label} already has the address {member.peer_urls[0]}, and is not of this stack"
             return (Refuse(reason, "remove that member first"),)
-        if not managed and member.name in {listed.name for listed in target.listed}:
+        if not managed and member.name in {entry.name for entry in target.members}:
             reason = f"{member.label} at {member.peer_urls[0]} already has the name {member.name}"
             return (Refuse(reason, "choose another ClusterName, or remove that member"),)
     return ()
 
 
-def _join_obstacle(target: Desired, view: ClusterView) -> tuple[Step, ...]:
-    """Why no member can join now, whatever the new instances say. A dead member that shall leave is not a reason.
+def _find_join_blocker(target: DesiredState, view: ClusterView) -> tuple[Step, ...]:
+    """Return the step that blocks all joins because of the cluster's state, regardless of the new instances.
 
-    A database that is full is not one either: a restored snapshot can contain the alarm NOSPACE, and a rollback brings
-    members back. ``Settings`` refuses all other changes then.
+    A dead member that is about to leave does not block joins. A full database does not block them either, because a
+    restored snapshot can contain the NOSPACE alarm, and because a rollback must bring members back. The
+    ``Settings`` resource refuses all other changes while the database is full.
     """
-    staying = [member for member in view.voters if member.health.serving or not _leaves(target, member)]
-    obstacle = (
-        no_quorum(view)
-        or corrupt(view)
-        or misdirected(staying, target.addresses)
-        or unhealthy(staying, target.addresses)
-        or (None if view.raised(NO_SPACE) else outgrown(view, target.quota))
+    staying = [member for member in view.voters if member.health.serving or not _is_departing(target, member)]
+    blocker = (
+        wait_if_no_quorum(view)
+        or refuse_if_corrupt(view)
+        or refuse_if_wrong_peer_port(staying, target.addresses)
+        or wait_if_unhealthy(staying, target.addresses)
+        or (None if view.find_alarms(NOSPACE_ALARM) else refuse_if_over_quota(view, target.quota))
     )
-    return (obstacle,) if obstacle else ()
+    return (blocker,) if blocker else ()
 
 
-def _broken(
-    observed: Observed, new_members: Sequence[DesiredMember], voters: Sequence[str]
+def _refuse_failed_instances(
+    observed: ObservedState, new_members: Sequence[DesiredMember], voter_versions: Sequence[str]
 ) -> tuple[Step, ...]:
-    """Refuse if a new instance has failed. Nothing has been changed yet."""
-    statuses = [(desired.name, observed.status(desired)) for desired in new_members]
-    failed: dict[str, list[str]] = {}
+    """Return a refusal if a new instance has failed or has an incompatible etcd, before the cluster is changed."""
+    statuses = [(desired.name, observed.get_instance_status(desired)) for desired in new_members]
+    names_by_message: dict[str, list[str]] = {}
     for name, status in statuses:
         if status.state == FAILED:
-            failed.setdefault(status.words, []).append(name)
+            names_by_message.setdefault(status.last_message, []).append(name)
     problems = [
-        f"{', '.join(names)} {'' if words.startswith(UNFIT) else 'could not install etcd: '}{words}"
-        for words, names in failed.items()
+        f"{', '.join(names)} {'' if message.startswith(UNFIT_MESSAGE_PREFIX) else 'could not install etcd: '}{message}"
+        for message, names in names_by_message.items()
     ]
-    remedies = ["correct BaseUserData, the image, EtcdVersion or EtcdRelease"] if failed else []
+    remedies = ["correct BaseUserData, the image, EtcdVersion or EtcdRelease"] if names_by_message else []
     for name, status in statuses:
-        if obstacle := releases.obstacle(status.version, voters) or v2_api.death(status.words):
-            problems.append(f"{name} cannot join: {obstacle.problem.text}")
-            remedies.append(obstacle.problem.remedy)
+        if error := releases.find_version_conflict(status.version, voter_versions) or v2_api.diagnose_crash(
+            status.last_message
+        ):
+            problems.append(f"{name} cannot join: {error.problem.text}")
+            remedies.append(error.problem.remedy)
     return (Refuse("; ".join(problems), "; ".join(dict.fromkeys(remedies))),) if problems else ()
 
 
-def _unready(target: Desired, observed: Observed, new_members: Sequence[DesiredMember]) -> tuple[Step, ...]:
-    """Wait until all new instances are ready."""
-    statuses = [(desired.name, observed.status(desired)) for desired in new_members]
-    waiting = [f"{name} {status.waits}" for name, status in statuses if status.state != READY]
+def _wait_for_instances(
+    target: DesiredState, observed: ObservedState, new_members: Sequence[DesiredMember]
+) -> tuple[Step, ...]:
+    """Return a wait step until all new instances are ready."""
+    statuses = [(desired.name, observed.get_instance_status(desired)) for desired in new_members]
+    reasons = [f"{name} {status.not_ready_reason}" for name, status in statuses if status.state != READY]
     remedy = "increase TimeoutSeconds. A program of BaseUserData that keeps running must be a systemd unit"
-    if any(status.state == SILENT for _, status in statuses):
+    if any(status.state == UNREACHABLE for _, status in statuses):
         remedy = "check that the image boots and fits Dialect, and that no network ACL blocks port 2378"
-    return (Wait("instances", "; ".join(waiting), target.patience, remedy=remedy),) if waiting else ()
+    return (Wait("instances", "; ".join(reasons), target.patience, remedy=remedy),) if reasons else ()
 
 
-def _ordered_early(
-    target: Desired,
+def _plan_early_join_commands(
+    target: DesiredState,
     view: ClusterView,
-    observed: Observed,
+    observed: ObservedState,
     progress: Progress,
     new_members: Sequence[DesiredMember],
 ) -> tuple[Step, ...]:
-    """While other instances still install etcd, the first ones get their orders, to reach the members in time.
+    """Plan join commands for the first ready instances while the others are still installing etcd.
 
-    Not if a dead member must leave first, because the order would be wrong after that.
+    This gives those instances time to reach the existing members. No command is sent early if a dead member must be
+    removed first, because the removal would invalidate the command.
     """
-    if view.learners or any(_leaves(target, member) and not member.health.serving for member in view.voters):
+    if view.learners or any(
+        _is_departing(target, member) and not member.health.serving for member in view.voters
+    ):
         return ()
-    ready = [*takewhile(lambda desired: observed.status(desired).state == READY, new_members)]
+    ready = [*takewhile(lambda desired: observed.get_instance_status(desired).state == READY, new_members)]
     if len(ready) == len(new_members):
         return ()
-    orders = (
-        Order(desired, _initial_cluster(target, view, desired), meanwhile=True) for desired in ready[:2]
+    commands = (
+        JoinCommand(desired, _build_initial_cluster(target, view, desired), meanwhile=True)
+        for desired in ready[:2]
     )
-    return tuple(order for order in orders if order not in progress.ordered)
+    return tuple(command for command in commands if command not in progress.ordered)
 
 
-def _start(target: Desired, observed: Observed, progress: Progress) -> tuple[Step, ...]:
-    """The first member of the list starts the cluster. Its instance refuses if it already has data."""
-    first = target.listed[0]
-    order = Order(first, f"{first.identity.name}={first.identity.peer_url}", "new")
-    if order in progress.ordered:
-        status = observed.status(first)
-        if status.words.startswith(UNRESTORED):
-            return (Refuse(f"{first.identity.name} {status.words}", "check VolumeSize and the snapshot"),)
-        reason = f"{first.identity.name} has not started etcd yet: {status.words or 'it has logged nothing'}"
-        return (Wait("start", reason, target.patience, remedy=_OPTIONS),)
-    return (order,)
+def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Progress) -> tuple[Step, ...]:
+    """Plan the bootstrap of a new cluster by the first desired member. Its instance refuses if it already has data."""
+    first = target.members[0]
+    command = JoinCommand(first, f"{first.identity.name}={first.identity.peer_url}", "new")
+    if command in progress.ordered:
+        status = observed.get_instance_status(first)
+        if status.last_message.startswith(RESTORE_FAILED_PREFIX):
+            return (
+                Refuse(f"{first.identity.name} {status.last_message}", "check VolumeSize and the snapshot"),
+            )
+        reason = f"{first.identity.name} has not started etcd yet: {status.last_message or 'it has logged nothing'}"
+        return (Wait("start", reason, target.patience, remedy=_CHECK_OPTIONS_REMEDY),)
+    return (command,)
 
 
-def _join(
-    target: Desired,
+def _plan_join(
+    target: DesiredState,
     view: ClusterView,
-    observed: Observed,
+    observed: ObservedState,
     progress: Progress,
     new_members: Sequence[DesiredMember],
 ) -> tuple[Step, ...]:
-    """One after the other: etcd takes one learner at a time.
+    """Plan the next steps to add the new members one at a time, because etcd allows only one learner.
 
-    A new member is always a learner first. A voter that does not start would take the quorum from a cluster of one
-    (https://etcd.io/docs/v3.5/learning/design-learner/).
+    A new member always joins as a learner, because a voter that fails to start would cost a single-member cluster
+    its quorum (https://etcd.io/docs/v3.5/learning/design-learner/).
     """
     for learner in view.learners:
-        if _find(target.listed, learner):
-            return _promote(target, view, observed, progress, learner)
-        if _leaves(target, learner):
-            return (Remove(learner),)
+        if _find_desired_member(target.members, learner):
+            return _plan_promotion(target, view, observed, progress, learner)
+        if _is_departing(target, learner):
+            return (RemoveMember(learner),)
     if not new_members:
         return ()
-    if pending := pending_learner(view):
+    if pending := wait_if_learner_pending(view):
         return (pending,)
-    if dead := [member for member in view.voters if _leaves(target, member) and not member.health.serving]:
-        return _dead_out(view, progress, dead[0])
-    return _invite(target, view, observed, progress, new_members)
+    if dead := [
+        member for member in view.voters if _is_departing(target, member) and not member.health.serving
+    ]:
+        return _plan_dead_member_removal(view, progress, dead[0])
+    return _plan_add_learner(target, view, observed, progress, new_members)
 
 
-def _invite(
-    target: Desired,
+def _plan_add_learner(
+    target: DesiredState,
     view: ClusterView,
-    observed: Observed,
+    observed: ObservedState,
     progress: Progress,
     new_members: Sequence[DesiredMember],
 ) -> tuple[Step, ...]:
-    """The instance gets its order first, and is added only when it has reached the other members.
+    """Plan the join command for the next instance, and add it as a learner once it has reached the other members.
 
-    The next instance gets its order while this one's etcd looks for them, and EC2 protects the instance while that etcd
-    receives the data. So neither costs time.
+    To save time, the following instance receives its command while this instance's etcd contacts the members, and
+    EC2 protection is enabled while this instance's etcd receives the data.
     """
     desired = new_members[0]
-    name, status = desired.name, observed.status(desired)
-    if progress.unstarted.count(desired.identity.peer_url) >= TRIES:
-        words = status.words or "it has logged nothing"
-        return (Refuse(f"{name} was added {TRIES} times, and its etcd did not start: {words}", _OPTIONS),)
-    order, *later = (
-        Order(new_member, _initial_cluster(target, view, new_member)) for new_member in new_members[:2]
+    name, status = desired.name, observed.get_instance_status(desired)
+    if progress.unstarted.count(desired.identity.peer_url) >= MAX_JOIN_ATTEMPTS:
+        message = status.last_message or "it has logged nothing"
+        return (
+            Refuse(
+                f"{name} was added {MAX_JOIN_ATTEMPTS} times, and its etcd did not start: {message}",
+                _CHECK_OPTIONS_REMEDY,
+            ),
+        )
+    command, *later_commands = (
+        JoinCommand(new_member, _build_initial_cluster(target, view, new_member))
+        for new_member in new_members[:2]
     )
-    untold = [other_desired for other_desired in later if other_desired not in progress.ordered]
-    protection = (Protect(desired.instance),) if _unprotected(target, progress, desired) else ()
-    let_in = (AddLearner(desired.identity), StartEtcd(desired), *protection)
-    if order not in progress.ordered:
-        return (order, *untold, *let_in)
-    if status.waits_to_be_added:
-        return (*let_in, *untold)
-    if status.joined and progress.waited_for == "unreachable" and progress.waited >= UNSTARTED_SECONDS:
-        return (order,)  # somebody has removed its member, and it still has the data
-    reason = f"{name} cannot reach the other members: {status.words or 'its etcd has logged nothing'}"
-    remedy = f"if its connections fail, open port 2380 between all members. Otherwise, {_OPTIONS}"
-    return (Wait("unreachable", reason, HEALTH_PATIENCE, soon=True, remedy=remedy),)
+    unsent_commands = [
+        later_command for later_command in later_commands if later_command not in progress.ordered
+    ]
+    protection = (ProtectInstance(desired.instance),) if _needs_protection(target, progress, desired) else ()
+    add_steps = (AddLearner(desired.identity), StartEtcd(desired), *protection)
+    if command not in progress.ordered:
+        return (command, *unsent_commands, *add_steps)
+    if status.is_waiting_to_be_added:
+        return (*add_steps, *unsent_commands)
+    if (
+        status.joined
+        and progress.waited_for == "unreachable"
+        and progress.waited >= LEARNER_START_TIMEOUT_SECONDS
+    ):
+        return (command,)  # The member was removed externally, but still has its data.
+    reason = f"{name} cannot reach the other members: {status.last_message or 'its etcd has logged nothing'}"
+    remedy = (
+        f"if its connections fail, open port 2380 between all members. Otherwise, {_CHECK_OPTIONS_REMEDY}"
+    )
+    return (Wait("unreachable", reason, HEALTH_TIMEOUT_SECONDS, soon=True, remedy=remedy),)
 
 
-def _promote(
-    target: Desired, view: ClusterView, observed: Observed, progress: Progress, learner: Member
+def _plan_promotion(
+    target: DesiredState, view: ClusterView, observed: ObservedState, progress: Progress, learner: Member
 ) -> tuple[Step, ...]:
-    """The steps until the learner is a voter.
+    """Plan the steps that turn a learner into a voter.
 
-    Its instance is protected first, so that CloudFormation can never terminate a voter. This costs no time while the
-    learner still receives its data.
+    The instance is protected first, so that CloudFormation can never terminate a voter. This costs no extra time
+    while the learner is still receiving its data.
     """
-    if blocked := no_quorum(view):  # the data would never arrive
+    if blocked := wait_if_no_quorum(view):  # The learner would never receive its data.
         return (blocked,)
-    desired = _find(target.listed, learner)
+    desired = _find_desired_member(target.members, learner)
     assert desired  # noqa: S101 - for mypy
-    status = observed.status(desired)
-    protection = (Protect(desired.instance),) if _unprotected(target, progress, desired) else ()
-    if obstacle := _arriving(learner, desired, status, progress):
-        has_joined = isinstance(obstacle, Wait) and obstacle.cause in {"data", "not serving"}
-        return (*protection, obstacle) if has_joined else (obstacle,)
-    return (*protection, _probation(view, learner, progress) or Promote(learner))
+    status = observed.get_instance_status(desired)
+    protection = (ProtectInstance(desired.instance),) if _needs_protection(target, progress, desired) else ()
+    if pending_step := _plan_learner_catch_up(learner, desired, status, progress):
+        has_joined = isinstance(pending_step, Wait) and pending_step.cause in {"data", "not serving"}
+        return (*protection, pending_step) if has_joined else (pending_step,)
+    return (*protection, _wait_for_v2_probation(view, learner, progress) or Promote(learner))
 
 
-def _probation(view: ClusterView, learner: Member, progress: Progress) -> Wait | None:
-    """The v2 API can end the etcd of a learner that has answered already, and etcd would promote it all the same."""
+def _wait_for_v2_probation(view: ClusterView, learner: Member, progress: Progress) -> Wait | None:
+    """Return a wait step until a learner that lacks the v2 API has stayed healthy for the probation period.
+
+    A v2 request can crash the etcd of a learner that has already responded, and etcd would still allow its
+    promotion.
+    """
     cause = f"probation {learner.id}"
     passed = progress.waited_for == cause and progress.waited >= v2_api.PROBATION_SECONDS
-    if passed or not v2_api.is_lost(view.version, learner.health.version):
+    if passed or not v2_api.is_removed_by_upgrade(view.version, learner.health.version):
         return None
     return Wait(cause, f"{learner.label} must be healthy before it votes")
 
 
-def _arriving(
+def _plan_learner_catch_up(
     learner: Member, desired: DesiredMember, status: InstanceStatus, progress: Progress
 ) -> Step | None:
-    """The next step until the learner answers."""
+    """Return the next step until the learner is healthy, or None once it is."""
     name = desired.name
-    if not learner.health.serving and v2_api.death(status.words):
-        return Remove(learner)  # then ``_broken`` refuses
-    if status.ends >= ENDS:
+    if not learner.health.serving and v2_api.diagnose_crash(status.last_message):
+        return RemoveMember(learner)  # ``_refuse_failed_instances`` then refuses the change.
+    if status.exit_count >= MAX_ETCD_EXITS:
         return Refuse(
-            f"{name} has joined, but its etcd stopped {status.ends} times: {status.words}", _OPTIONS
+            f"{name} has joined, but its etcd stopped {status.exit_count} times: {status.last_message}",
+            _CHECK_OPTIONS_REMEDY,
         )
     if not learner.started:
-        return _starting(learner, desired, status, progress)
+        return _plan_learner_start(learner, desired, status, progress)
     if learner.health.serving:
         return None
     problem = learner.health.problem or "no answer"
-    # a large database takes long to arrive, and the instance answers meanwhile
-    patience = HEALTH_PATIENCE if status.state == SILENT else float("inf")
-    return Wait("not serving", f"{learner.label} is not healthy yet: {problem}", patience, soon=True)
+    # Transferring a large database takes a long time, so there is no timeout while the instance responds.
+    timeout = HEALTH_TIMEOUT_SECONDS if status.state == UNREACHABLE else float("inf")
+    return Wait("not serving", f"{learner.label} is not healthy yet: {problem}", timeout, soon=True)
 
 
-def _starting(learner: Member, desired: DesiredMember, status: InstanceStatus, progress: Progress) -> Step:
-    """The next step until etcd has started."""
+def _plan_learner_start(
+    learner: Member, desired: DesiredMember, status: InstanceStatus, progress: Progress
+) -> Step:
+    """Return the next step for a learner that has been added, but whose etcd has not started yet."""
     if status.joined:
         reason = f"{desired.name} has joined, and is receiving its data"
         return Wait("data", reason, soon=True, remedy="defragment the cluster, or use a faster InstanceType")
     if StartEtcd(desired) not in progress.started:
         return StartEtcd(desired)
-    if progress.waited_for == "unstarted" and progress.waited >= UNSTARTED_SECONDS:
-        return Remove(learner)
+    if progress.waited_for == "unstarted" and progress.waited >= LEARNER_START_TIMEOUT_SECONDS:
+        return RemoveMember(learner)
     return Wait(
         "unstarted",
         f"{desired.name} was added, but has not started etcd yet",
         soon=True,
-        remedy=_OPTIONS,
+        remedy=_CHECK_OPTIONS_REMEDY,
     )
 
 
-def _dead_out(view: ClusterView, progress: Progress, dead: Member) -> tuple[Step, ...]:
-    """A dead member that shall leave is removed before the others join.
+def _plan_dead_member_removal(view: ClusterView, progress: Progress, dead: Member) -> tuple[Step, ...]:
+    """Plan the removal of a dead departing member, which must happen before the new members join.
 
-    etcd adds a member only if so many voters are connected that they would be a quorum of one voter more. With three
-    voters, that is all three.
+    etcd adds a member only if the connected voters would still be a quorum with one more voter. In a cluster of
+    three voters, all three must be connected.
     """
-    if progress.waited_for != "dead" or progress.waited < DEATH_SECONDS:
+    if progress.waited_for != "dead" or progress.waited < DEAD_MEMBER_SECONDS:
         reason = f"{dead.label} is not healthy: if it stays so, it is removed before the others join"
         return (Wait("dead", reason),)
-    snapshot = () if progress.snapshot_taken else (Snapshot(snapshot_source(view, avoid=[dead])),)
-    return (*snapshot, Remove(dead))
+    snapshot = () if progress.snapshot_taken else (TakeSnapshot(choose_snapshot_source(view, avoid=[dead])),)
+    return (*snapshot, RemoveMember(dead))
 
 
-def _initial_cluster(target: Desired, view: ClusterView, new_member: DesiredMember) -> str:
-    """The members at the time when the new one joins, as etcd wants them: ``name=url,name=url``.
+def _build_initial_cluster(target: DesiredState, view: ClusterView, new_member: DesiredMember) -> str:
+    """Build etcd's initial cluster, ``name=url,name=url``, from the members that exist when ``new_member`` joins.
 
-    It is the same text, however many of the members before it have joined. Each name must be there once. If two members
-    share a name during a replacement, the older one gets its ID appended. If a name has characters that an instance
-    does not accept, its ID takes its place. etcd compares this list with its own only by peer URLs
-    (``ValidateClusterAndAssignIDs``).
+    The result does not depend on how many of the preceding members have already joined.
+
+    Every name must be unique. If two members share a name during a replacement, the older member gets its ID
+    appended. A name with characters that the agent does not accept is replaced by the member's ID. This is safe
+    because etcd compares the list with its own only by peer URLs (``ValidateClusterAndAssignIDs``).
     """
-    before = target.listed[: target.listed.index(new_member) + 1]
-    present = [desired for desired in target.listed if desired in before or _of(view, desired)]
-    foreign = [member for member in view.members if _find(present, member) is None]
-    names = [*(desired.name for desired in present), *(member.name for member in foreign)]
-    members = [
-        (name if names.count(member.name) == 1 else f"{name}-{hex_id(member.id)}", url)
-        for member in foreign
-        for name in [member.name if _PLAIN_NAME.fullmatch(member.name) else hex_id(member.id)]
+    joined_by_then = target.members[: target.members.index(new_member) + 1]
+    present = [
+        desired
+        for desired in target.members
+        if desired in joined_by_then or _find_cluster_member(view, desired)
+    ]
+    other_members = [member for member in view.members if _find_desired_member(present, member) is None]
+    names = [*(desired.name for desired in present), *(member.name for member in other_members)]
+    other_entries = [
+        (name if names.count(member.name) == 1 else f"{name}-{format_hex_id(member.id)}", url)
+        for member in other_members
+        for name in [member.name if _SAFE_NAME_PATTERN.fullmatch(member.name) else format_hex_id(member.id)]
         for url in member.peer_urls
     ]
-    entries = [
+    desired_entries = [
         (desired.name, url)
         for desired in present
-        for member in [_of(view, desired)]
+        for member in [_find_cluster_member(view, desired)]
         for url in (member.peer_urls if member else [desired.identity.peer_url])
     ]
-    return ",".join(f"{name}={url}" for name, url in (*members, *entries))
+    return ",".join(f"{name}={url}" for name, url in (*other_entries, *desired_entries))
 
 
-def _unprotected(target: Desired, progress: Progress, desired: DesiredMember) -> bool:
+def _needs_protection(target: DesiredState, progress: Progress, desired: DesiredMember) -> bool:
     return target.protect and desired.instance not in target.protected | progress.protected
 
 
-def plan_protection(target: Desired, progress: Progress) -> tuple[Step, ...]:
-    """When all members of the list vote, EC2 protects all their instances, or none."""
+def plan_instance_protection(target: DesiredState, progress: Progress) -> tuple[Step, ...]:
+    """Plan the steps that protect all instances of the desired members, or none, once all these members vote."""
     if target.protect:
         return tuple(
-            Protect(desired.instance) for desired in target.listed if _unprotected(target, progress, desired)
+            ProtectInstance(desired.instance)
+            for desired in target.members
+            if _needs_protection(target, progress, desired)
         )
     protected = (target.protected | progress.protected) - progress.released
-    return tuple(Unprotect(desired.instance) for desired in target.listed if desired.instance in protected)
+    return tuple(
+        UnprotectInstance(desired.instance) for desired in target.members if desired.instance in protected
+    )
 
 
-def _settle(target: Desired, view: ClusterView, progress: Progress) -> tuple[Step, ...]:
-    """After a join or a removal, all members must stay healthy for a while before another member leaves.
+def _plan_stabilization(target: DesiredState, view: ClusterView, progress: Progress) -> tuple[Step, ...]:
+    """Plan to wait after a join or a removal until all members have stayed healthy for the stabilization period.
 
-    The clients of a removed member connect to the others at the same time. If these left as well, hundreds of clients
-    could not do that in time.
+    The clients of a removed member all reconnect to the other members at once. If the next member left immediately,
+    hundreds of clients could not reconnect in time.
     """
-    leaves = any(_leaves(target, member) for member in view.voters)
-    if not progress.joined and not (progress.left and leaves):
+    has_departing_voters = any(_is_departing(target, member) for member in view.voters)
+    if not progress.joined and not (progress.left and has_departing_voters):
         return ()
-    if blocked := no_quorum(view) or _down(
-        target, [member for member in view.voters if not _leaves(target, member)]
+    if blocked := wait_if_no_quorum(view) or _wait_for_staying_members(
+        target, [member for member in view.voters if not _is_departing(target, member)]
     ):
         return (blocked,)
-    settled = progress.healthy_for >= target.stabilization or (progress.left and not leaves)
-    return () if settled else (Hold(target.stabilization),)
+    settled = progress.healthy_for >= target.stabilization_seconds or (
+        progress.left and not has_departing_voters
+    )
+    return () if settled else (WaitUntilStable(target.stabilization_seconds),)
 
 
-def _down(target: Desired, staying: Sequence[Member]) -> Wait | None:
-    """Wait for members that stay and are not healthy.
+def _wait_for_staying_members(target: DesiredState, staying: Sequence[Member]) -> Wait | None:
+    """Return a wait step if any of the members that stay is unhealthy.
 
-    A rollback does not wait for them, because one of them may be its cause.
+    A rollback does not wait, because an unhealthy member may be the cause of the rollback.
     """
-    return None if target.rollback else unhealthy(staying, target.addresses)
+    return None if target.rollback else wait_if_unhealthy(staying, target.addresses)
 
 
-def _leave(target: Desired, view: ClusterView, progress: Progress) -> tuple[Step, ...]:
-    """A snapshot, then the leadership goes to a member that stays, then the removals, the dead members first.
+def _plan_removals(target: DesiredState, view: ClusterView, progress: Progress) -> tuple[Step, ...]:
+    """Plan a snapshot, a leadership transfer to a member that stays, and the removals, with dead members first.
 
-    All removals are checked before the first one: after each, the healthy voters must be a quorum.
+    All removals are checked before the first one starts. After each removal, the healthy voters must still be a
+    quorum.
     """
-    going = sorted(
-        (member for member in view.voters if _leaves(target, member)),
+    departing = sorted(
+        (member for member in view.voters if _is_departing(target, member)),
         key=lambda member: (member.health.serving, member == view.leader),
     )
-    if not going:
+    if not departing:
         return ()
-    staying = [member for member in view.voters if member not in going]
+    staying = [member for member in view.voters if member not in departing]
     if not staying:
         return (
             Refuse(
@@ -491,59 +565,75 @@ def _leave(target: Desired, view: ClusterView, progress: Progress) -> tuple[Step
                 "delete the stack instead",
             ),
         )
-    if blocked := no_quorum(view) or corrupt(view) or _down(target, staying) or _walk(view.voters, going):
+    if (
+        blocked := wait_if_no_quorum(view)
+        or refuse_if_corrupt(view)
+        or _wait_for_staying_members(target, staying)
+        or _wait_if_removals_break_quorum(view.voters, departing)
+    ):
         return (blocked,)
     steps: list[Step] = []
     if not progress.snapshot_taken:
-        steps.append(Snapshot(snapshot_source(view, avoid=going)))
-    if view.leader in going:
+        steps.append(TakeSnapshot(choose_snapshot_source(view, avoid=departing)))
+    if view.leader in departing:
         steps.append(
-            MoveLeader(going[-1], next_leader([member for member in staying if member.health.serving]))
-        )
-    return (*steps, *map(Remove, going))
-
-
-def _walk(voters: Sequence[Member], going: Sequence[Member]) -> Wait | None:
-    rest = list(voters)
-    for member in going:
-        rest.remove(member)
-        down = [member for member in rest if not member.health.serving]
-        if len(rest) - len(down) < quorum(len(rest)):
-            reason = (
-                f"without {member.label} the cluster would have no quorum: {len(rest) - len(down)} of {len(rest)}"
-                f" voting members would answer, and {quorum(len(rest))} must; start {labels(down)}"
+            MoveLeader(
+                departing[-1], choose_next_leader([member for member in staying if member.health.serving])
             )
-            return Wait("weak", reason, HEALTH_PATIENCE)
+        )
+    return (*steps, *map(RemoveMember, departing))
+
+
+def _wait_if_removals_break_quorum(voters: Sequence[Member], departing: Sequence[Member]) -> Wait | None:
+    """Simulate the removals in order, and return a wait step if one of them would cost the cluster its quorum."""
+    remaining = list(voters)
+    for member in departing:
+        remaining.remove(member)
+        down = [member for member in remaining if not member.health.serving]
+        if len(remaining) - len(down) < compute_quorum_size(len(remaining)):
+            reason = (
+                f"without {member.label} the cluster would have no quorum: {len(remaining) - len(down)} of {len(remaining)}"
+                f" voting members would answer, and {compute_quorum_size(len(remaining))} must; start {format_member_labels(down)}"
+            )
+            return Wait("weak", reason, HEALTH_TIMEOUT_SECONDS)
     return None
 
 
-def _release(target: Desired, view: ClusterView, progress: Progress) -> tuple[Step, ...]:
-    """Let CloudFormation terminate the instances of removed members.
+def _plan_unprotect_removed(target: DesiredState, view: ClusterView, progress: Progress) -> tuple[Step, ...]:
+    """Plan to unprotect the instances of removed members, so that CloudFormation can terminate them.
 
-    Without a quorum, the list may be old, so none counts as removed. The stored state may lack a protection, if a
-    function ended before it wrote that down. So if instances are protected, all are released.
+    Without a quorum, the member list may be stale, so no member counts as removed.
+
+    The stored state may be missing a protection if a function ended before recording it. If protection is enabled,
+    the instances of all removed members are therefore unprotected, whatever the stored state says.
     """
     if not view.has_quorum:
         return ()
-    present = {managed for member in view.members if (managed := _find(target.own_members, member))}
-    listed = {desired.instance for desired in target.listed}
-    free = (
-        {desired.instance for desired in target.own_members if desired not in present}
-        - listed
+    present = {
+        managed
+        for member in view.members
+        if (managed := _find_desired_member(target.managed_members, member))
+    }
+    desired_instances = {desired.instance for desired in target.members}
+    removed_instances = (
+        {desired.instance for desired in target.managed_members if desired not in present}
+        - desired_instances
         - progress.released
         - {""}
     )
     return tuple(
-        Unprotect(desired) for desired in sorted(free) if target.protect or desired in target.protected
+        UnprotectInstance(desired)
+        for desired in sorted(removed_instances)
+        if target.protect or desired in target.protected
     )
 
 
-def plan_last_snapshot(view: ClusterView, progress: Progress) -> Plan:
-    """The snapshot before the whole cluster is deleted. It waits for an election, however long that takes."""
+def plan_final_snapshot(view: ClusterView, progress: Progress) -> Plan:
+    """Plan the snapshot before the whole cluster is deleted. The plan waits for an election without a timeout."""
     goal = "take the last snapshot"
     if progress.snapshot_taken:
         return Plan(goal)
-    blocked = no_quorum(view)
-    if blocked and can_elect(view):
+    blocked = wait_if_no_quorum(view)
+    if blocked and can_elect_leader(view):
         blocked = replace(blocked, patience=float("inf"))
-    return Plan(goal, (blocked or Snapshot(snapshot_source(view), last=True),))
+    return Plan(goal, (blocked or TakeSnapshot(choose_snapshot_source(view), last=True),))

@@ -1,4 +1,7 @@
-"""The rules that every plan shares: what keeps a cluster from being changed, and which member to ask. PURE."""
+"""Define the rules that all plans share: which conditions block a change, and which member to use for a task.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -7,199 +10,211 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from etcd_resize.errors import REPAIR, Problem, Refused
+from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused
 from etcd_resize.model.membership import (
-    CORRUPT,
-    NO_SPACE,
+    CORRUPT_ALARM,
+    NOSPACE_ALARM,
     PEER_PORT,
-    UNKNOWN,
+    UNKNOWN_MEMBER_LABEL,
     ClusterView,
     Member,
-    hex_id,
+    build_peer_url,
+    compute_quorum_size,
+    format_hex_id,
     is_tls,
-    peer_url,
-    quorum,
 )
-from etcd_resize.model.plan import Disarm, Order, Plan, Refuse, StartEtcd, Wait
-from etcd_resize.model.specs import Image
-from etcd_resize.planning.advertised import misled
+from etcd_resize.model.plan import DisarmAlarm, JoinCommand, Plan, Refuse, StartEtcd, Wait
+from etcd_resize.model.specs import ImageDescription
+from etcd_resize.planning.advertised_urls import refuse_if_unreachable_urls
 
 
 @dataclass(frozen=True)
 class Progress:
-    """The progress of one event. It is not stored, so the next event starts without it."""
+    """The progress of one event. It is not stored, so each event starts without any progress."""
 
-    ordered: frozenset[Order] = frozenset()
-    """Orders that instances have accepted."""
+    ordered: frozenset[JoinCommand] = frozenset()
+    """The join commands that instances have accepted."""
     started: frozenset[StartEtcd] = frozenset()
-    """Orders to start etcd immediately."""
+    """The commands to start etcd immediately that have been sent."""
     joined: bool = False
-    """A member has become a voter, or has restarted."""
+    """Whether a member has become a voter, or has been restarted."""
     left: bool = False
-    """A member was removed, and none has joined since."""
+    """Whether a member has been removed, and no member has joined since."""
     snapshot_taken: bool = False
     protected: frozenset[str] = frozenset()
-    """IDs of the instances that this event has protected."""
+    """The IDs of the instances that this event has protected."""
     released: frozenset[str] = frozenset()
-    """IDs of the instances whose protection this event has removed."""
+    """The IDs of the instances that this event has unprotected."""
     unstarted: tuple[str, ...] = ()
-    """Peer URL of each learner that was removed because it did not start, once per attempt."""
+    """The peer URL of each learner that was removed because it did not start. A URL appears once for each attempt."""
     drained: frozenset[int] = frozenset()
-    """IDs of the members that have sent their clients away before a defragmentation."""
+    """The IDs of the members whose clients have been drained before a defragmentation."""
     defragmented: frozenset[int] = frozenset()
-    """IDs of the defragmented members."""
+    """The IDs of the members that have been defragmented."""
     disarmed: bool = False
-    """The alarm NOSPACE was disarmed, and no member has left since."""
+    """Whether the NOSPACE alarm has been disarmed, and no member has left since."""
     healthy_for: float = 0.0
-    """Seconds for which all members have been healthy without interruption."""
+    """The number of seconds for which all members have been continuously healthy."""
     waited_for: str = ""
-    """Cause of the current wait."""
+    """The cause of the current wait."""
     waited: float = 0.0
-    """Seconds for which ``waited_for`` has been the only cause of waiting."""
+    """The number of seconds for which ``waited_for`` has been the only cause of waiting."""
 
 
-HEALTH_PATIENCE = 30.0
-"""Seconds to wait for members that are not healthy, for a quorum, or for a learner that somebody else has added.
+HEALTH_TIMEOUT_SECONDS = 30.0
+"""How long to wait for unhealthy members, for a quorum, or for a learner that was added outside this stack.
 
-An election takes one to two seconds, and a restart of a member a few more. If it takes longer, somebody must repair it.
+An election takes one to two seconds, and the restart of a member a few seconds more. A problem that lasts longer
+needs an operator.
 """
 
 
-def labels(members: Iterable[Member]) -> str:
-    """The members, as an error message lists them."""
+def format_member_labels(members: Iterable[Member]) -> str:
+    """Join the labels of the members with commas, for use in an error message."""
     return ", ".join(member.label for member in members)
 
 
-def no_quorum(view: ClusterView) -> Wait | None:
-    """Nothing can be changed without a quorum. The error message names the members to start again."""
+def wait_if_no_quorum(view: ClusterView) -> Wait | None:
+    """Return a wait step if the cluster has no quorum. Its message names the members that must be started again."""
     if view.has_quorum:
         return None
     voters = view.voters
     down = [member for member in voters if not member.health.reachable]
-    needed = quorum(len(voters))
-    advice = f"start {labels(down)}" if down else "wait until they have elected a leader"
+    needed = compute_quorum_size(len(voters))
+    advice = f"start {format_member_labels(down)}" if down else "wait until they have elected a leader"
     reason = (
         f"the cluster has no quorum: {len(voters) - len(down)} of {len(voters)} voting members answer,"
         f" and {needed} must; {advice}"
     )
-    return Wait("no quorum", reason, HEALTH_PATIENCE, remedy=f"run {REPAIR}")
+    return Wait("no quorum", reason, HEALTH_TIMEOUT_SECONDS, remedy=f"run {REPAIR_COMMAND}")
 
 
-def can_elect(view: ClusterView) -> bool:
-    """Whether enough voters answer for a quorum, with a leader or without."""
-    return sum(member.health.reachable for member in view.voters) >= quorum(len(view.voters))
+def can_elect_leader(view: ClusterView) -> bool:
+    """Return whether enough voters are reachable to form a quorum, whether or not they have a leader yet."""
+    return sum(member.health.reachable for member in view.voters) >= compute_quorum_size(len(view.voters))
 
 
-def alarm(view: ClusterView, quota: float = 0) -> Refuse | None:
-    """An alarm of etcd that keeps new members from joining.
+def refuse_if_alarm(view: ClusterView, quota: float = 0) -> Refuse | None:
+    """Return a refusal if an etcd alarm prevents new members from joining.
 
-    Under NOSPACE, etcd refuses writes, but still adds members. New members with a larger ``quota`` end the alarm.
+    During a NOSPACE alarm, etcd rejects writes but still adds members. That alarm is therefore accepted if the new
+    members' ``quota`` is large enough to end it.
     """
-    raised = view.raised(NO_SPACE)
-    if corrupt(view) or not raised or has_room(max(member.health.db_size for member in view.members), quota):
-        return corrupt(view)
+    nospace_alarms = view.find_alarms(NOSPACE_ALARM)
+    if (
+        refuse_if_corrupt(view)
+        or not nospace_alarms
+        or has_quota_headroom(max(member.health.db_size for member in view.members), quota)
+    ):
+        return refuse_if_corrupt(view)
     advice = (
         "set a larger QuotaBackendBytes and replace all members in the same update, as the output ReplaceAll says, or"
         " defragment the cluster"
     )
-    return Refuse(f"etcd has raised the alarm {', '.join(raised)}", advice)
+    return Refuse(f"etcd has raised the alarm {', '.join(nospace_alarms)}", advice)
 
 
-def corrupt(view: ClusterView) -> Refuse | None:
-    """The alarm CORRUPT, under which nobody may change the cluster."""
-    if not (raised := view.raised(CORRUPT)):
+def refuse_if_corrupt(view: ClusterView) -> Refuse | None:
+    """Return a refusal if the CORRUPT alarm is active, because the cluster must not be changed during that alarm."""
+    if not (corrupt_alarms := view.find_alarms(CORRUPT_ALARM)):
         return None
     advice = "run etcd-resize repair, then replace this member"
-    if any(label.endswith(UNKNOWN) for label in raised):
+    if any(label.endswith(UNKNOWN_MEMBER_LABEL) for label in corrupt_alarms):
         advice = "etcdctl endpoint hashkv --cluster shows whose data differ. Remove that member, then disarm the alarm"
-    return Refuse(f"etcd has raised the alarm {', '.join(raised)}, and refuses all writes", advice)
+    return Refuse(f"etcd has raised the alarm {', '.join(corrupt_alarms)}, and refuses all writes", advice)
 
 
-ROOM = 0.9
-"""The alarm NOSPACE is turned off only if each member's database fills less than this part of its quota."""
+DISARM_QUOTA_FRACTION = 0.9
+"""The NOSPACE alarm is disarmed only if each member's database is smaller than this fraction of its quota."""
 
 
-def has_room(size: int, quota: float) -> bool:
-    """Whether a database of ``size`` bytes is clearly below the ``quota`` of its member."""
-    return size < ROOM * quota
+def has_quota_headroom(size: int, quota: float) -> bool:
+    """Return whether a database of ``size`` bytes is well below its member's ``quota``."""
+    return size < DISARM_QUOTA_FRACTION * quota
 
 
-def disarming(view: ClusterView, quotas: Mapping[str, int], *, disarmed: bool) -> tuple[Disarm, ...]:
-    """The step that turns NOSPACE off if every member has room again. etcd never does it by itself.
+def plan_disarm_alarm(
+    view: ClusterView, quotas: Mapping[str, int], *, disarmed: bool
+) -> tuple[DisarmAlarm, ...]:
+    """Plan to disarm the NOSPACE alarm if every member has enough space again. etcd never does this by itself.
 
-    ``quotas``: bytes, by the member's address. Those of members that others have added are unknown.
+    ``quotas`` maps each member's address to its quota in bytes. The quotas of members that were added outside this
+    stack are unknown, so such members never count as having enough space.
     """
-    if disarmed or not view.raised(NO_SPACE) or view.raised(CORRUPT):
+    if disarmed or not view.find_alarms(NOSPACE_ALARM) or view.find_alarms(CORRUPT_ALARM):
         return ()
-    have_room = all(
+    all_have_headroom = all(
         member.health.reachable
-        and any(has_room(member.health.db_size, quotas.get(host, 0)) for host in member.hosts)
+        and any(has_quota_headroom(member.health.db_size, quotas.get(host, 0)) for host in member.hosts)
         for member in view.members
     )
-    return (Disarm(),) if have_room else ()
+    return (DisarmAlarm(),) if all_have_headroom else ()
 
 
-def misdirected(members: Iterable[Member], own_hosts: Collection[str]) -> Refuse | None:
-    """One of these members whose registered peer URLs have a port at which no member of the stack serves its peers.
+def refuse_if_wrong_peer_port(members: Iterable[Member], own_hosts: Collection[str]) -> Refuse | None:
+    """Return a refusal if one of the stack's members is registered with a peer port that it does not listen on.
 
-    A new member would fetch the list of members there, and fail. ``own_hosts``: the addresses of the stack's members.
+    A new member would try to fetch the member list from that port, and fail. ``own_hosts`` contains the addresses
+    of the stack's members.
     """
     for member in members:
         address = next(iter(member.hosts & {*own_hosts}), "")
         if address and all(urlsplit(url).port != PEER_PORT for url in member.peer_urls):
             url = member.peer_urls[0]
-            expected = peer_url(address, tls=is_tls(url))
+            expected = build_peer_url(address, tls=is_tls(url))
             return Refuse(
                 f"{member.label} is registered with the peer URL {url}, at which no new member can reach it",
-                f"run etcdctl member update {hex_id(member.id)} --peer-urls={expected}",
+                f"run etcdctl member update {format_hex_id(member.id)} --peer-urls={expected}",
             )
     return None
 
 
-def unhealthy(voters: Sequence[Member], own_hosts: Collection[str] | None = None) -> Wait | None:
-    """Those of ``voters`` that are not healthy.
+def wait_if_unhealthy(voters: Sequence[Member], own_hosts: Collection[str] | None = None) -> Wait | None:
+    """Return a wait step if any of ``voters`` is unhealthy.
 
-    ``own_hosts``: the addresses of the stack's members, None if all are. No stack can replace another one.
+    ``own_hosts`` contains the addresses of the stack's members, or is None if all voters belong to the stack. Other
+    members get different advice, because a stack cannot replace them.
     """
-    bad = [member for member in voters if not member.health.serving]
-    if not bad:
+    unhealthy_voters = [member for member in voters if not member.health.serving]
+    if not unhealthy_voters:
         return None
-    for member in bad:
+    for member in unhealthy_voters:
         if own_hosts is not None and not member.hosts & {*own_hosts}:
             reason = (
                 f"{member.label} is not healthy, and is not of this stack: start it again, or if it is lost, run"
-                f" etcdctl member remove {hex_id(member.id)}, then deploy again"
+                f" etcdctl member remove {format_hex_id(member.id)}, then deploy again"
             )
-            return Wait("unhealthy", reason, HEALTH_PATIENCE)
+            return Wait("unhealthy", reason, HEALTH_TIMEOUT_SECONDS)
     reasons = ", ".join(
-        f"{member.label} {'is not healthy' if member.started else 'has not started'}" for member in bad
+        f"{member.label} {'is not healthy' if member.started else 'has not started'}"
+        for member in unhealthy_voters
     )
-    pronoun = "it" if len(bad) == 1 else "them"
+    pronoun = "it" if len(unhealthy_voters) == 1 else "them"
     return Wait(
         "unhealthy",
         f"{reasons}: start {pronoun} again or replace {pronoun}, then deploy again",
-        HEALTH_PATIENCE,
+        HEALTH_TIMEOUT_SECONDS,
     )
 
 
-def pending_learner(view: ClusterView) -> Wait | None:
-    """A learner that somebody else has added. etcd takes one at a time."""
+def wait_if_learner_pending(view: ClusterView) -> Wait | None:
+    """Return a wait step if a learner was added outside this stack, because etcd allows only one learner."""
     if not view.learners:
         return None
     reason = (
-        f"{labels(view.learners)} is still a learner, and etcd takes one at a time:"
+        f"{format_member_labels(view.learners)} is still a learner, and etcd takes one at a time:"
         " promote or remove it, then deploy again"
     )
-    # one that receives its data will be promoted by the one who has added it
-    waited_for = all(learner.started for learner in view.learners)
-    return Wait("learner", reason, float("inf") if waited_for else HEALTH_PATIENCE)
+    # A learner that is receiving its data will be promoted by the tool that added it, so there is no timeout.
+    all_started = all(learner.started for learner in view.learners)
+    return Wait("learner", reason, float("inf") if all_started else HEALTH_TIMEOUT_SECONDS)
 
 
-def quota_obstacle(quota: float, size: int) -> Refused | None:
-    """Why a member with this quota must not get a database of ``size`` bytes; None if it may.
+def find_quota_error(quota: float, size: int) -> Refused | None:
+    """Return an error if a database of ``size`` bytes does not fit into a member's ``quota``, or otherwise None.
 
-    At the first write that such a member applies, even as a learner, etcd raises NOSPACE and refuses all writes (seen
-    with 3.5.36, 3.6.17 and 3.7.4).
+    As soon as such a member applies a write, even as a learner, etcd raises the NOSPACE alarm and rejects all
+    writes. This was observed with 3.5.36, 3.6.17 and 3.7.4.
     """
     if size < quota:
         return None
@@ -209,114 +224,131 @@ def quota_obstacle(quota: float, size: int) -> Refused | None:
     )
 
 
-def outgrown(view: ClusterView, quota: float) -> Refuse | None:
-    """A database that is too large for new members with this ``quota``."""
+def refuse_if_over_quota(view: ClusterView, quota: float) -> Refuse | None:
+    """Return a refusal if the database is too large for new members with the given ``quota``."""
     size = max((member.health.db_size for member in view.voters), default=0)
-    refusal = quota_obstacle(quota, size)
-    return Refuse(refusal.problem.text, refusal.problem.remedy) if refusal else None
+    error = find_quota_error(quota, size)
+    return Refuse(error.problem.text, error.problem.remedy) if error else None
 
 
-SYSTEM_GIB, COPIES = 4, 3
-"""What a root volume needs for the system and etcd's write-ahead log, and how often the data can be on it at the same
-time: the database, a snapshot that the member receives, and the copy that a defragmentation makes. The log stays small
-(0.5 GiB with values of 512 KiB at full speed), because etcd snapshots after ``tuning.SNAPSHOTS`` entries."""
+SYSTEM_VOLUME_GIB, MAX_DATABASE_COPIES = 4, 3
+"""The space that a root volume needs for the operating system and etcd's write-ahead log, and the number of copies
+of the data that it may hold at once.
+
+The copies are the database, a snapshot that the member receives, and the copy that a defragmentation makes. The log
+stays small (0.5 GiB with values of 512 KiB written at full speed), because etcd takes an internal snapshot every
+``tuning.SNAPSHOT_COUNT`` entries.
+"""
 
 
-def volume_obstacle(volume: int, quota: int) -> Refused | None:
-    """Why a root volume of so many GiB is too small for a database of ``quota`` bytes; None if it is not."""
-    least = SYSTEM_GIB + math.ceil(COPIES * quota / 1024**3)
-    if volume >= least:
+def find_volume_size_error(volume_gib: int, quota: int) -> Refused | None:
+    """Return an error if a root volume is too small for a database of ``quota`` bytes, or otherwise None."""
+    min_gib = SYSTEM_VOLUME_GIB + math.ceil(MAX_DATABASE_COPIES * quota / 1024**3)
+    if volume_gib >= min_gib:
         return None
     return Refused(
-        f"VolumeSize {volume} is too small for QuotaBackendBytes {quota}, because a member can need room for {COPIES}"
+        f"VolumeSize {volume_gib} is too small for QuotaBackendBytes {quota}, because a member can need room for {MAX_DATABASE_COPIES}"
         f" copies of its data",
-        f"set VolumeSize to {least} or more",
+        f"set VolumeSize to {min_gib} or more",
     )
 
 
-def larger_volume(volume: int, image: Image) -> Problem | None:
-    """The warning that new members get more than ``volume`` GiB, because EC2 starts the image on no less.
+def find_volume_size_warning(volume_gib: int, image: ImageDescription) -> Problem | None:
+    """Return a warning if the image needs more than ``volume_gib``, so that new members get a larger volume.
 
-    A refusal would stop every replacement, also an automatic one, on the day when a larger image is published.
+    EC2 cannot launch the image on a smaller volume. This is not an error, because an error would block every
+    replacement, including automatic ones, as soon as a larger image is published.
     """
-    if image.size <= volume:
+    if image.size <= volume_gib:
         return None
     text = f"the image needs {image.size} GiB, so new members get a volume of that size"
     return Problem("instance", text, f"set VolumeSize={image.size}, or another ImageId")
 
 
-def next_leader(candidates: Iterable[Member]) -> Member:
-    """The member that has applied most entries.
+def choose_next_leader(candidates: Iterable[Member]) -> Member:
+    """Choose the candidate with the highest Raft index as the next leader.
 
-    Each move of the leadership can lose writes in etcd, so there is only one.
+    Every leadership transfer can lose writes in etcd, so a plan transfers the leadership only once.
     """
-    return max(candidates, key=lambda member: (member.health.applied, -member.id))
+    return max(candidates, key=lambda member: (member.health.raft_index, -member.id))
 
 
-def may_restart(view: ClusterView) -> bool:
-    """Whether a voter may restart: all are healthy, and the others are a quorum."""
+def can_restart_voter(view: ClusterView) -> bool:
+    """Return whether one voter can restart safely: all voters are healthy, and the others form a quorum."""
     voters = view.voters
-    return all(voter.health.serving for voter in voters) and len(voters) > quorum(len(voters))
+    return all(voter.health.serving for voter in voters) and len(voters) > compute_quorum_size(len(voters))
 
 
-def may_drain(view: ClusterView, member: Member) -> bool:
-    """Whether the etcd of a member may shut down to send its clients away. It restarts unless the member is removed."""
-    follows = any(voter.id == member.id and voter != view.leader for voter in view.voters)
-    return follows and may_restart(view)
+def can_drain_member(view: ClusterView, member: Member) -> bool:
+    """Return whether a member's etcd can shut down safely in order to move its clients to other members.
+
+    The etcd restarts afterwards, unless the member is removed.
+    """
+    is_follower = any(voter.id == member.id and voter != view.leader for voter in view.voters)
+    return is_follower and can_restart_voter(view)
 
 
-def snapshot_source(view: ClusterView, *, avoid: Collection[Member] = ()) -> Member:
-    """A healthy voter, if possible neither the leader, which has most work, nor one of ``avoid``."""
+def choose_snapshot_source(view: ClusterView, *, avoid: Collection[Member] = ()) -> Member:
+    """Choose a healthy voter to take a snapshot from.
+
+    If possible, the choice is neither the leader, which has the highest load, nor a member in ``avoid``.
+    """
     serving = [member for member in view.voters if member.health.serving]
     return min(serving, key=lambda member: (member == view.leader, member in avoid, member.name))
 
 
-EMPTY = "off"
-"""With this ``RestoreFrom``, a cluster starts empty, although the last stack of that name was to restore a snapshot."""
+RESTORE_FROM_OFF = "off"
+"""The value of ``RestoreFrom`` that starts an empty cluster, even if the previous stack of the same name was
+supposed to restore a snapshot."""
 
 
 @dataclass(frozen=True)
-class Change:
-    """The cluster that a deploy asks for."""
+class RequestedChange:
+    """The cluster configuration that a deployment requests."""
 
     size: int
-    """Number of members of the stack."""
+    """The requested number of members of the stack."""
     quota: int
-    """Maximum database size of each member of the stack, in bytes."""
-    own_members: frozenset[str]
-    """Addresses of the stack's current members."""
-    alone: bool = False
-    """From this deploy on, the cluster is deleted with the stack."""
+    """The database quota of each member of the stack, in bytes."""
+    managed_addresses: frozenset[str]
+    """The addresses of the stack's current members."""
+    takes_ownership: bool = False
+    """Whether the stack takes over the cluster with this deployment, so that deleting the stack deletes the cluster."""
 
 
-def plan_look(view: ClusterView, change: Change, unknown: Collection[str]) -> Plan:
-    """A plan that only says what is in the way. ``unknown``: those of the ``dns_names`` that are not in DNS.
+def preflight_check(view: ClusterView, change: RequestedChange, unresolved_names: Collection[str]) -> Plan:
+    """Check the cluster before any instance is created, and return a plan that contains only the blocker, if any.
 
-    The URLs of an existing cluster are checked only when a stack joins it. A stack that is in it already may stay.
+    ``unresolved_names`` contains the host names from ``collect_dns_names`` that DNS cannot resolve.
+
+    The URLs of an existing cluster are checked only when a stack joins that cluster. A stack that has already
+    joined may stay.
     """
-    foreign = [member for member in view.voters if not member.hosts & change.own_members]
-    obstacle = no_quorum(view) or alarm(view, change.quota)
-    if not change.own_members:
-        obstacle = obstacle or misled(foreign, unknown)
-    if change.alone and foreign:
-        reason = f"without ExistingEndpoints, the cluster is deleted with this stack, and {labels(foreign)} with it"
+    external_voters = [member for member in view.voters if not member.hosts & change.managed_addresses]
+    blocker = wait_if_no_quorum(view) or refuse_if_alarm(view, change.quota)
+    if not change.managed_addresses:
+        blocker = blocker or refuse_if_unreachable_urls(external_voters, unresolved_names)
+    if change.takes_ownership and external_voters:
+        reason = f"without ExistingEndpoints, the cluster is deleted with this stack, and {format_member_labels(external_voters)} with it"
         advice = "set ExistingEndpoints again, or first run etcdctl member remove for each of them"
-        obstacle = obstacle or Refuse(reason, advice)
-    if change.size > len(change.own_members):
-        obstacle = (
-            obstacle
-            or outgrown(view, change.quota)
-            or misdirected(view.voters, change.own_members)
-            or unhealthy(foreign, change.own_members)
+        blocker = blocker or Refuse(reason, advice)
+    if change.size > len(change.managed_addresses):
+        blocker = (
+            blocker
+            or refuse_if_over_quota(view, change.quota)
+            or refuse_if_wrong_peer_port(view.voters, change.managed_addresses)
+            or wait_if_unhealthy(external_voters, change.managed_addresses)
         )
-    return Plan("look at the cluster before instances are made", (obstacle,) if obstacle else ())
+    return Plan("look at the cluster before instances are made", (blocker,) if blocker else ())
 
 
-def forgotten(failed: Iterable[Mapping[str, str]]) -> str:
-    """The snapshot that the last of the ``failed`` stacks was to restore; empty if it was to start empty.
+def find_pending_restore(failed_stacks: Iterable[Mapping[str, str]]) -> str:
+    """Return the snapshot that the last failed stack was supposed to restore, or an empty string if there was none.
 
-    ``failed``: the parameters of each, the newest first. One without ``RestoreFrom`` was refused because of an earlier
-    one.
+    ``failed_stacks`` contains the parameters of each failed stack, newest first. Stacks without ``RestoreFrom`` are
+    skipped, because they were refused on account of an earlier stack.
     """
-    last = next(filter(None, (parameters.get("RestoreFrom", "") for parameters in failed)), EMPTY)
-    return "" if last == EMPTY else last
+    restore_from = next(
+        filter(None, (parameters.get("RestoreFrom", "") for parameters in failed_stacks)), RESTORE_FROM_OFF
+    )
+    return "" if restore_from == RESTORE_FROM_OFF else restore_from

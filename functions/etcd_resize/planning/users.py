@@ -1,4 +1,7 @@
-"""The databases that share an etcd: their users, and what the keys under their prefixes take. PURE."""
+"""Manage the etcd users of the databases that share a cluster, and measure their space usage by key prefix.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -12,124 +15,135 @@ from typing import Any, TypeAlias
 from etcd_resize.errors import Refused
 from etcd_resize.model import snapshot_names
 
-Call: TypeAlias = tuple[str, Mapping[str, Any]]
+AuthCall: TypeAlias = tuple[str, Mapping[str, Any]]
 
 ROOT = "root"
-"""The role that may do everything, and the user whom etcd demands before it enables authentication."""
-RESERVED = "/etcd-resize/"
+"""The name of the role that has all permissions, and of the user that etcd requires before it enables
+authentication."""
+RESERVED_PREFIX = "/etcd-resize/"
 """The prefix of the functions' own keys."""
-NAME = re.compile(r"[A-Za-z0-9._@-]{1,64}")
-PREFIX = re.compile(r"[!-~]*/")
-LAST = b"\xff" * 32
-"""Behind all keys."""
+USER_NAME_PATTERN = re.compile(r"[A-Za-z0-9._@-]{1,64}")
+KEY_PREFIX_PATTERN = re.compile(r"[!-~]*/")
+END_OF_KEYSPACE = b"\xff" * 32
+"""A key that sorts after all real keys."""
 
 
 @dataclass(frozen=True)
-class Account:
-    """A user of etcd."""
+class UserAccount:
+    """An etcd user with its roles and permissions."""
 
     name: str
     roles: tuple[str, ...]
     ranges: tuple[tuple[bytes, bytes], ...] = ()
-    """The keys that its roles let it read or write: from the first up to the second, which is not included."""
+    """The key ranges that the user's roles may read or write. Each range includes its start and excludes its end."""
 
     @property
-    def described(self) -> str:
-        """What it can read or write."""
+    def access_description(self) -> str:
+        """Return a description of the keys that the user can read or write."""
         if ROOT in self.roles:
             return "everything (role root)"
-        return ", ".join(_described(*keys) for keys in self.ranges) or "nothing"
+        return ", ".join(_format_key_range(*key_range) for key_range in self.ranges) or "nothing"
 
 
-def to_read(users: Sequence[str], roles: Sequence[str]) -> list[Call]:
-    """The calls whose answers ``accounts`` takes."""
+def build_account_queries(users: Sequence[str], roles: Sequence[str]) -> list[AuthCall]:
+    """Build the calls that read the given users and roles. Pass their responses to ``parse_accounts``."""
     return [
         *(("UserGet", {"name": user}) for user in users),
         *(("RoleGet", {"role": role}) for role in roles),
     ]
 
 
-def accounts(
-    users: Sequence[str], roles: Sequence[str], answers: Sequence[Mapping[str, Any]]
-) -> list[Account]:
-    """The users, by the answers to ``to_read``."""
+def parse_accounts(
+    users: Sequence[str], roles: Sequence[str], responses: Sequence[Mapping[str, Any]]
+) -> list[UserAccount]:
+    """Build the user accounts from the responses to the calls of ``build_account_queries``."""
     ranges = {
-        role: tuple(map(_keys, answer.get("perm", ())))
-        for role, answer in zip(roles, answers[len(users) :], strict=True)
+        role: tuple(map(_parse_key_range, response.get("perm", ())))
+        for role, response in zip(roles, responses[len(users) :], strict=True)
     }
     return [
-        Account(
+        UserAccount(
             user,
-            tuple(answer.get("roles", ())),
-            tuple(keys for role in answer.get("roles", ()) for keys in ranges.get(role, ())),
+            tuple(response.get("roles", ())),
+            tuple(key_range for role in response.get("roles", ()) for key_range in ranges.get(role, ())),
         )
-        for user, answer in zip(users, answers, strict=False)
+        for user, response in zip(users, responses, strict=False)
     ]
 
 
-def _keys(permission: Mapping[str, str]) -> tuple[bytes, bytes]:
-    first, end = (b64decode(permission.get(name, "")) for name in ("key", "rangeEnd"))
-    return first, {b"": first + b"\0", b"\0": LAST}.get(end, end)
+def _parse_key_range(permission: Mapping[str, str]) -> tuple[bytes, bytes]:
+    """Return the start and the exclusive end of the key range that a permission covers."""
+    start, end = (b64decode(permission.get(name, "")) for name in ("key", "rangeEnd"))
+    return start, {b"": start + b"\0", b"\0": END_OF_KEYSPACE}.get(end, end)
 
 
-def _described(first: bytes, end: bytes) -> str:
-    if end == LAST:
-        return "all keys" if first <= b"\0" else f"all keys from {first.decode(errors='replace')}"
-    text = first.decode(errors="replace")
-    return text if end in {_end(first), first + b"\0"} else f"{text} to {end.decode(errors='replace')}"
+def _format_key_range(start: bytes, end: bytes) -> str:
+    if end == END_OF_KEYSPACE:
+        return "all keys" if start <= b"\0" else f"all keys from {start.decode(errors='replace')}"
+    text = start.decode(errors="replace")
+    return (
+        text
+        if end in {_compute_prefix_end(start), start + b"\0"}
+        else f"{text} to {end.decode(errors='replace')}"
+    )
 
 
-def _end(prefix: bytes) -> bytes:
-    """The first key behind all that begin with ``prefix``."""
-    kept = prefix.rstrip(b"\xff")
-    return kept[:-1] + bytes([kept[-1] + 1]) if kept else LAST
+def _compute_prefix_end(prefix: bytes) -> bytes:
+    """Return the first key that sorts after all keys that start with ``prefix``."""
+    stripped = prefix.rstrip(b"\xff")
+    return stripped[:-1] + bytes([stripped[-1] + 1]) if stripped else END_OF_KEYSPACE
 
 
-def to_add(
+def plan_add_user(
     name: str,
     prefix: str | None,
     password: str,
-    existing: Collection[Account],
+    existing: Collection[UserAccount],
     roles: Collection[str],
-    own: Collection[str],
-) -> tuple[list[Call], list[str]]:
-    """The calls that add a user, and who else can read its keys. Raises Refused.
+    reserved_names: Collection[str],
+) -> tuple[list[AuthCall], list[str]]:
+    """Return the calls that add a user, and the names of the other users that can read the new user's keys.
 
-    ``prefix``: None for the role root. ``roles``: the names of all roles. ``own``: the names that etcd
-    takes for the functions and the members.
+    If ``prefix`` is None, the user gets the root role. ``roles`` contains the names of all existing roles.
+    ``reserved_names`` contains the user names of the functions and the members.
+
+    Raises Refused if the name or the prefix cannot be used.
     """
-    if not NAME.fullmatch(name):
+    if not USER_NAME_PATTERN.fullmatch(name):
         raise Refused(
             f"the name {name!r} is not valid",
             "it must be up to 64 letters, digits, or any of . _ @ -, like orders",
         )
-    if name in own:
+    if name in reserved_names:
         raise Refused(f"the cluster itself uses the name {name}", "choose another one")
     if any(account.name == name for account in existing):
         raise Refused(
             f"the user {name} exists", f"choose another name, or run etcd-resize user remove {name} first"
         )
-    added: Call = ("UserAdd", {"name": name, "password": password})
+    add_call: AuthCall = ("UserAdd", {"name": name, "password": password})
     if prefix is None:
-        return [added, ("UserGrantRole", {"user": name, "role": ROOT})], []
+        return [add_call, ("UserGrantRole", {"user": name, "role": ROOT})], []
     if name in roles:
         raise Refused(f"etcd has a role {name}, which other users may have", "choose another name")
-    others = _others(prefix, existing)
+    other_readers = _find_overlapping_users(prefix, existing)
     permission = {
         "permType": "READWRITE",
-        "key": _text(prefix.encode()),
-        "rangeEnd": _text(_end(prefix.encode())),
+        "key": _encode_key(prefix.encode()),
+        "rangeEnd": _encode_key(_compute_prefix_end(prefix.encode())),
     }
     return [
-        added,
+        add_call,
         ("RoleAdd", {"name": name}),
         ("RoleGrantPermission", {"name": name, "perm": permission}),
         ("UserGrantRole", {"user": name, "role": name}),
-    ], others
+    ], other_readers
 
 
-def _others(prefix: str, existing: Collection[Account]) -> list[str]:
-    """The users who can read the keys under ``prefix``. Raises Refused if it is none, or has the keys of others."""
+def _find_overlapping_users(prefix: str, existing: Collection[UserAccount]) -> list[str]:
+    """Return the users that can already read keys under ``prefix``.
+
+    Raises Refused if the prefix is invalid, or if it contains a whole key range of another user.
+    """
     if not prefix:
         raise Refused("the prefix is empty, which would be all keys", "choose one like /service/orders/")
     if not prefix.endswith("/"):
@@ -137,158 +151,180 @@ def _others(prefix: str, existing: Collection[Account]) -> list[str]:
             f"the prefix {prefix} would also have the keys of {prefix}2",
             f"end it with a slash, like {prefix}/",
         )
-    if not PREFIX.fullmatch(prefix):
+    if not KEY_PREFIX_PATTERN.fullmatch(prefix):
         raise Refused(
             f"the prefix {prefix!r} is not valid", "it must be a path without spaces, like /service/orders/"
         )
-    first, end = prefix.encode(), _end(prefix.encode())
-    functions = Account("the functions", (), ((RESERVED.encode(), _end(RESERVED.encode())),))
+    prefix_start, prefix_end = prefix.encode(), _compute_prefix_end(prefix.encode())
+    functions_account = UserAccount(
+        "the functions", (), ((RESERVED_PREFIX.encode(), _compute_prefix_end(RESERVED_PREFIX.encode())),)
+    )
     overlapping = [
-        (account.name, first <= begin and last <= end)
-        for account in (*existing, functions)
-        for begin, last in account.ranges
-        if first < last and begin < end
+        (account.name, prefix_start <= range_start and range_end <= prefix_end)
+        for account in (*existing, functions_account)
+        for range_start, range_end in account.ranges
+        if prefix_start < range_end and range_start < prefix_end
     ]
-    if inside := sorted({name for name, is_inside in overlapping if is_inside}):
-        raise Refused(f"the prefix {prefix} has keys of {', '.join(inside)}", "choose another one")
+    if contained_users := sorted({name for name, is_contained in overlapping if is_contained}):
+        raise Refused(f"the prefix {prefix} has keys of {', '.join(contained_users)}", "choose another one")
     return sorted({name for name, _ in overlapping})
 
 
-def as_sent(ranges: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, str]]:
-    """Ranges of keys, as ``EtcdClient.first_keys`` takes them."""
-    return [(_text(first), _text(end)) for first, end in ranges]
+def encode_key_ranges(ranges: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, str]]:
+    """Encode key ranges in base64, as ``EtcdClient.first_keys`` expects them."""
+    return [(_encode_key(start), _encode_key(end)) for start, end in ranges]
 
 
-def unowned(existing: Collection[Account]) -> list[tuple[str, str]]:
-    """The ranges of keys that only users with the role root can read, as ``EtcdClient.first_keys`` takes them."""
+def find_unowned_ranges(existing: Collection[UserAccount]) -> list[tuple[str, str]]:
+    """Return the key ranges that only users with the root role can read, encoded for ``EtcdClient.first_keys``."""
     owned = [
-        (RESERVED.encode(), _end(RESERVED.encode())),
-        *(keys for account in existing for keys in account.ranges),
+        (RESERVED_PREFIX.encode(), _compute_prefix_end(RESERVED_PREFIX.encode())),
+        *(key_range for account in existing for key_range in account.ranges),
     ]
-    ranges, begin = [], b"\0"
-    for first, end in sorted([*owned, (LAST, LAST)]):
-        if begin < first:
-            ranges.append((_text(begin), _text(first)))
-        begin = max(begin, end)
+    ranges, gap_start = [], b"\0"
+    for start, end in sorted([*owned, (END_OF_KEYSPACE, END_OF_KEYSPACE)]):
+        if gap_start < start:
+            ranges.append((_encode_key(gap_start), _encode_key(start)))
+        gap_start = max(gap_start, end)
     return ranges
 
 
-def behind(key: str, end: str) -> tuple[str, tuple[str, str]]:
-    """The prefix of a key, or the key itself if it has no two levels, and the range behind that up to ``end``."""
-    whole = b64decode(key)
-    prefix = prefix_of(whole)
-    has_levels = prefix.strip(b"/").count(b"/") == 1
-    shown, next_key = (prefix, _end(prefix)) if has_levels else (whole, whole + b"\0")
-    return shown.decode(errors="replace"), (_text(next_key), end)
+def skip_key_prefix(key: str, end: str) -> tuple[str, tuple[str, str]]:
+    """Return the prefix of a base64-encoded key, and the remaining range from after that prefix up to ``end``.
+
+    If the key has fewer than two levels, the whole key takes the place of the prefix.
+    """
+    decoded_key = b64decode(key)
+    prefix = get_key_prefix(decoded_key)
+    has_two_levels = prefix.strip(b"/").count(b"/") == 1
+    skipped, next_key = (
+        (prefix, _compute_prefix_end(prefix)) if has_two_levels else (decoded_key, decoded_key + b"\0")
+    )
+    return skipped.decode(errors="replace"), (_encode_key(next_key), end)
 
 
-def _text(key: bytes) -> str:
+def _encode_key(key: bytes) -> str:
     return b64encode(key).decode()
 
 
-def to_remove(
-    name: str, existing: Collection[Account], roles: Collection[str], own: Collection[str]
-) -> list[Call]:
-    """The calls that remove a user, with its role if nobody else has it. Raises Refused."""
-    if name in own:
+def plan_remove_user(
+    name: str, existing: Collection[UserAccount], roles: Collection[str], reserved_names: Collection[str]
+) -> list[AuthCall]:
+    """Return the calls that remove a user, and also its role unless another user has that role.
+
+    Raises Refused if the user does not exist, or if its name is reserved.
+    """
+    if name in reserved_names:
         raise Refused(f"the cluster itself uses the user {name}, so it stays", "name another one")
     if all(account.name != name for account in existing):
         raise Refused(f"there is no user {name}", "run etcd-resize user list")
-    others = {role for account in existing if account.name != name for role in account.roles}
-    calls: list[Call] = [("UserDelete", {"name": name})]
-    return [*calls, ("RoleDelete", {"role": name})] if name in {*roles} - others else calls
+    roles_of_others = {role for account in existing if account.name != name for role in account.roles}
+    calls: list[AuthCall] = [("UserDelete", {"name": name})]
+    return [*calls, ("RoleDelete", {"role": name})] if name in {*roles} - roles_of_others else calls
 
 
-def to_admit(name: str, password: str, existing: Collection[Account]) -> list[Call]:
-    """The calls after which this user exists, and has the role root. One that exists keeps its password."""
+def plan_ensure_root_user(name: str, password: str, existing: Collection[UserAccount]) -> list[AuthCall]:
+    """Return the calls that ensure that a user exists and has the root role. An existing user keeps its password."""
     account = next((account for account in existing if account.name == name), None)
-    calls: list[Call] = [] if account else [("UserAdd", {"name": name, "password": password})]
+    calls: list[AuthCall] = [] if account else [("UserAdd", {"name": name, "password": password})]
     if not account or ROOT not in account.roles:
         calls.append(("UserGrantRole", {"user": name, "role": ROOT}))
     return calls
 
 
-LEVELS = re.compile(rb"/?(?:[^/]*/){0,2}")
-PERIOD = timedelta(days=1)
-"""The growth is that since a snapshot which is so much older, or since the oldest one."""
+TWO_LEVEL_PREFIX_PATTERN = re.compile(rb"/?(?:[^/]*/){0,2}")
+GROWTH_PERIOD = timedelta(days=1)
+"""Growth is measured against a snapshot that is at least this much older than the newest, or otherwise against the
+oldest snapshot."""
 
 
 @dataclass(slots=True)
-class Usage:
-    """What the keys under a prefix take."""
+class PrefixUsage:
+    """The space that the keys under one prefix use."""
 
     keys: int = 0
     revisions: int = 0
-    """With those that etcd keeps until the next compaction."""
+    """The number of revisions, including the old ones that etcd keeps until the next compaction."""
     size: int = 0
-    """Of all these revisions, in bytes."""
+    """The total size of all these revisions, in bytes."""
 
 
-def prefix_of(key: bytes) -> bytes:
-    """The first two levels of a key, like ``/service/orders/``."""
-    return LEVELS.match(key)[0]  # type: ignore[index] # it matches every key
+def get_key_prefix(key: bytes) -> bytes:
+    """Return the first two levels of a key, such as ``/service/orders/``."""
+    return TWO_LEVEL_PREFIX_PATTERN.match(key)[0]  # type: ignore[index] # it matches every key
 
 
-def by_prefix(revisions: Iterable[tuple[bytes, int, bool]]) -> dict[str, Usage]:
-    """The usage of each prefix. ``revisions``: see ``snapshot_file.revisions``."""
-    usages, present = dict[bytes, Usage](), set[bytes]()
-    for key, size, deletes in revisions:
-        if not key:  # a restore moves the revisions on with an entry that has no key
+def compute_usage_by_prefix(revisions: Iterable[tuple[bytes, int, bool]]) -> dict[str, PrefixUsage]:
+    """Compute the space usage of each key prefix. ``revisions`` comes from ``snapshot_file.iter_revision_sizes``."""
+    usages, live_keys = dict[bytes, PrefixUsage](), set[bytes]()
+    for key, size, is_deletion in revisions:
+        if not key:  # A restore bumps the revision with an entry that has no key.
             continue
-        usage = usages.setdefault(prefix_of(key), Usage())
+        usage = usages.setdefault(get_key_prefix(key), PrefixUsage())
         usage.revisions += 1
         usage.size += size
-        if deletes:
-            usage.keys -= key in present
-            present.discard(key)
-        elif key not in present:
+        if is_deletion:
+            usage.keys -= key in live_keys
+            live_keys.discard(key)
+        elif key not in live_keys:
             usage.keys += 1
-            present.add(key)
+            live_keys.add(key)
     return {prefix.decode(errors="backslashreplace"): usage for prefix, usage in usages.items()}
 
 
-def rows(now: Mapping[str, Usage], earlier: Mapping[str, Usage]) -> list[tuple[str, int, int, int, int]]:
-    """Prefix, keys, revisions, size, and by how much the size has grown; the largest first."""
-    nothing = Usage()
+def build_usage_rows(
+    current: Mapping[str, PrefixUsage], earlier: Mapping[str, PrefixUsage]
+) -> list[tuple[str, int, int, int, int]]:
+    """Build a table row for each prefix, largest first: prefix, keys, revisions, size and growth in size."""
+    no_usage = PrefixUsage()
     table = [
-        (prefix, usage.keys, usage.revisions, usage.size, usage.size - earlier.get(prefix, nothing).size)
-        for prefix, usage in {**dict.fromkeys(earlier, nothing), **now}.items()
+        (prefix, usage.keys, usage.revisions, usage.size, usage.size - earlier.get(prefix, no_usage).size)
+        for prefix, usage in {**dict.fromkeys(earlier, no_usage), **current}.items()
     ]
     return sorted(table, key=lambda row: row[3], reverse=True)
 
 
-def to_compare(uris: Iterable[str]) -> list[tuple[datetime, str]]:
-    """The time and URI of the newest snapshot, and of the one since which the growth is measured, if there is one.
+def select_snapshots_to_compare(uris: Iterable[str]) -> list[tuple[datetime, str]]:
+    """Return the time and URI of the newest snapshot, and of the baseline for measuring growth, if there is one.
 
-    ``uris``: the oldest first. After a cluster's last snapshot comes another cluster.
+    ``uris`` must be sorted oldest first. The snapshots after a final snapshot belong to a different cluster, and
+    are not compared with those before it.
     """
-    snapshots, has_ended = list[tuple[datetime, str]](), False
+    snapshots, previous_was_final = list[tuple[datetime, str]](), False
     for uri in uris:
-        if name := snapshot_names.parse(uri):
-            snapshots, has_ended = [*([] if has_ended else snapshots), (name.time, uri)], name.is_last
+        if name := snapshot_names.parse_name(uri):
+            snapshots, previous_was_final = (
+                [*([] if previous_was_final else snapshots), (name.time, uri)],
+                name.is_final,
+            )
     earlier, newest = snapshots[:-1], snapshots[-1:]
-    old = [(time, uri) for time, uri in earlier if newest[0][0] - time >= PERIOD]
-    return [*newest, *(old[-1:] or earlier[:1])]
+    old_enough = [(time, uri) for time, uri in earlier if newest[0][0] - time >= GROWTH_PERIOD]
+    return [*newest, *(old_enough[-1:] or earlier[:1])]
 
 
-BY_CERTIFICATE = "etcd-resize"
-"""The user that the functions' certificate names."""
-RESCUER = "etcd-resize-rescuer"
-"""A user that exists only while authentication is enabled, to disable it again if the functions are locked out."""
+CERTIFICATE_USER = "etcd-resize"
+"""The etcd user that the common name of the functions' certificate refers to."""
+RESCUE_USER = "etcd-resize-rescuer"
+"""A temporary user that exists only while authentication is being enabled. It disables authentication again if the
+functions are locked out."""
 
 
-def own_names(cluster: str, user: str) -> set[str]:
-    """The names that etcd takes for the functions and the members, and its own user. ``user``: EtcdUser."""
-    return {ROOT, BY_CERTIFICATE, RESCUER, f"{cluster}-member", user}
+def get_reserved_user_names(cluster: str, user: str) -> set[str]:
+    """Return the user names that are reserved for the functions, the members and etcd itself.
 
-
-def login_obstacle(admins: Collection[str], user: str, *, tls: bool) -> Refused | None:
-    """Why the functions could not log in to an etcd that starts from a snapshot, and what to do; None if they can.
-
-    ``admins``: the users with the role root, none if etcd asks for no users. ``user``: EtcdUser. Without it, etcd takes
-    the functions for the user that their certificate names.
+    ``user`` is the value of the parameter EtcdUser.
     """
-    if not admins or (user or (BY_CERTIFICATE if tls else "")) in admins:
+    return {ROOT, CERTIFICATE_USER, RESCUE_USER, f"{cluster}-member", user}
+
+
+def find_login_error(admins: Collection[str], user: str, *, tls: bool) -> Refused | None:
+    """Return an error if the functions could not log in to a cluster restored from a snapshot, or otherwise None.
+
+    ``admins`` contains the snapshot's users with the root role, and is empty if authentication is disabled.
+    ``user`` is the value of the parameter EtcdUser. If it is empty, etcd identifies the functions by the common
+    name of their certificate.
+    """
+    if not admins or (user or (CERTIFICATE_USER if tls else "")) in admins:
         return None
     reason = f"its user {user} does not have the role root" if user else "its etcd asks for users"
     return Refused(

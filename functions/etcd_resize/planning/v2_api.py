@@ -1,8 +1,10 @@
-"""The v2 API, which etcd 3.6 does not have: when it prevents an upgrade, and why a new member dies of it. PURE.
+"""Detect when the removal of the v2 API in etcd 3.6 blocks an upgrade or crashes a new member.
 
-A member shows whether it serves the API. Whether the cluster still has v2 keys shows only when a member of 3.6 receives
-them: snapshots have none, and ``etcdutl check v2store`` needs a data directory that is not in use
-(https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/).
+A member can be asked whether it serves the v2 API. However, leftover v2 keys are only detected when a 3.6 member
+receives them. Snapshots do not contain them, and ``etcdutl check v2store`` needs a data directory that is not in
+use (https://etcd.io/docs/v3.6/upgrades/upgrade_3_6/).
+
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -13,55 +15,62 @@ from collections.abc import Sequence
 from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
 
-REMOVED_IN: releases.Version = (3, 6, 0)
-SKIP_CHECK = "ETCD_V2_DEPRECATION=write-only-skip-check"
-"""With it, etcd 3.6 accepts v2 keys, which no client can read there. Only the user may decide that."""
+REMOVED_IN_VERSION: releases.Version = (3, 6, 0)
+SKIP_CHECK_SETTING = "ETCD_V2_DEPRECATION=write-only-skip-check"
+"""The setting that makes etcd 3.6 tolerate v2 keys, although no client can read them there. Only the user may make
+that decision."""
 PROBATION_SECONDS = 2.0
-"""How long a learner of 3.6 must answer before it votes beside older members.
+"""How long a 3.6 learner must stay healthy before it is promoted in a cluster of older members.
 
-While a v2 key has a TTL, the leader proposes a v2 request twice a second, and each one ends an etcd 3.6.
+While any v2 key has a TTL, the leader proposes a v2 request twice a second, and each such request crashes etcd 3.6.
 """
-_ENABLED = re.compile(rb"enable.v2(?![=:\s\"'\\]*(?:false|0)\b)", re.IGNORECASE)
+_V2_ENABLED_PATTERN = re.compile(rb"enable.v2(?![=:\s\"'\\]*(?:false|0)\b)", re.IGNORECASE)
 
 
-def can_serve(version: str) -> bool:
-    """Whether this version of etcd has the v2 API. An unknown one is that of a distribution, and may have it."""
-    parsed = releases.parse(version)
-    return parsed is None or parsed < REMOVED_IN
+def is_supported_by(version: str) -> bool:
+    """Return whether this etcd version has the v2 API.
+
+    An unknown version comes from a Linux distribution, and is assumed to have the API.
+    """
+    parsed = releases.parse_version(version)
+    return parsed is None or parsed < REMOVED_IN_VERSION
 
 
-def is_lost(current: str, new: str) -> bool:
-    """Whether members of the version ``new`` take the v2 API from a cluster of the version ``current``."""
-    return bool(current) and can_serve(current) and not can_serve(new)
+def is_removed_by_upgrade(current: str, new: str) -> bool:
+    """Return whether an upgrade from the version ``current`` to the version ``new`` removes the v2 API."""
+    return bool(current) and is_supported_by(current) and not is_supported_by(new)
 
 
-def refusal(serving: Sequence[str]) -> Refused:
-    """Why the cluster must not be upgraded to 3.6 yet. ``serving``: the names of the members that serve the v2 API."""
+def build_upgrade_error(v2_members: Sequence[str]) -> Refused:
+    """Build the error that refuses an upgrade to 3.6 while the named members still serve the v2 API."""
     return Refused(
-        f"etcd 3.6 has no v2 API, which is served by {', '.join(serving)}",
+        f"etcd 3.6 has no v2 API, which is served by {', '.join(v2_members)}",
         "move the clients to v3, turn off ETCD_ENABLE_V2 on each member, then upgrade",
     )
 
 
-def warning(serving: Sequence[str], version: str, configured: bytes) -> str:
-    """What v2 clients lose if members of this ``version`` join; empty if nothing.
+def build_v2_warning(v2_members: Sequence[str], version: str, user_config: bytes) -> str:
+    """Build a warning if new members of ``version`` would not serve the v2 API, although existing members do.
 
-    ``configured``: the part of the user's own UserData that configures etcd.
+    ``user_config`` is the part of ``BaseUserData`` that configures etcd. The result is empty if v2 clients are not
+    affected.
     """
-    if not serving or (can_serve(version) and _ENABLED.search(configured)):
+    if not v2_members or (is_supported_by(version) and _V2_ENABLED_PATTERN.search(user_config)):
         return ""
-    advice = ", or set ETCD_ENABLE_V2=true in BaseUserData" if can_serve(version) else ""
-    return f"new members do not serve the v2 API, unlike {', '.join(serving)}: move its clients to v3{advice}"
+    advice = ", or set ETCD_ENABLE_V2=true in BaseUserData" if is_supported_by(version) else ""
+    return (
+        f"new members do not serve the v2 API, unlike {', '.join(v2_members)}: move its clients to v3{advice}"
+    )
 
 
-def death(words: str) -> Refused | None:
-    """Why a new member cannot join, if ``words``, with which its etcd has ended, are about the v2 API."""
-    if "disallowed custom content in v2store" in words:
+def diagnose_crash(last_message: str) -> Refused | None:
+    """Return an error if the last log message of a new member's etcd shows a crash caused by v2 data, or else None."""
+    if "disallowed custom content in v2store" in last_message:
         return Refused(
             "the cluster has old keys of the v2 API",
-            f"if no client needs them, set {SKIP_CHECK} in BaseUserData, which loses them for good",
+            f"if no client needs them, set {SKIP_CHECK_SETTING} in BaseUserData, which loses them for good",
         )
-    if "disallowed v2 WAL" in words:
+    if "disallowed v2 WAL" in last_message:
         return Refused(
             "the cluster's log still has requests of the v2 API, which no setting gets past",
             "see docs/replacing.md",

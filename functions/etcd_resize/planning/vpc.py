@@ -1,4 +1,7 @@
-"""Plans for the network: the names of members in DNS, and the S3 gateway endpoint that stacks of a VPC share. PURE."""
+"""Plan the members' DNS records, and the S3 gateway endpoint that the stacks in a VPC share.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +10,14 @@ from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
 from etcd_resize.errors import Problem
-from etcd_resize.model.records import stack_name
+from etcd_resize.model.records import parse_stack_name
 
-CLOUDFORMATION, FUNCTION = "CloudFormation", "function"
-"""Who writes the records of a member."""
-GROUPS = {"blue": "Names", "green": "GreenNames"}
-"""By marker: the resource with the records of a member that release 0.4 or earlier has created."""
-SECONDS = 10
-"""The TTL of each record. A client knows a new address long before the old member leaves."""
+OWNER_CLOUDFORMATION, OWNER_FUNCTION = "CloudFormation", "function"
+"""The possible owners of a member's DNS records. The owner is the component that writes the records."""
+LEGACY_RECORD_GROUPS = {"blue": "Names", "green": "GreenNames"}
+"""For each marker, the logical ID of the record set group of a member that release 0.4 or earlier has created."""
+DNS_TTL_SECONDS = 10
+"""The TTL of every record. It is short, so that clients learn a new address long before the old member leaves."""
 
 
 def check_vpc_unchanged(current: str, requested: str) -> Problem | None:
@@ -28,197 +31,240 @@ def check_vpc_unchanged(current: str, requested: str) -> Problem | None:
     )
 
 
-def records(domain: str, name: str, address: str, marker: str, *, tls: bool) -> list[dict[str, Any]]:
-    """The records of a member, in the form of Route 53.
+def build_dns_records(
+    domain: str, name: str, address: str, marker: str, *, tls: bool
+) -> list[dict[str, Any]]:
+    """Build a member's DNS records in the format of Route 53.
 
-    While a member is replaced, its name has the records of both markers. Each record has a value of its own: AWS does
-    not say whether two of them may have the same one. So the weight of the SRV records depends on the marker.
+    While a member is being replaced, its name has records for both markers. AWS does not document whether two such
+    records may have the same value, so the weight of the SRV records depends on the marker to keep the values
+    distinct.
     """
-    ssl, weight = "-ssl" if tls else "", 2 if marker == "green" else 1
+    ssl_suffix, weight = "-ssl" if tls else "", 2 if marker == "green" else 1
     values = {
         (f"{name}.{domain}", "A"): address,
         (domain, "A"): address,
-        (f"_etcd-client{ssl}._tcp.{domain}", "SRV"): f"0 {weight} 2379 {name}.{domain}",
-        (f"_etcd-server{ssl}._tcp.{domain}", "SRV"): f"0 {weight} 2380 {name}.{domain}",
+        (f"_etcd-client{ssl_suffix}._tcp.{domain}", "SRV"): f"0 {weight} 2379 {name}.{domain}",
+        (f"_etcd-server{ssl_suffix}._tcp.{domain}", "SRV"): f"0 {weight} 2380 {name}.{domain}",
     }
     return [
         {
-            "Name": owner,
-            "Type": kind,
-            "TTL": SECONDS,
+            "Name": record_name,
+            "Type": record_type,
+            "TTL": DNS_TTL_SECONDS,
             "MultiValueAnswer": True,
             "SetIdentifier": f"{name}-{marker}",
             "ResourceRecords": [{"Value": value}],
         }
-        for (owner, kind), value in values.items()
+        for (record_name, record_type), value in values.items()
     ]
 
 
-def writers(markers: Sequence[str], existing: Mapping[int, Collection[str]]) -> dict[str, str]:
-    """Who writes the records of each member, by the names of the attributes that the members' stacks get.
+def get_dns_record_owners(markers: Sequence[str], existing: Mapping[int, Collection[str]]) -> dict[str, str]:
+    """Return the owner of each member's DNS records, by the name of the attribute that the member's stack receives.
 
-    ``existing``: the resources of each member's nested stack, by the member's number. CloudFormation keeps a record set
-    group that exists, because it would delete its records in the same update in which the function writes them. It
-    never creates one: Route 53 takes one change of a zone at a time, and all members are created at the same time.
+    ``existing`` maps each member's number to the resources of its nested stack.
+
+    CloudFormation keeps owning a record set group that already exists. Otherwise, it would delete the records in
+    the same update in which the function writes them. CloudFormation never creates a new group, because Route 53
+    processes one change of a zone at a time, and all members are created in parallel.
     """
     return {
-        f"Names{number}": CLOUDFORMATION if GROUPS[marker] in existing.get(number, ()) else FUNCTION
+        f"Names{number}": OWNER_CLOUDFORMATION
+        if LEGACY_RECORD_GROUPS[marker] in existing.get(number, ())
+        else OWNER_FUNCTION
         for number, marker in enumerate(markers, 1)
     }
 
 
-TABLES = "etcd-resize:route-tables"
-"""Tag of each endpoint that stacks manage: the route tables that they have added."""
-USER = "etcd-resize:stack:"
-"""Prefix of a tag for each stack that uses the endpoint. The name of the stack follows, and the value is its ID."""
-PREDECESSOR = "etcd-resize:instead-of"
-"""Tag with the endpoint of an earlier release that this one replaces."""
-LONGEST_VALUE = 256
-"""Characters of a tag's value (https://docs.aws.amazon.com/AWSEC2/latest/UserGuide/Using_Tags.html)."""
+ROUTE_TABLES_TAG = "etcd-resize:route-tables"
+"""The tag that marks an endpoint as managed by stacks. Its value lists the route tables that the stacks have added."""
+STACK_TAG_PREFIX = "etcd-resize:stack:"
+"""The prefix of the tag that each stack puts on the endpoint that it uses. The key ends with the stack's name, and
+the value is the stack's ID."""
+PREDECESSOR_TAG = "etcd-resize:instead-of"
+"""The tag that names the endpoint of an earlier release that this endpoint replaces."""
+MAX_TAG_VALUE_LENGTH = 256
+"""The maximum number of characters in a tag's value
+(https://docs.aws.amazon.com/AWSEC2/latest/UserGuide/Using_Tags.html)."""
 
 
 @dataclass(frozen=True)
-class Endpoint:
-    """A gateway endpoint for S3."""
+class GatewayEndpoint:
+    """A VPC gateway endpoint for S3."""
 
     id: str
     tables: frozenset[str] = frozenset()
-    """IDs of the endpoint's route tables."""
+    """The IDs of the endpoint's route tables."""
     tags: Mapping[str, str] = field(default_factory=dict)
 
     @property
-    def users(self) -> set[str]:
-        """The tags of the stacks that use it."""
-        return {key for key in self.tags if key.startswith(USER)}
+    def stack_tags(self) -> set[str]:
+        """Return the tag keys of the stacks that use the endpoint."""
+        return {key for key in self.tags if key.startswith(STACK_TAG_PREFIX)}
 
     @property
-    def added(self) -> frozenset[str]:
-        """The route tables that stacks have added. Somebody else may have added others."""
-        return self.tables.intersection(self.tags.get(TABLES, "").split())
+    def managed_tables(self) -> frozenset[str]:
+        """Return the route tables that stacks have added. The endpoint may have others that were added externally."""
+        return self.tables.intersection(self.tags.get(ROUTE_TABLES_TAG, "").split())
 
 
 @dataclass(frozen=True)
-class Create:
+class CreateEndpoint:
     """Create an endpoint."""
 
     tables: frozenset[str]
     tags: Mapping[str, str]
-    like: str = ""
-    """ID of the endpoint whose policy is copied; empty for the default policy."""
+    copy_policy_from: str = ""
+    """The ID of the endpoint whose policy is copied, or empty for the default policy."""
 
 
 @dataclass(frozen=True)
-class Move:
+class MoveRouteTables:
     """Move route tables to another endpoint."""
 
     tables: frozenset[str]
     source: str
-    """ID of the current endpoint; empty if the route tables have none."""
+    """The ID of the current endpoint, or empty if the route tables have none."""
     target: str
-    """ID of the new endpoint; empty to leave the route tables without one."""
+    """The ID of the new endpoint, or empty to leave the route tables without one."""
 
 
 @dataclass(frozen=True)
-class Tag:
-    """Set tags."""
+class TagEndpoint:
+    """Set tags on an endpoint."""
 
     endpoint: str
     tags: Mapping[str, str]
 
 
 @dataclass(frozen=True)
-class Untag:
-    """Remove tags."""
+class UntagEndpoint:
+    """Remove tags from an endpoint."""
 
     endpoint: str
     keys: frozenset[str]
 
 
 @dataclass(frozen=True)
-class Delete:
+class DeleteEndpoint:
     """Delete an endpoint."""
 
     endpoint: str
 
 
-Step: TypeAlias = Create | Move | Tag | Untag | Delete
+EndpointStep: TypeAlias = CreateEndpoint | MoveRouteTables | TagEndpoint | UntagEndpoint | DeleteEndpoint
 
 
-def plan_use(endpoints: Sequence[Endpoint], tables: frozenset[str], stack: str) -> Step | None:
-    """The next step until each of the ``tables`` route tables has an endpoint that stays as long as ``stack``."""
-    managed = [endpoint for endpoint in endpoints if TABLES in endpoint.tags]
-    user = {USER + stack_name(stack): stack}
+def plan_acquire_endpoint(
+    endpoints: Sequence[GatewayEndpoint], tables: frozenset[str], stack: str
+) -> EndpointStep | None:
+    """Return the next step to give every route table an endpoint that exists for as long as ``stack`` does.
+
+    Return None when nothing is left to do.
+    """
+    managed = [endpoint for endpoint in endpoints if ROUTE_TABLES_TAG in endpoint.tags]
+    stack_tag = {STACK_TAG_PREFIX + parse_stack_name(stack): stack}
     for old in endpoints:
-        if old.tables and _is_resource_of(old, stack):
-            # Until 0.4, the endpoint was a resource of the stack. The update to this release may delete it.
+        if old.tables and _is_resource_of_stack(old, stack):
+            # Up to release 0.4, the endpoint was a resource of the stack, so the update to this release may delete
+            # it.
             successor = next(
-                (endpoint for endpoint in managed if endpoint.tags.get(PREDECESSOR) == old.id), None
+                (endpoint for endpoint in managed if endpoint.tags.get(PREDECESSOR_TAG) == old.id), None
             )
             if successor:
-                return Move(old.tables, old.id, successor.id)
-            tags = {TABLES: _joined(old.tables & tables), PREDECESSOR: old.id, **user}
-            return Create(frozenset(), tags, like=old.id)
-    if lacking := tables.difference(*(endpoint.tables for endpoint in endpoints)):
+                return MoveRouteTables(old.tables, old.id, successor.id)
+            tags = {
+                ROUTE_TABLES_TAG: _format_route_tables_tag(old.tables & tables),
+                PREDECESSOR_TAG: old.id,
+                **stack_tag,
+            }
+            return CreateEndpoint(frozenset(), tags, copy_policy_from=old.id)
+    if uncovered_tables := tables.difference(*(endpoint.tables for endpoint in endpoints)):
         if managed:
-            return Move(lacking, "", managed[0].id)
-        return Create(lacking, {TABLES: _joined(lacking), **user})
+            return MoveRouteTables(uncovered_tables, "", managed[0].id)
+        return CreateEndpoint(
+            uncovered_tables, {ROUTE_TABLES_TAG: _format_route_tables_tag(uncovered_tables), **stack_tag}
+        )
     for endpoint in endpoints:
-        used = endpoint.tables & tables
-        if used and (TABLES in endpoint.tags or _is_left_by(endpoint, stack)):
-            tags = {TABLES: _joined(endpoint.added | used), **user}
+        used_tables = endpoint.tables & tables
+        if used_tables and (ROUTE_TABLES_TAG in endpoint.tags or _is_left_by_earlier_stack(endpoint, stack)):
+            tags = {
+                ROUTE_TABLES_TAG: _format_route_tables_tag(endpoint.managed_tables | used_tables),
+                **stack_tag,
+            }
             if tags.items() - endpoint.tags.items():
-                return Tag(endpoint.id, tags)
+                return TagEndpoint(endpoint.id, tags)
     return None
 
 
-def plan_release(endpoints: Sequence[Endpoint], stack: str, *, needed: bool) -> Step | None:
-    """The next step until ``stack`` uses no endpoint, and none is left that nobody uses.
+def plan_release_endpoint(
+    endpoints: Sequence[GatewayEndpoint], stack: str, *, needed: bool
+) -> EndpointStep | None:
+    """Return the next step to release the endpoint of ``stack``, and to delete it if it is no longer used.
 
-    ``needed``: whether the VPC has members. They may be of a stack that has no tag here, or of this stack, if an update
-    is rolled back.
+    ``needed`` tells whether the VPC still has members. They may belong to a stack that has not tagged the endpoint,
+    or to this stack if an update is being rolled back. Return None when nothing is left to do.
     """
-    user = USER + stack_name(stack)
-    used = next((endpoint for endpoint in endpoints if user in endpoint.tags), None)
-    if not used:
+    stack_tag = STACK_TAG_PREFIX + parse_stack_name(stack)
+    used_endpoint = next((endpoint for endpoint in endpoints if stack_tag in endpoint.tags), None)
+    if not used_endpoint:
         return None
-    old = next((endpoint for endpoint in endpoints if endpoint.id == used.tags.get(PREDECESSOR)), None)
-    if used.users - {user} or (needed and not old):
-        return Untag(used.id, frozenset({user}))
-    if needed and old and used.tables:
-        return Move(used.tables, used.id, old.id)
-    if old and not old.tables and not needed:
-        return Delete(old.id)
-    return _delete(used)
+    predecessor = next(
+        (endpoint for endpoint in endpoints if endpoint.id == used_endpoint.tags.get(PREDECESSOR_TAG)), None
+    )
+    if used_endpoint.stack_tags - {stack_tag} or (needed and not predecessor):
+        return UntagEndpoint(used_endpoint.id, frozenset({stack_tag}))
+    if needed and predecessor and used_endpoint.tables:
+        return MoveRouteTables(used_endpoint.tables, used_endpoint.id, predecessor.id)
+    if predecessor and not predecessor.tables and not needed:
+        return DeleteEndpoint(predecessor.id)
+    return _plan_endpoint_deletion(used_endpoint)
 
 
-def _delete(endpoint: Endpoint) -> Step:
-    """Delete an endpoint that no stack uses. If somebody else has added route tables to it, it stays for them."""
-    if endpoint.tables == endpoint.added:
-        return Delete(endpoint.id)
-    if endpoint.added:
-        return Move(endpoint.added, endpoint.id, "")
-    managed = (key for key in endpoint.tags if key in {TABLES, PREDECESSOR} or key.startswith(USER))
-    return Untag(endpoint.id, frozenset(managed))
+def _plan_endpoint_deletion(endpoint: GatewayEndpoint) -> EndpointStep:
+    """Return the next step to delete an endpoint that no stack uses.
+
+    If route tables were added to the endpoint externally, the endpoint is kept for them, and only the stacks' route
+    tables and tags are removed.
+    """
+    if endpoint.tables == endpoint.managed_tables:
+        return DeleteEndpoint(endpoint.id)
+    if endpoint.managed_tables:
+        return MoveRouteTables(endpoint.managed_tables, endpoint.id, "")
+    managed_tags = (
+        key
+        for key in endpoint.tags
+        if key in {ROUTE_TABLES_TAG, PREDECESSOR_TAG} or key.startswith(STACK_TAG_PREFIX)
+    )
+    return UntagEndpoint(endpoint.id, frozenset(managed_tags))
 
 
-def _is_resource_of(endpoint: Endpoint, stack: str) -> bool:
+def _is_resource_of_stack(endpoint: GatewayEndpoint, stack: str) -> bool:
     return _is_from_template(endpoint) and endpoint.tags.get("aws:cloudformation:stack-id") == stack
 
 
-def _is_left_by(endpoint: Endpoint, stack: str) -> bool:
-    """Whether an earlier stack of the same name has left it: release 0.4 did not delete it."""
+def _is_left_by_earlier_stack(endpoint: GatewayEndpoint, stack: str) -> bool:
+    """Return whether an earlier stack of the same name left the endpoint behind, as release 0.4 did."""
     name = endpoint.tags.get("aws:cloudformation:stack-name")
-    return _is_from_template(endpoint) and name == stack_name(stack) and not _is_resource_of(endpoint, stack)
+    return (
+        _is_from_template(endpoint)
+        and name == parse_stack_name(stack)
+        and not _is_resource_of_stack(endpoint, stack)
+    )
 
 
-def _is_from_template(endpoint: Endpoint) -> bool:
+def _is_from_template(endpoint: GatewayEndpoint) -> bool:
     return endpoint.tags.get("aws:cloudformation:logical-id") == "S3Endpoint"
 
 
-def _joined(tables: Iterable[str]) -> str:
-    """The value of a tag. Tables that do not fit are left out, so the endpoint is not deleted with the last stack."""
+def _format_route_tables_tag(tables: Iterable[str]) -> str:
+    """Join route table IDs into a tag value.
+
+    IDs that do not fit are left out. In that case, the endpoint is not deleted together with the last stack.
+    """
     value = ""
     for table in sorted(tables):
         longer = f"{value} {table}".strip()
-        value = longer if len(longer) <= LONGEST_VALUE else value
+        value = longer if len(longer) <= MAX_TAG_VALUE_LENGTH else value
     return value

@@ -1,12 +1,15 @@
-"""Lets the playground run functions that were built for Lambda. Python imports this file when a function starts.
+"""Adapt functions that were built for Lambda to the playground. Python imports this file at startup.
 
-Lambda has a different Python than this machine, and often a different CPU. So a layer's compiled modules do not load
-here. Python loads them from the folder COMPILED_MODULES, which has the same versions, built for this machine. All other
-modules come from the layer.
+Lambda has a different Python version than the host, and often a different CPU architecture, so the compiled modules
+of a layer cannot be loaded here. They are loaded from the directory COMPILED_MODULES instead, which has the same
+versions built for the host. All other modules come from the layer.
 
-OUT_OF_REACH lists the networks that the function could not reach on AWS. A connection to them times out at once. IN_VPC
-is set for a function that has subnets. ETCD_ARCHIVE has the etcd version of new clusters, and its archive's sha256.
-SESSION_TOKEN becomes AWS_SESSION_TOKEN, which ministack lets nobody set.
+Further environment variables:
+
+- OUT_OF_REACH lists the networks that the function could not reach on AWS. Connections to them time out at once.
+- IN_VPC is set for a function that has subnets.
+- ETCD_ARCHIVE is the etcd version of new clusters, with the SHA-256 checksum of its archive.
+- SESSION_TOKEN is renamed to AWS_SESSION_TOKEN, which ministack does not allow to be set directly.
 """  # noqa: INP001 - no package: Python looks for this name on PYTHONPATH
 
 import errno
@@ -21,23 +24,28 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-HEADER_BYTES = 20
-"""How much of a program or a library is read. The last two bytes name its CPU."""
+ELF_HEADER_BYTES = 20
+"""How many bytes are read from the start of an executable or a library. The last two identify its CPU architecture."""
 
 
-def fits(library: Path) -> bool:
-    """Whether this Python can load a compiled module. Releases before 0.4 could build layers for this machine."""
-    cpus = {file.open("rb").read(HEADER_BYTES)[-2:] for file in (library, Path(sys.executable))}
-    return f".{library.name.partition('.')[2]}" in EXTENSION_SUFFIXES and len(cpus) == 1
+def can_load_extension(library: Path) -> bool:
+    """Return whether this Python can load a compiled module.
+
+    Releases before 0.4 could build their layers for the host.
+    """
+    architectures = {file.open("rb").read(ELF_HEADER_BYTES)[-2:] for file in (library, Path(sys.executable))}
+    return f".{library.name.partition('.')[2]}" in EXTENSION_SUFFIXES and len(architectures) == 1
 
 
-class CompiledModules(MetaPathFinder):
-    """Replaces the layers' compiled modules that do not load here. ``instead``: the folder with the others."""
+class CompiledModuleFinder(MetaPathFinder):
+    """An import hook that loads the layers' incompatible compiled modules from ``replacement_dir`` instead."""
 
-    def __init__(self, layers: Sequence[Path], instead: str) -> None:
-        self._instead = instead
-        libraries = [(layer, file) for layer in layers for file in layer.rglob("*.so") if not fits(file)]
-        self._names = {
+    def __init__(self, layers: Sequence[Path], replacement_dir: str) -> None:
+        self._replacement_dir = replacement_dir
+        libraries = [
+            (layer, file) for layer in layers for file in layer.rglob("*.so") if not can_load_extension(file)
+        ]
+        self._incompatible_modules = {
             ".".join([*file.parent.relative_to(layer).parts, file.name.partition(".")[0]])
             for layer, file in libraries
         }
@@ -45,23 +53,26 @@ class CompiledModules(MetaPathFinder):
     def find_spec(
         self, name: str, _path: Sequence[str] | None, _target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Python calls this for each module. After None, Python looks in the layer."""
-        if name not in self._names:
+        """Return the spec of the replacement for a module, or None to let Python import it from the layer."""
+        if name not in self._incompatible_modules:
             return None
-        return PathFinder.find_spec(name, [str(Path(self._instead, *name.split(".")[:-1]))])
+        return PathFinder.find_spec(name, [str(Path(self._replacement_dir, *name.split(".")[:-1]))])
 
 
-class NoEtcd(MetaPathFinder):
-    """Refuses to import gRPC, for functions outside the VPC. ``keep_from`` cannot stop gRPC's connections."""
+class GrpcImportBlocker(MetaPathFinder):
+    """An import hook that prevents functions outside the VPC from importing gRPC.
+
+    The hook is needed because ``block_networks`` cannot intercept gRPC's connections.
+    """
 
     def find_spec(self, name: str, _path: Sequence[str] | None, _target: ModuleType | None = None) -> None:
-        """Python calls this for each module."""
+        """Raise ImportError for the grpc module, and leave all other modules to the remaining finders."""
         if name == "grpc":
             raise ImportError("this function is outside the VPC, and reaches no member")
 
 
-class Releases(MetaPathFinder):
-    """Gives the function the sha256 of the playground's etcd archive, in place of the official one of this version."""
+class ArchiveChecksumPatcher(MetaPathFinder):
+    """An import hook that replaces the official checksum of an etcd archive with that of the playground's."""
 
     def __init__(self, archive: str) -> None:
         self._version, _, self._digest = archive.partition("#sha256=")
@@ -69,55 +80,55 @@ class Releases(MetaPathFinder):
     def find_spec(
         self, name: str, path: Sequence[str] | None, _target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Python calls this for each module."""
+        """Return a spec that patches the module of etcd releases on import, or None for any other module."""
         spec = PathFinder.find_spec(name, path) if name == "etcd_resize.etcd.releases" else None
         if spec is None or not isinstance(spec.loader, SourceFileLoader):
             return None
         load = spec.loader.exec_module
 
-        def load_told(module: ModuleType) -> None:
+        def load_and_patch(module: ModuleType) -> None:
             load(module)
             module.ARCHIVES[self._version] = dict.fromkeys(("amd64", "arm64"), self._digest)
 
-        spec.loader.exec_module = load_told  # type: ignore[method-assign]
+        spec.loader.exec_module = load_and_patch  # type: ignore[method-assign]
         return spec
 
 
-def keep_from(networks: Sequence[ipaddress.IPv4Network]) -> None:
-    """Make each connection to these networks time out at once."""
+def block_networks(networks: Sequence[ipaddress.IPv4Network]) -> None:
+    """Patch sockets so that every connection to these networks times out immediately."""
     connect, connect_ex = socket.socket.connect, socket.socket.connect_ex
 
-    def is_there(own: socket.socket, address: Any) -> bool:
+    def is_blocked(sock: socket.socket, address: Any) -> bool:
         try:
-            return own.family == socket.AF_INET and any(
+            return sock.family == socket.AF_INET and any(
                 ipaddress.IPv4Address(address[0]) in network for network in networks
             )
-        except ValueError:  # the host is a name
+        except ValueError:  # The host is a DNS name, not an IP address.
             return False
 
-    def connect_elsewhere(own: socket.socket, address: Any) -> None:
-        if is_there(own, address):
+    def connect_unless_blocked(sock: socket.socket, address: Any) -> None:
+        if is_blocked(sock, address):
             raise TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT))
-        connect(own, address)
+        connect(sock, address)
 
-    def connect_ex_elsewhere(own: socket.socket, address: Any) -> int:
-        return errno.ETIMEDOUT if is_there(own, address) else connect_ex(own, address)
+    def connect_ex_unless_blocked(sock: socket.socket, address: Any) -> int:
+        return errno.ETIMEDOUT if is_blocked(sock, address) else connect_ex(sock, address)
 
-    socket.socket.connect = connect_elsewhere  # type: ignore[assignment,method-assign]
-    socket.socket.connect_ex = connect_ex_elsewhere  # type: ignore[assignment,method-assign]
+    socket.socket.connect = connect_unless_blocked  # type: ignore[assignment,method-assign]
+    socket.socket.connect_ex = connect_ex_unless_blocked  # type: ignore[assignment,method-assign]
 
 
 if archive := os.environ.get("ETCD_ARCHIVE"):
-    sys.meta_path.insert(0, Releases(archive))
+    sys.meta_path.insert(0, ArchiveChecksumPatcher(archive))
 
 if far := os.environ.get("OUT_OF_REACH"):
-    keep_from([ipaddress.IPv4Network(network) for network in far.split()])
+    block_networks([ipaddress.IPv4Network(network) for network in far.split()])
     if not os.environ.get("IN_VPC"):
-        sys.meta_path.insert(0, NoEtcd())
+        sys.meta_path.insert(0, GrpcImportBlocker())
 
 if folders := os.environ.get("_LAMBDA_LAYERS_DIRS"):
     layers = [Path(folder, "python") for folder in folders.split(os.pathsep)]
-    sys.meta_path.insert(0, CompiledModules(layers, os.environ["COMPILED_MODULES"]))
+    sys.meta_path.insert(0, CompiledModuleFinder(layers, os.environ["COMPILED_MODULES"]))
 
 if "SESSION_TOKEN" in os.environ:
     os.environ["AWS_SESSION_TOKEN"] = os.environ.pop("SESSION_TOKEN")

@@ -1,1 +1,1 @@
-"""Python loads `sitecustomize` into the function's process, because this folder is in its PYTHONPATH."""
+"""Hold the `sitecustomize` module, which Python loads because this folder is on the function's PYTHONPATH."""

@@ -1,24 +1,26 @@
-"""Breaks the function from inside its own process: kills it at a named point, breaks its calls to AWS, or its answer.
+"""Inject faults from inside the function's process: kill it, break its AWS calls, or lose its response.
 
-Python imports a module with this name when it starts, if one is in PYTHONPATH. It breaks only functions of the
-playground, and only if there is an order. Orders are files in the folder `FAULTS_ORDERS/<stack>`:
+Python imports a module with this name at startup if it finds one on PYTHONPATH. This module affects only functions
+of the playground, and only as the control files in the folder `FAULTS_ORDERS/<stack>` specify:
 
-    points   lines `POINT kill`, `POINT pause` or `POINT note`. Each line counts once. A pause lasts until the file
-             `go-on` exists
-    reached  this module writes it: the points that the function has reached
-    calls    lines of JSON: {"match": a part of "METHOD url body", "do": refuse | unreachable | slow, "seconds": 0}
-    answers  lines `lose` or `twice`. Each line counts for one answer of Cluster
-    clock    seconds by which the function's clock is wrong
-    lives    seconds that new certificates live. Every renewal then renews all certificates
-    events   if this file exists, each event is appended to it as a line of JSON
+    points   Lines of `POINT kill`, `POINT pause` or `POINT note`. Each line applies once. A pause lasts until the
+             file `go-on` exists.
+    reached  The injection points that the function has reached. This module writes the file.
+    calls    Lines of JSON: {"match": a part of "METHOD url body", "do": refuse | unreachable | slow, "seconds": 0}.
+    answers  Lines of `lose` or `twice`. Each line applies to one response for the resource Cluster.
+    clock    The offset of the function's clock, in seconds.
+    lives    The lifetime of new certificates, in seconds. Every renewal then renews all certificates.
+    events   If this file exists, each event is appended to it as a line of JSON.
 
-There are points `before-` and `after-` each step of a resize: settings, userdata, turn, order, add, protect, promote,
-start, snapshot, move-leader, remove, disarm, unprotect, accept and answer. In `hand-out`, a member gets a renewed
-certificate. In `restart`, it restarts to trust another certificate authority. At `before-`, the function has not yet
-checked that it still has the turn. `at-add`, `at-promote` and `at-remove` are between that check and the change. At
-`over`, an event of Cluster has ended.
+Each step of a resize has the injection points `before-` and `after-`: settings, userdata, turn (taking the lock),
+order (the join command), add, protect, promote, start, snapshot, move-leader, remove, disarm, unprotect, accept and
+answer. In `hand-out`, a member receives a renewed certificate. In `restart`, a member restarts to trust another
+certificate authority. At a `before-` point, the function has not yet checked that it still holds the lock.
+`at-add`, `at-promote` and `at-remove` lie between that check and the change. At `over`, an event for the resource
+Cluster has ended.
 
-Without orders, the function must work as always, but it waits for unhealthy members only for HEALTH_SECONDS.
+Without control files, the function must behave as usual, except that it waits only HEALTH_TIMEOUT_SECONDS for
+unhealthy members.
 """
 
 from __future__ import annotations
@@ -39,14 +41,14 @@ from typing import Any
 
 import playground.client.functions.sitecustomize  # noqa: F401 - Python imports one module of this name, and that is this one
 
-FUNCTION = os.environ.get("AWS_LAMBDA_FUNCTION_NAME", "")
-ORDERS = Path(os.environ.get("FAULTS_ORDERS", "/nonexistent")) / re.sub(
-    "-etcd-(resize|health|inside)$", "", FUNCTION
+FUNCTION_NAME = os.environ.get("AWS_LAMBDA_FUNCTION_NAME", "")
+CONTROL_DIRECTORY = Path(os.environ.get("FAULTS_ORDERS", "/nonexistent")) / re.sub(
+    "-etcd-(resize|health|inside)$", "", FUNCTION_NAME
 )
-LOOK_SECONDS = 0.05
-HEALTH_SECONDS = 12.0
-"""How long the function waits here for members that are not healthy. On AWS, it waits 30 seconds."""
-STEPS = {
+POLL_INTERVAL_SECONDS = 0.05
+HEALTH_TIMEOUT_SECONDS = 12.0
+"""How long the function waits for unhealthy members in a fault run. On AWS, it waits 30 seconds."""
+POINT_NAMES_BY_STEP = {
     "Order": "order",
     "AddLearner": "add",
     "StartEtcd": "start",
@@ -59,190 +61,207 @@ STEPS = {
     "Unprotect": "unprotect",
     "Restart": "restart",
 }
-"""The name of each step's points, by the type of the step."""
+"""The name of each step's injection points, by the class name of the step."""
 
 
-# ---- orders ----
+# ---- Control files and injection points ----
 
 
-def lines(name: str) -> list[str]:
-    """The lines of an order."""
+def read_control_file(name: str) -> list[str]:
+    """Return the lines of a control file, or an empty list if it cannot be read."""
     try:
-        return (ORDERS / name).read_text(encoding="utf-8").splitlines()
+        return (CONTROL_DIRECTORY / name).read_text(encoding="utf-8").splitlines()
     except OSError:
         return []
 
 
-def use(name: str, line: str) -> None:
-    """Delete a line of an order."""
-    remaining = lines(name)
+def consume_rule(name: str, line: str) -> None:
+    """Remove one line from a control file, so that the rule applies only once."""
+    remaining = read_control_file(name)
     remaining.remove(line)
-    (ORDERS / name).write_text("".join(f"{order}\n" for order in remaining), encoding="utf-8")
+    (CONTROL_DIRECTORY / name).write_text("".join(f"{rule}\n" for rule in remaining), encoding="utf-8")
 
 
-def point(name: str) -> None:
-    """If there is an order for this point, record that it is reached, and kill or pause the function."""
-    for line in lines("points"):
-        where, _, action = line.partition(" ")
-        if where != name:
+def trigger_point(name: str) -> None:
+    """Apply the first rule for this injection point, if any: record the visit, and kill or pause the function."""
+    for line in read_control_file("points"):
+        rule_point, _, action = line.partition(" ")
+        if rule_point != name:
             continue
-        use("points", line)
-        with (ORDERS / "reached").open("a", encoding="utf-8") as reached:
+        consume_rule("points", line)
+        with (CONTROL_DIRECTORY / "reached").open("a", encoding="utf-8") as reached:
             reached.write(f"{name}\n")
         if action == "kill":
             os.kill(os.getpid(), signal.SIGKILL)
-        while action == "pause" and not (ORDERS / "go-on").exists():
-            time.sleep(LOOK_SECONDS)
+        while action == "pause" and not (CONTROL_DIRECTORY / "go-on").exists():
+            time.sleep(POLL_INTERVAL_SECONDS)
         return
 
 
-def around(owner: Any, method: str, name: Callable[..., str]) -> None:
-    """Make points before and after a method. `name` gets its arguments; without a point, it returns an empty string."""
+def add_points_around(owner: Any, method: str, get_point_name: Callable[..., str]) -> None:
+    """Wrap a method so that it triggers a `before-` and an `after-` injection point.
+
+    `get_point_name` receives the method's positional arguments. It returns the name of the points, or an empty
+    string to trigger none.
+    """
     original = getattr(owner, method)
 
     @functools.wraps(original)
-    def with_points(*arguments: Any, **named: Any) -> Any:
-        about = name(*arguments)
-        if about:
-            point(f"before-{about}")
-        result = original(*arguments, **named)
-        if about:
-            point(f"after-{about}")
+    def call_with_points(*arguments: Any, **keywords: Any) -> Any:
+        point_name = get_point_name(*arguments)
+        if point_name:
+            trigger_point(f"before-{point_name}")
+        result = original(*arguments, **keywords)
+        if point_name:
+            trigger_point(f"after-{point_name}")
         return result
 
-    setattr(owner, method, with_points)
+    setattr(owner, method, call_with_points)
 
 
-def at(owner: Any, method: str, name: str) -> None:
-    """Make a point just before a method runs."""
+def add_point_before(owner: Any, method: str, name: str) -> None:
+    """Wrap a method so that it triggers the injection point `at-<name>` just before it runs."""
     original = getattr(owner, method)
 
     @functools.wraps(original)
-    def with_point(*arguments: Any) -> Any:
-        point(f"at-{name}")
+    def call_with_point(*arguments: Any) -> Any:
+        trigger_point(f"at-{name}")
         return original(*arguments)
 
-    setattr(owner, method, with_point)
+    setattr(owner, method, call_with_point)
 
 
-# ---- the changes, by module ----
+# ---- Patches, by module ----
 
 
-def change_rules(module: ModuleType) -> None:
-    """Wait for unhealthy members only for HEALTH_SECONDS."""
-    module.HEALTH_PATIENCE = HEALTH_SECONDS  # type: ignore[attr-defined]
+def patch_health_timeout(module: ModuleType) -> None:
+    """Shorten the wait for unhealthy members to HEALTH_TIMEOUT_SECONDS."""
+    module.HEALTH_PATIENCE = HEALTH_TIMEOUT_SECONDS  # type: ignore[attr-defined]
 
 
-def change_steps(module: ModuleType) -> None:
-    """Make points before and after each step, and around taking the lock."""
-    around(module.Loop, "_take", lambda _self, step: STEPS.get(type(step).__name__, ""))
+def patch_executor(module: ModuleType) -> None:
+    """Add injection points before and after each step of a plan."""
+    add_points_around(
+        module.Loop, "_take", lambda _self, step: POINT_NAMES_BY_STEP.get(type(step).__name__, "")
+    )
 
 
-def change_stack(module: ModuleType) -> None:
-    """Make the taking of the lock a point."""
-    around(module.Lock, "__init__", lambda *_: "turn")
+def patch_lock(module: ModuleType) -> None:
+    """Add injection points before and after the function takes the lock."""
+    add_points_around(module.Lock, "__init__", lambda *_: "turn")
 
 
-def change_services(module: ModuleType) -> None:
-    """Make points just before the changes, when the function holds the lock. Make its clock wrong."""
-    module.time = Clock()  # type: ignore[attr-defined]
+def patch_services(module: ModuleType) -> None:
+    """Skew the function's clock, and add injection points to membership changes and certificate deliveries.
+
+    The points of a membership change lie just before the change, when the function has checked that it holds the
+    lock.
+    """
+    module.time = SkewedClock()  # type: ignore[attr-defined]
     for method, name in (("add_learner", "add"), ("promote", "promote"), ("remove", "remove")):
-        at(module.Gateway, method, name)
-    # an order that begins with a certificate hands out a new one
-    around(module.Members, "order", lambda _self, _identity, text: "hand-out" * text.startswith("-----"))
+        add_point_before(module.Gateway, method, name)
+    # A command that begins with a certificate delivers a renewed certificate.
+    add_points_around(
+        module.Members, "order", lambda _self, _identity, text: "hand-out" * text.startswith("-----")
+    )
 
 
-def change_cluster(module: ModuleType) -> None:
-    """Make points where the function records that the members are those of the list."""
-    around(module.ClusterEvent, "_accept", lambda *_: "accept")
+def patch_cluster_resource(module: ModuleType) -> None:
+    """Add injection points where the function records that the cluster has the desired members."""
+    add_points_around(module.ClusterEvent, "_accept", lambda *_: "accept")
 
 
-def change_aws(module: ModuleType) -> None:
-    """Make points where the other two resources write the settings and a member into the bucket."""
-    around(module.Bucket, "write_settings", lambda *_: "settings")
-    around(module.Bucket, "add_member", lambda *_: "userdata")
+def patch_bucket(module: ModuleType) -> None:
+    """Add injection points where the resources Settings and Member write to the bucket."""
+    add_points_around(module.Bucket, "write_settings", lambda *_: "settings")
+    add_points_around(module.Bucket, "add_member", lambda *_: "userdata")
 
 
-def change_pki(module: ModuleType) -> None:
-    """Let new certificates expire soon, but not the client bundle: the writer does not renew its own."""
+def patch_certificate_lifetime(module: ModuleType) -> None:
+    """Apply the control file `lives`, which shortens the lifetime of new certificates.
+
+    The client bundle keeps its normal lifetime, because the writer does not reload it.
+    """
     is_due, sign, days = module.is_due, module._sign, module.CERTIFICATE_DAYS  # noqa: SLF001
 
-    def live(seconds: Sequence[str]) -> None:
+    def set_lifetime(seconds: Sequence[str]) -> None:
         module.CERTIFICATE_DAYS = float(seconds[0]) / 86400 if seconds else days  # type: ignore[attr-defined]
 
-    def signed(authority: Any, subject: Any, *arguments: Any) -> Any:
-        live([] if subject == module.CLIENT else lines("lives"))
+    def sign_with_lifetime(authority: Any, subject: Any, *arguments: Any) -> Any:
+        set_lifetime([] if subject == module.CLIENT else read_control_file("lives"))
         return sign(authority, subject, *arguments)
 
-    def due(*arguments: Any) -> bool:
-        live([])
-        return bool(lines("lives")) or bool(is_due(*arguments))
+    def is_renewal_due(*arguments: Any) -> bool:
+        set_lifetime([])
+        return bool(read_control_file("lives")) or bool(is_due(*arguments))
 
-    module.is_due = due  # type: ignore[attr-defined]
-    module._sign = signed  # type: ignore[attr-defined]  # noqa: SLF001
+    module.is_due = is_renewal_due  # type: ignore[attr-defined]
+    module._sign = sign_with_lifetime  # type: ignore[attr-defined]  # noqa: SLF001
 
 
-def change_sender(module: ModuleType) -> None:
-    """Lose an answer, or send it twice."""
+def patch_response_sender(module: ModuleType) -> None:
+    """Drop or duplicate responses to CloudFormation, and add injection points around sending them."""
     put = module._put  # noqa: SLF001 - one try on the network is what must be broken
 
-    def broken(*arguments: Any) -> int:
-        for order in lines("answers") if b'"LogicalResourceId": "Cluster"' in arguments[1] else ():
-            use("answers", order)
-            if order == "lose":
+    def put_with_faults(*arguments: Any) -> int:
+        for rule in read_control_file("answers") if b'"LogicalResourceId": "Cluster"' in arguments[1] else ():
+            consume_rule("answers", rule)
+            if rule == "lose":
                 return 200
             put(*arguments)
             break
         return int(put(*arguments))
 
-    module._put = broken  # type: ignore[attr-defined]  # noqa: SLF001
-    around(module, "send", lambda _url, answer, *_: "answer" * (answer["LogicalResourceId"] == "Cluster"))
+    module._put = put_with_faults  # type: ignore[attr-defined]  # noqa: SLF001
+    add_points_around(
+        module, "send", lambda _url, response, *_: "answer" * (response["LogicalResourceId"] == "Cluster")
+    )
 
 
-def change_handler(module: ModuleType) -> None:
-    """Copy each event, and make a point at its end."""
+def patch_handler(module: ModuleType) -> None:
+    """Record each event if requested, and add an injection point at the end of each event for Cluster."""
     handle = module.handler
 
     def handler(event: Any, context: Any) -> Any:
-        copies = ORDERS / "events"
-        if copies.exists():
-            with copies.open("a", encoding="utf-8") as events:
+        events_file = CONTROL_DIRECTORY / "events"
+        if events_file.exists():
+            with events_file.open("a", encoding="utf-8") as events:
                 events.write(json.dumps(event) + "\n")
         try:
             return handle(event, context)
         finally:
             if event.get("LogicalResourceId") == "Cluster":
-                point("over")
+                trigger_point("over")
 
     module.handler = handler  # type: ignore[attr-defined]
 
 
-class Clock:
-    """The module `time`, with a wall clock that is wrong by the seconds of an order."""
+class SkewedClock:
+    """A stand-in for the module `time` whose wall clock is shifted by the offset in the control file `clock`."""
 
     def __getattr__(self, name: str) -> Any:
-        """All other functions are those of `time`."""
+        """Delegate all other attributes to the module `time`."""
         return getattr(time, name)
 
     def time(self) -> float:
-        """The wrong time, in seconds since the epoch."""
-        return time.time() + sum(map(float, lines("clock")))
+        """Return the skewed time in seconds since the epoch."""
+        return time.time() + sum(map(float, read_control_file("clock")))
 
 
-def change_http(module: ModuleType) -> None:
-    """Refuse calls to AWS, let them time out, or delay them."""
+def patch_aws_calls(module: ModuleType) -> None:
+    """Deny, time out or delay the AWS calls that match a rule in the control file `calls`."""
     session = module.URLLib3Session
     original = session.send
 
     def send(self: Any, request: Any) -> Any:
         body = request.body if isinstance(request.body, (bytes, str)) else b""
         text = f"{request.method} {request.url} {body.decode(errors='replace') if isinstance(body, bytes) else body}"
-        for line in lines("calls"):
+        for line in read_control_file("calls"):
             rule = json.loads(line)
             if rule["match"] in text:
                 time.sleep(rule.get("seconds", 0))
                 if rule["do"] == "refuse":
-                    return refusal(request.url)
+                    return build_access_denied_response(request.url)
                 if rule["do"] == "unreachable":
                     from botocore.exceptions import ConnectTimeoutError  # noqa: PLC0415
 
@@ -252,63 +271,64 @@ def change_http(module: ModuleType) -> None:
     session.send = send
 
 
-def refusal(url: str) -> Any:
-    """What AWS answers to a caller without permission, in the form of S3 or of EC2."""
+def build_access_denied_response(url: str) -> Any:
+    """Build the response that S3 or EC2 sends to a caller without permission."""
     from botocore.awsrequest import AWSResponse  # noqa: PLC0415 - there is no botocore before it is asked for
 
     error = "<Error><Code>AccessDenied</Code><Message>ordered by a test</Message></Error>"
-    if "/" in url.removeprefix("https://").partition("/")[2]:  # a bucket and a key
-        return AWSResponse(url, 403, {"content-type": "application/xml"}, Body(error))
+    # A path with a bucket and a key is an S3 request.
+    if "/" in url.removeprefix("https://").partition("/")[2]:
+        return AWSResponse(url, 403, {"content-type": "application/xml"}, ResponseBody(error))
     error = error.replace("AccessDenied", "UnauthorizedOperation")
-    whole = f"<Response><Errors>{error}</Errors><RequestID>0</RequestID></Response>"
-    return AWSResponse(url, 403, {"content-type": "text/xml"}, Body(whole))
+    document = f"<Response><Errors>{error}</Errors><RequestID>0</RequestID></Response>"
+    return AWSResponse(url, 403, {"content-type": "text/xml"}, ResponseBody(document))
 
 
-class Body:
-    """The part of a response's body that botocore reads."""
+class ResponseBody:
+    """A minimal response body that provides only what botocore reads."""
 
     def __init__(self, text: str) -> None:
         self._text = text.encode()
 
     def stream(self, *_: object, **__: object) -> Iterator[bytes]:
-        """The whole text in one piece."""
+        """Yield the whole body as one chunk."""
         yield self._text
 
 
-CHANGES: dict[str, Callable[[ModuleType], None]] = {
-    "etcd_resize.planning.rules": change_rules,
-    "etcd_resize.stack": change_stack,
-    "etcd_resize.steps": change_steps,
-    "etcd_resize.cluster": change_cluster,
-    "etcd_resize.services": change_services,
-    "etcd_resize.aws.bucket": change_aws,
-    "etcd_resize.cloudformation.response": change_sender,
-    "etcd_resize.certificates.pki": change_pki,
-    "etcd_resize.provider": change_handler,
-    "botocore.httpsession": change_http,
+PATCHES_BY_MODULE: dict[str, Callable[[ModuleType], None]] = {
+    "etcd_resize.planning.rules": patch_health_timeout,
+    "etcd_resize.engine.stack": patch_lock,
+    "etcd_resize.engine.executor": patch_executor,
+    "etcd_resize.resources.cluster": patch_cluster_resource,
+    "etcd_resize.engine.services": patch_services,
+    "etcd_resize.aws.bucket": patch_bucket,
+    "etcd_resize.cloudformation.response": patch_response_sender,
+    "etcd_resize.certificates.pki": patch_certificate_lifetime,
+    "etcd_resize.handlers.provider": patch_handler,
+    "botocore.httpsession": patch_aws_calls,
 }
 
 
-class Finder(importlib.abc.MetaPathFinder):
-    """Changes a module right after Python has loaded it."""
+class PatchingFinder(importlib.abc.MetaPathFinder):
+    """An import hook that patches a module right after Python has loaded it."""
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> importlib.machinery.ModuleSpec | None:
-        """The module that Python finds, with a loader that also makes the change."""
-        change = CHANGES.get(fullname)
+        """Return the module's normal spec with a loader that applies the patch, or None if there is no patch."""
+        change = PATCHES_BY_MODULE.get(fullname)
         spec = importlib.machinery.PathFinder.find_spec(fullname, path, target) if change else None
         if change is None or spec is None or spec.loader is None:
             return None
         load = spec.loader.exec_module
 
-        def load_changed(module: ModuleType) -> None:
+        def load_and_patch(module: ModuleType) -> None:
             load(module)
             change(module)
 
-        spec.loader.exec_module = load_changed  # type: ignore[method-assign]
+        spec.loader.exec_module = load_and_patch  # type: ignore[method-assign]
         return spec
 
 
-if FUNCTION and "FAULTS_ORDERS" in os.environ:
-    sys.meta_path.insert(0, Finder())
+if FUNCTION_NAME and "FAULTS_ORDERS" in os.environ:
+    sys.meta_path.insert(0, PatchingFinder())

@@ -1,1 +1,1 @@
-"""The faults, by subject. Each module has ``FAULTS``."""
+"""Define the fault scenarios by subject. Each module lists its scenarios in ``FAULTS``."""

@@ -1,4 +1,4 @@
-"""EC2 and S3 refuse calls, do not answer, or are slow. An order counts until the update has ended."""
+"""Make EC2 and S3 deny, drop or delay calls. Each rule stays in effect until the update has ended."""
 
 from __future__ import annotations
 
@@ -6,191 +6,228 @@ from collections.abc import Callable
 from typing import Any
 
 from playground.faults.fault import Fault
-from playground.faults.mailbox import Mailbox
-from playground.faults.world import Breakable
+from playground.faults.mailbox import ResponseMailbox
+from playground.faults.world import FaultWorld
 
-LIFT = "DisableApiTermination.Value=false"
-UNREACHABLE = "AWS gave no answer"
-COMPLETES, ROLLS_BACK = "UPDATE_COMPLETE", "UPDATE_ROLLBACK_COMPLETE"
+UNPROTECT_CALL = "DisableApiTermination.Value=false"
+UNREACHABLE_MESSAGE = "AWS gave no answer"
+UPDATE_COMPLETE, UPDATE_ROLLBACK_COMPLETE = "UPDATE_COMPLETE", "UPDATE_ROLLBACK_COMPLETE"
 
 
-def calls(
-    size: int, match: str, do: str, ends: str, sentence: str = "", *, seconds: float = 0, point: str = ""
-) -> Callable[[Breakable, Mailbox], None]:
-    """Resize the cluster while some calls are broken, from the beginning or from a point on."""
+def build_failing_calls_scenario(
+    size: int,
+    match: str,
+    action: str,
+    expected_status: str,
+    error_message: str = "",
+    *,
+    seconds: float = 0,
+    point: str = "",
+) -> Callable[[FaultWorld, ResponseMailbox], None]:
+    """Return a scenario that resizes the cluster while matching AWS calls fail or are delayed.
 
-    def run(world: Breakable, _: Mailbox) -> None:
-        order = world.call(match.replace("BUCKET", f"/{world.stack}/"), do, seconds)
+    The rule applies from the start, or from the injection point ``point`` if one is given.
+    """
+
+    def run(world: FaultWorld, _: ResponseMailbox) -> None:
+        rule = world.build_call_rule(match.replace("BUCKET", f"/{world.stack}/"), action, seconds)
         if point:
-            with world.stopped_at(point, size):
-                world.order("calls", order)
+            with world.pause_resize_at(point, size):
+                world.write_control_file("calls", rule)
         else:
-            world.order("calls", order)
+            world.write_control_file("calls", rule)
             world.deploy(size)
-        world.expect_status(ends)
-        if sentence:
-            world.expect_sentence(sentence)
+        world.expect_status(expected_status)
+        if error_message:
+            world.expect_error_message(error_message)
 
     return run
 
 
-def without_state(size: int, point: str) -> Callable[[Breakable, Mailbox], None]:
-    """From a point on, S3 refuses the cluster's state until the function has answered: the rollback needs it."""
+def build_denied_state_scenario(size: int, point: str) -> Callable[[FaultWorld, ResponseMailbox], None]:
+    """Return a scenario in which S3 denies access to the cluster's state from an injection point on.
 
-    def run(world: Breakable, _: Mailbox) -> None:
-        with world.stopped_at(point, size):
-            world.order("calls", world.call("/state.json", "refuse"))
-            world.order("go-on")
-            world.wait_for("answer", resource="Custom::EtcdCluster", status="FAILED")
-            world.lift("calls")
-        world.expect_status(ROLLS_BACK)
-        world.expect_sentence("in the bucket")
+    Access is restored once the function has responded, because the rollback needs the state.
+    """
+
+    def run(world: FaultWorld, _: ResponseMailbox) -> None:
+        with world.pause_resize_at(point, size):
+            world.write_control_file("calls", world.build_call_rule("/state.json", "refuse"))
+            world.write_control_file("go-on")
+            world.wait_for_record("answer", resource="Custom::EtcdCluster", status="FAILED")
+            world.remove_control_files("calls")
+        world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+        world.expect_error_message("in the bucket")
 
     return run
 
 
-def deleted_without_snapshot(world: Breakable, _: Mailbox) -> None:
-    """What docs/operations.md says about a stack that does not delete."""
+def delete_stack_with_denied_snapshot(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Deny the final snapshot, and follow the procedure in docs/operations.md for a stack whose deletion fails."""
     size = world.size
-    world.etcdctl("put", "kept", "the last write")
-    world.order("calls", world.call(f"/{world.stack}/snapshots/", "refuse"))
+    world.run_etcdctl("put", "kept", "the last write")
+    world.write_control_file("calls", world.build_call_rule(f"/{world.stack}/snapshots/", "refuse"))
     world.try_delete()
     world.expect_status("DELETE_FAILED")
-    world.expect_sentence("cannot store")
-    world.try_delete()  # as `sam delete` does at once
+    world.expect_error_message("cannot store")
+    world.try_delete()  # `sam delete` also retries immediately.
     world.expect_status("DELETE_FAILED")
     protected = [machine for machine in world.machines if machine.state == "running" and machine.protected]
     world.expect(len(protected) == size, f"{len(protected)} of {size} instances run and are protected")
-    copy = world.playground.directory / f"{world.stack}.db"
-    world.etcdctl("snapshot", "save", str(copy), endpoint=world.endpoints[0])
-    world.expect(b"the last write" in copy.read_bytes(), "the snapshot lacks the last write")
+    snapshot_path = world.playground.directory / f"{world.stack}.db"
+    world.run_etcdctl("snapshot", "save", str(snapshot_path), endpoint=world.endpoints[0])
+    world.expect(b"the last write" in snapshot_path.read_bytes(), "the snapshot lacks the last write")
     groups = world.playground.client("ec2").describe_security_groups()["SecurityGroups"]
-    among = [
+    peer_rules = [
         rule
         for group in groups
         for rule in group["IpPermissions"]
         for pair in rule["UserIdGroupPairs"]
         if pair["GroupId"] == group["GroupId"] and f" {world.stack}" in group["Description"]
     ]
-    world.expect(among, "the members may not reach each other any more")
-    world.playground.release(*(machine.instance for machine in protected))
+    world.expect(peer_rules, "the members may not reach each other any more")
+    world.playground.unprotect_instances(*(machine.instance for machine in protected))
     world.try_delete()
     world.try_delete("FORCE_DELETE_STACK")
-    world.expect(not world.machines, f"machines are left: {[one.name for one in world.machines]}")
+    world.expect(not world.machines, f"machines are left: {[leftover.name for leftover in world.machines]}")
 
 
-def _row(name: str, after: str, size: int, next_size: int, run: Any, *, alone: bool = False) -> Fault:
-    return Fault(name, "aws", name, after, size, next_size, run, alone=alone)
+def _build_fault(
+    name: str, expected_outcome: str, size: int, next_size: int, run: Any, *, alone: bool = False
+) -> Fault:
+    return Fault(name, "aws", name, expected_outcome, size, next_size, run, alone=alone)
 
 
-MEMBERS, SNAPSHOTS, LOOK = "BUCKETmembers/", "BUCKETsnapshots/", "Action=DescribeInstances&"
+MEMBER_OBJECTS, SNAPSHOT_OBJECTS, DESCRIBE_INSTANCES_CALL = (
+    "BUCKETmembers/",
+    "BUCKETsnapshots/",
+    "Action=DescribeInstances&",
+)
 FAULTS = (
-    _row(
+    _build_fault(
         "EC2 cannot be reached before a grow",
         "refused before anything is made",
         1,
         2,
-        calls(2, "DescribeImages", "unreachable", ROLLS_BACK, UNREACHABLE, seconds=1),
-        alone=True,  # soon after a resize from two to one, this would look like its rollback
+        build_failing_calls_scenario(
+            2, "DescribeImages", "unreachable", UPDATE_ROLLBACK_COMPLETE, UNREACHABLE_MESSAGE, seconds=1
+        ),
+        # Soon after a resize from two members to one, this update would look like its rollback.
+        alone=True,
     ),
-    _row(
+    _build_fault(
         "EC2 does not say whose the instance is",
         "rolled back, no learner was added",
         1,
         2,
-        calls(2, LOOK, "refuse", ROLLS_BACK, "cannot look up the instance", point="before-order"),
+        build_failing_calls_scenario(
+            2,
+            DESCRIBE_INSTANCES_CALL,
+            "refuse",
+            UPDATE_ROLLBACK_COMPLETE,
+            "cannot look up the instance",
+            point="before-order",
+        ),
     ),
-    _row(
+    _build_fault(
         "EC2 refuses the protection",
         "rolled back: the learner leaves again",
         1,
         2,
-        calls(
+        build_failing_calls_scenario(
             2,
             "InstanceId=i-",
             "refuse",
-            ROLLS_BACK,
+            UPDATE_ROLLBACK_COMPLETE,
             "cannot turn on the termination protection of",
             point="before-protect",
         ),
     ),
-    _row(
+    _build_fault(
         "EC2 cannot be reached at the protection",
         "rolled back: the learner leaves again",
         1,
         2,
-        calls(
+        build_failing_calls_scenario(
             2,
             "InstanceId=i-",
             "unreachable",
-            ROLLS_BACK,
-            UNREACHABLE,
+            UPDATE_ROLLBACK_COMPLETE,
+            UNREACHABLE_MESSAGE,
             seconds=1,
             point="before-protect",
         ),
     ),
-    _row(
+    _build_fault(
         "EC2 is slow at the protection",
         "the update completes",
         1,
         1,
-        calls(2, "InstanceId=i-", "slow", COMPLETES, seconds=1),
+        build_failing_calls_scenario(2, "InstanceId=i-", "slow", UPDATE_COMPLETE, seconds=1),
     ),
-    _row(
+    _build_fault(
         "EC2 refuses to lift the protection",
         "rolled back: the member is back",
         2,
         1,
-        calls(1, LIFT, "refuse", ROLLS_BACK, "cannot turn off the termination protection"),
+        build_failing_calls_scenario(
+            1,
+            UNPROTECT_CALL,
+            "refuse",
+            UPDATE_ROLLBACK_COMPLETE,
+            "cannot turn off the termination protection",
+        ),
     ),
-    _row(
+    _build_fault(
         "EC2 cannot be reached at the lifting",
         "rolled back: the member is back",
         2,
         1,
-        calls(1, LIFT, "unreachable", ROLLS_BACK, UNREACHABLE, seconds=1),
+        build_failing_calls_scenario(
+            1, UNPROTECT_CALL, "unreachable", UPDATE_ROLLBACK_COMPLETE, UNREACHABLE_MESSAGE, seconds=1
+        ),
     ),
-    _row(
+    _build_fault(
         "EC2 is slow at the lifting",
         "the update completes",
         2,
         2,
-        calls(1, LIFT, "slow", COMPLETES, seconds=1),
+        build_failing_calls_scenario(1, UNPROTECT_CALL, "slow", UPDATE_COMPLETE, seconds=1),
     ),
-    _row(
+    _build_fault(
         "S3 refuses what a member is made of",
         "refused before an instance is made",
         1,
         2,
-        calls(2, MEMBERS, "refuse", ROLLS_BACK, "in the bucket"),
+        build_failing_calls_scenario(2, MEMBER_OBJECTS, "refuse", UPDATE_ROLLBACK_COMPLETE, "in the bucket"),
     ),
-    _row(
+    _build_fault(
         "S3 refuses the turn",
         "refused before etcd is touched",
         1,
         2,
-        without_state(2, "before-turn"),
+        build_denied_state_scenario(2, "before-turn"),
     ),
-    _row(
+    _build_fault(
         "S3 refuses the state after the add",
         "rolled back: the learner is out",
         1,
         2,
-        without_state(2, "after-add"),
+        build_denied_state_scenario(2, "after-add"),
     ),
-    _row(
+    _build_fault(
         "S3 refuses the state after a removal",
         "rolled back: the member is back",
         2,
         1,
-        without_state(1, "after-remove"),
+        build_denied_state_scenario(1, "after-remove"),
     ),
-    _row(
+    _build_fault(
         "S3 refuses the snapshot",
         "refused, nobody has left",
         2,
         1,
-        calls(1, SNAPSHOTS, "refuse", ROLLS_BACK, "cannot store"),
+        build_failing_calls_scenario(1, SNAPSHOT_OBJECTS, "refuse", UPDATE_ROLLBACK_COMPLETE, "cannot store"),
     ),
     Fault(
         "S3 refuses the last snapshot of a stack",
@@ -199,22 +236,22 @@ FAULTS = (
         "the instances stay and serve, a snapshot by hand has every key, and then the stack deletes",
         2,
         0,
-        deleted_without_snapshot,
+        delete_stack_with_denied_snapshot,
         outage=True,
         ends_deleted=True,
     ),
-    _row(
+    _build_fault(
         "S3 is slow in a grow",
         "the update completes",
         1,
         1,
-        calls(2, "BUCKET", "slow", COMPLETES, seconds=0.3),
+        build_failing_calls_scenario(2, "BUCKET", "slow", UPDATE_COMPLETE, seconds=0.3),
     ),
-    _row(
+    _build_fault(
         "S3 is slow in a shrink",
         "the update completes",
         2,
         2,
-        calls(1, "BUCKET", "slow", COMPLETES, seconds=0.3),
+        build_failing_calls_scenario(1, "BUCKET", "slow", UPDATE_COMPLETE, seconds=0.3),
     ),
 )

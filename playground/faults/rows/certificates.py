@@ -1,102 +1,107 @@
-"""Certificates that live for seconds, not for years, while the function renews them."""
+"""Test certificate renewal with certificates that are valid for seconds instead of years."""
 
 from __future__ import annotations
 
 import time
 
 from playground.faults.fault import Fault
-from playground.faults.mailbox import Mailbox
-from playground.faults.world import Breakable
+from playground.faults.mailbox import ResponseMailbox
+from playground.faults.world import FaultWorld
 from playground.host.waiting import wait_until
 
-LIVES = 45
-"""Seconds that a certificate lives. It must outlast a renewal that misses its member, because the function gives up an
-order that is late. On a busy machine, one renewal takes ten seconds."""
-GENERATIONS = 10
+LIFETIME_SECONDS = 45
+"""How long a certificate is valid.
+
+A certificate must outlast one renewal that misses its member, because the function abandons a command that is late.
+On a busy host, one renewal takes ten seconds.
+"""
+RENEWAL_COUNT = 10
 
 
-def ten_generations(world: Breakable, _: Mailbox) -> None:
-    """Renew all certificates ten times or more, and for longer than any of them lives."""
-    begun, runs = time.monotonic(), [machine.pid for machine in world.machines]
-    world.order("lives", str(LIVES))
-    ends: set[float] = set()
-    while len(ends) < GENERATIONS or time.monotonic() < begun + 1.5 * LIVES:
-        world.renew()
-        world.expect(world.is_whole(world.size), "a member is not healthy after a renewal")
-        ends.add(_ends(world))
-    world.expect([machine.pid for machine in world.machines] == runs, "an etcd was restarted")
-    _end(world)
+def renew_repeatedly(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Renew all certificates at least ten times, and for longer than the lifetime of any certificate."""
+    started_at, process_ids = time.monotonic(), [machine.pid for machine in world.machines]
+    world.write_control_file("lives", str(LIFETIME_SECONDS))
+    expiry_times: set[float] = set()
+    while len(expiry_times) < RENEWAL_COUNT or time.monotonic() < started_at + 1.5 * LIFETIME_SECONDS:
+        world.renew_certificates()
+        world.expect(world.has_healthy_voters(world.size), "a member is not healthy after a renewal")
+        expiry_times.add(_read_earliest_expiry(world))
+    world.expect([machine.pid for machine in world.machines] == process_ids, "an etcd was restarted")
+    _restore_normal_lifetime(world)
 
 
-def expired(world: Breakable, _: Mailbox) -> None:
-    """An instance is off until its certificate has expired. Meanwhile, the others get new ones."""
-    world.order("lives", str(LIVES))
-    world.renew()
+def expire_certificate_while_off(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Keep an instance off until its certificate has expired, while the other members get new certificates."""
+    world.write_control_file("lives", str(LIFETIME_SECONDS))
+    world.renew_certificates()
     world.kill(3)
-    until = time.monotonic() + LIVES
+    until = time.monotonic() + LIFETIME_SECONDS
     while time.monotonic() < until:
-        world.renew()
-        time.sleep(LIVES / 8)
+        world.renew_certificates()
+        time.sleep(LIFETIME_SECONDS / 8)
     world.restart(3)
-    world.expect(not world.is_whole(3), "a member with an expired certificate was let in")
-    _end(world)
+    world.expect(not world.has_healthy_voters(3), "a member with an expired certificate was let in")
+    _restore_normal_lifetime(world)
 
 
-def killed(world: Breakable, _: Mailbox) -> None:
-    """Kill the function before and after it gives the first member a new certificate."""
-    before = _ends(world)
+def kill_function_during_renewal(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Kill the function before and after it delivers a new certificate to the first member."""
+    before = _read_earliest_expiry(world)
     for point in ("before-hand-out", "after-hand-out"):
-        world.order("lives", str(LIVES))
-        world.order("points", f"{point} kill")
-        world.renew()
-        world.reached(point)
-        _end(world)
-    world.expect(_ends(world) >= before, "a member still shows a certificate that ends soon")
+        world.write_control_file("lives", str(LIFETIME_SECONDS))
+        world.write_control_file("points", f"{point} kill")
+        world.renew_certificates()
+        world.wait_for_point(point)
+        _restore_normal_lifetime(world)
+    world.expect(_read_earliest_expiry(world) >= before, "a member still shows a certificate that ends soon")
 
 
-def another_authority(world: Breakable, _: Mailbox) -> None:
-    """Kill the function when the first member has restarted to trust another certificate authority as well."""
-    world.order("points", "after-restart kill")
+def kill_function_during_ca_rotation(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Kill the function after the first member has restarted to trust an additional certificate authority."""
+    world.write_control_file("points", "after-restart kill")
     world.deploy(3, TlsAuthorities="1,2")
     world.expect_status("UPDATE_COMPLETE")
-    world.expect("after-restart" in world.lines("reached"), "no member has restarted")
+    world.expect("after-restart" in world.read_control_file("reached"), "no member has restarted")
 
 
-def _end(world: Breakable) -> None:
-    """Renew all certificates, so that they live for three years again."""
-    world.lift("lives")
-    world.renew()
-    wait_until(lambda: world.is_whole(world.size), "all members take each other's certificates", 30)
+def _restore_normal_lifetime(world: FaultWorld) -> None:
+    """Renew all certificates with their normal lifetime of three years."""
+    world.remove_control_files("lives")
+    world.renew_certificates()
+    wait_until(lambda: world.has_healthy_voters(world.size), "all members take each other's certificates", 30)
 
 
-def _ends(world: Breakable) -> float:
-    """When the first certificate of a member expires, in seconds since the epoch."""
-    with world.gateway() as etcd:
-        return min(etcd.shown_until(member) or 0 for member in etcd.view().members)
+def _read_earliest_expiry(world: FaultWorld) -> float:
+    """Return the earliest expiry time of the members' certificates, in seconds since the epoch."""
+    with world.connect() as etcd:
+        return min(etcd.fetch_certificate_expiry(member) or 0 for member in etcd.observe_cluster().members)
 
 
-def _row(name: str, cause: str, after: str, run: object) -> Fault:
-    return Fault(f"certificates {name}", "certificates", cause, after, 3, 2, run)  # type: ignore[arg-type]
+def _build_fault(name: str, cause: str, expected_outcome: str, run: object) -> Fault:
+    return Fault(f"certificates {name}", "certificates", cause, expected_outcome, 3, 2, run)  # type: ignore[arg-type]
 
 
 FAULTS = (
-    _row("are renewed ten times", f"each lives for {LIVES} s", "nobody notices", ten_generations),
-    _row(
+    _build_fault(
+        "are renewed ten times", f"each lives for {LIFETIME_SECONDS} s", "nobody notices", renew_repeatedly
+    ),
+    _build_fault(
         "expire while an instance is off",
         "its own is over when it comes back",
         "the next renewal brings it back",
-        expired,
+        expire_certificate_while_off,
     ),
-    _row(
+    _build_fault(
         "get another authority from a function that dies",
         "after the first restart",
         "the next run restarts the rest",
-        another_authority,
+        kill_function_during_ca_rotation,
     ),
-    _row(
+    _build_fault(
         "are renewed by a function that dies",
         "before and after the first instance",
         "the next run renews the rest",
-        killed,
+        kill_function_during_renewal,
     ),
 )

@@ -1,4 +1,4 @@
-"""Members die, and nobody repairs them. With HealAfterMinutes, the stack replaces them itself, within its limits."""
+"""Test that a stack with HealAfterMinutes replaces dead members without an operator, within its limits."""
 
 from __future__ import annotations
 
@@ -9,334 +9,366 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.model.membership import peer_url
-from etcd_resize.planning.replacing import GRACE
+from etcd_resize.model.membership import build_peer_url
+from etcd_resize.planning.replacement import HEALING_GRACE_SECONDS
 from playground.faults.fault import Fault
-from playground.faults.mailbox import Mailbox
-from playground.faults.rows.deaths import not_root
-from playground.faults.rows.resizes import COMPLETES, ROLLS_BACK
-from playground.faults.world import Breakable
+from playground.faults.mailbox import ResponseMailbox
+from playground.faults.rows.member_failures import get_isolation_skip_reason
+from playground.faults.rows.resizes import UPDATE_COMPLETE, UPDATE_ROLLBACK_COMPLETE
+from playground.faults.world import FaultWorld
 from playground.host.waiting import wait_until
 from playground.machines.machines import Machine
 
-MINUTES = 5
-"""HealAfterMinutes of these stacks. The function's clock is set forward, so these minutes need not pass."""
-REPORTS = 4
-SCHEDULE_SECONDS = 70.0
-"""The schedule runs the health report every minute."""
+HEAL_AFTER_MINUTES = 5
+"""The HealAfterMinutes of these stacks. The scenarios advance the function's clock instead of waiting."""
+CONCURRENT_REPORTS = 4
+SCHEDULE_TIMEOUT_SECONDS = 70.0
+"""How long to wait for the scheduled health report, which runs every minute."""
 
 
-def terminated(world: Breakable, _: Mailbox) -> None:
-    """EC2 terminates an instance. Then this only waits for the schedule."""
-    with _left_alone(world):
-        terminated_instance = _terminate(world, 2)
+def heal_terminated_instance(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Terminate an instance, and check that the schedule alone replaces its member."""
+    with _enable_healing(world):
+        terminated_instance = _terminate_member_instance(world, 2)
         wait_until(
-            lambda: _replaced(world, 2, terminated_instance),
+            lambda: _is_replaced(world, 2, terminated_instance),
             "another instance has its place",
-            SCHEDULE_SECONDS + 60,
+            SCHEDULE_TIMEOUT_SECONDS + 60,
         )
-        _whole_again(world)
+        _expect_completed_update(world)
 
 
-def hung(world: Breakable, _: Mailbox) -> None:
-    """An instance hangs. The stack restarts it, which does not help, and then replaces it."""
-    with _left_alone(world):
-        hanging = world.machine(2).instance
-        world.order("machines", f"{world.stack}-2 never")
-        world.playground.pause(world.machine(2))
-        _see_down(world)
-        answer = _pass(world, GRACE)
-        world.expect(answer.startswith(f"restart {hanging}"), f"it was not restarted: {answer}")
-        world.expect("is replaced after" in _report(world), "it was not waited for")
-        _replace(world)
-        world.order("machines")
-        _whole_again(world)
+def heal_hanging_instance(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Hang an instance, and check that the stack first restarts it in vain and then replaces it."""
+    with _enable_healing(world):
+        hanging = world.get_machine(2).instance
+        world.write_control_file("machines", f"{world.stack}-2 never")
+        world.playground.pause(world.get_machine(2))
+        _wait_until_reported_unhealthy(world)
+        response = _advance_clock(world, HEALING_GRACE_SECONDS)
+        world.expect(response.startswith(f"restart {hanging}"), f"it was not restarted: {response}")
+        world.expect("is replaced after" in _run_health_report(world), "it was not waited for")
+        _trigger_replacement(world)
+        world.write_control_file("machines")
+        _expect_completed_update(world)
 
 
-def comes_back(world: Breakable, _: Mailbox) -> None:
-    """A dead member is healthy again just before the update removes it."""
-    with _left_alone(world):
-        machine = world.machine(2)
-        world.order("machines", f"{world.stack}-2 never")
+def revive_member_during_healing(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Make a dead member healthy again just before the update removes it, and check that it is still replaced."""
+    with _enable_healing(world):
+        machine = world.get_machine(2)
+        world.write_control_file("machines", f"{world.stack}-2 never")
         world.playground.pause(machine)
-        _see_down(world)
-        world.order("points", "at-remove pause")
-        _replace(world)
-        world.reached("at-remove")
-        world.order("machines")
+        _wait_until_reported_unhealthy(world)
+        world.write_control_file("points", "at-remove pause")
+        _trigger_replacement(world)
+        world.wait_for_point("at-remove")
+        world.write_control_file("machines")
         world.playground.client("ec2").reboot_instances(InstanceIds=[machine.instance])
-        wait_until(lambda: _serves(world, machine), "it serves again")
-        world.order("go-on")
-        _whole_again(world)
-        world.expect(_replaced(world, 2, machine.instance), "it was not replaced")
+        wait_until(lambda: _is_serving(world, machine), "it serves again")
+        world.write_control_file("go-on")
+        _expect_completed_update(world)
+        world.expect(_is_replaced(world, 2, machine.instance), "it was not replaced")
 
 
-def cut_off(world: Breakable, _: Mailbox) -> None:
-    """A member runs, but nobody reaches it. When it can be reached again, it is already replaced."""
-    with _left_alone(world):
-        machine = world.machine(2)
-        with world.cut_off(machine):
-            _see_down(world)
-            _replace(world)
-            world.rest()
-        _whole_again(world)
-        world.expect(_replaced(world, 2, machine.instance), "it was not replaced")
+def heal_isolated_member(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Isolate a running member, and check that it has been replaced by the time it is reachable again."""
+    with _enable_healing(world):
+        machine = world.get_machine(2)
+        with world.isolate_machines(machine):
+            _wait_until_reported_unhealthy(world)
+            _trigger_replacement(world)
+            world.wait_until_idle()
+        _expect_completed_update(world)
+        world.expect(_is_replaced(world, 2, machine.instance), "it was not replaced")
 
 
-def two_reports(world: Breakable, _: Mailbox) -> None:
-    """Several health reports see at the same time that an instance is terminated."""
-    with _left_alone(world):
-        _terminate(world, 2)
-        with ThreadPoolExecutor(REPORTS) as threads:
-            answers = list(threads.map(lambda _number: _report(world), range(REPORTS)))
+def heal_with_concurrent_reports(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Check that the stack is updated only once when several health reports detect a terminated instance at once."""
+    with _enable_healing(world):
+        _terminate_member_instance(world, 2)
+        with ThreadPoolExecutor(CONCURRENT_REPORTS) as threads:
+            responses = list(
+                threads.map(lambda _number: _run_health_report(world), range(CONCURRENT_REPORTS))
+            )
         world.expect(
-            sum(answer.startswith("replace") for answer in answers) <= 1, f"updated more than once: {answers}"
+            sum(response.startswith("replace") for response in responses) <= 1,
+            f"updated more than once: {responses}",
         )
-        _whole_again(world)
+        _expect_completed_update(world)
 
 
-def user_deploys(world: Breakable, _: Mailbox) -> None:
-    """CloudFormation refuses the user's update until the stack has ended its own."""
-    with _left_alone(world):
-        terminated_instance = _terminate(world, 2)
-        _replace(world)
+def deploy_during_healing(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Check that CloudFormation rejects a user's update until the stack has finished replacing a member."""
+    with _enable_healing(world):
+        terminated_instance = _terminate_member_instance(world, 2)
+        _trigger_replacement(world)
         try:
-            world.begin(4)
-        except ClientError as refused:
-            world.expect("IN_PROGRESS" in str(refused), str(refused))
+            world.start_deploy(4)
+        except ClientError as error:
+            world.expect("IN_PROGRESS" in str(error), str(error))
         else:
-            world.expect(holds=False, sentence="two updates at the same time")
-        _whole_again(world)
-        world.expect(_replaced(world, 2, terminated_instance), "it was not replaced")
+            world.expect(condition=False, message="two updates at the same time")
+        _expect_completed_update(world)
+        world.expect(_is_replaced(world, 2, terminated_instance), "it was not replaced")
         world.deploy(4)
-        world.expect_status(COMPLETES)
-        world.wait_whole(4)
+        world.expect_status(UPDATE_COMPLETE)
+        world.wait_for_healthy_voters(4)
 
 
-def quorum_lost(world: Breakable, _: Mailbox) -> None:
-    """Two of three instances stop. The stack changes nothing and says why, because a person must repair this."""
-    with _left_alone(world):
-        before = [machine.instance for machine in world.machines]
+def check_no_healing_without_quorum(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Stop two of three instances, and check that the stack changes nothing and reports why.
+
+    Only an operator may repair a cluster that has lost its quorum.
+    """
+    with _enable_healing(world):
+        original_instances = [machine.instance for machine in world.machines]
         ec2 = world.playground.client("ec2")
-        world.playground.release(*before)
-        ec2.stop_instances(InstanceIds=before[1:])
+        world.playground.unprotect_instances(*original_instances)
+        ec2.stop_instances(InstanceIds=original_instances[1:])
         wait_until(lambda: not world.has_quorum(), "the quorum is lost")
-        answer = _pass(world, MINUTES * 60 + GRACE)
-        world.expect("the cluster has no quorum: 1 of 3" in answer, f"it did not say why: {answer}")
+        response = _advance_clock(world, HEAL_AFTER_MINUTES * 60 + HEALING_GRACE_SECONDS)
+        world.expect("the cluster has no quorum: 1 of 3" in response, f"it did not say why: {response}")
         states = {machine.instance: machine.state for machine in world.machines}
         world.expect(
-            [states[instance] for instance in before[1:]] == ["stopped"] * 2,
+            [states[instance] for instance in original_instances[1:]] == ["stopped"] * 2,
             f"somebody was started: {states}",
         )
-        ec2.start_instances(InstanceIds=before[1:])
-        world.wait_whole(3)
-        world.expect([machine.instance for machine in world.machines] == before, "one was replaced")
-
-
-def two_dead(world: Breakable, _: Mailbox) -> None:
-    """Two of five members are dead. The stack waits for a person, who replaces both in one update."""
-    with _left_alone(world):
-        _terminate(world, 2)
-        _terminate(world, 4)
-        _pass(world, MINUTES * 60)
-        for _look in range(3):
-            world.expect("must be healthy before" in _report(world), f"it did not wait: {_report(world)}")
-        world.expect_status(COMPLETES)
-        world.deploy(5, **world.flipped(2, 4))
-        world.expect_status(COMPLETES)
-        world.wait_whole(5)
-
-
-def fails(world: Breakable, _: Mailbox) -> None:
-    """No new instance boots. The stack rolls back, and does not try again."""
-    with _left_alone(world):
-        world.order("never-boot")
-        _terminate(world, 3)
-        wait_until(lambda: world.status == ROLLS_BACK or not _report(world), "it was tried")
-        world.rest()
-        world.expect_status(ROLLS_BACK)
-        for _look in range(3):
-            world.expect("until an update succeeds" in _report(world), f"it did not wait: {_report(world)}")
-        world.expect_status(ROLLS_BACK)
-        world.lift("never-boot")
-        world.deploy(3, **world.flipped(3))
-        world.expect_status(COMPLETES)
-        world.wait_whole(3)
-
-
-def announced(world: Breakable, _: Mailbox) -> None:
-    """AWS announces that it will retire an instance. Its member stays healthy until it is replaced."""
-    with _left_alone(world):
-        old_instance = world.machine(1).instance
-        world.order("scheduled-events", f"{old_instance} instance-retirement 2030-01-01T00:00:00Z")
-        wait_until(
-            lambda: _replaced(world, 1, old_instance) or not _report(world), "another instance has its place"
+        ec2.start_instances(InstanceIds=original_instances[1:])
+        world.wait_for_healthy_voters(3)
+        world.expect(
+            [machine.instance for machine in world.machines] == original_instances, "one was replaced"
         )
-        _whole_again(world)
 
 
-def old_parameters(world: Breakable, _: Mailbox) -> None:
-    """A pipeline deploys the parameters that the stack had before it replaced a member."""
-    with _left_alone(world):
-        before = world.playground.given(world.stack)
-        _terminate(world, 2)
-        _replace(world)
-        _whole_again(world)
-        healed = world.frozen()
-        world.deploy(world.size, **before)
-        world.expect_status(COMPLETES)
-        world.expect(world.frozen() == healed, "a healthy member was replaced")
+def check_no_healing_with_two_dead(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Terminate two of five instances, and check that the stack waits for an operator to replace both at once."""
+    with _enable_healing(world):
+        _terminate_member_instance(world, 2)
+        _terminate_member_instance(world, 4)
+        _advance_clock(world, HEAL_AFTER_MINUTES * 60)
+        for _poll in range(3):
+            world.expect(
+                "must be healthy before" in _run_health_report(world),
+                f"it did not wait: {_run_health_report(world)}",
+            )
+        world.expect_status(UPDATE_COMPLETE)
+        world.deploy(5, **world.build_replacement_parameters(2, 4))
+        world.expect_status(UPDATE_COMPLETE)
+        world.wait_for_healthy_voters(5)
+
+
+def check_failed_healing_is_not_retried(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Prevent new instances from booting, and check that the stack rolls back and does not try again."""
+    with _enable_healing(world):
+        world.write_control_file("never-boot")
+        _terminate_member_instance(world, 3)
+        wait_until(
+            lambda: world.status == UPDATE_ROLLBACK_COMPLETE or not _run_health_report(world), "it was tried"
+        )
+        world.wait_until_idle()
+        world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+        for _poll in range(3):
+            world.expect(
+                "until an update succeeds" in _run_health_report(world),
+                f"it did not wait: {_run_health_report(world)}",
+            )
+        world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+        world.remove_control_files("never-boot")
+        world.deploy(3, **world.build_replacement_parameters(3))
+        world.expect_status(UPDATE_COMPLETE)
+        world.wait_for_healthy_voters(3)
+
+
+def announce_instance_retirement(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Schedule the retirement of an instance, and check that its healthy member is replaced."""
+    with _enable_healing(world):
+        old_instance = world.get_machine(1).instance
+        world.write_control_file(
+            "scheduled-events", f"{old_instance} instance-retirement 2030-01-01T00:00:00Z"
+        )
+        wait_until(
+            lambda: _is_replaced(world, 1, old_instance) or not _run_health_report(world),
+            "another instance has its place",
+        )
+        _expect_completed_update(world)
+
+
+def redeploy_parameters_after_healing(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Deploy the parameters from before a healing, as a pipeline would, and check that no member is replaced."""
+    with _enable_healing(world):
+        original_parameters = world.playground.get_stack_parameters(world.stack)
+        _terminate_member_instance(world, 2)
+        _trigger_replacement(world)
+        _expect_completed_update(world)
+        fingerprints = world.fingerprint_machines()
+        world.deploy(world.size, **original_parameters)
+        world.expect_status(UPDATE_COMPLETE)
+        world.expect(world.fingerprint_machines() == fingerprints, "a healthy member was replaced")
 
 
 @contextlib.contextmanager
-def _left_alone(world: Breakable) -> Iterator[None]:
-    """While the block runs, the stack has a service role and replaces dead members itself."""
-    world.take_role(HealAfterMinutes=str(MINUTES))
-    world.expect_status(COMPLETES)
+def _enable_healing(world: FaultWorld) -> Iterator[None]:
+    """Give the stack a service role, and let it replace dead members by itself while the block runs."""
+    world.attach_service_role(HealAfterMinutes=str(HEAL_AFTER_MINUTES))
+    world.expect_status(UPDATE_COMPLETE)
     yield
-    world.lift_all()
+    world.reset_control_files()
     world.deploy(world.size, HealAfterMinutes="0")
 
 
-def _report(world: Breakable) -> str:
-    """Run the health report once more, beside the schedule. Returns what it says about dead members."""
-    return str(world.playground.invoke(world.stack, "Watch/ClusterHealth")["healing"])
+def _run_health_report(world: FaultWorld) -> str:
+    """Run an extra health report outside the schedule, and return its message about healing."""
+    return str(world.playground.invoke_function(world.stack, "Watch/ClusterHealth")["healing"])
 
 
-def _see_down(world: Breakable) -> None:
-    wait_until(lambda: "has not been healthy" in _report(world), "it is seen to be down")
+def _wait_until_reported_unhealthy(world: FaultWorld) -> None:
+    wait_until(lambda: "has not been healthy" in _run_health_report(world), "it is seen to be down")
 
 
-def _pass(world: Breakable, seconds: float) -> str:
-    """Set the function's clock forward, with a report every two minutes. Returns what the last one says."""
-    answer = ""
-    while (ahead := sum(map(float, world.lines("clock")))) < seconds:
-        world.order("clock", str(min(ahead + 120, seconds)))
-        answer = _report(world)
-    return answer
+def _advance_clock(world: FaultWorld, seconds: float) -> str:
+    """Advance the function's clock to an offset of ``seconds``, with a health report every two minutes.
+
+    Return the message of the last report.
+    """
+    response = ""
+    while (offset := sum(map(float, world.read_control_file("clock")))) < seconds:
+        world.write_control_file("clock", str(min(offset + 120, seconds)))
+        response = _run_health_report(world)
+    return response
 
 
-def _replace(world: Breakable) -> None:
-    """Set the clock forward until the stack updates itself."""
-    _pass(world, MINUTES * 60)
+def _trigger_replacement(world: FaultWorld) -> None:
+    """Advance the function's clock until the stack starts to update itself."""
+    _advance_clock(world, HEAL_AFTER_MINUTES * 60)
     wait_until(
-        lambda: not _settled(world) or _report(world).startswith("replace"), "the stack updates itself"
+        lambda: not _is_stack_idle(world) or _run_health_report(world).startswith("replace"),
+        "the stack updates itself",
     )
 
 
-def _settled(world: Breakable) -> bool:
+def _is_stack_idle(world: FaultWorld) -> bool:
     return not world.status.endswith("_IN_PROGRESS")
 
 
-def _serves(world: Breakable, machine: Machine) -> bool:
-    member = world.view().at(peer_url(machine.address))
+def _is_serving(world: FaultWorld, machine: Machine) -> bool:
+    member = world.read_view().find_member_by_url(build_peer_url(machine.address))
     return member is not None and member.health.serving
 
 
-def _terminate(world: Breakable, number: int) -> str:
-    """AWS loses the instance of a member with all its data. Returns the instance's ID."""
-    instance = world.machine(number).instance
-    world.playground.release(instance)
+def _terminate_member_instance(world: FaultWorld, number: int) -> str:
+    """Terminate a member's instance as if AWS had lost it with all its data, and return the instance ID."""
+    instance = world.get_machine(number).instance
+    world.playground.unprotect_instances(instance)
     world.playground.client("ec2").terminate_instances(InstanceIds=[instance])
-    world.mark()  # `checks.py` must not blame the stack for this termination
+    world.skip_past_records()  # The invariant checks must not blame the stack for this termination.
     return instance
 
 
-def _replaced(world: Breakable, number: int, old_instance: str) -> bool:
+def _is_replaced(world: FaultWorld, number: int, old_instance: str) -> bool:
     name = f"{world.stack}-{number}"
     return any(machine.name == name and machine.instance != old_instance for machine in world.machines)
 
 
-def _whole_again(world: Breakable) -> None:
-    world.rest()
-    world.expect_status(COMPLETES)
-    world.wait_whole(world.size)
+def _expect_completed_update(world: FaultWorld) -> None:
+    """Wait for the update to end, check that it succeeded, and wait until all members are healthy."""
+    world.wait_until_idle()
+    world.expect_status(UPDATE_COMPLETE)
+    world.wait_for_healthy_voters(world.size)
 
 
-def _row(name: str, cause: str, after: str, size: int, run: Any, **more: Any) -> Fault:
+def _build_fault(name: str, cause: str, expected_outcome: str, size: int, run: Any, **options: Any) -> Fault:
     return Fault(
-        f"nobody comes when {name}", "healing", cause, after, size, size - 1, run, alone=True, **more
+        f"nobody comes when {name}",
+        "healing",
+        cause,
+        expected_outcome,
+        size,
+        size - 1,
+        run,
+        alone=True,
+        **options,
     )
 
 
 FAULTS = (
-    _row(
+    _build_fault(
         "an instance is terminated",
         "EC2 terminates it, and only the schedule runs",
         "the member is replaced",
         3,
-        terminated,
+        heal_terminated_instance,
     ),
-    _row(
+    _build_fault(
         "an instance hangs for good",
         "it is paused, and its etcd does not start again",
         "restarted once, then replaced",
         3,
-        hung,
+        heal_hanging_instance,
     ),
-    _row(
+    _build_fault(
         "a dead member comes back",
         "it serves again when the update is about to remove it",
         "the member is replaced",
         3,
-        comes_back,
+        revive_member_during_healing,
     ),
-    _row(
+    _build_fault(
         "a member is cut off",
         "its address leads nowhere, and its etcd runs",
         "the member is replaced",
         3,
-        cut_off,
-        skip=not_root,
+        heal_isolated_member,
+        skip=get_isolation_skip_reason,
     ),
-    _row(
+    _build_fault(
         "several reports come at once",
         "an instance is gone, and the function runs four times at the same time",
         "the stack is updated once",
         3,
-        two_reports,
+        heal_with_concurrent_reports,
     ),
-    _row(
+    _build_fault(
         "somebody deploys, too",
         "an update begins while the stack replaces a member",
         "CloudFormation refuses it until the member is replaced",
         3,
-        user_deploys,
+        deploy_during_healing,
     ),
-    _row(
+    _build_fault(
         "old parameters are deployed later",
         "a member was replaced, and a pipeline deploys all parameters from before",
         "no member is replaced again",
         3,
-        old_parameters,
+        redeploy_parameters_after_healing,
     ),
-    _row(
+    _build_fault(
         "the quorum is lost",
         "EC2 stops two of three",
         "nothing is changed, and the report says why",
         3,
-        quorum_lost,
+        check_no_healing_without_quorum,
         outage=True,
     ),
-    _row(
+    _build_fault(
         "two of five are dead",
         "EC2 terminates two",
         "nothing is changed until a person replaces both",
         5,
-        two_dead,
+        check_no_healing_with_two_dead,
     ),
-    _row(
+    _build_fault(
         "the replacement fails",
         "EC2 terminates an instance, and no other boots",
         "rolled back, and not tried again before a person has",
         3,
-        fails,
+        check_failed_healing_is_not_retried,
     ),
-    _row(
+    _build_fault(
         "a retirement is announced",
         "EC2 shows the event instance-retirement",
         "the member is replaced while it serves",
         3,
-        announced,
+        announce_instance_retirement,
     ),
 )

@@ -1,46 +1,60 @@
-"""Lambda does not run the function inside the VPC, or runs it, and its answer is lost."""
+"""Make Lambda throttle the proxy function in the VPC, or run it and lose its response."""
 
 from __future__ import annotations
 
 from functools import partial
 
 from playground.faults.fault import Fault
-from playground.faults.mailbox import Mailbox
-from playground.faults.rows.resizes import COMPLETES, ENDS, GROW, GROW3, SHRINK, Resize, ids
-from playground.faults.world import Breakable
+from playground.faults.mailbox import ResponseMailbox
+from playground.faults.rows.resizes import (
+    GROW,
+    GROW_FROM_THREE,
+    OUTCOME_DESCRIPTIONS,
+    SHRINK,
+    UPDATE_COMPLETE,
+    Resize,
+    read_member_ids,
+)
+from playground.faults.world import FaultWorld
 
-BUSY = 25
-"""How many invocations Lambda refuses, one after the other. This takes some seconds."""
-
-
-def fail(world: Breakable, _: Mailbox, *, resize: Resize, point: str, order: str, times: int) -> None:
-    """Let the next invocations fail after a point of a resize, as many as ``times``."""
-    resize.lead(world)
-    with world.stopped_at(point, resize.size):
-        inside = f"{world.stack}-etcd-inside\n"
-        (world.playground.control / order).write_text(inside * times, encoding="utf-8")
-    resize.expect(world, COMPLETES)
-    world.expect(len(ids(world)) == resize.size, "something was done twice")
+THROTTLED_INVOCATIONS = 25
+"""How many consecutive invocations Lambda throttles. This takes a few seconds."""
 
 
-def _fault(resize: Resize, point: str, order: str, times: int = 1) -> Fault:
-    cause = {"throttle": "Lambda is busy", "unanswered": "an answer from inside the VPC is lost"}[order]
+def fail_proxy_invocations(
+    world: FaultWorld, _: ResponseMailbox, *, resize: Resize, point: str, control_file: str, times: int
+) -> None:
+    """Make the next ``times`` invocations of the proxy function fail, starting at an injection point of a resize."""
+    resize.make_leaving_member_leader(world)
+    with world.pause_resize_at(point, resize.size):
+        proxy_line = f"{world.stack}-etcd-inside\n"
+        (world.playground.control_dir / control_file).write_text(proxy_line * times, encoding="utf-8")
+    resize.expect_outcome(world, UPDATE_COMPLETE)
+    world.expect(len(read_member_ids(world)) == resize.size, "something was done twice")
+
+
+def _build_fault(resize: Resize, point: str, control_file: str, times: int = 1) -> Fault:
+    cause = {"throttle": "Lambda is busy", "unanswered": "an answer from inside the VPC is lost"}[
+        control_file
+    ]
     return Fault(
         name=f"{cause} {point} in {resize.name}",
         group="invocations",
         cause=f"{cause} {point.replace('-', ' ', 1)} in {resize.name}",
-        after=ENDS[COMPLETES],
-        size=resize.before,
-        next_size=resize.after(COMPLETES),
-        run=partial(fail, resize=resize, point=point, order=order, times=times),
+        after=OUTCOME_DESCRIPTIONS[UPDATE_COMPLETE],
+        size=resize.initial_size,
+        next_size=resize.choose_next_size(UPDATE_COMPLETE),
+        run=partial(
+            fail_proxy_invocations, resize=resize, point=point, control_file=control_file, times=times
+        ),
         pauses=True,
     )
 
 
 FAULTS = (
-    _fault(GROW, "at-add", "unanswered"),
-    _fault(GROW3, "at-promote", "unanswered"),
-    _fault(SHRINK, "before-snapshot", "unanswered"),
-    _fault(SHRINK, "at-remove", "unanswered"),
-    _fault(GROW3, "before-add", "throttle", BUSY),
+    _build_fault(GROW, "at-add", "unanswered"),
+    _build_fault(GROW_FROM_THREE, "at-promote", "unanswered"),
+    _build_fault(SHRINK, "before-snapshot", "unanswered"),
+    _build_fault(SHRINK, "at-remove", "unanswered"),
+    _build_fault(GROW_FROM_THREE, "before-add", "throttle", THROTTLED_INVOCATIONS),
 )

@@ -1,4 +1,4 @@
-"""A new instance that is broken, or a wrong clock. An order counts until the update has ended."""
+"""Inject a broken new instance or a skewed clock. Each rule stays in effect until the update has ended."""
 
 from __future__ import annotations
 
@@ -9,128 +9,149 @@ from collections.abc import Callable
 from email.utils import parsedate_to_datetime
 from typing import Any
 
-from etcd_resize.model.membership import client_url
+from etcd_resize.model.membership import build_client_url
 from playground.faults import clock
-from playground.faults.cloud import TIMEOUT_SECONDS
 from playground.faults.fault import Fault
-from playground.faults.mailbox import Mailbox
-from playground.faults.rows.resizes import COMPLETES, ROLLS_BACK
-from playground.faults.world import Breakable
+from playground.faults.fault_playground import STACK_TIMEOUT_SECONDS
+from playground.faults.mailbox import ResponseMailbox
+from playground.faults.rows.resizes import UPDATE_COMPLETE, UPDATE_ROLLBACK_COMPLETE
+from playground.faults.world import FaultWorld
 
-LATE_SECONDS = 8
-"""How long an instance takes that is late, but not too late."""
-HOUR = 3600
-CLOSE_SECONDS = 60
-"""How far the clock may be from the hour that was ordered."""
+SLOW_BOOT_SECONDS = 8
+"""The boot time of an instance that is slow, but still ready before the timeout."""
+SECONDS_PER_HOUR = 3600
+CLOCK_TOLERANCE_SECONDS = 60
+"""How far the measured clock offset may differ from the requested one."""
 
 
-def broken(order: str, how: str, ends: str, sentence: str = "") -> Callable[[Breakable, Mailbox], None]:
-    """Resize to two members with a broken second instance. With a ``sentence``, the members must not change."""
+def build_broken_instance_scenario(
+    control_file: str, rule: str, expected_status: str, error_message: str = ""
+) -> Callable[[FaultWorld, ResponseMailbox], None]:
+    """Return a scenario that grows the cluster to two members while the second instance is broken.
 
-    def run(world: Breakable, _: Mailbox) -> None:
-        world.order(order, how.format(name=f"{world.stack}-2"))
+    If ``error_message`` is given, the stack must report it and the membership must not change.
+    """
+
+    def run(world: FaultWorld, _: ResponseMailbox) -> None:
+        world.write_control_file(control_file, rule.format(name=f"{world.stack}-2"))
         world.deploy(2)
-        world.expect_status(ends)
-        if sentence:
-            world.expect_sentence(sentence.format(name=f"{world.stack}-2"))
-            world.expect_untouched()
+        world.expect_status(expected_status)
+        if error_message:
+            world.expect_error_message(error_message.format(name=f"{world.stack}-2"))
+            world.expect_unchanged_membership()
 
     return run
 
 
-def clock_off(world: Breakable, _: Mailbox) -> None:
-    """The clock of a new machine is an hour ahead, that of the next one an hour behind. Both members lead."""
-    for seconds in (HOUR, -HOUR):
-        world.order("machines", f"{world.stack}-2 clock {seconds}")
+def resize_with_skewed_machine_clock(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Add a member whose clock is an hour ahead, then one that is an hour behind, and make each the leader."""
+    for seconds in (SECONDS_PER_HOUR, -SECONDS_PER_HOUR):
+        world.write_control_file("machines", f"{world.stack}-2 clock {seconds}")
         world.deploy(2)
-        world.expect_status(COMPLETES)
-        off = _clock(world, 2) - time.time()
-        world.expect(abs(off - seconds) < CLOSE_SECONDS, f"its clock is {off:.0f} s off, not {seconds}")
-        world.lead(2)
+        world.expect_status(UPDATE_COMPLETE)
+        offset = _read_member_clock(world, 2) - time.time()
+        world.expect(
+            abs(offset - seconds) < CLOCK_TOLERANCE_SECONDS, f"its clock is {offset:.0f} s off, not {seconds}"
+        )
+        world.make_leader(2)
         world.deploy(1)
-        world.expect_status(COMPLETES)
+        world.expect_status(UPDATE_COMPLETE)
 
 
-def _clock(world: Breakable, number: int) -> float:
-    """The time in the header of an answer of a member's etcd, in seconds since the epoch."""
-    url = client_url(world.machine(number).address, tls=world.tls)
-    with urllib.request.urlopen(f"{url}/health", timeout=5, context=world.context()) as answer:  # noqa: S310 - http or https
-        return parsedate_to_datetime(answer.headers["Date"]).timestamp()
+def _read_member_clock(world: FaultWorld, number: int) -> float:
+    """Return the time in the Date header of a member's HTTP response, in seconds since the epoch."""
+    url = build_client_url(world.get_machine(number).address, tls=world.tls)
+    with urllib.request.urlopen(f"{url}/health", timeout=5, context=world.create_ssl_context()) as response:  # noqa: S310 - http or https
+        return parsedate_to_datetime(response.headers["Date"]).timestamp()
 
 
-def an_hour_off(world: Breakable, _: Mailbox) -> None:
-    """The function's clock is an hour ahead, then an hour behind, then right, then ahead again."""
+def resize_with_skewed_function_clock(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Resize with the function's clock an hour ahead, then an hour behind, then correct, and then ahead again."""
     for size, seconds in ((2, "3600"), (1, "-3600"), (2, "0"), (1, "3600")):
-        world.order("clock", seconds)
+        world.write_control_file("clock", seconds)
         world.deploy(size)
-        world.expect_status(COMPLETES)
+        world.expect_status(UPDATE_COMPLETE)
 
 
-def _not_root() -> str:
+def _get_tmpfs_skip_reason() -> str:
     return "" if os.geteuid() == 0 else "a small disk of its own for one machine needs root (unshare, tmpfs)"
 
 
-def _row(
-    name: str, cause: str, after: str, next_size: int, run: Callable[[Breakable, Mailbox], None], **more: Any
+def _build_fault(
+    name: str,
+    cause: str,
+    expected_outcome: str,
+    next_size: int,
+    run: Callable[[FaultWorld, ResponseMailbox], None],
+    **options: Any,
 ) -> Fault:
-    return Fault(name, "machines", cause, after, 1, next_size, run, **more)
+    return Fault(name, "machines", cause, expected_outcome, 1, next_size, run, **options)
 
 
 FAULTS = (
-    _row(
+    _build_fault(
         "the instance never boots",
         "its image does not come up",
         "rolled back with the sentence, etcd is not touched",
         2,
-        broken("never-boot", "", ROLLS_BACK, "{name} does not answer yet"),
+        build_broken_instance_scenario(
+            "never-boot", "", UPDATE_ROLLBACK_COMPLETE, "{name} does not answer yet"
+        ),
     ),
-    _row(
+    _build_fault(
         "the instance cannot install etcd",
         "apt-get does not find the package",
         "rolled back with apt-get's words, etcd is not touched",
         2,
-        broken(
+        build_broken_instance_scenario(
             "install-fails",
             "{name} E: Unable to locate package etcd",
-            ROLLS_BACK,
+            UPDATE_ROLLBACK_COMPLETE,
             "{name} could not install etcd: E: Unable to locate",
         ),
     ),
-    _row(
+    _build_fault(
         "the instance is late",
-        f"etcd is installed after {LATE_SECONDS} s of {TIMEOUT_SECONDS}",
+        f"etcd is installed after {SLOW_BOOT_SECONDS} s of {STACK_TIMEOUT_SECONDS}",
         "the update completes",
         1,
-        broken("boot-seconds", str(LATE_SECONDS), COMPLETES),
+        build_broken_instance_scenario("boot-seconds", str(SLOW_BOOT_SECONDS), UPDATE_COMPLETE),
     ),
-    _row(
+    _build_fault(
         "the instance is too late",
-        f"etcd is installed after {TIMEOUT_SECONDS + 6} s of {TIMEOUT_SECONDS}",
+        f"etcd is installed after {STACK_TIMEOUT_SECONDS + 6} s of {STACK_TIMEOUT_SECONDS}",
         "rolled back with the sentence, etcd is not touched",
         2,
-        broken("boot-seconds", str(TIMEOUT_SECONDS + 6), ROLLS_BACK, "{name} is still installing etcd"),
+        build_broken_instance_scenario(
+            "boot-seconds",
+            str(STACK_TIMEOUT_SECONDS + 6),
+            UPDATE_ROLLBACK_COMPLETE,
+            "{name} is still installing etcd",
+        ),
     ),
-    _row(
+    _build_fault(
         "etcd never starts",
         "it is told to join, and hangs",
         "rolled back with the sentence, no learner was added",
         2,
-        broken("machines", "{name} never", ROLLS_BACK, "{name} cannot reach the other members"),
+        build_broken_instance_scenario(
+            "machines", "{name} never", UPDATE_ROLLBACK_COMPLETE, "{name} cannot reach the other members"
+        ),
     ),
-    _row(
+    _build_fault(
         "etcd crashes in a loop",
         "it is killed 0.1 s after each of its starts",
         "rolled back",
         2,
-        broken("machines", "{name} loop 0.1", ROLLS_BACK),
+        build_broken_instance_scenario("machines", "{name} loop 0.1", UPDATE_ROLLBACK_COMPLETE),
     ),
-    _row(
+    _build_fault(
         "the disk is full",
         "the data directory is a disk of 2 MB",
         "rolled back",
         2,
-        broken("machines", "{name} full", ROLLS_BACK),
-        skip=_not_root,
+        build_broken_instance_scenario("machines", "{name} full", UPDATE_ROLLBACK_COMPLETE),
+        skip=_get_tmpfs_skip_reason,
     ),
     Fault(
         "a machine's clock is an hour off",
@@ -139,8 +160,8 @@ FAULTS = (
         "every resize works",
         1,
         2,
-        clock_off,
-        skip=clock.impossible,
+        resize_with_skewed_machine_clock,
+        skip=clock.get_unsupported_reason,
     ),
     Fault(
         "the function's clock is an hour off",
@@ -149,6 +170,6 @@ FAULTS = (
         "every resize works",
         1,
         2,
-        an_hour_off,
+        resize_with_skewed_function_clock,
     ),
 )

@@ -1,4 +1,4 @@
-"""The database is full while clients write, and all members get a larger quota."""
+"""Fill the database while clients write, and then give all members a larger quota."""
 
 from __future__ import annotations
 
@@ -7,47 +7,52 @@ from functools import partial
 
 from etcd_resize.errors import EtcdResizeError
 from playground.faults.fault import Fault
-from playground.faults.mailbox import Mailbox
-from playground.faults.rows.resizes import COMPLETES, ROLLS_BACK
-from playground.faults.world import Breakable
+from playground.faults.mailbox import ResponseMailbox
+from playground.faults.rows.resizes import UPDATE_COMPLETE, UPDATE_ROLLBACK_COMPLETE
+from playground.faults.world import FaultWorld
 from playground.host.waiting import wait_until
 
-SMALL, LARGE = "100000000", "1000000000"
-VALUE = "-" * 10**6
-"""etcd takes at most 1.5 MiB in a request."""
+SMALL_QUOTA_BYTES, LARGE_QUOTA_BYTES = "100000000", "1000000000"
+LARGE_VALUE = "-" * 10**6
+"""A value that stays below etcd's request limit of 1.5 MiB."""
 
 
-def gets_a_larger_quota(world: Breakable, _: Mailbox, *, killed: str = "") -> None:
-    """Replace all members while the alarm is on. ``killed``: the point where the function is killed once."""
+def increase_quota_of_full_cluster(world: FaultWorld, _: ResponseMailbox, *, kill_point: str = "") -> None:
+    """Replace all members with a larger quota while the NOSPACE alarm is active.
+
+    If ``kill_point`` is given, the function is killed once at that injection point.
+    """
     size, numbers = world.size, range(1, world.size + 1)
-    world.resize(size, QuotaBackendBytes=SMALL, **world.flipped(*numbers))
-    _fill(world)
-    if killed:
-        world.order("points", f"{killed} kill")
+    world.resize(size, QuotaBackendBytes=SMALL_QUOTA_BYTES, **world.build_replacement_parameters(*numbers))
+    _fill_database(world)
+    if kill_point:
+        world.write_control_file("points", f"{kill_point} kill")
     else:
         world.deploy(size + 1)
-        world.expect_status(ROLLS_BACK)
-        world.expect_sentence("set a larger QuotaBackendBytes")
-    with world.resizing(size, QuotaBackendBytes=LARGE, **world.flipped(*numbers)):
-        if killed:
-            world.reached(killed)
-    world.expect_status(COMPLETES)
-    world.wait_whole(size)
-    world.expect(not world.view().alarms, f"etcd still has the alarm {world.view().alarms}")
+        world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+        world.expect_error_message("set a larger QuotaBackendBytes")
+    with world.resize_in_background(
+        size, QuotaBackendBytes=LARGE_QUOTA_BYTES, **world.build_replacement_parameters(*numbers)
+    ):
+        if kill_point:
+            world.wait_for_point(kill_point)
+    world.expect_status(UPDATE_COMPLETE)
+    world.wait_for_healthy_voters(size)
+    world.expect(not world.read_view().alarms, f"etcd still has the alarm {world.read_view().alarms}")
 
 
-def _fill(world: Breakable) -> None:
-    """Write until etcd raises the alarm."""
-    with world.gateway() as gateway:
-        for number in range(2 * int(SMALL) // len(VALUE)):
+def _fill_database(world: FaultWorld) -> None:
+    """Write until etcd raises the NOSPACE alarm."""
+    with world.connect() as client:
+        for number in range(2 * int(SMALL_QUOTA_BYTES) // len(LARGE_VALUE)):
             with suppress(EtcdResizeError):
-                if (view := gateway.view()).alarms:
+                if (view := client.observe_cluster()).alarms:
                     break
-                gateway.write(view.voters[0], f"/full/{number}", VALUE)
-        wait_until(lambda: gateway.view().alarms, f"{world.stack} is full")
+                client.measure_write(view.voters[0], f"/full/{number}", LARGE_VALUE)
+        wait_until(lambda: client.observe_cluster().alarms, f"{world.stack} is full")
 
 
-def _row(name: str, killed: str = "") -> Fault:
+def _build_fault(name: str, kill_point: str = "") -> Fault:
     return Fault(
         name=name,
         group="space",
@@ -55,15 +60,15 @@ def _row(name: str, killed: str = "") -> Fault:
         after="the update completes, and etcd takes writes again",
         size=2,
         next_size=1,
-        run=partial(gets_a_larger_quota, killed=killed),
+        run=partial(increase_quota_of_full_cluster, kill_point=kill_point),
         outage=True,
-        pauses=bool(killed),
+        pauses=bool(kill_point),
         alone=True,
     )
 
 
 FAULTS = (
-    _row("a full cluster gets a larger quota while clients write"),
-    _row("a full cluster, killed before-disarm", "before-disarm"),
-    _row("a full cluster, killed after-disarm", "after-disarm"),
+    _build_fault("a full cluster gets a larger quota while clients write"),
+    _build_fault("a full cluster, killed before-disarm", "before-disarm"),
+    _build_fault("a full cluster, killed after-disarm", "after-disarm"),
 )

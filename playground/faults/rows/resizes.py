@@ -1,43 +1,46 @@
-"""The resizes during which something breaks, and the two ways in which each can end."""
+"""Define the resizes during which faults are injected, and the two statuses in which each can end."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from playground.faults.world import Breakable
+from playground.faults.world import FaultWorld
 
-COMPLETES, ROLLS_BACK = "UPDATE_COMPLETE", "UPDATE_ROLLBACK_COMPLETE"
-ENDS = {COMPLETES: "the update completes", ROLLS_BACK: "rolled back to the members from before"}
+UPDATE_COMPLETE, UPDATE_ROLLBACK_COMPLETE = "UPDATE_COMPLETE", "UPDATE_ROLLBACK_COMPLETE"
+OUTCOME_DESCRIPTIONS = {
+    UPDATE_COMPLETE: "the update completes",
+    UPDATE_ROLLBACK_COMPLETE: "rolled back to the members from before",
+}
 
 
 @dataclass(frozen=True)
 class Resize:
-    """From ``before`` to ``size`` members. ``replaced``: the number of a member that is replaced; 0 if none is."""
+    """A change from ``initial_size`` to ``size`` members. ``replaced`` is the number of a member to replace, or 0."""
 
     name: str
-    before: int
+    initial_size: int
     size: int
     replaced: int = 0
 
-    def parameters(self, world: Breakable) -> dict[str, str]:
-        """The parameters that change beside ClusterSize."""
-        return world.flipped(self.replaced) if self.replaced else {}
+    def build_parameters(self, world: FaultWorld) -> dict[str, str]:
+        """Return the stack parameters that this resize changes in addition to ClusterSize."""
+        return world.build_replacement_parameters(self.replaced) if self.replaced else {}
 
-    def lead(self, world: Breakable) -> None:
-        """If a member leaves, make it the leader, so that the function must move the leadership."""
-        if self.replaced or self.size < self.before:
-            world.lead(self.replaced or self.before)
+    def make_leaving_member_leader(self, world: FaultWorld) -> None:
+        """Make the leaving member the leader, if there is one, so that the function must transfer the leadership."""
+        if self.replaced or self.size < self.initial_size:
+            world.make_leader(self.replaced or self.initial_size)
 
-    def after(self, ends: str) -> int:
-        """The size for the next resize, if this one has ended with the status ``ends``."""
-        if self.size == self.before:
+    def choose_next_size(self, status: str) -> int:
+        """Return the size for the follow-up resize, given the status in which this resize ended."""
+        if self.size == self.initial_size:
             return self.size - 1
-        return self.before if ends == COMPLETES else self.size
+        return self.initial_size if status == UPDATE_COMPLETE else self.size
 
-    def expect(self, world: Breakable, ends: str) -> None:
-        """Check that the stack has the status ``ends``. Then wait for the members that belong to it."""
-        world.expect_status(ends)
-        world.wait_whole(self.size if ends == COMPLETES else self.before)
+    def expect_outcome(self, world: FaultWorld, expected_status: str) -> None:
+        """Check that the stack has the expected status, and wait for the matching number of healthy voters."""
+        world.expect_status(expected_status)
+        world.wait_for_healthy_voters(self.size if expected_status == UPDATE_COMPLETE else self.initial_size)
 
 
 GROW, SHRINK, REPLACE = (
@@ -45,10 +48,10 @@ GROW, SHRINK, REPLACE = (
     Resize("2 → 1", 2, 1),
     Resize("a replacement", 2, 2, replaced=2),
 )
-GROW3, SHRINK3 = Resize("3 → 4", 3, 4), Resize("3 → 2", 3, 2)
-REPLACE3 = Resize("a replacement of three", 3, 3, replaced=2)
+GROW_FROM_THREE, SHRINK_FROM_THREE = Resize("3 → 4", 3, 4), Resize("3 → 2", 3, 2)
+REPLACE_ONE_OF_THREE = Resize("a replacement of three", 3, 3, replaced=2)
 
 
-def ids(world: Breakable) -> set[int]:
-    """The IDs of the members."""
-    return {member.id for member in world.view().members}
+def read_member_ids(world: FaultWorld) -> set[int]:
+    """Return the IDs of the cluster's current members."""
+    return {member.id for member in world.read_view().members}

@@ -1,27 +1,29 @@
-"""A restore fails after it has stopped the members, while a client writes."""
+"""Make a restore fail while a client writes, before or after it has stopped the members."""
 
 from __future__ import annotations
 
 from functools import partial
 
-from etcd_resize.model.records import RECOVER
+from etcd_resize.model.records import RECOVERY_EVENT_KEY
 from playground.faults.fault import Fault
-from playground.faults.mailbox import Mailbox
-from playground.faults.world import Breakable
+from playground.faults.mailbox import ResponseMailbox
+from playground.faults.world import FaultWorld
 
 
-def fails(world: Breakable, _: Mailbox, *, refused: str, sentence: str) -> None:
-    """S3 refuses the calls that have ``refused`` in them."""
-    members = world.identities()
-    snapshot = world.playground.invoke(world.stack, "Watch/ClusterMaintenance", {"action": "snapshot"})[
-        "Snapshot"
-    ]
-    world.order("calls", world.call(refused, "refuse"))
-    asked = {"stack": f"{world.stack}/stacks/{world.stack}", "run": refused, "snapshot": snapshot}
-    answer = world.playground.invoke(world.stack, "Provider", {RECOVER: asked})
-    world.expect(sentence in answer.get("Refused", ""), f"the restore ended with {answer}")
-    world.wait_whole(len(members))
-    world.expect(world.identities() == members, "the cluster has other members")
+def restore_with_denied_calls(
+    world: FaultWorld, _: ResponseMailbox, *, denied_path: str, error_message: str
+) -> None:
+    """Run a restore while S3 denies the calls that contain ``denied_path``, and check that the old cluster serves."""
+    members = world.describe_members_by_id()
+    snapshot = world.playground.invoke_function(
+        world.stack, "Watch/ClusterMaintenance", {"action": "snapshot"}
+    )["Snapshot"]
+    world.write_control_file("calls", world.build_call_rule(denied_path, "refuse"))
+    request = {"stack": f"{world.stack}/stacks/{world.stack}", "run": denied_path, "snapshot": snapshot}
+    response = world.playground.invoke_function(world.stack, "Provider", {RECOVERY_EVENT_KEY: request})
+    world.expect(error_message in response.get("Refused", ""), f"the restore ended with {response}")
+    world.wait_for_healthy_voters(len(members))
+    world.expect(world.describe_members_by_id() == members, "the cluster has other members")
 
 
 FAULTS = (
@@ -32,7 +34,11 @@ FAULTS = (
         "the restore is refused, and the old cluster serves again",
         3,
         2,
-        partial(fails, refused="/snapshots/last-", sentence="cannot take the last snapshot"),
+        partial(
+            restore_with_denied_calls,
+            denied_path="/snapshots/last-",
+            error_message="cannot take the last snapshot",
+        ),
         outage=True,
     ),
     Fault(
@@ -42,6 +48,6 @@ FAULTS = (
         "the restore is refused before a member stops",
         2,
         1,
-        partial(fails, refused="/snapshots/2", sentence="cannot read"),
+        partial(restore_with_denied_calls, denied_path="/snapshots/2", error_message="cannot read"),
     ),
 )

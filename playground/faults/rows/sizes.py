@@ -1,56 +1,60 @@
-"""Many new members in one update, and two stacks that join one cluster at the same time."""
+"""Test adding many members in one update, and two stacks that join one cluster at the same time."""
 
 from __future__ import annotations
 
 import threading
 
 from playground.faults.fault import Fault
-from playground.faults.mailbox import Mailbox
-from playground.faults.world import Breakable
+from playground.faults.mailbox import ResponseMailbox
+from playground.faults.world import FaultWorld
 
-LARGEST = 7
+MAX_CLUSTER_SIZE = 7
 
 
-def to_seven(world: Breakable, _: Mailbox) -> None:
-    """Resize from one to seven. The resize after the fault, from seven to one, must succeed as well."""
-    world.deploy(LARGEST)
+def grow_to_seven(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Grow the cluster from one member to seven. The follow-up resize back to one must succeed as well."""
+    world.deploy(MAX_CLUSTER_SIZE)
     world.expect_status("UPDATE_COMPLETE")
-    world.wait_whole(LARGEST)
+    world.wait_for_healthy_voters(MAX_CLUSTER_SIZE)
 
 
-def fails_at_six(world: Breakable, _: Mailbox) -> None:
-    """The sixth of seven instances cannot install etcd. No member joins before all instances are ready."""
-    world.order("install-fails", f"{world.stack}-6 no space left on device")
-    world.deploy(LARGEST)
+def grow_with_failing_sixth_instance(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Make the sixth of seven instances fail to install etcd, and check that no member joins."""
+    world.write_control_file("install-fails", f"{world.stack}-6 no space left on device")
+    world.deploy(MAX_CLUSTER_SIZE)
     world.expect_status("UPDATE_ROLLBACK_COMPLETE")
-    world.expect_sentence(f"{world.stack}-6 could not install etcd: no space left on device")
-    world.expect_untouched()
+    world.expect_error_message(f"{world.stack}-6 could not install etcd: no space left on device")
+    world.expect_unchanged_membership()
 
 
-def two_stacks(world: Breakable, _: Mailbox) -> None:
-    """Two other stacks join this stack's cluster at the same time, and leave it at the same time.
+def join_two_stacks_concurrently(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Let two other stacks join this stack's cluster at the same time, and then leave it at the same time.
 
-    The cluster has no TLS, because another stack cannot read its certificate authority.
+    The cluster does not use TLS, because another stack cannot read its certificate authority.
     """
-    joining = [Breakable(world.playground, f"{world.stack}{letter}") for letter in "ab"]
+    joining = [FaultWorld(world.playground, f"{world.stack}{letter}") for letter in "ab"]
     seed = world.endpoints[0]
     for stack in joining:
         stack.seeds = (seed,)
-    _side_by_side(
+    _run_concurrently(
         lambda: joining[0].deploy(1, Tls="off", ExistingEndpoints=seed, TimeoutSeconds="40"),
         lambda: joining[1].deploy(1, Tls="off", ExistingEndpoints=seed, TimeoutSeconds="40"),
     )
     for stack in joining:
-        world.expect(stack.status == "CREATE_COMPLETE", f"{stack.stack}: {stack.status}: {stack.reason}")
-    world.wait_whole(3)
-    _side_by_side(*(stack.try_delete for stack in joining))
+        world.expect(
+            stack.status == "CREATE_COMPLETE", f"{stack.stack}: {stack.status}: {stack.failure_reason}"
+        )
+    world.wait_for_healthy_voters(3)
+    _run_concurrently(*(stack.try_delete for stack in joining))
     for stack in joining:
-        world.expect(stack.status == "DELETE_COMPLETE", f"{stack.stack}: {stack.status}: {stack.reason}")
-    world.wait_whole(1)
+        world.expect(
+            stack.status == "DELETE_COMPLETE", f"{stack.stack}: {stack.status}: {stack.failure_reason}"
+        )
+    world.wait_for_healthy_voters(1)
 
 
-def _side_by_side(*works: object) -> None:
-    threads = [threading.Thread(target=work, daemon=True) for work in works]  # type: ignore[arg-type]
+def _run_concurrently(*tasks: object) -> None:
+    threads = [threading.Thread(target=task, daemon=True) for task in tasks]  # type: ignore[arg-type]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -65,7 +69,7 @@ FAULTS = (
         "both complete",
         1,
         1,
-        to_seven,
+        grow_to_seven,
     ),
     Fault(
         "one to seven, and the sixth cannot install etcd",
@@ -74,7 +78,7 @@ FAULTS = (
         "rolled back with its words, etcd is not touched",
         1,
         2,
-        fails_at_six,
+        grow_with_failing_sixth_instance,
     ),
     Fault(
         "two stacks join one cluster at the same time",
@@ -83,7 +87,7 @@ FAULTS = (
         "both complete, twice",
         1,
         2,
-        two_stacks,
+        join_two_stacks_concurrently,
         tls="off",
     ),
 )

@@ -1,66 +1,104 @@
-"""A cluster of one with etcd 3.5 has a key of the v2 API, and is to be upgraded to 3.6."""
+"""Try to upgrade a single-member cluster from etcd 3.5 to 3.6 while it holds a key of the v2 API."""
 
 from __future__ import annotations
 
 import urllib.request
 from functools import partial
 
-from etcd_resize.planning.v2_api import SKIP_CHECK
+from etcd_resize.planning.v2_api import SKIP_CHECK_SETTING
 from playground.faults.fault import Fault
-from playground.faults.mailbox import Mailbox
-from playground.faults.rows.resizes import ROLLS_BACK, ids
-from playground.faults.world import Breakable
+from playground.faults.mailbox import ResponseMailbox
+from playground.faults.rows.resizes import UPDATE_ROLLBACK_COMPLETE, read_member_ids
+from playground.faults.world import FaultWorld
 from playground.host import tools
 
-OLD, NEW = tools.SUPPORTED[:2]
-WRITES = 250
-"""More than etcd's snapshot count, so that the log no longer has the v2 request after a restart."""
+OLD_VERSION, NEW_VERSION = tools.SUPPORTED_ETCD_VERSIONS[:2]
+WRITE_COUNT = 250
+"""More writes than etcd's snapshot count, so that the log no longer contains the v2 request after a restart."""
 
 
-def upgrade(world: Breakable, _: Mailbox, *, served: bool, sentence: str) -> None:
-    """``served``: whether the member still serves the v2 API when the upgrade begins."""
-    _restart(world, "ETCD_ENABLE_V2=true")
+def upgrade_with_v2_key(
+    world: FaultWorld, _: ResponseMailbox, *, serves_v2: bool, error_message: str
+) -> None:
+    """Write a v2 key, and check that the upgrade rolls back without promoting the new member.
+
+    ``serves_v2`` tells whether the member still serves the v2 API when the upgrade begins.
+    """
+    _restart_with_environment(world, "ETCD_ENABLE_V2=true")
     request = urllib.request.Request(f"{world.endpoints[0]}/v2/keys/old", b"value=1", method="PUT")  # noqa: S310 - a member
-    urllib.request.urlopen(request, timeout=5, context=world.context()).close()  # noqa: S310 - the same
-    if not served:
-        with world.gateway() as gateway:
-            (member,) = gateway.view().voters
-            for number in range(WRITES):
-                gateway.write(member, "/newer", str(number))
-        _restart(world, "")
-    before = ids(world)
-    world.deploy(1, EtcdVersion=world.playground.etcd_version(NEW), **world.flipped(1))
-    world.expect_status(ROLLS_BACK)
-    world.expect_sentence(sentence)
-    world.expect(ids(world) == before, "the members are not those from before")
-    voters = {member.id for _, view, _ in world.seen for member in view.members if not member.is_learner}
-    world.expect(voters == before, "the new member was promoted")
-    if served:
-        world.expect_untouched()
+    urllib.request.urlopen(request, timeout=5, context=world.create_ssl_context()).close()  # noqa: S310 - the same
+    if not serves_v2:
+        with world.connect() as client:
+            (member,) = client.observe_cluster().voters
+            for number in range(WRITE_COUNT):
+                client.measure_write(member, "/newer", str(number))
+        _restart_with_environment(world, "")
+    original_ids = read_member_ids(world)
+    world.deploy(
+        1,
+        EtcdVersion=world.playground.format_etcd_version(NEW_VERSION),
+        **world.build_replacement_parameters(1),
+    )
+    world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+    world.expect_error_message(error_message)
+    world.expect(read_member_ids(world) == original_ids, "the members are not those from before")
+    voters = {
+        member.id for _, view, _ in world.observations for member in view.members if not member.is_learner
+    }
+    world.expect(voters == original_ids, "the new member was promoted")
+    if serves_v2:
+        world.expect_unchanged_membership()
 
 
-def _restart(world: Breakable, variables: str) -> None:
-    """Restart the member with these variables of the user. A process machine does not read BaseUserData."""
-    file = world.machine(1).folder / "root/etc/default/etcd"
+def _restart_with_environment(world: FaultWorld, variables: str) -> None:
+    """Restart the member with these environment variables.
+
+    They are written to the machine directly, because a process machine does not read BaseUserData.
+    """
+    file = world.get_machine(1).folder / "root/etc/default/etcd"
     file.parent.mkdir(exist_ok=True)
     file.write_text(variables, encoding="utf-8")
     world.kill(1)
     world.restart(1)
-    world.wait_whole(1)
+    world.wait_for_healthy_voters(1)
 
 
-def _missing() -> str:
-    return "" if {OLD, NEW} <= tools.etcds().keys() else f"it needs etcd {OLD}: run make etcd-versions"
+def _get_skip_reason() -> str:
+    return (
+        ""
+        if {OLD_VERSION, NEW_VERSION} <= tools.find_installed_etcds().keys()
+        else f"it needs etcd {OLD_VERSION}: run make etcd-versions"
+    )
 
 
-def _row(name: str, after: str, sentence: str, *, served: bool) -> Fault:
-    run = partial(upgrade, served=served, sentence=sentence)
-    return Fault(name, "v2", name, after, 1, 2, run, outage=True, alone=True, etcd=OLD, skip=_missing)
+def _build_fault(name: str, expected_outcome: str, error_message: str, *, serves_v2: bool) -> Fault:
+    run = partial(upgrade_with_v2_key, serves_v2=serves_v2, error_message=error_message)
+    return Fault(
+        name,
+        "v2",
+        name,
+        expected_outcome,
+        1,
+        2,
+        run,
+        outage=True,
+        alone=True,
+        etcd=OLD_VERSION,
+        skip=_get_skip_reason,
+    )
 
 
 FAULTS = (
-    _row(
-        "an upgrade while the v2 API is served", "refused, etcd is not touched", "has no v2 API", served=True
+    _build_fault(
+        "an upgrade while the v2 API is served",
+        "refused, etcd is not touched",
+        "has no v2 API",
+        serves_v2=True,
     ),
-    _row("an upgrade with an old v2 key", "the learner is removed; rolled back", SKIP_CHECK, served=False),
+    _build_fault(
+        "an upgrade with an old v2 key",
+        "the learner is removed; rolled back",
+        SKIP_CHECK_SETTING,
+        serves_v2=False,
+    ),
 )

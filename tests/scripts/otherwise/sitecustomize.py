@@ -1,4 +1,4 @@
-"""Makes the playground differ from AWS: it ignores BlockDeviceMappings, so volumes are small and not encrypted."""
+"""Make the playground deviate from AWS by ignoring BlockDeviceMappings, so volumes are small and unencrypted."""
 
 import os
 import runpy
@@ -8,5 +8,5 @@ if "playground.server" in sys.orig_argv:
     from playground.server import ec2
 
     ec2._make_volumes = lambda *_: None
-else:  # in a Lambda function, this file hides the playground's sitecustomize.py: run that one
+else:  # In a Lambda function, this file shadows the playground's sitecustomize.py, so run that one.
     runpy.run_path(os.environ["PYTHONPATH"].split(os.pathsep)[-1] + "/sitecustomize.py")

@@ -4,7 +4,7 @@ cloud-init is a Python program, so each instance that it configures has Python, 
 answer to CloudFormation has at most 4,096 bytes, so these programs are small: they have neither types nor docstrings,
 and the UserData leaves out their comments. Where a program imports ``fetch``, the UserData has the text of that
 function. They import nothing else of this package. After an error, they print one line that says what is wrong.
-``tests/integration/test_cloud_init.py`` runs them where they are meant to run.
+``tests/integration/instance/test_cloud_init.py`` runs them where they are meant to run.
 """
 
 # ruff: noqa: BLE001, D103

@@ -1,0 +1,69 @@
+"""Calculate the medians of the measurements, and compare them with the goals. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from statistics import median
+from typing import Any
+
+SCRIPT_METHOD, STACK_METHOD = "script", "stack"
+"""The two methods of adding members."""
+MAX_STACK_TO_SCRIPT_RATIO = 1.15
+"""The stack may take at most this many times as long as the script."""
+SAM_COMMAND, ETCD_RESIZE_COMMAND = "sam deploy", "etcd-resize resize"
+"""The two commands that resize a cluster."""
+MAX_SAM_TO_COMMAND_RATIO = 1.35
+"""sam may take at most this many times as long as ``etcd-resize``."""
+
+
+def summarize_growths(measurements: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return the summary of all growth measurements, for ``result.json`` and docs/bench.md.
+
+    The key ``growths`` compares the medians of both methods for each amount of data.
+    """
+    amounts = dict.fromkeys(growth["megabytes"] for growth in measurements)
+    return {
+        "growths": [
+            _compare_methods([growth for growth in measurements if growth["megabytes"] == megabytes])
+            for megabytes in amounts
+        ],
+        "measured": list(measurements),
+    }
+
+
+def summarize_commands(measurements: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return the median times of both resize commands, their ratio, and whether the goal is reached."""
+    medians = {
+        tool: {
+            field: round(
+                median(measurement[field] for measurement in measurements if measurement["way"] == tool), 2
+            )
+            for field in ("seconds", "processor_seconds")
+        }
+        for tool in (SAM_COMMAND, ETCD_RESIZE_COMMAND)
+    }
+    ratio = round(medians[SAM_COMMAND]["seconds"] / medians[ETCD_RESIZE_COMMAND]["seconds"], 2)
+    return {
+        "ways": medians,
+        "rounds": len(measurements) // len(medians),
+        "ratio": ratio,
+        "reached": ratio <= MAX_SAM_TO_COMMAND_RATIO,
+    }
+
+
+def _compare_methods(growths: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return the medians of the script and the stack for one amount of data, and whether the goals are reached."""
+
+    def select_values(method: str, field: str) -> list[float]:
+        return [growth[field] for growth in growths if growth["way"] == method]
+
+    row: dict[str, Any] = {
+        "megabytes": growths[0]["megabytes"],
+        "rounds": len(select_values(STACK_METHOD, "seconds")),
+    }
+    for method in (SCRIPT_METHOD, STACK_METHOD):
+        row[f"{method}_seconds"] = round(median(select_values(method, "seconds")), 2)
+        row[f"{method}_write"] = round(median(select_values(method, "longest_write")), 2)
+        row[f"{method}_longest_write"] = round(max(select_values(method, "longest_write")), 2)
+    is_fast_enough = row["stack_seconds"] <= MAX_STACK_TO_SCRIPT_RATIO * row["script_seconds"]
+    return row | {"reached": is_fast_enough and row["stack_write"] <= row["script_write"]}

@@ -1,0 +1,244 @@
+"""Implement ``etcd-resize client``, which manages one certificate per application.
+
+The provider function signs and revokes the certificates.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import sys
+from argparse import Namespace
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import cached_property
+from typing import Any
+
+from botocore.exceptions import BotoCoreError, ClientError
+from rich.console import Console
+
+from etcd_resize.model.client_registry import CLIENT_EVENT_KEY, SHARED_CLIENT_NAME
+from etcd_resize.planning.clients import format_date
+from etcd_resize_cli import formatting
+from etcd_resize_cli.access import bundles, connection
+from etcd_resize_cli.access.bundles import FolderStore
+from etcd_resize_cli.access.keys import CA_FILE, KEY_FILE, identify_key
+from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack, invoke_function_or_require_upgrade
+from etcd_resize_cli.errors import CommandError
+
+
+def run_client_command(account: Account, stack: Stack, arguments: Namespace) -> None:
+    """Run the requested action of ``etcd-resize client``. Settings and tables are printed to stdout."""
+    application = Application(account, stack, getattr(arguments, "client", ""))
+    match arguments.action:
+        case "list":
+            _print_certificates(application.invoke_action("list")["Certificates"], as_json=arguments.json)
+        case "revoke":
+            _revoke_certificates(application, only_old=arguments.old, disconnect=arguments.disconnect)
+        case _:
+            _issue_and_print_settings(application, arguments)
+
+
+class Application:
+    """An application that connects to a stack's cluster with its own client certificate."""
+
+    def __init__(self, account: Account, stack: Stack, name: str) -> None:
+        self.account, self.stack, self.name = account, stack, name
+
+    def invoke_action(self, action: str, **fields: object) -> dict[str, Any]:
+        """Send a certificate action to the provider function, and return the response.
+
+        Raise CommandError if the function refuses the action.
+        """
+        stack = self.stack
+        event = {"stack": stack.state_prefix, "action": action, "name": self.name, **fields}
+        response = invoke_function_or_require_upgrade(
+            self.account, stack, "resize", {CLIENT_EVENT_KEY: event}
+        )
+        if "Refused" in response:
+            raise CommandError(response["Refused"])
+        return response
+
+    def check_can_issue(self, action: str, *, kubernetes: bool = False) -> dict[str, Any]:
+        """Raise CommandError if the provider function would refuse to issue the certificate. Change nothing."""
+        return self.invoke_action(action, check=True, kubernetes=kubernetes, proof=self._shared_key_checksum)
+
+    def choose_store(self, arguments: Namespace, last_secret: str = "") -> FolderStore | SecretBundle:
+        """Return the folder or secret in which to store the certificate files, according to the options.
+
+        ``last_secret`` is the secret that holds the previous certificate, if there is one.
+        """
+        if arguments.folder:
+            folder = arguments.folder.absolute()
+            return FolderStore(folder, install_path=folder)
+        if secret := arguments.secret or last_secret:
+            manager = self.account.client("secretsmanager")
+            return SecretBundle(Secret(manager, secret), f"{self.stack.name}/{self.name}")
+        # The default folder outlives its stack, so it may still have the key of an earlier stack of the same name.
+        default = connection.create_certificate_folder(self.account, self.stack) / "clients" / self.name
+        return FolderStore(default, moves_conflicts_aside=True)
+
+    def check_key(self, stored: Mapping[str, str]) -> str:
+        """Describe the stored private key if it must not be replaced. Return an empty text if it is this client's.
+
+        A name proves nothing, because another stack can have a client of the same name. So the serial decides.
+        """
+        if self.name == SHARED_CLIENT_NAME and stored[KEY_FILE] == self._download_shared_file(KEY_FILE):
+            return ""
+        certificate = identify_key(stored)
+        if certificate is None:
+            return "a private key without a matching certificate, which may be that of another client"
+        owners = {issued["serial"]: issued["name"] for issued in self.invoke_action("list")["Certificates"]}
+        if owner := owners.get(certificate.serial):
+            return "" if owner == self.name else f"the private key of the client {owner}"
+        if self.name == SHARED_CLIENT_NAME and certificate.is_shared:
+            # The stack forgets its earlier shared bundles as soon as one folder has the newest.
+            authorities = stored.get(CA_FILE, "").encode()
+            if connection.has_had_authorities(self.account, self.stack, authorities):
+                return ""
+        return (
+            f"the private key of a certificate that the stack {self.stack.name} does not list, which may be that of"
+            " another stack's client"
+        )
+
+    def issue_certificate(
+        self,
+        action: str,
+        store: FolderStore | SecretBundle,
+        *,
+        kubernetes: bool = False,
+        extra_files: Mapping[str, str] = {},
+    ) -> str:
+        """Issue a certificate, write it and ``extra_files`` to the store, and return a message for the user.
+
+        The caller must have reserved the store. A certificate that cannot be stored is revoked, because it would
+        otherwise count as the one that the client uses.
+        """
+        if self.name == SHARED_CLIENT_NAME:
+            store.store_files(
+                {name: self._download_shared_file(name) for name in bundles.BUNDLE_FILE_NAMES.values()}
+            )
+            self.invoke_action(action, proof=self._shared_key_checksum)
+            return f"Give the newest shared bundle to each client that has an earlier one. {store}"
+        secret = store.name if isinstance(store, SecretBundle) else ""
+        try:
+            response = self.invoke_action(
+                action, kubernetes=kubernetes, secret=secret, proof=self._shared_key_checksum
+            )
+        except (BotoCoreError, KeyboardInterrupt) as error:
+            raise CommandError(
+                f"no answer has arrived, so the key of {self.name}'s newest certificate may be lost: if etcd-resize"
+                f" client list shows a new one, run etcd-resize client renew {self.name}"
+            ) from error
+        try:
+            store.store_files({**response["Files"], **extra_files})
+        except BaseException:
+            with suppress(BotoCoreError, ClientError, CommandError):
+                self.invoke_action("revoke", serial=response["Serial"])
+            raise
+        return f"The certificate of {self.name} is valid until {format_date(response['Expires'])}. {store}"
+
+    @cached_property
+    def _shared_key_checksum(self) -> str:
+        """Return the SHA-256 of the shared client key, which proves that the user may read that key.
+
+        Without TLS, return an empty string. The provider function refuses the request in that case.
+        """
+        has_tls = self.stack.parameters.get("Tls") != "off"
+        return hashlib.sha256(self._download_shared_file(KEY_FILE).encode()).hexdigest() if has_tls else ""
+
+    def _download_shared_file(self, file: str) -> str:
+        return connection.download_shared_bundle_file(self.account, self.stack, file).decode()
+
+
+def _issue_and_print_settings(application: Application, arguments: Namespace) -> None:
+    """Issue or renew a certificate, and print the application's settings for Patroni or kubeadm."""
+    action, name = arguments.action, application.name
+    endpoints = application.stack.get_output("ClientEndpoints")
+    check_response = application.check_can_issue(action, kubernetes=getattr(arguments, "kubernetes", False))
+    store, kubernetes = (
+        application.choose_store(arguments, check_response["Secret"]),
+        check_response["Kubernetes"],
+    )
+    with store.reserve(application.check_key):
+        notes = [application.issue_certificate(action, store, kubernetes=kubernetes)]
+    if action == "renew" and name != SHARED_CLIENT_NAME:
+        notes.append(f"When {name} uses the new files, run etcd-resize client revoke {name} --old")
+    elif kubernetes:
+        notes.append(f"etcd has the user {name} with the role root, which Kubernetes needs to compact.")
+    if kubernetes:
+        settings = bundles.format_kubeadm_settings(endpoints, store.install_path)
+    else:
+        authentication = check_response.get("Authentication", "unknown")  # Release 0.6 does not report it.
+        notes += _explain_login(name, authentication)
+        user = name if authentication == "enabled" and name != SHARED_CLIENT_NAME else ""
+        settings = bundles.format_patroni_settings(endpoints, store.install_path, user)
+    print(*notes, sep="\n", file=sys.stderr)
+    print(*settings, sep="\n")
+
+
+def _explain_login(name: str, authentication: str) -> list[str]:
+    """Explain that a certificate alone gives no access, unless etcd is known to have authentication disabled."""
+    if authentication == "disabled":
+        return []
+    condition = (
+        "Authentication is enabled, so" if authentication == "enabled" else "If authentication is enabled,"
+    )
+    user = "NAME" if name == SHARED_CLIENT_NAME else name
+    return [
+        (
+            f"{condition} the settings also need a username and a password. For a new user, etcd-resize user add"
+            f" {user} --prefix /service/{user}/ prints both."
+        )
+    ]
+
+
+def _print_certificates(certificates: list[dict[str, Any]], *, as_json: bool) -> None:
+    sorted_certificates = sorted(certificates, key=lambda certificate: certificate["name"])
+    if as_json:
+        print(json.dumps(sorted_certificates, indent=2))
+        return
+    rows = [("client", "state", "expires", "authority", "serial", "")]
+    for certificate in sorted_certificates:
+        notes = (
+            "Kubernetes" * certificate["kubernetes"],
+            certificate["secret"] and f"secret {certificate['secret']}",
+        )
+        expiry_date, signer = format_date(certificate["expires"]), str(certificate["authorities"][0])
+        rows.append(
+            (
+                certificate["name"],
+                certificate["state"],
+                expiry_date,
+                signer,
+                certificate["serial"],
+                ", ".join(filter(None, notes)),
+            )
+        )
+    print(*formatting.format_table(rows), sep="\n")
+
+
+def _revoke_certificates(application: Application, *, only_old: bool, disconnect: bool) -> None:
+    """Revoke a client's certificates, and optionally restart the members to close open connections.
+
+    With ``only_old``, the newest certificate stays valid.
+    """
+    name, console = application.name, Console(stderr=True)
+    with console.status("informing the members"):
+        response = application.invoke_action("revoke", old=only_old, disconnects=disconnect)
+    outcome = f"The {'older ' * only_old}certificates of {name} are revoked"
+    if unfinished := response["Unfinished"]:
+        retry_hint = "\nNo member was restarted: after that, run this command again." * disconnect
+        raise CommandError(f"{outcome}, but {'. Also, '.join(unfinished)}{retry_hint}")
+    print(f"{outcome}, and all members refuse new connections with them.", flush=True)
+    if not disconnect:
+        print(
+            f"Open connections stay. To close them, run etcd-resize client revoke {name}{' --old' * only_old} --disconnect"
+        )
+        return
+    print("The members restart one at a time, which closes the connections of all clients.", flush=True)
+    with console.status("restarting"):
+        restarted = application.invoke_action("disconnect")["Restarted"]
+    print(f"Restarted {', '.join(restarted)}.")

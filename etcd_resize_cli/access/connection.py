@@ -1,0 +1,141 @@
+"""Download the shared client certificate of a cluster into the user's configuration folder."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from botocore.exceptions import ClientError
+
+from etcd_resize_cli.access.bundles import BUNDLE_FILE_NAMES, FolderStore
+from etcd_resize_cli.access.keys import KEY_FILE, identify_key
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.errors import CommandError
+
+OWNER_FILE_NAME = "account"
+"""The file that holds the ID of the AWS account which a folder's certificates belong to."""
+
+
+def prepare_etcdctl_environment(account: Account, stack: Stack) -> list[str]:
+    """Download the client certificate into a private folder, and return shell commands that configure etcdctl."""
+    variables = {"ETCDCTL_ENDPOINTS": stack.get_output("ClientEndpoints")}
+    if stack.parameters.get("Tls") != "off":
+        folder = create_certificate_folder(account, stack)
+        bundle = {
+            file: download_shared_bundle_file(account, stack, file).decode()
+            for file in BUNDLE_FILE_NAMES.values()
+        }
+        destination = FolderStore(
+            folder, remedy=f"move {', '.join(BUNDLE_FILE_NAMES.values())} to another folder"
+        )
+        with destination.reserve(partial(_check_downloaded_key, bundle)):
+            destination.store_files(bundle)
+        variables |= {name: str(folder / file) for name, file in BUNDLE_FILE_NAMES.items()}
+    exports = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
+    # etcdctl prefers SRV discovery to the endpoints.
+    return ["unset ETCDCTL_DISCOVERY_SRV", *exports]
+
+
+def _check_downloaded_key(bundle: Mapping[str, str], stored: Mapping[str, str]) -> str:
+    """Allow ``connect`` to replace only a shared bundle. That may be from a deleted stack of the same name."""
+    certificate = identify_key(stored)
+    if stored[KEY_FILE] == bundle[KEY_FILE] or (certificate and certificate.is_shared):
+        return ""
+    return "a private key that is not known to be that of a shared bundle"
+
+
+def download_shared_bundle_file(account: Account, stack: Stack, file: str) -> bytes:
+    """Return the content of one file of the shared client bundle in the stack's bucket."""
+    return bytes(account.client("s3").get_object(**_get_bundle_file_location(stack, file))["Body"].read())
+
+
+def read_local_bundle(account: Account, stack: Stack) -> list[str]:
+    """Return the CA certificate, client certificate and key that ``etcd-resize connect`` has saved locally.
+
+    Return an empty list if any of the files is missing.
+    """
+    # The bucket has lost the files, so they cannot be compared.
+    folder = _choose_certificate_folder(account, stack, lambda _: True)
+    files = [folder / name for name in BUNDLE_FILE_NAMES.values()]
+    return (
+        [file.read_text(encoding="utf-8") for file in files] if all(file.exists() for file in files) else []
+    )
+
+
+def get_config_folder(account: Account, name: str) -> Path:
+    """Return the path ``etcd-resize/<region>/<name>`` in the user's configuration folder."""
+    return (
+        Path(os.environ.get("XDG_CONFIG_HOME") or "~/.config").expanduser()
+        / "etcd-resize"
+        / account.region
+        / name
+    )
+
+
+def create_certificate_folder(account: Account, stack: Stack) -> Path:
+    """Create the folder for a stack's certificates, readable only by the user, and return its path."""
+    folder = get_config_folder(account, stack.name)
+    try:
+        folder = _choose_certificate_folder(account, stack, partial(has_had_authorities, account, stack))
+        folder.mkdir(parents=True, exist_ok=True)
+        folder.chmod(0o700)
+        if not (folder / OWNER_FILE_NAME).exists():
+            FolderStore(folder).store_files({OWNER_FILE_NAME: _get_stack_account_id(stack)})
+    except OSError as error:
+        raise CommandError(f"cannot write into {folder}: {error.strerror}") from error
+    return folder
+
+
+def _choose_certificate_folder(
+    account: Account, stack: Stack, is_ca_of_stack: Callable[[bytes], bool]
+) -> Path:
+    """Return the folder for a stack's certificates, keeping apart stacks of the same name in different accounts.
+
+    The first account gets the folder ``NAME``, and other accounts get ``NAME@ACCOUNT``. Releases up to 0.5 did not
+    record the account, so for their folders ``is_ca_of_stack`` decides from the content of ``ca.pem``.
+    """
+    default_folder, account_folder = (
+        get_config_folder(account, stack.name),
+        get_config_folder(account, f"{stack.name}@{_get_stack_account_id(stack)}"),
+    )
+    owner_file, ca_file = (
+        default_folder / OWNER_FILE_NAME,
+        default_folder / BUNDLE_FILE_NAMES["ETCDCTL_CACERT"],
+    )
+    if account_folder.exists():
+        return account_folder
+    if owner_file.exists():
+        return (
+            default_folder
+            if owner_file.read_text(encoding="utf-8").strip() == _get_stack_account_id(stack)
+            else account_folder
+        )
+    return default_folder if not ca_file.exists() or is_ca_of_stack(ca_file.read_bytes()) else account_folder
+
+
+def _get_stack_account_id(stack: Stack) -> str:
+    return stack.id.split(":")[4]
+
+
+def has_had_authorities(account: Account, stack: Stack, authorities: bytes) -> bool:
+    """Check whether the stack's ``ca.pem`` has this content, or had it before a change of the authority."""
+    s3, place = account.client("s3"), _get_bundle_file_location(stack, BUNDLE_FILE_NAMES["ETCDCTL_CACERT"])
+    with suppress(ClientError):  # The user may have permission to read only the current version.
+        if s3.get_object(**place)["Body"].read() == authorities:
+            return True
+        listed = s3.list_object_versions(Bucket=place["Bucket"], Prefix=place["Key"]).get("Versions", [])
+        return any(
+            s3.get_object(**place, VersionId=version["VersionId"])["Body"].read() == authorities
+            for version in listed
+        )
+    return False
+
+
+def _get_bundle_file_location(stack: Stack, file: str) -> dict[str, str]:
+    """Return the ``Bucket`` and ``Key`` arguments for a file of the shared client bundle."""
+    return {"Bucket": stack.get_output("SnapshotsBucket"), "Key": f"{stack.cluster_name}/client/{file}"}

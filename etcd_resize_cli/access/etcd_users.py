@@ -1,0 +1,155 @@
+"""Implement ``etcd-resize user``, which manages the etcd users of the databases that share a cluster.
+
+The maintenance function makes the changes in etcd.
+"""
+
+from __future__ import annotations
+
+import secrets
+import sys
+from argparse import Namespace
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from etcd_resize_cli import formatting
+from etcd_resize_cli.access import bundles
+from etcd_resize_cli.access.client_certificates import Application
+from etcd_resize_cli.access.secrets_manager import Secret
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack, invoke_function_or_require_upgrade
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair.recovery import confirm_with_stack_name
+
+AUTH_DISABLED_NOTICE = (
+    "etcd does not ask for users yet. When each client has its user, run etcd-resize user enable-auth. Until then,"
+    " clients can also connect without one."
+)
+
+
+def run_user_command(account: Account, stack: Stack, arguments: Namespace) -> None:
+    """Run the requested action of ``etcd-resize user``."""
+    match arguments.action:
+        case "add":
+            _add_user_and_print_settings(account, stack, arguments)
+        case "remove":
+            _invoke_user_action(account, stack, "remove-user", user=arguments.user)
+            print(f"The user {arguments.user} is removed, and can no longer read or write.")
+        case "list":
+            _print_users(account, stack)
+        case action:
+            _set_authentication(account, stack, action, confirmed=arguments.yes)
+
+
+def _invoke_user_action(account: Account, stack: Stack, action: str, **event: str) -> dict[str, Any]:
+    """Send an action to the maintenance function, and return the response."""
+    return invoke_function_or_require_upgrade(account, stack, "upkeep", {"action": action, **event})
+
+
+def _add_user_and_print_settings(account: Account, stack: Stack, arguments: Namespace) -> None:
+    """Add a user with a random password. Print its Patroni settings to stdout, and all notes to stderr."""
+    if arguments.folder and not arguments.certificate:
+        raise CommandError("--folder is for the files of a certificate: add --certificate")
+    name, password, folder = arguments.user, secrets.token_hex(24), bundles.DEFAULT_INSTALL_PATH
+    if arguments.certificate:
+        notes, folder = _add_user_with_certificate(account, stack, arguments, password)
+    else:
+        notes = _add_user_without_certificate(account, stack, arguments, password)
+    if arguments.secret:
+        notes.append(
+            "Add the password to the settings below. This prints it: aws secretsmanager get-secret-value --secret-id"
+            f" {arguments.secret} --query SecretString --output text{' | jq -r .password' * arguments.certificate}"
+        )
+    print(*notes, sep="\n", file=sys.stderr)
+    printed_password = "" if arguments.secret else password
+    print(
+        *bundles.format_patroni_settings(stack.get_output("ClientEndpoints"), folder, name, printed_password),
+        sep="\n",
+    )
+
+
+def _add_user_without_certificate(
+    account: Account, stack: Stack, arguments: Namespace, password: str
+) -> list[str]:
+    """Add a user, store its password in a new secret if the options name one, and return notes for the user."""
+    secret = Secret(account.client("secretsmanager"), arguments.secret) if arguments.secret else None
+    if secret:  # Store the password first, so that it cannot be lost.
+        secret.claim(password)
+    try:
+        return _create_etcd_user(account, stack, arguments, password)
+    except CommandError:
+        if secret:
+            secret.release()
+        raise
+
+
+def _add_user_with_certificate(
+    account: Account, stack: Stack, arguments: Namespace, password: str
+) -> tuple[list[str], Path]:
+    """Add a user and issue its certificate. Remove the user again if the certificate cannot be issued.
+
+    Return the notes to print, and the folder from which the client reads its files.
+    """
+    application = Application(account, stack, arguments.user)
+    application.check_can_issue("add")
+    store = application.choose_store(arguments)
+    with store.reserve(application.check_key):
+        notes = _create_etcd_user(account, stack, arguments, password)
+        try:
+            certificate_note = application.issue_certificate(
+                "add", store, extra_files={"password": password} if arguments.secret else {}
+            )
+        except BaseException:
+            _invoke_user_action(account, stack, "remove-user", user=arguments.user)
+            raise
+    return [*notes, certificate_note], store.install_path
+
+
+def _create_etcd_user(account: Account, stack: Stack, arguments: Namespace, password: str) -> list[str]:
+    """Create the user in etcd, and return notes about its permissions."""
+    permissions = {"root": "yes"} if arguments.root else {"prefix": arguments.prefix}
+    response = _invoke_user_action(
+        account, stack, "add-user", user=arguments.user, password=password, **permissions
+    )
+    notes = [f"{arguments.user} can read and write {arguments.prefix or 'everything'}."]
+    if response["Others"]:
+        notes.append(f"These users can read or write there, too: {response['Others']}.")
+    if arguments.root:
+        notes.append(f"For etcdctl, set ETCDCTL_USER={arguments.user}:PASSWORD with the password below.")
+    if response["Authentication"] == "disabled":
+        notes.append(AUTH_DISABLED_NOTICE)
+    return notes
+
+
+def _print_users(account: Account, stack: Stack) -> None:
+    response = _invoke_user_action(account, stack, "list-users")
+    print(*formatting.format_table([*response["Users"].items()]), sep="\n")
+    notes = [
+        _format_unowned_prefixes_warning(response),
+        AUTH_DISABLED_NOTICE if response["Authentication"] == "disabled" else "",
+    ]
+    print(*filter(None, notes), sep="\n", file=sys.stderr)
+
+
+def _format_unowned_prefixes_warning(response: Mapping[str, Any]) -> str:
+    """Return a warning about prefixes that no user can read, or an empty string if there are none.
+
+    Such a prefix may belong to a database for which a user has not been added yet.
+    """
+    return f"No user can read the keys under {', '.join(response['Unowned'])}." if response["Unowned"] else ""
+
+
+def _set_authentication(account: Account, stack: Stack, action: str, *, confirmed: bool) -> None:
+    """Enable or disable etcd's authentication, after printing the consequences and asking for confirmation."""
+    if action == "enable-auth":
+        response = _invoke_user_action(account, stack, "list-users")
+        warnings = [
+            *response.get("LockedOut", ()),
+            *filter(None, [_format_unowned_prefixes_warning(response)]),
+        ]
+        print(*warnings, "After this, clients without a user can no longer read or write.", sep="\n")
+    else:
+        print("After this, each client can read and write all keys, also without a user.")
+    if not confirmed:
+        confirm_with_stack_name(stack.name)
+    print(f"Authentication is {_invoke_user_action(account, stack, action)['Authentication']}.")

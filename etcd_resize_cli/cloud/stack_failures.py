@@ -1,0 +1,122 @@
+"""Find out why a stack operation failed, from the events of the stack and of its nested stacks.
+
+An event of the parent only names the nested stack that failed, and the reason is in the nested stack's own events.
+Once a nested stack is deleted, CloudFormation finds its events only by stack ID.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any
+
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws.apis import list_stack_events
+from etcd_resize_cli.cloud.events import (
+    STACK_RESOURCE_TYPE,
+    StackEvent,
+    extract_error_message,
+    filter_failure_events,
+    is_operation_start,
+)
+
+UPDATE_CANCELLED_MESSAGE = "the update was cancelled, and CloudFormation has restored the earlier settings"
+
+
+@dataclass(frozen=True)
+class StackFailure:
+    """An error message, with the time, the stack and the resource that it belongs to."""
+
+    at: datetime
+    stack: str
+    resource: str
+    message: str
+
+
+def find_last_failures(cloudformation: Any, stack: str) -> list[StackFailure]:
+    """Return the failures of the most recent failed stack operation, oldest first, or an empty list."""
+    validation_failures = _find_validation_failures(cloudformation, stack)
+    for started_at, operation_failures in iter_operations(cloudformation, stack):
+        if operation_failures:
+            return (
+                validation_failures
+                if validation_failures and validation_failures[0].at >= started_at
+                else operation_failures
+            )
+    return validation_failures
+
+
+def has_later_operation(cloudformation: Any, stack: str, last_failures: list[StackFailure]) -> bool:
+    """Return whether another stack operation started after the failures that ``find_last_failures`` returned.
+
+    Such an operation has not failed, because ``find_last_failures`` would have returned its failures instead.
+    """
+    latest_start = next((started_at for started_at, _ in iter_operations(cloudformation, stack)), None)
+    return bool(last_failures and latest_start and latest_start > last_failures[-1].at)
+
+
+def iter_operations(cloudformation: Any, stack: str) -> Iterator[tuple[datetime, list[StackFailure]]]:
+    """Yield the start time and the failures of each create, update or delete operation, newest first."""
+    events: list[StackEvent] = []
+    for event in list_stack_events(cloudformation, stack):
+        events.append(event)
+        if is_operation_start(event):
+            operation_failures = _collect_failures(cloudformation, events, event["Timestamp"])
+            yield event["Timestamp"], operation_failures or _find_cancellations(events)
+            events = []
+
+
+def _find_cancellations(operation: Iterable[StackEvent]) -> list[StackFailure]:
+    """Return a placeholder failure for an update that rolled back although no resource failed."""
+    return [
+        StackFailure(event["Timestamp"], event["StackName"], "", UPDATE_CANCELLED_MESSAGE)
+        for event in operation
+        if event["PhysicalResourceId"] == event["StackId"]
+        and event["ResourceStatus"] == "UPDATE_ROLLBACK_IN_PROGRESS"
+    ]
+
+
+def _collect_failures(
+    cloudformation: Any, operation: Iterable[StackEvent], since: datetime
+) -> list[StackFailure]:
+    """Return the distinct failures of an operation. Replace that of a nested stack with the failures inside it."""
+    by_message: dict[str, StackFailure] = {}
+    for event in sorted(filter_failure_events(operation), key=lambda failure: failure["Timestamp"]):
+        child, nested_failures = event["PhysicalResourceId"], list[StackFailure]()
+        if event["ResourceType"] == STACK_RESOURCE_TYPE and child and child != event["StackId"]:
+            child_events = [
+                event for event in list_stack_events(cloudformation, child) if event["Timestamp"] >= since
+            ]
+            nested_failures = _collect_failures(cloudformation, child_events, since)
+        own_failure = StackFailure(
+            event["Timestamp"], event["StackName"], event["LogicalResourceId"], extract_error_message(event)
+        )
+        for failure in nested_failures or [own_failure]:
+            by_message.setdefault(failure.message, failure)
+    return list(by_message.values())
+
+
+def _find_validation_failures(cloudformation: Any, stack: str) -> list[StackFailure]:
+    """Return the failures of the most recent operation that CloudFormation rejected before changing anything.
+
+    These failures do not appear in the stack's events.
+    """
+    try:
+        query = {"StackName": stack, "Filters": {"FailedEvents": True}}
+        operations = cloudformation.describe_events(**query).get("OperationEvents", [])
+    except ClientError:
+        return []  # The user may lack permission for this call, and some regions do not support it.
+    refused = [operation for operation in operations if operation.get("ValidationStatusReason")]
+    return [
+        StackFailure(
+            refusal["Timestamp"],
+            stack,
+            refusal.get("LogicalResourceId", ""),
+            refusal["ValidationStatusReason"],
+        )
+        for refusal in refused
+        # The newest operation is first.
+        if refusal.get("OperationId") == refused[0].get("OperationId")
+    ]

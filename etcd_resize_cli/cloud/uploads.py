@@ -1,0 +1,82 @@
+"""Upload the release to a bucket in the user's account, from which CloudFormation and Lambda read it.
+
+Each object key contains a hash of the content, so an unchanged file is not uploaded again.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from pathlib import Path
+
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws import get_error_code
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.release_files import MAIN_TEMPLATE_NAME
+
+NESTED_TEMPLATE_NAMES = ("member.yaml", "watch.yaml")
+NOT_FOUND_CODES = {"404", "NoSuchBucket", "NoSuchKey", "NotFound"}
+
+
+def upload_release(account: Account, release: Path, echo: Callable[[str], None]) -> str:
+    """Upload the packages and templates of the release, and return the URL of the main template."""
+    bucket = _ensure_upload_bucket(account, echo)
+    for package in sorted(release.glob("*.zip")):  # The file name already contains the hash.
+        _put_object_if_missing(account, bucket, package.name, package.read_bytes(), echo)
+    urls: dict[str, str] = {}
+    # The main template is last, because it needs the others' URLs.
+    for name in (*NESTED_TEMPLATE_NAMES, MAIN_TEMPLATE_NAME):
+        text = (release / name).read_text(encoding="utf-8").replace("s3://RELEASE/", f"s3://{bucket}/")
+        for nested, url in urls.items():
+            text = text.replace(f"https://RELEASE/{nested}", url)
+        urls[name] = _put_template(account, bucket, name, text, echo)
+    return urls[MAIN_TEMPLATE_NAME]
+
+
+def upload_template(account: Account, template: str, echo: Callable[[str], None]) -> str:
+    """Upload a template that is not part of the release, and return its URL."""
+    return _put_template(account, _ensure_upload_bucket(account, echo), MAIN_TEMPLATE_NAME, template, echo)
+
+
+def _put_template(account: Account, bucket: str, name: str, text: str, echo: Callable[[str], None]) -> str:
+    """Upload a template under a key that contains its hash, and return its URL."""
+    key = f"{hashlib.sha256(text.encode()).hexdigest()[:16]}-{name}"
+    _put_object_if_missing(account, bucket, key, text.encode(), echo)
+    # The host depends on the AWS partition.
+    return f"{account.client('s3').meta.endpoint_url}/{bucket}/{key}"
+
+
+def _ensure_upload_bucket(account: Account, echo: Callable[[str], None]) -> str:
+    """Return the name of the upload bucket for this account and region, and create the bucket if necessary.
+
+    Raise ClientError if another account owns a bucket of that name.
+    """
+    s3, name = account.client("s3"), f"etcd-resize-{account.account_id}-{account.region}"
+    try:
+        s3.head_bucket(Bucket=name, ExpectedBucketOwner=account.account_id)
+    except ClientError as error:
+        if get_error_code(error) not in NOT_FOUND_CODES:
+            raise
+        echo(f"creating the bucket {name}, from which Lambda takes the functions")
+        location = {"LocationConstraint": account.region}
+        s3.create_bucket(
+            Bucket=name, **({} if account.region == "us-east-1" else {"CreateBucketConfiguration": location})
+        )
+    return name
+
+
+def _put_object_if_missing(
+    account: Account, bucket: str, key: str, content: bytes, echo: Callable[[str], None]
+) -> None:
+    s3, location = (
+        account.client("s3"),
+        {"Bucket": bucket, "Key": key, "ExpectedBucketOwner": account.account_id},
+    )
+    try:
+        s3.head_object(**location)
+    except ClientError as error:
+        if get_error_code(error) not in NOT_FOUND_CODES:
+            raise
+        echo(f"uploading {key}")
+        s3.put_object(**location, Body=content)

@@ -1,0 +1,298 @@
+"""Create or update a stack through a change set, and wait until CloudFormation has finished."""
+
+from __future__ import annotations
+
+import time
+from argparse import Namespace
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from botocore.exceptions import ClientError, WaiterError
+from rich.console import Console
+
+from etcd_resize.aws import build_update_parameters, format_tags, get_error_code, paginate, parse_tags
+from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud import image_parameter, networks
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stack_watcher import StackWatcher
+from etcd_resize_cli.cloud.stacks import (
+    REVIEW_STATUS,
+    Stack,
+    find_deleted_failed_stack,
+    find_stack,
+    get_cluster_stack,
+    require_cluster_stack,
+    require_updatable,
+)
+from etcd_resize_cli.deployment import hcl, parameters, preflight, preview, release_template
+from etcd_resize_cli.deployment.failure_report import explain_last_failure
+from etcd_resize_cli.errors import CommandError
+
+STACK_CAPABILITIES = ("CAPABILITY_IAM", "CAPABILITY_AUTO_EXPAND")
+NO_CHANGES_MESSAGES = ("didn't contain changes", "No updates are to be performed")
+OBSOLETE_CHANGE_SET_CODES = {"ChangeSetNotFound", "InvalidChangeSetStatus"}
+"""The error codes for a change set that another change has made obsolete. Executing a change set deletes all others."""
+SUCCESS_STATUSES = {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
+
+
+@dataclass(frozen=True)
+class StackChanger:
+    """The options and operations for creating or updating one stack."""
+
+    account: Account
+    name: str
+    console: Console
+    role: str = ""
+    """The ARN of a new service role for CloudFormation, or empty to keep the current one."""
+    tags: Mapping[str, str] = field(default_factory=dict)
+    """The tags to add or change on the stack and its resources. Other tags are preserved."""
+    topics: Sequence[str] = ()
+    """The SNS topics that receive the stack's events from now on, or empty to keep the current ones."""
+    termination_protection: str | None = None
+    """``on`` or ``off``, or None to keep the current setting."""
+    dry_run: bool = False
+    """Whether to print a preview instead of changing the stack."""
+    arguments: Namespace | None = None
+    """The user's command line, from which a refusal derives one that works."""
+    enforce_quota: bool = True
+    """Whether a shortage of vCPUs refuses the change. A repair only warns of it."""
+
+    def echo(self, text: str) -> None:
+        """Print a progress message for the user."""
+        self.console.print(text)
+
+    def deploy(
+        self, upload: Callable[[], str], requested: Mapping[str, str], declared: Collection[str]
+    ) -> Stack | None:
+        """Create the stack from a template, or update it to this template. Return None after a dry run.
+
+        ``upload`` uploads the template and returns its URL. It is called only after all checks have passed, so a
+        refused deployment creates nothing. ``declared`` names the template's parameters. Raises Failed on failure.
+        """
+        stack = self._find_stack()
+        if stack and stack.was_created:
+            image_parameter.check_parameter(self.account, stack, requested)
+            self._run_preflight(requested, stack.parameters)
+            return self._apply_change_set(stack, requested, declared, {"TemplateURL": upload()})
+        self.echo(
+            f"{self.name} is a new stack, in the account {self.account.account_id} and the region {self.account.region}."
+        )
+        if failed := stack or find_deleted_failed_stack(self.account, self.name):
+            requested = self._merge_failed_stack_parameters(failed, requested, declared)
+        elif "VpcId" not in requested:
+            defaults, notes = networks.choose_network_parameters(
+                self.account, instance_type=requested.get("InstanceType", "")
+            )
+            for note in notes:
+                self.echo(note)
+            requested = {**defaults, **requested}
+            self.echo("The network is " + " ".join(f"{name}={value}" for name, value in defaults.items()))
+        if requested.get("BaseUserData") and not requested.get("PublicAddresses"):
+            self.echo(
+                "The members have no public address. If your BaseUserData needs the internet, use subnets with a NAT"
+                " gateway, or set PublicAddresses=on."
+            )
+        self._run_preflight(requested, {})
+        url = upload()
+        if stack:
+            self._delete_failed_stack(stack)
+        options = failed.options if failed else {}
+        return self._apply_change_set(None, requested, declared, {**options, "TemplateURL": url})
+
+    def update(
+        self, stack: Stack, requested: Mapping[str, str], assignments: Sequence[str] = (), *, plan: str = ""
+    ) -> Stack | None:
+        """Change parameters but keep the template, so that the stack stays on its release.
+
+        ``assignments`` are further parameters in the form ``NAME=VALUE``. ``plan`` is printed before the update
+        starts, provided that there is something to change and AWS accepts the change set. Return the updated stack,
+        or None after a dry run.
+        """
+        summary = self.account.client("cloudformation").get_template_summary(StackName=stack.id)
+        declared = {
+            parameter["ParameterKey"]: parameter.get("ParameterType", "String")
+            for parameter in summary.get("Parameters", ())
+        }
+        requested = {**parameters.parse_assignments(assignments, declared), **requested}
+        image_parameter.check_parameter(self.account, stack, requested)
+        self._run_preflight(requested, stack.parameters)
+        return self._apply_change_set(stack, requested, declared, {"UsePreviousTemplate": True}, plan)
+
+    def _run_preflight(self, requested: Mapping[str, str], before: Mapping[str, str]) -> None:
+        networks.refuse_vpc_change(before, requested)
+        preflight.run_preflight_checks(
+            self.account,
+            self.name,
+            requested,
+            before,
+            self.echo,
+            arguments=self.arguments,
+            enforce_quota=self.enforce_quota,
+        )
+
+    def _find_stack(self) -> Stack | None:
+        """Return the stack to update, or one whose creation failed, or None if there is no stack."""
+        stack = find_stack(self.account, self.name)
+        if stack is None or stack.status == REVIEW_STATUS:
+            return None
+        require_cluster_stack(self.account, stack)
+        if stack.was_created:
+            return require_updatable(stack)
+        if self.dry_run:
+            raise CommandError(
+                f"the first deploy of {self.name} failed, so there is nothing to compare: the next one deletes the"
+                " rest, and creates the stack again"
+            )
+        return stack
+
+    def _delete_failed_stack(self, stack: Stack) -> None:
+        """Delete a stack whose creation failed, because CloudFormation cannot update it."""
+        self.echo(f"deleting what is left of {self.name}, whose first deploy failed")
+        watcher = StackWatcher(self.account, stack, self.console)
+        self.account.client("cloudformation").delete_stack(StackName=stack.id)
+        if watcher.wait_for_completion() != "DELETE_COMPLETE":
+            raise CommandError(explain_last_failure(self.account, stack.id))
+
+    def _merge_failed_stack_parameters(
+        self, failed: Stack, requested: Mapping[str, str], declared: Collection[str]
+    ) -> Mapping[str, str]:
+        """Return the parameters of a stack whose creation failed, overridden by the ``requested`` ones."""
+        previous = {name: value for name, value in failed.parameters.items() if name in declared}
+        if requested.get("VpcId", previous.get("VpcId")) != previous.get("VpcId"):
+            previous = {
+                name: value
+                for name, value in previous.items()
+                if name not in networks.VPC_SPECIFIC_PARAMETERS
+            }
+        previous = {name: value for name, value in previous.items() if name not in requested}
+        default_values = release_template.get_parameter_defaults()
+        self.echo(
+            f"The first deploy of {self.name} failed, so this one keeps its parameters: "
+            + " ".join(
+                f"{name}={value}" for name, value in previous.items() if value != default_values.get(name)
+            )
+            + (
+                ". To begin without data, add RestoreFrom=off"
+                if previous.get("RestoreFrom", "off") not in {"", "off"}
+                else ""
+            )
+        )
+        return {**previous, **requested}
+
+    def _apply_change_set(
+        self,
+        stack: Stack | None,
+        requested: Mapping[str, str],
+        declared: Collection[str],
+        template: Mapping[str, Any],
+        plan: str = "",
+    ) -> Stack | None:
+        """Run the preflight checks, create a change set, and execute or preview it.
+
+        ``stack`` is None for a new stack. Return the resulting stack, or None after a dry run.
+        """
+        client = self.account.client("cloudformation")
+        request = {**template, **self._build_stack_options(stack.options if stack else template)}
+        change_set = client.create_change_set(
+            StackName=self.name,
+            ChangeSetName=f"etcd-resize-{time.time_ns()}",
+            ChangeSetType="UPDATE" if stack else "CREATE",
+            Capabilities=STACK_CAPABILITIES,
+            Parameters=build_update_parameters(
+                requested, {*declared} & {*(stack.parameters if stack else ())}
+            ),
+            **request,
+        )
+        pending_stack = find_stack(self.account, change_set["StackId"])
+        assert pending_stack  # noqa: S101 - its change set was just made
+        try:
+            with self.console.status(f"{self.name}: CloudFormation compares the change with the stack"):
+                client.get_waiter("change_set_create_complete").wait(
+                    ChangeSetName=change_set["Id"], WaiterConfig={"Delay": 2, "MaxAttempts": 300}
+                )
+        except WaiterError as error:
+            reason = str(error.last_response.get("StatusReason", error))
+            client.delete_change_set(ChangeSetName=change_set["Id"])
+            if stack and any(phrase in reason for phrase in NO_CHANGES_MESSAGES):
+                self.echo(f"{self.name} needs no update.")
+                self._set_termination_protection(stack)
+                return stack
+            raise CommandError(reason) from error
+        if plan:
+            self.echo(plan)
+        if stack and (warning := hcl.format_drift_warning(self.name, stack.parameters, requested, request)):
+            self.echo(warning)
+        if self.dry_run:
+            self._preview_change_set(
+                pending_stack,
+                change_set["Id"],
+                stack.parameters if stack else {},
+                requested,
+                uploaded="TemplateURL" in template,
+            )
+            return None
+        watcher = StackWatcher(self.account, pending_stack, self.console)
+        try:
+            client.execute_change_set(ChangeSetName=change_set["Id"])
+        except ClientError as error:
+            if get_error_code(error) not in OBSOLETE_CHANGE_SET_CODES:
+                raise
+            raise CommandError(
+                f"nothing was changed, because another change of {self.name} has begun: run etcd-resize status"
+            ) from error
+        if watcher.wait_for_completion() not in SUCCESS_STATUSES:
+            raise CommandError(explain_last_failure(self.account, pending_stack.id))
+        self._set_termination_protection(pending_stack)
+        updated_stack = get_cluster_stack(self.account, pending_stack.id)
+        if (warnings := updated_stack.outputs.get("Warnings", "none")) != "none":
+            self.echo(f"Warning: {warnings}")
+        return updated_stack
+
+    def _set_termination_protection(self, stack: Stack) -> None:
+        """Set termination protection if the user asked for it. A change set cannot include this setting."""
+        if self.termination_protection and not self.dry_run:
+            self.account.client("cloudformation").update_termination_protection(
+                StackName=stack.id, EnableTerminationProtection=self.termination_protection == "on"
+            )
+
+    def _build_stack_options(self, current_options: Mapping[str, Any]) -> dict[str, object]:
+        """Return the role, topics and tags that the user has set. CloudFormation preserves omitted options."""
+        tags = format_tags({**parse_tags(current_options), **self.tags}) if self.tags else ()
+        options = {"RoleARN": self.role, "NotificationARNs": [*self.topics], "Tags": tags}
+        return {name: value for name, value in options.items() if value}
+
+    def _preview_change_set(
+        self,
+        stack: Stack,
+        change_set: str,
+        before: Mapping[str, str],
+        requested: Mapping[str, str],
+        *,
+        uploaded: bool,
+    ) -> None:
+        """Print what a change set would do and cost, and delete the change set.
+
+        A stack that was created only for this preview is deleted too, unless it has other change sets.
+        """
+        client = self.account.client("cloudformation")
+        change_entries = paginate(client, "describe_change_set", "Changes", ChangeSetName=change_set)
+        changes = [change["ResourceChange"] for change in change_entries]
+        client.delete_change_set(ChangeSetName=change_set)
+        if stack.status == REVIEW_STATUS and not client.list_change_sets(StackName=stack.name)["Summaries"]:
+            client.delete_stack(StackName=stack.id)
+        unchanged = (
+            "the stack has not changed. The release stays in its bucket"
+            if uploaded
+            else "nothing has changed"
+        )
+        main_template, watch_template = (
+            release_files.load_template(),
+            release_files.load_template("watch.yaml"),
+        )
+        for line in (
+            *preview.summarize_changes(before, {**before, **requested}, changes),
+            preview.format_cost_estimate(before, {**before, **requested}, main_template, watch_template),
+            f"This was a dry run: {unchanged}.",
+        ):
+            self.echo(line)

@@ -1,0 +1,65 @@
+"""Explain to the user why the last stack operation failed."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import takewhile
+
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws import paginate
+from etcd_resize.aws.apis import list_stack_events
+from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.events import is_operation_start
+from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
+from etcd_resize_cli.diagnosis.advice import look_up_remedy
+
+
+def explain_last_failure(account: Account, stack: str) -> str:
+    """Return a text that says why the stack's last failed operation failed, and what to do about it."""
+    failures = find_last_failures(account.client("cloudformation"), stack)
+    explanation = (
+        format_failures(failures, release_files.read_errors_page())
+        or f"nothing has failed in the stack {stack}"
+    )
+    return "\n".join(filter(None, (explanation, describe_retained_bucket(account, stack))))
+
+
+def describe_retained_bucket(account: Account, stack: str) -> str:
+    """Return advice on removing a bucket without snapshots that the last operation retained, or an empty string.
+
+    A rollback retains the bucket because the provider function has already written to it, so deleting it would
+    fail.
+    """
+    with suppress(ClientError):
+        events = takewhile(
+            lambda event: not is_operation_start(event),
+            list_stack_events(account.client("cloudformation"), stack),
+        )
+        for event in events:
+            is_kept = (event["ResourceType"], event["ResourceStatus"]) == (
+                "AWS::S3::Bucket",
+                "DELETE_SKIPPED",
+            )
+            if is_kept and (bucket := event["PhysicalResourceId"]):  # it has no ID if its creation has failed
+                versions = paginate(account.client("s3"), "list_object_versions", "Versions", Bucket=bucket)
+                if not any("/snapshots/" in entry["Key"] for entry in versions):
+                    return (
+                        f"The bucket {bucket} is left. It has no snapshot, and the next deploy creates another one."
+                        " To remove it, choose Empty and then Delete in the S3 console."
+                    )
+    return ""
+
+
+def format_failures(failures: list[StackFailure], errors_page: str) -> str:
+    """Format each failure with its time, stack and resource, and add the remedy from ``errors_page`` if it has one."""
+    lines = []
+    for failure in failures:
+        lines += [
+            f"{failure.at.astimezone():%Y-%m-%d %H:%M:%S}  {failure.stack} {failure.resource}".rstrip(),
+            failure.message,
+        ]
+        if hint := look_up_remedy(failure.message, errors_page).remedy:
+            lines.append(f"What to do: {hint}")
+    return "\n".join(lines)

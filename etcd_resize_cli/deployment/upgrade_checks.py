@@ -1,0 +1,82 @@
+"""Choose the etcd release for an upgrade, look up its checksum, and check that the upgrade is possible."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from etcd_resize.etcd import published, releases
+from etcd_resize.instance.userdata import RENDERERS
+from etcd_resize.planning import v2_api
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.errors import CommandError
+
+
+def find_newest_patch_release(current: str) -> str:
+    """Return the newest patch release of the ``current`` minor version. Raise Refused if GitHub does not respond."""
+    archives = {**releases.ARCHIVE_CHECKSUMS, **published.fetch_newer_releases(current)}
+    return releases.find_newer_patch_release(current, archives) or current
+
+
+def check_no_custom_etcd_source(stack: Stack) -> None:
+    """Raise CommandError if ``EtcdRelease`` or ``EtcdImage`` is set, because they override ``EtcdVersion``.
+
+    The upgrade would replace all members, and the new members would run the same etcd as before.
+    """
+    for name in ("EtcdRelease", "EtcdImage"):
+        if stack.parameters.get(name):
+            raise CommandError(
+                f"{name} takes precedence over EtcdVersion: run etcd-resize replace --all {name}=… with the next"
+                f" release on your mirror, or first etcd-resize deploy '{name}=\"\"'"
+            )
+
+
+def check_v2_api_unused(
+    account: Account, stack: Stack, target_version: str, echo: Callable[[str], None]
+) -> None:
+    """Raise CommandError if a member serves the v2 API, and the target version no longer has that API.
+
+    The stack would refuse the upgrade too, but only after all members have been replaced with a newer 3.5 release.
+    """
+    if not v2_api.is_removed_by_upgrade(stack.get_output("EtcdVersion"), target_version):
+        return
+    reported_members = fetch_health_report(account, stack).get("members", [])
+    if serving := [member["name"] for member in reported_members if member.get("serves_v2")]:
+        raise CommandError(f"nothing was changed, because {v2_api.build_upgrade_error(serving)}")
+    if not any("serves_v2" in member for member in reported_members):
+        echo("The stack does not report whether a member serves the v2 API, which etcd 3.6 does not have.")
+    echo("If the cluster has old keys of the v2 API, the step to etcd 3.6 rolls back, and says what to do.")
+
+
+def pin_version_checksum(account: Account, stack: Stack, version: str, echo: Callable[[str], None]) -> str:
+    """Return the ``EtcdVersion`` value for a release, with the published checksum appended if it is not built in.
+
+    Raise CommandError or Refused if no checksum can be found.
+    """
+    name = version.lstrip("vV")
+    install_method = RENDERERS[stack.parameters.get("Dialect") or "cloud-init"].install_method
+    if (
+        "#" in name
+        or not install_method
+        or name in (releases.ARCHIVE_CHECKSUMS if install_method == "archive" else releases.IMAGE_DIGESTS)
+    ):
+        return version
+    if install_method == "image":
+        image = f"{releases.IMAGE_NAME}:v{name}"
+        raise CommandError(
+            f"etcd publishes no digest of its image {image}. Read it with docker buildx imagetools inspect {image},"
+            f" then run etcd-resize upgrade {name}#sha256=<the digest>"
+        )
+    source = f"{releases.RELEASE_URL_TEMPLATE.format(version=name)}/{releases.CHECKSUMS_FILE}"
+    checksums_by_architecture, architecture = (
+        published.fetch_checksums(name),
+        members.get_cpu_architecture(account, stack),
+    )
+    if architecture not in checksums_by_architecture:
+        raise CommandError(
+            f"{source} has no archive for Linux on {architecture or 'the unknown architecture of the members'}:"
+            f" run etcd-resize upgrade {name}#sha256=<the checksum>"
+        )
+    echo(f"The sha256 of etcd {name} for {architecture} is from {source}")
+    return f"{name}#sha256={checksums_by_architecture[architecture]}"

@@ -1,0 +1,201 @@
+"""Implement ``etcd-resize list``, which prints one line per cluster.
+
+All regions and clusters are queried concurrently, and nothing is changed.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+import time
+from argparse import Namespace
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from dataclasses import dataclass
+from typing import Any
+
+from botocore.exceptions import BotoCoreError, ClientError
+
+from etcd_resize.model.serialization import to_dict
+from etcd_resize_cli import formatting
+from etcd_resize_cli.cloud import stacks
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.diagnosis import findings, situations
+from etcd_resize_cli.errors import CommandError, format_global_options
+
+FIRST_BATCH_TIMEOUT_SECONDS = 3.0
+"""Clusters that respond within this time are printed together in sorted order. Later ones are printed as they
+respond."""
+MAX_THREADS = 64
+RELEASE_VERSION_PATTERN = re.compile(r"""SemanticVersion"?: ['"]?([\w.+-]+)""")
+TABLE_HEADER = ("stack", "region", "size", "health", "etcd", "release", "snapshot", "next")
+WITHOUT_CLUSTER = {
+    **dict.fromkeys(
+        (*stacks.NEVER_CREATED_STATUSES, "ROLLBACK_IN_PROGRESS", "CREATE_FAILED"), "create-failed"
+    ),
+    stacks.REVIEW_STATUS: "not-created",
+    "CREATE_IN_PROGRESS": "creating",
+    "DELETE_IN_PROGRESS": "deleting",
+    "DELETE_FAILED": "delete-failed",
+}
+"""What the table shows as the health of a stack without a health report, by the stack's status."""
+
+
+@dataclass(frozen=True, order=True)
+class ClusterRow:
+    """The summary of one cluster. The field names are the keys in the output of ``--json``."""
+
+    region: str
+    stack: str
+    status: str
+    """The status of the stack."""
+    size: int
+    health: str
+    """The ``state`` of the health report, or ``unknown``."""
+    etcd: tuple[str, ...]
+    """The etcd versions that the members run."""
+    release: str
+    snapshot_age: float | None
+    """The age of the newest snapshot in seconds."""
+    next: str
+
+    @property
+    def table_cells(self) -> tuple[str, ...]:
+        """Return one cell for each column of ``TABLE_HEADER``."""
+        age = "-" if self.snapshot_age is None else formatting.format_age(self.snapshot_age)
+        versions = ",".join(self.etcd) or "?"
+        health = WITHOUT_CLUSTER.get(self.status, self.health) if self.health == "unknown" else self.health
+        return (
+            self.stack,
+            self.region,
+            str(self.size),
+            health,
+            versions,
+            self.release or "?",
+            age,
+            self.next,
+        )
+
+
+class Table:
+    """Renders rows in batches. Printed columns cannot grow, so they leave room for the rows that are still to come."""
+
+    def __init__(self, regions: Iterable[str]) -> None:
+        self._longest_region = max(regions, key=len)
+        self._widths: list[int] = []
+
+    def render(self, rows: Sequence[ClusterRow], pending: Iterable[str]) -> list[str]:
+        """Render a batch. ``pending`` names the stacks that may follow. A row that does not fit gets a new heading."""
+        lines = [row.table_cells for row in rows]
+        longest_name = max(pending, key=len, default="")
+        spare = (longest_name, self._longest_region, "", "create-failed", "3.6.99", "", "119 minutes", "")
+        widths = [max(map(len, column)) for column in zip(TABLE_HEADER, spare, *lines, strict=True)][:-1]
+        if not self._widths:
+            self._widths, lines = widths, [TABLE_HEADER, *lines]
+        elif (wider := [*map(max, self._widths, widths)]) != self._widths:
+            self._widths, lines = wider, [(), TABLE_HEADER, *lines]
+        return ["  ".join(map(str.ljust, line, [*self._widths, 0])).rstrip() for line in lines]
+
+
+def print_clusters(account: Account, arguments: Namespace) -> bool:
+    """Print the clusters, and return whether all of them are healthy and all regions have responded."""
+    regions = [account.region]
+    if arguments.all_regions:
+        regions = [region["RegionName"] for region in account.client("ec2").describe_regions()["Regions"]]
+    rows: list[ClusterRow] = []
+    region_errors: list[str] = []
+    names: list[str] = []
+    table = Table(regions)
+    for batch in _iter_row_batches(account, regions, arguments, region_errors, names):
+        rows += batch
+        if batch and not arguments.json:
+            print(*table.render(batch, names), sep="\n", flush=True)
+    if arguments.json:
+        print(json.dumps([*map(to_dict, sorted(rows))], indent=2))
+    elif not rows and not region_errors:
+        print(f"There is no cluster in {'any region' if arguments.all_regions else account.region}.")
+    for message in region_errors:
+        print(message, file=sys.stderr)
+    return not region_errors and all(row.health == "healthy" for row in rows)
+
+
+def _iter_row_batches(
+    account: Account, regions: Sequence[str], arguments: Namespace, region_errors: list[str], names: list[str]
+) -> Iterator[list[ClusterRow]]:
+    """Yield the rows as they arrive.
+
+    Add a message to ``unread`` for each of several regions that does not answer, and add each stack to ``names`` as
+    soon as it is found.
+    """
+    deadline, ready = time.monotonic() + FIRST_BATCH_TIMEOUT_SECONDS, list[ClusterRow]()
+    with ThreadPoolExecutor(MAX_THREADS) as pool:
+
+        def submit_region_queries(region: str) -> Iterable[Future[ClusterRow | None]]:
+            """List the stacks of a region, and start a query for each stack that may be a cluster."""
+            regional_account = account if region == account.region else account.with_region(region)
+            try:
+                candidates = [
+                    stack
+                    for stack in stacks.list_stacks(regional_account)
+                    if stack.parameters.get("ClusterSize", "").isdecimal()
+                ]
+            except (BotoCoreError, ClientError) as error:  # An AWS organization can deny access to regions.
+                if not arguments.all_regions:
+                    raise
+                region_errors.append(f"cannot list the stacks of {region}: {error}")
+                return ()
+            names.extend(stack.name for stack in candidates)
+            return [
+                pool.submit(_fetch_cluster_row, regional_account, stack, arguments) for stack in candidates
+            ]
+
+        region_futures = {pool.submit(submit_region_queries, region) for region in regions}
+        row_futures: set[Future[ClusterRow | None]] = set()
+        while region_futures or row_futures:
+            seconds_left = deadline - time.monotonic()
+            pending: set[Future[Any]] = {*region_futures, *row_futures}
+            done, _ = wait(pending, seconds_left if seconds_left > 0 else None, FIRST_COMPLETED)
+            ready += [row for future in row_futures & done if (row := future.result())]
+            row_futures = row_futures - done | {
+                cluster for region in region_futures & done for cluster in region.result()
+            }
+            region_futures -= done
+            if time.monotonic() >= deadline or not (region_futures or row_futures):
+                yield sorted(ready)
+                ready = []
+
+
+def _fetch_cluster_row(account: Account, stack: stacks.Stack, arguments: Namespace) -> ClusterRow | None:
+    """Query a stack and return its row, or None if it is not a cluster, such as the parent stack of a cluster."""
+    region = account.region if arguments.all_regions else getattr(arguments, "region", "")
+    options = format_global_options(Namespace(**{**vars(arguments), "stack": stack.name, "region": region}))
+    release, health = "", dict[str, Any]()
+    try:
+        body = account.client("cloudformation").get_template(StackName=stack.id)["TemplateBody"]
+        # boto3 parses JSON templates.
+        template = body if isinstance(body, str) else json.dumps(body)
+        if stacks.CLUSTER_RESOURCE_TYPE not in template:
+            return None
+        release = match[1] if (match := RELEASE_VERSION_PATTERN.search(template)) else ""
+        situation, _ = situations.observe_stack(account, stack, brief=True)
+        health = {**situation.report}
+        command = findings.choose_next_command(findings.diagnose_problems(situation), options)
+    except (BotoCoreError, ClientError, CommandError):
+        command = ""
+    state = health.get("state", "unknown")
+    if not command and state != "healthy":
+        command = f"etcd-resize {options} status"  # ``status`` prints the reason.
+    versions = tuple(sorted({member["version"] for member in health.get("members", ()) if member["version"]}))
+    size = int(stack.parameters["ClusterSize"])
+    return ClusterRow(
+        account.region,
+        stack.name,
+        stack.status,
+        size,
+        state,
+        versions,
+        release,
+        health.get("snapshot_age"),
+        command,
+    )

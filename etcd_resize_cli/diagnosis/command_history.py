@@ -1,0 +1,66 @@
+"""Record the commands of the last hour, so that ``status`` does not suggest one again that did not help."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from etcd_resize.errors import Problem
+
+HISTORY_RETENTION_SECONDS = 3600.0
+"""How long a run is remembered. After this time, the same problem may have a new cause."""
+_IGNORED_OPTIONS_PATTERN = re.compile(r" --(?:stack|region|profile)[ =]\S+| --yes\b")
+
+
+class CommandHistory:
+    """The recent commands for one stack and their errors, stored in the user's configuration folder.
+
+    If the file cannot be read or written, nothing is remembered.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self._file = folder / "attempts.json"
+        self._advised_kinds: list[str] = []
+        """The kinds of the problems for which ``status`` last suggested a command."""
+        self._runs: dict[str, Any] = {}
+        with suppress(OSError, ValueError, TypeError):
+            self._advised_kinds, runs = json.loads(self._file.read_text(encoding="utf-8"))
+            self._runs = {
+                line: (timestamp, *rest)
+                for line, (timestamp, *rest) in runs
+                if time.time() - timestamp < HISTORY_RETENTION_SECONDS
+            }
+
+    def record_run(self, command_line: Sequence[str], error: str = "") -> None:
+        """Record that a command line has started, or that it has ended with ``error``."""
+        command = _IGNORED_OPTIONS_PATTERN.sub("", " ".join(("etcd-resize", *command_line)))
+        self._save(self._advised_kinds, {**self._runs, command: (time.time(), error, self._advised_kinds)})
+
+    def describe_failed_attempt(self, problems: Sequence[Problem]) -> str:
+        """Return a message if the suggested command for these problems was already run and did not help.
+
+        Return an empty string if the command was not run, or if it succeeded for different problems. Also record
+        for which kinds of problems the command is suggested now.
+        """
+        command = next((problem.command for problem in problems if problem.command), "")
+        problem_kinds = sorted(problem.kind for problem in problems if problem.command == command)
+        runs = self._runs if command else {}
+        self._save(problem_kinds, runs)
+        parts = command.split(" && ")
+        for part in filter(runs.__contains__, parts):
+            timestamp, error, previous_kinds = runs[part]
+            if error or (previous_kinds == problem_kinds and part == parts[-1]):
+                outcome = f"{part} was run at {time.strftime('%H:%M', time.localtime(timestamp))}, and has not changed this."
+                cause = f"It ended with:\n{error}" if error else "etcd-resize logs may show why."
+                return f"{outcome} {cause}\nWhen the cause is corrected, run it again."
+        return ""
+
+    def _save(self, problem_kinds: Sequence[str], runs: dict[str, Any]) -> None:
+        with suppress(OSError):
+            self._file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._file.write_text(json.dumps([problem_kinds, [*runs.items()]]), encoding="utf-8")

@@ -1,0 +1,79 @@
+"""Locate the files that are installed with the command: the release that it deploys, and the page of errors.
+
+The package build generates both. In a checkout, the release is assembled from the sources on demand.
+"""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Mapping
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.templates import TemplateLoader
+
+PACKAGE_DIR = Path(__file__).parent
+CHECKOUT_DIR = PACKAGE_DIR.parent
+MAIN_TEMPLATE_NAME = "template.yaml"
+
+
+def get_release_folder() -> Path:
+    """Return the folder with the templates, the function code and the layers of the release.
+
+    In a checkout, build the release first, and raise CommandError if that fails.
+    """
+    folder = PACKAGE_DIR / "release"
+    return folder if (folder / MAIN_TEMPLATE_NAME).exists() else _build_release_from_checkout()
+
+
+def _build_release_from_checkout() -> Path:
+    """Assemble the release from the checkout, reusing a current ``sam build``, and return its folder."""
+    from layers.build import BuildError  # noqa: PLC0415 - a checkout alone has these
+    from scripts import release  # noqa: PLC0415 - the same
+
+    subprocess.run(["sh", "scripts/stale_build.sh"], cwd=CHECKOUT_DIR, check=True, capture_output=True)
+    built = CHECKOUT_DIR / ".aws-sam/run-make-build-first"
+    folder = CHECKOUT_DIR / "build/release"
+    try:
+        release.write_artifacts(built, folder) if (
+            built / MAIN_TEMPLATE_NAME
+        ).exists() else release.assemble_artifacts(folder)
+    except BuildError as error:
+        raise CommandError(str(error)) from error
+    return folder
+
+
+def load_template(name: str = MAIN_TEMPLATE_NAME) -> Mapping[str, Any]:
+    """Return a parsed template of the release."""
+    return _parse_template(read_template_text(name))
+
+
+@cache
+def _parse_template(document: str) -> Mapping[str, Any]:
+    parsed: Mapping[str, Any] = yaml.load(document, TemplateLoader)  # noqa: S506 - a SafeLoader
+    return parsed
+
+
+def read_template_text(name: str) -> str:
+    """Return the unparsed text of a template of the release."""
+    folder = PACKAGE_DIR / "release"
+    return ((folder if folder.exists() else CHECKOUT_DIR) / name).read_text(encoding="utf-8")
+
+
+def get_build_checksum() -> str:
+    """Return the checksum of the sources, which distinguishes builds that have the same version."""
+    if (checksum_file := PACKAGE_DIR / "build.txt").exists():
+        return checksum_file.read_text(encoding="utf-8")
+    from scripts import release  # noqa: PLC0415 - a checkout alone has this
+
+    return release.compute_source_checksum(CHECKOUT_DIR)
+
+
+def read_errors_page() -> str:
+    """Return the Markdown page that lists the error messages and their remedies."""
+    page = PACKAGE_DIR / "errors.md"
+    return (page if page.exists() else CHECKOUT_DIR / "docs/errors.md").read_text(encoding="utf-8")

@@ -1,0 +1,196 @@
+"""Plan the repairs of a running cluster: problems that block its Lambda functions, and those that need etcd's API."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
+
+from botocore.exceptions import ClientError
+from rich.console import Console
+
+from etcd_resize.aws import PROVIDER_TAG, find_instances, format_tags
+from etcd_resize.errors import REPAIR_COMMAND, Retryable
+from etcd_resize.model.membership import CORRUPT_ALARM, format_hex_id
+from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
+from etcd_resize.model.specs import TERMINATED
+from etcd_resize.planning.rules import choose_next_leader
+from etcd_resize_cli.cloud import image_parameter
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
+from etcd_resize_cli.cloud.stacks import Stack, get_stack, invoke_function
+from etcd_resize_cli.diagnosis import findings, members
+from etcd_resize_cli.diagnosis.findings import Situation
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair.recovery import confirm_with_stack_name
+from etcd_resize_cli.repair.resource_inventory import Inventory
+from etcd_resize_cli.repair.state_repair import Repair, StoredState
+
+ELECTION_TIMEOUT_SECONDS = 30.0
+TERMINATION_TIMEOUT_SECONDS = 600.0
+
+
+def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -> Iterator[Repair]:
+    """Yield the repairs that apply to this situation, without performing them."""
+    if untagged := [instance for instance in situation.instances if not instance.has_provider_tag]:
+        names = ", ".join(instance.label for instance in untagged)
+        tags = format_tags({PROVIDER_TAG: stack.get_output("Provider")})
+        ids = [instance.id for instance in untagged]
+        yield Repair(
+            f"put the tag {PROVIDER_TAG} back on the instances of {names}",
+            lambda: account.client("ec2").create_tags(Resources=ids, Tags=tags),
+        )
+    for rule in situation.disabled_schedules:
+        yield Repair(f"enable the schedule {rule}", partial(account.client("events").enable_rule, Name=rule))
+    if leader := findings.find_slow_leader(situation.report):
+        yield Repair(
+            f"let another member lead than {leader}, which is too slow",
+            partial(_move_leadership_away, account, stack, leader),
+        )
+    if orphaned := findings.find_orphaned_instances(situation):
+        names = ", ".join(instance.label for instance in orphaned)
+        ids = [instance.id for instance in orphaned]
+        yield Repair(
+            f"delete the instances that a rollback has left without a member: {names}",
+            partial(_delete_orphaned_instances, account, stack, ids),
+        )
+    if findings.list_affected_members(situation.report, "revocation"):
+        yield Repair(
+            "send the revocation list again",
+            lambda: invoke_function(account, stack, "resize", RENEW_CERTIFICATES_EVENT),
+        )
+    if situation.report.get("has_quorum"):
+        yield from _plan_etcd_repairs(account, stack, situation)
+
+
+def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> Iterator[Repair]:
+    """Yield the repairs that need a quorum: removing members, defragmenting, and renewing certificates."""
+    removal_reasons = {
+        member["id"]: f"{findings.format_member_label(member)} does not answer, and is not of this stack"
+        for member in findings.find_removable_members(situation)
+    }
+    removal_reasons |= dict.fromkeys(
+        filter(None, findings.list_affected_members(situation.report, "corrupt")), "its data differ"
+    )
+    for member_id, reason in removal_reasons.items():
+        yield Repair(
+            f"remove the member {member_id}, because {reason}",
+            partial(_remove_member, account, stack, member_id),
+        )
+    if findings.list_affected_members(
+        situation.report, "no-space"
+    ) and findings.can_defragment_free_enough_space(situation.report):
+        yield Repair(
+            "defragment the databases one after the other, and turn off the alarm NOSPACE",
+            lambda: invoke_function(account, stack, "upkeep", {"action": "defragment"}),
+        )
+    if findings.list_affected_members(situation.report, "certificate"):
+        yield Repair(
+            "renew the certificates",
+            lambda: invoke_function(account, stack, "resize", RENEW_CERTIFICATES_EVENT),
+        )
+
+
+def plan_renewal_retry(account: Account, stack: Stack) -> Iterator[Repair]:
+    """Yield a repair that retries the certificate renewal if the provider function's error alarm is firing.
+
+    If the renewal fails again, the repair raises the function's error message.
+    """
+    if not (alarm := members.list_firing_alarms(account, stack).get(findings.PROVIDER_ERRORS_ALARM)):
+        return
+
+    def renew_and_reset_alarm() -> None:
+        invoke_function(account, stack, "resize", RENEW_CERTIFICATES_EVENT)
+        # Without this permission, the alarm clears by itself within minutes.
+        with suppress(ClientError):
+            account.client("cloudwatch").set_alarm_state(
+                AlarmName=alarm, StateValue="OK", StateReason=REPAIR_COMMAND
+            )
+
+    yield Repair("renew the certificates, which has failed", renew_and_reset_alarm)
+
+
+def recreate_image_parameter(account: Account, stack: Stack, inventory: Inventory, *, asks: bool) -> bool:
+    """Create the deleted SSM parameter of the image again, if that is possible. Return whether it was created."""
+    parameter = inventory.deleted_image_parameter
+    if not (parameter and parameter.can_be_recreated):
+        return False
+    print(f"- {parameter.problem}")
+    if asks:
+        confirm_with_stack_name(stack.name)
+    try:
+        image_parameter.recreate_parameter(account, parameter)
+    except ClientError as error:  # a lost quorum must not wait for this permission
+        print(error)
+        return False
+    return True
+
+
+def resume_healing(account: Account, stack: Stack, console: Console) -> None:
+    """Run the scheduled health check now, and wait for the replacement that it may start.
+
+    The stack would otherwise start it within a minute, and collide with the replacement that ``repair`` advises.
+    """
+    if stack.parameters.get("HealAfterMinutes", "0") == "0":
+        return
+    watcher = StackWatcher(account, stack, console)
+    invoke_function(account, stack, "health", {})
+    if get_stack(account, stack.id).is_changing:
+        console.print(f"{stack.name}: the stack can replace members again, and has begun an update.")
+        watcher.wait_for_completion()
+
+
+def _delete_orphaned_instances(account: Account, stack: Stack, instances: list[str]) -> None:
+    """Terminate orphaned instances, and then delete their stacks.
+
+    The instances must go first, because a stack cannot delete a network interface that is in use.
+    """
+    ec2 = account.client("ec2")
+    members.disable_instance_protection(ec2, instances)
+    ec2.terminate_instances(InstanceIds=instances)
+
+    def are_all_terminated() -> bool:
+        return all(
+            instance["State"]["Name"] == TERMINATED
+            for instance in find_instances(ec2, {"instance-id": instances})
+        )
+
+    if not poll_until(are_all_terminated, TERMINATION_TIMEOUT_SECONDS):
+        raise CommandError(
+            f"EC2 has not terminated {', '.join(instances)} yet: etcd-resize delete deletes the rest"
+        )
+    members.delete_orphaned_member_stacks(account, stack)
+
+
+def _move_leadership_away(account: Account, stack: Stack, slow_leader_id: str) -> None:
+    """Transfer the leadership from a slow leader to another member, so that the others can serve clients again."""
+    gateway = StoredState(account, stack).connect_to_cluster()
+    voters = {format_hex_id(member.id): member for member in gateway.view().voters}
+    leader = voters.pop(slow_leader_id)
+    gateway.move_leader(
+        leader, choose_next_leader(member for member in voters.values() if member.health.reachable)
+    )
+    poll_until(lambda: gateway.view().has_quorum, ELECTION_TIMEOUT_SECONDS)
+
+
+def _remove_member(account: Account, stack: Stack, member_id: str) -> None:
+    """Remove a member, and disarm the CORRUPT alarm if it is raised.
+
+    The proxy function refuses the removal if the remaining members would have no quorum.
+    """
+    gateway = StoredState(account, stack).connect_to_cluster()
+    view = gateway.view()
+    for member in view.members:
+        if format_hex_id(member.id) == member_id:
+            gateway.remove(member)
+
+    def try_disarm_corrupt_alarm() -> bool:
+        # If the leader was removed, the others must elect a new one first.
+        with suppress(Retryable):
+            gateway.view()
+            gateway.disarm(CORRUPT_ALARM)
+            return True
+        return False
+
+    if view.find_alarms(CORRUPT_ALARM) and not poll_until(try_disarm_corrupt_alarm, ELECTION_TIMEOUT_SECONDS):
+        raise CommandError("the alarm CORRUPT is still on: run etcd-resize repair again")

@@ -1,0 +1,238 @@
+"""Make CloudFormation recreate resources that were deleted outside it, without changing the stack's release.
+
+CloudFormation creates only resources that are new in a template, so this takes two updates. The first update
+removes the missing resources and replaces references to them with their last values, so that nothing else changes.
+The second update restores the full template. The first template records the URL of the second, so that an
+interrupted repair can be resumed.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any
+
+from rich.console import Console
+
+from etcd_resize.aws import build_update_parameters
+from etcd_resize.aws.apis import list_stack_events
+from etcd_resize.model.records import parse_stack_name
+from etcd_resize_cli.cloud import uploads
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.stack_watcher import StackWatcher
+from etcd_resize_cli.cloud.stacks import Stack, find_stack, get_stack, processed_template
+from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
+from etcd_resize_cli.deployment.failure_report import explain_last_failure
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import resource_inventory
+from etcd_resize_cli.repair.resource_inventory import REPAIR_METADATA_KEY, Inventory, StackResource
+
+DEPENDENT_RESOURCE_TYPES = {
+    "AWS::Lambda::Permission",
+    "AWS::Lambda::EventInvokeConfig",
+    "AWS::Logs::MetricFilter",
+}
+"""The resource types that AWS deletes together with their function or log group."""
+MISSING_CODE_PATTERN = re.compile("NoSuchKey|NoSuchBucket|Layer version .* does not exist")
+_SUB_VARIABLE_PATTERN = re.compile(r"\$\{([\w.]+)\}")
+
+
+def remove_resources_from_template(
+    template: Mapping[str, Any], missing: Collection[str], values: Mapping[str, str]
+) -> dict[str, Any]:
+    """Return a copy of the template without the ``missing`` resources and those that AWS deleted along with them.
+
+    ``values`` maps references, such as ``Provider`` or ``Provider.Arn``, to the literals that replace them. A
+    reference to a removed resource that has no such value is dropped.
+    """
+
+    def get_parent_resource(definition: Mapping[str, Any]) -> str:
+        """Return the logical ID of the function or log group that a dependent resource belongs to."""
+        properties = definition["Properties"]
+        return _get_reference_name(
+            properties.get("FunctionName") or properties.get("LogGroupName")
+        ).partition(".")[0]
+
+    def replace_references(node: Any) -> Any:
+        if (name := _get_reference_name(node)) in values or name.partition(".")[0] in removed:
+            return values.get(name, {"Ref": "AWS::NoValue"})
+        if isinstance(node, list):
+            return [*map(replace_references, node)]
+        if not isinstance(node, dict):
+            return node
+        node = {key: replace_references(value) for key, value in node.items()}
+        if isinstance(text := node.get("Fn::Sub"), str):
+            node["Fn::Sub"] = replace_sub_variables(text)
+        elif text:
+            node["Fn::Sub"] = [replace_sub_variables(text[0]), text[1]]
+        if dependencies := node.pop("DependsOn", None):
+            remaining = [
+                name
+                for name in ([dependencies] if isinstance(dependencies, str) else dependencies)
+                if name not in removed
+            ]
+            node |= {"DependsOn": remaining} if remaining else {}
+        return node
+
+    def replace_sub_variables(text: str) -> str:
+        return _SUB_VARIABLE_PATTERN.sub(
+            lambda match: values.get(match[1], "" if match[1].partition(".")[0] in removed else match[0]),
+            text,
+        )
+
+    resources = template["Resources"]
+    attached = (
+        name
+        for name, resource in resources.items()
+        if resource["Type"] in DEPENDENT_RESOURCE_TYPES and get_parent_resource(resource) in missing
+    )
+    removed = {*missing, *attached}
+    return {
+        **template,
+        "Resources": {
+            name: replace_references(definition)
+            for name, definition in resources.items()
+            if name not in removed
+        },
+        "Outputs": replace_references(template["Outputs"]),
+    }
+
+
+def _get_reference_name(node: object) -> str:
+    """Return the target of a ``Ref`` or ``Fn::GetAtt`` in ``Fn::Sub`` notation, or an empty string for other nodes."""
+    target = (node.get("Ref") or node.get("Fn::GetAtt") or "") if isinstance(node, dict) else ""
+    return target if isinstance(target, str) else ".".join(target)
+
+
+def find_resources_to_skip(account: Account, inventory: Inventory, stack: Stack) -> list[str]:
+    """Return the resources that block a rollback, because they or their previous code have been deleted.
+
+    Missing code can be detected only from Lambda's error message, because the stack may still show the template of
+    the failed update.
+    """
+
+    def is_code_missing(resource: StackResource) -> bool:
+        events = list_stack_events(account.client("cloudformation"), resource.stack_id)
+        last = next(event for event in events if event["LogicalResourceId"] == resource.logical_id)
+        return resource.type == resource_inventory.FUNCTION_TYPE and bool(
+            MISSING_CODE_PATTERN.search(last.get("ResourceStatusReason", ""))
+        )
+
+    return [
+        resource.logical_id
+        if resource.stack_id == stack.id
+        else f"{parse_stack_name(resource.stack_id)}.{resource.logical_id}"
+        for resource in inventory.resources
+        if resource.status == "UPDATE_FAILED" and (resource in inventory.missing or is_code_missing(resource))
+    ]
+
+
+def recreate_resources(
+    account: Account,
+    stack: Stack,
+    missing: Collection[StackResource],
+    console: Console,
+    requested: Mapping[str, str],
+) -> None:
+    """Recreate the missing resources through stack updates. Raise CommandError if an update fails.
+
+    All resources are removed from their templates before any is added back, because a new resource in the parent
+    stack can change its nested stack. ``requested`` holds parameters to change in the second update of the parent
+    stack.
+    """
+    role = {"RoleARN": stack.options["RoleARN"]} if "RoleARN" in stack.options else {}
+    stack_ids = sorted({resource.stack_id for resource in missing}, key=lambda stack_id: stack_id != stack.id)
+    updaters = {
+        stack_id: _TemplateUpdater(account, get_stack(account, stack_id), console, role)
+        for stack_id in stack_ids
+    }
+    for stack_id, updater in updaters.items():
+        updater.remove_resources(
+            [resource for resource in missing if resource.stack_id == stack_id and resource.physical_id]
+        )
+    for stack_id, updater in updaters.items():
+        updater.restore_full_template(requested if stack_id == stack.id else {})
+
+
+class _TemplateUpdater:
+    """An updater that swaps the template of one stack to remove resources and to add them back."""
+
+    def __init__(self, account: Account, stack: Stack, console: Console, options: Mapping[str, str]) -> None:
+        self._account, self._stack, self._console, self._options = account, stack, console, options
+        self._client = account.client("cloudformation")
+
+    def _echo(self, text: str) -> None:
+        self._console.print(f"{self._stack.name}: {text}")
+
+    def remove_resources(self, missing: Collection[StackResource]) -> None:
+        """Update the stack to a template without these resources, which records the URL of the full template."""
+        if types_by_id := {resource.logical_id: resource.type for resource in missing}:
+            template = processed_template(self._account, self._stack.id)
+            metadata = template.get("Metadata", {})
+            repair_metadata = metadata.get(REPAIR_METADATA_KEY) or {
+                "Template": self._upload_template(self._fetch_original_template()),
+                "Resources": {},
+            }
+            self._echo("CloudFormation forgets what was deleted.")
+            reduced = remove_resources_from_template(
+                template, types_by_id, dict(self._iter_reference_values(missing))
+            )
+            reduced["Metadata"] = {
+                **metadata,
+                REPAIR_METADATA_KEY: {
+                    **repair_metadata,
+                    "Resources": repair_metadata["Resources"] | types_by_id,
+                },
+            }
+            self._update_stack(self._upload_template(json.dumps(reduced, default=str)), {})
+
+    def restore_full_template(self, requested: Mapping[str, str]) -> None:
+        """Update the stack to its full template, unless the update of the parent stack has already done so."""
+        template = processed_template(self._account, self._stack.id)
+        if repair_metadata := template.get("Metadata", {}).get(REPAIR_METADATA_KEY):
+            self._echo("CloudFormation creates it again.")
+            self._update_stack(repair_metadata["Template"], requested)
+
+    def _update_stack(self, url: str, requested: Mapping[str, str]) -> None:
+        watcher = StackWatcher(self._account, self._stack, self._console)
+        self._client.update_stack(
+            StackName=self._stack.id,
+            TemplateURL=url,
+            Capabilities=STACK_CAPABILITIES,
+            Parameters=build_update_parameters(requested, self._stack.parameters),
+            **self._options,
+        )
+        if watcher.wait_for_completion() != "UPDATE_COMPLETE":
+            raise CommandError(explain_last_failure(self._account, self._stack.id))
+
+    def _fetch_original_template(self) -> str:
+        body = self._client.get_template(StackName=self._stack.id, TemplateStage="Original")["TemplateBody"]
+        return body if isinstance(body, str) else json.dumps(body)
+
+    def _upload_template(self, template: str) -> str:
+        return uploads.upload_template(self._account, template, self._echo)
+
+    def _iter_reference_values(self, missing: Collection[StackResource]) -> Iterator[tuple[str, str]]:
+        """Yield the last value of each reference to these resources, and of each parameter that SSM resolves.
+
+        SSM parameters are pinned, because a newer image would make CloudFormation invoke the Lambda functions.
+        """
+        for parameter in self._client.describe_stacks(StackName=self._stack.id)["Stacks"][0]["Parameters"]:
+            if "ResolvedValue" in parameter:
+                yield parameter["ParameterKey"], parameter["ResolvedValue"]
+        _, partition, _, region, account_id, _ = self._stack.id.split(":")
+        for resource in missing:
+            yield resource.logical_id, resource.physical_id
+            if arn := resource_inventory.CHECKED_RESOURCE_TYPES[resource.type].arn_format:
+                arn = arn.format(
+                    name=resource.physical_id, account=account_id, place=f"{region}:{account_id}"
+                )
+                yield f"{resource.logical_id}.Arn", f"arn:{partition}:{arn}"
+            elif resource.type == STACK_RESOURCE_TYPE and (
+                nested := find_stack(self._account, resource.physical_id)
+            ):
+                yield from (
+                    (f"{resource.logical_id}.Outputs.{name}", value) for name, value in nested.outputs.items()
+                )

@@ -1,0 +1,449 @@
+"""Find the resources of a stack that were deleted outside CloudFormation, which still lists them.
+
+A resource counts as missing only if its service says so. Resources that the user may not read count as present. The
+search changes nothing.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from itertools import takewhile
+from typing import Any, NamedTuple
+from urllib.parse import unquote
+
+from botocore.exceptions import BotoCoreError, ClientError
+
+from etcd_resize.aws import get_error_code, paginate
+from etcd_resize.aws.apis import list_stack_resources
+from etcd_resize.errors import REPAIR_COMMAND, Problem
+from etcd_resize.model.membership import DesiredMember
+from etcd_resize.planning import vpc
+from etcd_resize_cli.cloud import image_parameter
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.stacks import (
+    INCOMPLETE_STATUSES,
+    ROLLBACK_FAILED_STATUS,
+    Stack,
+    find_stack,
+    processed_template,
+)
+
+FUNCTION_TYPE, ALARM_TYPE, KMS_KEY_TYPE = "AWS::Lambda::Function", "AWS::CloudWatch::Alarm", "AWS::KMS::Key"
+BUCKET_TYPE, HOSTED_ZONE_TYPE, S3_ENDPOINT_TYPE = (
+    "AWS::S3::Bucket",
+    "AWS::Route53::HostedZone",
+    "Custom::EtcdS3Endpoint",
+)
+METRIC_FILTER = "AWS::Logs::MetricFilter"
+
+
+class ResourceTypeInfo(NamedTuple):
+    """How to name the resources of one type, and how to check that they exist."""
+
+    noun: str
+    probe: str = ""
+    """The boto3 service, method and argument name of a call that fails if the resource does not exist.
+
+    It is empty if the type is checked in another way.
+    """
+    arn_format: str = ""
+    """The format of the attribute ``Arn`` after the partition, if a template refers to that attribute."""
+
+
+CHECKED_RESOURCE_TYPES = {
+    FUNCTION_TYPE: ResourceTypeInfo(
+        "function", "lambda get_function_configuration FunctionName", "lambda:{place}:function:{name}"
+    ),
+    "AWS::Lambda::LayerVersion": ResourceTypeInfo("layer", "lambda get_layer_version_by_arn Arn"),
+    "AWS::IAM::Role": ResourceTypeInfo("role", "iam get_role RoleName", "iam::{account}:role/{name}"),
+    "AWS::IAM::ManagedPolicy": ResourceTypeInfo("policy", "iam get_policy PolicyArn"),
+    "AWS::Logs::LogGroup": ResourceTypeInfo(
+        "log group", "logs describe_log_streams logGroupName", "logs:{place}:log-group:{name}:*"
+    ),
+    "AWS::Events::Rule": ResourceTypeInfo(
+        "schedule", "events describe_rule Name", "events:{place}:rule/{name}"
+    ),
+    "AWS::CloudWatch::Dashboard": ResourceTypeInfo("dashboard", "cloudwatch get_dashboard DashboardName"),
+    BUCKET_TYPE: ResourceTypeInfo("bucket", "s3 head_bucket Bucket"),
+    ALARM_TYPE: ResourceTypeInfo("alarm"),
+    METRIC_FILTER: ResourceTypeInfo("metric filter"),
+    KMS_KEY_TYPE: ResourceTypeInfo("KMS key"),
+    HOSTED_ZONE_TYPE: ResourceTypeInfo("hosted zone"),
+    S3_ENDPOINT_TYPE: ResourceTypeInfo("S3 gateway endpoint"),
+    STACK_RESOURCE_TYPE: ResourceTypeInfo("nested stack"),
+}
+NOT_FOUND_CODE_PATTERN = re.compile(r"NotFound|^NoSuch|^404$")
+"""The AWS error codes that mean that a resource does not exist."""
+REPAIR_METADATA_KEY = "EtcdResizeRepair"
+"""The ``Metadata`` key that marks a template from which ``missing_resources`` has temporarily removed resources."""
+MAX_CONCURRENT_CALLS = 64
+"""The size of the thread pool, which is more than one stack needs. The calls are spread over ten services."""
+_S3_URL_PATTERN = re.compile(r"https?://(?:([^/]+)\.s3[.-][^/]+|[^/]+/([^/]+))/([^?]+)")
+"""The URL of an S3 object, with the bucket in either the host name or the path."""
+
+
+@dataclass(frozen=True)
+class StackResource:
+    """A resource as CloudFormation lists it."""
+
+    stack_id: str
+    """The ID of the stack that contains the resource, which may be a nested stack."""
+    logical_id: str
+    type: str
+    physical_id: str = ""
+    """The physical ID, or empty if a repair has removed the resource from the template."""
+    status: str = ""
+
+    @property
+    def is_member_stack(self) -> bool:
+        """Return whether the resource is the nested stack of a member."""
+        return self.type == STACK_RESOURCE_TYPE and self.logical_id.startswith("Member")
+
+    def __str__(self) -> str:
+        name = (
+            self.logical_id
+            if self.type in {STACK_RESOURCE_TYPE, S3_ENDPOINT_TYPE}
+            else self.physical_id or self.logical_id
+        )
+        return f"the {CHECKED_RESOURCE_TYPES[self.type].noun} {name}"
+
+
+@dataclass(frozen=True)
+class Damage:
+    """A problem with a resource that no stack update can fix."""
+
+    problem: Problem
+    fix: Callable[[], object] | None = None
+    """The action with which ``etcd-resize repair`` fixes the problem, if there is one."""
+
+
+@dataclass(frozen=True)
+class Inventory:
+    """The resources of a stack and of its nested stack ``Watch``, and which of them are missing or damaged."""
+
+    resources: tuple[StackResource, ...] = ()
+    missing: tuple[StackResource, ...] = ()
+    """The deleted resources that CloudFormation can create again."""
+    missing_artifacts: tuple[StackResource, ...] = ()
+    """The resources whose code or template is no longer in S3. They still work, but an update needs those files."""
+    damages: tuple[Damage, ...] = ()
+    deleted_image_parameter: image_parameter.DeletedParameter | None = None
+    """It is no part of the stack, and neither a snapshot nor the recovery of a quorum needs it."""
+
+    def list_problems(self, status: str) -> list[Problem]:
+        """Return the problems for a stack with this status, in the order in which they must be fixed."""
+        if status in INCOMPLETE_STATUSES:  # The stack can only be deleted.
+            return []
+        problems = [damage.problem for damage in self.damages]
+        if self.deleted_image_parameter:
+            problems.append(self.deleted_image_parameter.problem)
+        if self.missing_artifacts:
+            text = (
+                "templates or code that were uploaded for this stack are no longer in S3, so a resize, the replacement"
+                " of a dead member or a rollback may fail"
+            )
+            command = REPAIR_COMMAND if status == ROLLBACK_FAILED_STATUS else "etcd-resize deploy"
+            problems.append(Problem("missing", text, "a deploy uploads them again", command))
+        if self.missing:
+            problems.append(
+                Problem(
+                    "missing",
+                    f"somebody has deleted {format_resource_list(self.missing)}",
+                    "",
+                    REPAIR_COMMAND,
+                )
+            )
+        return problems
+
+
+def format_resource_list(resources: Collection[StackResource]) -> str:
+    """Return a comma-separated list of the resources, for use in a sentence."""
+    return ", ".join(map(str, resources))
+
+
+def take_inventory(account: Account, stack: Stack) -> Inventory:
+    """Check which resources of the stack still exist.
+
+    The inventory is empty while a stack operation is in progress, if the stack was never created, or if AWS cannot
+    be queried.
+    """
+    if stack.is_changing or not stack.was_created:
+        return Inventory()
+    with ThreadPoolExecutor(1) as pool:
+        parameter, found = pool.submit(image_parameter.find_deleted_parameter, account, stack), Inventory()
+        with suppress(BotoCoreError, ClientError):
+            found = _check_all_resources(account, stack)
+    return replace(found, deleted_image_parameter=parameter.result())
+
+
+def _check_all_resources(account: Account, stack: Stack) -> Inventory:
+    """Check the resources of a stack and of its nested stacks concurrently, and build the inventory."""
+    with ThreadPoolExecutor(MAX_CONCURRENT_CALLS) as pool:
+        template_future, zone_future = (
+            pool.submit(processed_template, account, stack.id),
+            pool.submit(_read_dns_record_keys, account, stack),
+        )
+        resources = _list_stack_resources(account, stack.id)
+        nested = {
+            resource: pool.submit(_find_live_nested_stack, account, resource)
+            for resource in resources
+            if resource.type == STACK_RESOURCE_TYPE
+        }
+        nested_inventories = {  # Start these before it is known whether the nested stack exists.
+            resource: pool.submit(
+                _check_all_resources, account, replace(stack, id=resource.physical_id, outputs={})
+            )
+            for resource in nested
+            if not resource.is_member_stack
+        }
+        checks = [
+            pool.submit(_check_resource, account, stack, resource)
+            for resource in resources
+            if resource.type in CHECKED_RESOURCE_TYPES
+        ]
+        alarms_future = pool.submit(
+            _find_missing_alarms, account, [resource for resource in resources if resource.type == ALARM_TYPE]
+        )
+        template = template_future.result()
+        artifacts = {
+            resource: get_artifact_location(template["Resources"].get(resource.logical_id, {}))
+            for resource in resources
+        }
+        artifact_checks = {
+            artifact: pool.submit(_is_object_missing, account, *artifact)
+            for artifact in filter(None, {*artifacts.values()})
+        }
+    watch_inventory = next(
+        (future.result() for resource, future in nested_inventories.items() if nested[resource].result()),
+        Inventory(),
+    )
+    members = [
+        member
+        for resource, future in nested.items()
+        if resource.is_member_stack and (member := future.result())
+    ]
+    faults = [
+        *(check_future.result() for check_future in checks),
+        _check_dns_records(account, stack, members, zone_future.result()),
+    ]
+    removed_resources = template.get("Metadata", {}).get(REPAIR_METADATA_KEY, {}).get("Resources", {})
+    return Inventory(
+        (*resources, *watch_inventory.resources),
+        (
+            *(fault for fault in faults if isinstance(fault, StackResource)),
+            *(resource for resource, future in nested.items() if not future.result()),
+            *(
+                resource
+                for resource in resources
+                if resource.type == HOSTED_ZONE_TYPE and resource.physical_id == zone_future.result()
+            ),
+            *alarms_future.result(),
+            *(
+                StackResource(stack.id, logical_id, resource_type)
+                for logical_id, resource_type in removed_resources.items()
+            ),
+            *watch_inventory.missing,
+        ),
+        (
+            *(
+                resource
+                for resource, artifact in artifacts.items()
+                if artifact and artifact_checks[artifact].result()
+            ),
+            *watch_inventory.missing_artifacts,
+        ),
+        tuple(fault for fault in faults if isinstance(fault, Damage)),
+    )
+
+
+def _list_stack_resources(account: Account, stack: str) -> list[StackResource]:
+    return [
+        StackResource(
+            stack, entry["LogicalResourceId"], entry["ResourceType"], physical_id, entry["ResourceStatus"]
+        )
+        for entry in list_stack_resources(account.client("cloudformation"), stack)
+        if (physical_id := entry.get("PhysicalResourceId"))
+    ]
+
+
+def get_artifact_location(definition: Mapping[str, Any]) -> tuple[str, str] | None:
+    """Return the S3 bucket and key of a resource's code or template, or None if they are absent or computed."""
+    properties = definition.get("Properties", {})
+    if isinstance(url := properties.get("TemplateURL"), str) and (match := _S3_URL_PATTERN.match(url)):
+        return match[1] or match[2], unquote(match[3])
+    archive = properties.get("Code") or properties.get("Content") or {}
+    bucket, key = archive.get("S3Bucket"), archive.get("S3Key")
+    return (bucket, key) if isinstance(bucket, str) and isinstance(key, str) else None
+
+
+def _is_object_missing(account: Account, bucket: str, key: str) -> bool:
+    try:
+        account.client("s3").head_object(Bucket=bucket, Key=key)
+    except ClientError as error:
+        return bool(NOT_FOUND_CODE_PATTERN.search(get_error_code(error)))
+    return False
+
+
+def _find_live_nested_stack(account: Account, resource: StackResource) -> Stack | None:
+    """Return a nested stack, or None if it was fully or partly deleted and so can never be updated again."""
+    nested = find_stack(account, resource.physical_id)
+    return None if nested and nested.status in {"DELETE_COMPLETE", "DELETE_FAILED"} else nested
+
+
+def _check_resource(account: Account, stack: Stack, resource: StackResource) -> StackResource | Damage | None:
+    """Return the resource if it is missing, a ``Damage`` if it is damaged, and None if it is intact."""
+    try:
+        if resource.type == KMS_KEY_TYPE:
+            return _check_kms_key(account.client("kms"), resource)
+        if resource.type == S3_ENDPOINT_TYPE:
+            return resource if _is_s3_endpoint_missing(account, stack) else None
+        if resource.type == METRIC_FILTER:
+            return resource if _lacks_metric_filter(account, stack, resource) else None
+        if probe := CHECKED_RESOURCE_TYPES[resource.type].probe:
+            service, call, argument = probe.split()
+            getattr(account.client(service), call)(**{argument: resource.physical_id})
+    except ClientError as error:
+        if NOT_FOUND_CODE_PATTERN.search(get_error_code(error)):
+            return (
+                _build_permanent_loss_damage(stack, resource)
+                if resource.type in {KMS_KEY_TYPE, BUCKET_TYPE}
+                else resource
+            )
+    return None
+
+
+def _build_permanent_loss_damage(stack: Stack, resource: StackResource) -> Damage:
+    """Describe the loss of the KMS key or the bucket, which only a move to a new stack can remedy.
+
+    A new key could not decrypt what the old key encrypted, and a new bucket would be empty.
+    """
+    remedy = (
+        "move to a new stack while the members work. Stop your applications, log in to an instance as"
+        " docs/lost-quorum.md says, run etcdctl snapshot save last.db as root, and copy this file into a bucket. Then"
+        f" run etcd-resize restore with it and --stack {stack.name}-2"
+    )
+    text = f"{resource} is deleted for good, so no member can join, and no snapshot is taken"
+    return Damage(Problem("missing", text, remedy))
+
+
+def _check_kms_key(kms: Any, resource: StackResource) -> Damage | None:
+    """Return a ``Damage`` with a fix if the KMS key is disabled or scheduled for deletion."""
+    key = kms.describe_key(KeyId=resource.physical_id)["KeyMetadata"]
+    is_pending_deletion = key["KeyState"] == "PendingDeletion"
+
+    def reenable_key() -> None:
+        if is_pending_deletion:
+            kms.cancel_key_deletion(KeyId=resource.physical_id)
+        kms.enable_key(KeyId=resource.physical_id)
+
+    if is_pending_deletion:
+        text = (
+            f"AWS deletes {resource} on {key['DeletionDate']:%Y-%m-%d}, and the certificate authority with it"
+        )
+        return Damage(Problem("missing", text, "cancel that", REPAIR_COMMAND), reenable_key)
+    disabled = Problem("missing", f"{resource} is disabled", "enable it", REPAIR_COMMAND)
+    return Damage(disabled, reenable_key) if key["KeyState"] == "Disabled" else None
+
+
+def _lacks_metric_filter(account: Account, stack: Stack, part: StackResource) -> bool:
+    """Return whether the filter that feeds ``FailedResizeAlarm`` is gone. Raises ClientError if its log group is gone.
+
+    AWS deletes a filter with its log group. The two are in different stacks, so a new log group does not bring it back.
+    """
+    name = part.physical_id.rpartition("|")[2]  # CloudFormation's full identifier is "log group|name"
+    query = {"logGroupName": f"/aws/lambda/{stack.name}-etcd-resize", "filterNamePrefix": name}
+    filters = paginate(account.client("logs"), "describe_metric_filters", "metricFilters", **query)
+    return all(metric_filter.get("filterName") != name for metric_filter in filters)
+
+
+def _is_s3_endpoint_missing(account: Account, stack: Stack) -> bool:
+    """Return whether any of the stack's route tables has no gateway endpoint for S3."""
+    criteria = {"vpc-id": stack.parameters["VpcId"], "service-name": f"com.amazonaws.{account.region}.s3"}
+    filters = [{"Name": name, "Values": [value]} for name, value in criteria.items()]
+    endpoints = account.client("ec2").describe_vpc_endpoints(Filters=filters)["VpcEndpoints"]
+    tables_with_endpoint = {table for endpoint in endpoints for table in endpoint.get("RouteTableIds", ())}
+    return not tables_with_endpoint.issuperset(stack.parameters["RouteTableIds"].replace(",", " ").split())
+
+
+def _read_dns_record_keys(account: Account, stack: Stack) -> set[object] | str:
+    """Return the set of keys of the DNS records in the cluster's domain.
+
+    If the hosted zone was deleted, return its ID instead. If the records cannot be read, return an empty string.
+    """
+    zone, domain = stack.outputs.get("HostedZoneId"), stack.outputs.get("Domain")
+    if not (zone and domain):
+        return ""
+    pages = account.client("route53").get_paginator("list_resource_record_sets")
+    records = pages.paginate(HostedZoneId=zone, StartRecordName=domain).search("ResourceRecordSets")
+    try:
+        return {
+            *map(
+                _get_record_key,
+                takewhile(lambda record: f".{record['Name']}".endswith(f".{domain}."), records),
+            )
+        }
+    except ClientError as error:
+        return zone if NOT_FOUND_CODE_PATTERN.search(get_error_code(error)) else ""
+
+
+def _get_record_key(record: Mapping[str, Any]) -> object:
+    """Return the name, type and set identifier that together identify a DNS record."""
+    return record["Name"].rstrip(".").lower(), record["Type"], record.get("SetIdentifier")
+
+
+def _check_dns_records(
+    account: Account, stack: Stack, members: Collection[Stack], present: set[object] | str
+) -> Damage | None:
+    """Return a ``Damage`` if members' DNS records, or the user's own hosted zone, have been deleted.
+
+    ``present`` is the result of ``_read_dns_record_keys``. The fix writes the missing records directly, because
+    CloudFormation would first delete the other records of the same member.
+    """
+    if isinstance(present, str):
+        text = f"somebody has deleted the hosted zone {present}, which is HostedZoneId"
+        remedy = "deploy with another one, or let the stack create its own"
+        problem = Problem("missing", text, remedy, "etcd-resize deploy HostedZoneId=")
+        return Damage(problem) if present and present == stack.parameters.get("HostedZoneId") else None
+    missing_records = [
+        record
+        for member in members
+        if (desired_member := DesiredMember.parse(member.outputs.get("Listed", "")))
+        for record in vpc.build_dns_records(
+            stack.outputs["Domain"],
+            desired_member.name,
+            desired_member.identity.address,
+            member.parameters["Colour"],
+            tls=member.parameters.get("Tls") != "off",
+        )
+        if _get_record_key(record) not in present
+    ]
+    if not missing_records:
+        return None
+    changes = {"Changes": [{"Action": "UPSERT", "ResourceRecordSet": record} for record in missing_records]}
+    write = account.client("route53").change_resource_record_sets
+    names = ", ".join(dict.fromkeys(record["Name"] for record in missing_records))
+    return Damage(
+        Problem(
+            "missing", f"somebody has deleted DNS records of {names}", "write them again", REPAIR_COMMAND
+        ),
+        partial(write, HostedZoneId=stack.outputs["HostedZoneId"], ChangeBatch=changes),
+    )
+
+
+def _find_missing_alarms(account: Account, alarms: Collection[StackResource]) -> list[StackResource]:
+    """Return the alarms that no longer exist. One call checks all of them, because CloudWatch's rate limit is low."""
+    with suppress(ClientError):
+        if alarms:
+            names = [resource.physical_id for resource in alarms]
+            descriptions = paginate(
+                account.client("cloudwatch"), "describe_alarms", "MetricAlarms", AlarmNames=names
+            )
+            present = {alarm["AlarmName"] for alarm in descriptions}
+            return [resource for resource in alarms if resource.physical_id not in present]
+    return []

@@ -1,0 +1,144 @@
+"""Find the newest snapshot copy in a bucket, and build the parameters that recreate its lost stack elsewhere."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws import format_aws_error, paginate
+from etcd_resize.aws.bucket import get_bucket_region
+from etcd_resize.maintenance.offsite_copies import AUTHORITY_EXPORT_FILE, PARAMETERS_FILE, SNAPSHOTS_PREFIX
+from etcd_resize.model import snapshot_names
+from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, MEMBER_NUMBERS
+from etcd_resize_cli.cloud import networks
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.deployment import release_template
+from etcd_resize_cli.deployment.hcl import MANAGED_BY_PARAMETER
+from etcd_resize_cli.errors import CommandError
+
+SNAPSHOT_KEY_PATTERN = re.compile(rf"(?:.*/)?{SNAPSHOTS_PREFIX}[^/]+")
+COPY_KEY_PATTERN = re.compile(rf"[0-9]{{12}}/[a-z0-9-]+/[^/]+/{SNAPSHOTS_PREFIX}[^/]+")
+"""The key of a snapshot copy in ``SnapshotCopyBucket``."""
+REPLACEMENT_MARKER_PARAMETERS = {
+    "Members",
+    AUTOMATIC_REPLACEMENT_PARAMETER,
+    *(f"Replace{number}" for number in MEMBER_NUMBERS),
+}
+NON_TRANSFERABLE_PARAMETERS = {
+    *networks.VPC_SPECIFIC_PARAMETERS,
+    *REPLACEMENT_MARKER_PARAMETERS,
+    MANAGED_BY_PARAMETER,
+    *("ExistingEndpoints", "ExistingTlsBucketKey", "RestoreFrom", "RestoreLeases", "SnapshotCopyBucket"),
+}
+"""The parameters of the lost stack that do not apply to the new stack."""
+
+
+def build_restore_parameters(
+    account: Account, address: str, assignments: Sequence[str], echo: Callable[[str], None]
+) -> list[str]:
+    """Return the ``NAME=VALUE`` parameters for a new stack that starts from a snapshot.
+
+    ``uri`` names a snapshot, or a folder whose newest snapshot is used. If the snapshot is a copy, the new stack
+    inherits the parameters and the CA of the lost stack. The user's ``assignments`` take precedence.
+    """
+    bucket, _, key = address.removeprefix("s3://").partition("/")
+    if key and not key.endswith("/") and not COPY_KEY_PATTERN.fullmatch(key):
+        return [f"RestoreFrom={address}", *assignments]
+    s3 = account.client("s3")
+    try:
+        if (region := get_bucket_region(s3, bucket)) not in {"", account.region}:
+            raise CommandError(
+                f"the bucket {bucket} is in {region}, so the cluster must be, too: add --region {region}"
+            )
+        prefix = key if key.endswith("/") else key.partition(SNAPSHOTS_PREFIX)[0]
+        keys = [
+            entry["Key"]
+            for entry in paginate(s3, "list_objects_v2", "Contents", Bucket=bucket, Prefix=prefix)
+        ]
+        snapshot = key if key in keys else find_newest_snapshot_key(f"s3://{bucket}/", prefix, keys)
+        folder = snapshot.rpartition(SNAPSHOTS_PREFIX)[0]
+        parameters_key = f"{folder}{PARAMETERS_FILE}"
+        lost_parameters = (
+            json.loads(s3.get_object(Bucket=bucket, Key=parameters_key)["Body"].read())
+            if parameters_key in keys
+            else {}
+        )
+    except ClientError as error:
+        raise CommandError(f"cannot read the bucket {bucket}: {format_aws_error(error)}") from error
+    requested = {
+        assignment.partition("=")[0].strip(): assignment.partition("=")[2] for assignment in assignments
+    }
+    cluster = lost_parameters.get("ClusterName", "")
+    if cluster and requested.get("ClusterName", cluster) != cluster:
+        raise CommandError(
+            f"s3://{bucket}/{folder} has copies of the cluster {cluster}: leave out ClusterName"
+        )
+    echo(f"The cluster starts from s3://{bucket}/{snapshot}")
+    new_parameters = {
+        "RestoreFrom": f"s3://{bucket}/{snapshot}",
+        **filter_transferable_parameters(lost_parameters, account),
+    }
+    if f"{folder}{AUTHORITY_EXPORT_FILE}" in keys:
+        new_parameters["ExistingTlsBucketKey"] = f"{bucket}/{folder}{AUTHORITY_EXPORT_FILE}"
+    elif lost_parameters.get("Tls") != "off":
+        echo("There is no copy of its certificate authority, so clients need the new client certificate.")
+    if left_out := [
+        name
+        for name, value in lost_parameters.items()
+        if value and name not in {*new_parameters, *REPLACEMENT_MARKER_PARAMETERS}
+    ]:
+        echo(f"Parameters of the lost region are left out: {', '.join(left_out)}")
+    return [
+        *(f"{name}={value}" for name, value in new_parameters.items() if name not in requested),
+        *assignments,
+    ]
+
+
+def require_single_snapshot_uri(uri: str, stack: str) -> None:
+    """Raise CommandError if the URI names a bucket or a folder. Only a new stack can start from the newest copy."""
+    if "/" not in uri.removeprefix("s3://").rstrip("/") or uri.endswith("/"):
+        raise CommandError(
+            f"the stack {stack} exists, so name one snapshot, as etcd-resize snapshot --list prints them. If"
+            " its region is lost, add --region with that of the bucket"
+        )
+
+
+def find_newest_snapshot_key(bucket: str, prefix: str, keys: Iterable[str]) -> str:
+    """Return the key of the snapshot with the latest timestamp in its name. The name needs no revision.
+
+    Raises Failed if there is no snapshot, or if there are snapshots of several clusters.
+    """
+    timestamps = {
+        key: timestamp
+        for key in keys
+        if SNAPSHOT_KEY_PATTERN.fullmatch(key) and (timestamp := snapshot_names.extract_timestamp(key))
+    }
+    folders = sorted({key.rpartition(SNAPSHOTS_PREFIX)[0] for key in timestamps})
+    if not folders:
+        raise CommandError(f"{bucket}{prefix} has no snapshot of a cluster: name another bucket or folder")
+    if len(folders) > 1:
+        folder_list = ", ".join(f"{bucket}{folder}" for folder in folders)
+        raise CommandError(
+            f"{bucket}{prefix} has snapshots of several clusters, so name one of them: {folder_list}"
+        )
+    return max(timestamps, key=lambda key: timestamps[key])
+
+
+def filter_transferable_parameters(lost_parameters: Mapping[str, Any], account: Account) -> dict[str, str]:
+    """Return the lost stack's parameters that apply to the new stack, without ARNs of other regions or accounts."""
+    declared = release_template.get_parameter_types()
+
+    def is_usable_in_account(value: str) -> bool:
+        _, _, _, region, account_id, *_ = [*value.split(":", 5), *[""] * 5]
+        is_elsewhere = region not in {"", account.region} or account_id not in {"", "aws", account.account_id}
+        return not (value.startswith("arn:") and is_elsewhere)
+
+    return {
+        name: value
+        for name, value in lost_parameters.items()
+        if name in declared and name not in NON_TRANSFERABLE_PARAMETERS and is_usable_in_account(value)
+    }

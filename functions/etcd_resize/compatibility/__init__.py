@@ -1,0 +1,1 @@
+"""Hold the code that exists only for stacks, instances and commands of earlier releases."""

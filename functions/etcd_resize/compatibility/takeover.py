@@ -1,0 +1,142 @@
+"""Take over the cluster of a stack that release 0.2 created.
+
+That release stored different objects in the bucket. They are only read here, so that the function of release 0.2
+finds them unchanged if the upgrade is rolled back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Any
+
+from etcd_resize.cloudformation.request import Request, Settings
+from etcd_resize.engine.services import Services
+from etcd_resize.errors import Overtaken, Refused
+from etcd_resize.etcd.releases import DISTRIBUTION
+from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, is_tls
+from etcd_resize.model.records import ManagedMember, State, is_nested_stack, parse_stack_name
+from etcd_resize.model.specs import ETCD_DEFAULTS
+
+LegacyRecords = tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]]
+"""The cluster record of release 0.2, and its member records by ``name@address``."""
+
+
+def find_legacy_records(
+    services: Services, request: Request, settings: Settings, state: State
+) -> LegacyRecords | None:
+    """Return this stack's records from release 0.2, or None if there are none or ``state`` supersedes them.
+
+    The records of release 0.2 are authoritative until an upgrade from it has succeeded. A rollback deletes the
+    resource of this event, and release 0.2 may change the cluster afterwards. So every Create uses the records,
+    regardless of ``state``.
+
+    Raises Refused if the upgrade also changes the size of the cluster.
+    """
+    if state.reconciled_member_lists and request.action != "Create":
+        return None
+    records = services.state_store.read_legacy_records(settings.cluster)
+    size = get_legacy_cluster_size(records, request.stack_id) if records else 0
+    if size and size != settings.size:
+        raise Refused(
+            "an update to another release cannot change the size",
+            f"deploy it with ClusterSize={size} first, then change the size",
+        )
+    return records if size else None
+
+
+def write_migrated_state(services: Services, prefix: str, state: State, version: str) -> None:
+    """Write the state that was migrated from release 0.2, if the stored state still has this ``version``.
+
+    Raises Refused if another update has written the state in the meantime.
+    """
+    try:
+        services.state_store.write_state(prefix, state, version)
+    except Overtaken as error:
+        raise Refused("another update is changing the cluster", "deploy again when it has ended") from error
+
+
+def get_legacy_cluster_size(records: LegacyRecords, stack_id: str) -> int:
+    """Return the size that release 0.2 recorded, or 0 if the cluster was never complete or is another stack's."""
+    record, members = records
+    owner_stack_id = record.get("stack_id")
+    if not owner_stack_id:  # Release 0.1 did not record the stack ID.
+        member_stack_ids = (str(record.get("stack_id", "")) for record in members.values())
+        owner_stack_id = (
+            stack_id if any(is_nested_stack(stack_id, stack) for stack in member_stack_ids) else ""
+        )
+    accepted = record.get("accepted") or [{}]
+    return int(accepted[0].get("size", 0)) if owner_stack_id == stack_id else 0
+
+
+def build_state_from_legacy_records(cluster: str, stack_id: str, records: LegacyRecords) -> State:
+    """Convert the records of release 0.2 into a state in which no reconciliation has completed yet."""
+    record, members = records
+    managed_members = tuple(
+        member
+        for name, record in members.items()
+        if record.get("state") == "added"
+        and not _get_foreign_stack_name(stack_id, record)
+        and (member := _parse_legacy_member(cluster, name, record))
+    )
+    return State(stack_id=stack_id, cluster_id=int(record["cluster_id"]), members=managed_members)
+
+
+def fill_in_instance_ids(state: State, desired_members: Iterable[DesiredMember]) -> State:
+    """Return the state with the instance IDs that release 0.2 did not record, taken from the desired members."""
+    by_identity = {desired.identity: desired for desired in desired_members}
+    members = tuple(
+        managed
+        if managed.instance
+        else replace(managed, desired=by_identity.get(managed.identity, managed.desired))
+        for managed in state.members
+    )
+    return replace(state, members=members)
+
+
+def find_takeover_obstacle(
+    cluster: str, stack_id: str, records: LegacyRecords, view: ClusterView
+) -> Refused | None:
+    """Return the error that prevents the upgrade from release 0.2, or None if the upgrade can proceed.
+
+    Another stack may have added a member with ``member.yaml`` of release 0.2. The events of that stack go to the
+    same function, which could no longer remove the member after the upgrade.
+    """
+    for name, record in records[1].items():
+        identity = Identity.parse(f"{cluster}/{name}")
+        member = identity and record.get("state") != "left" and view.find_member_by_url(identity.peer_url)
+        if member and (other_stack := _get_foreign_stack_name(stack_id, record)):
+            return Refused(
+                f"the stack {other_stack} has added {member.label} with release 0.2",
+                "delete that stack first, deploy again,"
+                " then add a member as examples/one-more-member.yaml does",
+            )
+    return None
+
+
+def _get_foreign_stack_name(stack_id: str, record: Mapping[str, Any]) -> str:
+    """Return the name of the stack that added the member, or an empty string if it belongs to ``stack_id``."""
+    added_by = str(record.get("stack_id", ""))
+    return "" if not added_by or is_nested_stack(stack_id, added_by) else parse_stack_name(added_by)
+
+
+def _parse_legacy_member(cluster: str, name: str, record: Mapping[str, Any]) -> ManagedMember | None:
+    """Convert a member record of release 0.2, or return None if ``name`` is not of the form ``name@address``."""
+    attributes = dict(record["answer"])
+    identity = Identity.parse(f"{cluster}/{name}", tls=is_tls(attributes.get("ClientURL", "")))
+    if identity is None:
+        return None
+    instance = str(record.get("instance", ""))
+    settings = dict(record.get("settings", ()))
+    instance_settings = {
+        "EtcdVersion": DISTRIBUTION,
+        **(ETCD_DEFAULTS if settings else {}),
+        **attributes,
+        **settings,
+    }
+    return ManagedMember(
+        DesiredMember(identity, instance),
+        protected=bool(instance),
+        certificates=((record["serial"], float(record["expires"])),) if record.get("serial") else (),
+        settings=tuple((key, str(value)) for key, value in instance_settings.items() if key != "UserData"),
+    )

@@ -1,0 +1,531 @@
+"""Execute a plan: observe the cluster, plan, apply the first step, and observe again.
+
+``ControlLoop`` is the only control loop of the package. It knows nothing about resources or rules. It only tracks
+how long it has waited, and fails with the last reason for waiting when a timeout expires.
+
+``StepExecutor`` implements the steps of a resize in etcd, on the instances, in EC2 and in the bucket. Before each
+step, it stores whatever the next event needs to know.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from itertools import takewhile
+from typing import Any, TypeAlias, TypeVar
+
+from etcd_resize.cloudformation.request import Request
+from etcd_resize.engine.services import SNAPSHOT_TIMEOUT_SECONDS, Gateway, Services
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import GaveUp, OutOfTime, Overtaken, Refused, Retryable, Unanswered, Unfinished
+from etcd_resize.instance.agent import (
+    OWN_DATA_SOURCE,
+    build_join_command,
+    build_start_command,
+    build_stop_command,
+)
+from etcd_resize.model import snapshot_names
+from etcd_resize.model.membership import Identity, Member
+from etcd_resize.model.plan import (
+    CHECK_STATUS_REMEDY,
+    PLAN_LOG_PREFIX,
+    AddLearner,
+    Clock,
+    Defragment,
+    DisarmAlarm,
+    Drain,
+    JoinCommand,
+    MoveLeader,
+    Plan,
+    Promote,
+    ProtectInstance,
+    Refuse,
+    RemoveMember,
+    RestartMember,
+    StartEtcd,
+    Step,
+    StopEtcd,
+    TakeSnapshot,
+    UnprotectInstance,
+    Wait,
+    WaitUntilStable,
+)
+from etcd_resize.model.records import ManagedMember, RecoveryRecord, build_cluster_token
+from etcd_resize.model.specs import InstanceStatus
+from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, Progress
+
+POLL_INTERVAL_SECONDS = 0.1
+"""The pause between two observations."""
+BACKOFF_FRACTION = 0.03
+"""In a wait that is usually short, the pause is this fraction of the time waited so far. The pause grows because
+the members are already busy while one of them receives a large database."""
+MAX_BACKOFF_SECONDS = 1.0
+WAIT_LOG_INTERVAL_SECONDS = 10.0
+"""How often a wait is logged, so that a user who watches the log sees that the function is alive."""
+
+logger = logging.getLogger(__name__)
+
+Sight = TypeVar("Sight")
+StepHandler: TypeAlias = Callable[[Any], None]
+
+
+@dataclass
+class ControlLoop:
+    """A control loop that observes, plans and applies the first step, until the plan is empty."""
+
+    handlers: Mapping[type, StepHandler]
+    """The function that applies a step, by the type of the step."""
+    clock: Clock
+    deadline: float
+    """The deadline in monotonic seconds. It limits waiting, but does not interrupt a step that has begun."""
+    progress: Progress = field(default_factory=Progress)
+    _wait_cause: str = ""
+    _waiting_since: float = 0.0
+    _wait_logged_at: float = 0.0
+    _healthy_since: float | None = None
+    _last_logged_plan: str = ""
+
+    def run(self, observe: Callable[[], Sight], plan: Callable[[Sight, Progress], Plan]) -> Sight:
+        """Observe, plan and apply steps until the plan is empty, and return the last observation.
+
+        ``observe`` raises Retryable if no member responds, and is then retried. Raises Refused, GaveUp or
+        OutOfTime.
+        """
+        while True:
+            try:
+                observed = observe()
+            except Retryable as observe_error:
+                self._wait_once(
+                    Wait(
+                        "silence",
+                        observe_error.problem.text,
+                        HEALTH_TIMEOUT_SECONDS,
+                        remedy=observe_error.problem.remedy,
+                    )
+                )
+                continue
+            current_plan = plan(observed, self.progress)
+            self._log_plan_if_changed(current_plan)
+            if not current_plan.steps:
+                return observed
+            step = current_plan.steps[0]
+            try:
+                for step in _get_next_batch(current_plan.steps):
+                    self._apply_step(step)
+            except Retryable as step_error:
+                wait = Wait("retry", step_error.problem.text, remedy=step_error.problem.remedy)
+                if isinstance(step, JoinCommand | StopEtcd):  # The instance has reported what is wrong.
+                    self._wait_once(replace(wait, patience=HEALTH_TIMEOUT_SECONDS))
+                else:  # etcd may need a long time, but a temporary refusal of etcd ends within seconds.
+                    self._wait_once(replace(wait, soon=True))
+
+    def apply_steps(self, steps: Iterable[Step]) -> None:
+        """Apply the steps in order, without observing the cluster between them."""
+        for step in steps:
+            self._apply_step(step)
+
+    def _apply_step(self, step: Step) -> None:
+        """Apply one step, and record it in ``progress``."""
+        if isinstance(step, Refuse):
+            raise Refused(step.reason, step.remedy)
+        if isinstance(step, Wait):
+            self._wait_once(step)
+            return
+        if isinstance(step, WaitUntilStable):
+            self._wait_for_stabilization()
+            return
+        self.handlers[type(step)](step)
+        if not (isinstance(step, JoinCommand) and step.meanwhile):
+            self._wait_cause = ""
+        self.progress = _advance_progress(step, self.progress)
+        if not self.progress.healthy_for:
+            self._healthy_since = None
+
+    def _wait_for_stabilization(self) -> None:
+        """Update how long the members have been healthy without interruption, and sleep for one poll interval."""
+        now = self.clock.monotonic()
+        self._wait_cause = ""
+        if self._healthy_since is None:
+            self._healthy_since = now
+        self.progress = replace(self.progress, healthy_for=now - self._healthy_since)
+        self._sleep_within_deadline(
+            "the members have not been healthy for long enough", POLL_INTERVAL_SECONDS
+        )
+
+    def _wait_once(self, wait: Wait) -> None:
+        """Sleep for one poll interval. Raises GaveUp if the same cause has been waited for longer than its timeout."""
+        now = self.clock.monotonic()
+        self._healthy_since = None
+        self.progress = replace(self.progress, healthy_for=0.0)
+        if wait.cause != self._wait_cause:
+            self._wait_cause, self._waiting_since = wait.cause, now
+        self.progress = replace(self.progress, waited_for=wait.cause, waited=now - self._waiting_since)
+        if now - self._waiting_since >= wait.patience:
+            raise GaveUp(
+                f"{wait.reason} (waited {now - self._waiting_since:.0f} s)",
+                wait.remedy or CHECK_STATUS_REMEDY,
+            )
+        if now - self._wait_logged_at >= WAIT_LOG_INTERVAL_SECONDS:
+            self._wait_logged_at = now
+            logger.info("waiting: %s", wait.reason)
+        seconds = POLL_INTERVAL_SECONDS
+        if wait.soon:
+            seconds = min(
+                max(POLL_INTERVAL_SECONDS / 5, BACKOFF_FRACTION * (now - self._waiting_since)),
+                MAX_BACKOFF_SECONDS,
+            )
+        self._sleep_within_deadline(wait.reason, seconds, wait.remedy)
+
+    def _sleep_within_deadline(self, reason: str, seconds: float, remedy: str = "") -> None:
+        """Sleep for ``seconds``, but not past the deadline. Raises OutOfTime if the deadline has passed."""
+        remaining = self.deadline - self.clock.monotonic()
+        if remaining <= 0:
+            raise OutOfTime(f"{reason} (timed out)", remedy or CHECK_STATUS_REMEDY)
+        self.clock.sleep(min(seconds, remaining))
+
+    def _log_plan_if_changed(self, plan: Plan) -> None:
+        if str(plan) != self._last_logged_plan:
+            self._last_logged_plan = str(plan)
+            logger.info("%s%s", PLAN_LOG_PREFIX, plan)
+
+
+def _get_next_batch(steps: tuple[Step, ...]) -> tuple[Step, ...]:
+    """Return the first step, and the steps directly after it that change no member and so need no new observation."""
+    return (
+        steps[0],
+        *takewhile(
+            lambda step: isinstance(step, JoinCommand | StopEtcd | StartEtcd | ProtectInstance), steps[1:]
+        ),
+    )
+
+
+def _advance_progress(step: Step, progress: Progress) -> Progress:  # noqa: C901 - one case for each step
+    """Return the progress after ``step`` has been applied."""
+    match step:
+        case JoinCommand():
+            changes = {"ordered": progress.ordered | {step}, "joined": progress.joined or step.state == "new"}
+            changes |= {"waited_for": "", "waited": 0.0}
+        case StartEtcd():
+            changes = {"started": progress.started | {step}}
+        case Promote() | RestartMember():
+            changes = {"joined": True, "left": False, "healthy_for": 0.0}
+        case RemoveMember():  # A member that rejoins needs a new join command.
+            unstarted = () if step.member.started else step.member.peer_urls
+            changes = {
+                "left": True,
+                "healthy_for": 0.0,
+                "disarmed": False,
+                "ordered": frozenset(),
+                "started": frozenset(),
+                "waited_for": "",
+                "waited": 0.0,
+                "unstarted": (*progress.unstarted, *unstarted),
+            }
+        case TakeSnapshot():
+            changes = {"snapshot_taken": True}
+        case DisarmAlarm():
+            changes = {"disarmed": True}
+        case Drain():
+            changes = {"drained": progress.drained | {step.member.id}}
+        case Defragment():
+            changes = {"defragmented": progress.defragmented | {step.member.id}}
+        case ProtectInstance():
+            changes = {"protected": progress.protected | {step.instance}}
+        case UnprotectInstance():
+            changes = {"released": progress.released | {step.instance}}
+        case _:
+            changes = {}
+    return replace(progress, **changes)  # type: ignore[arg-type]
+
+
+SNAPSHOT_POLL_INTERVAL_SECONDS = 5.0
+"""How often the bucket is polled for a snapshot after the proxy function's response was lost."""
+
+
+def take_snapshot(
+    stack: Stack, gateway: Gateway, source: Member, *, last: bool = False, comparable: bool = False
+) -> str:
+    """Store a snapshot of the member ``source`` in the bucket, and return its URI.
+
+    With ``last``, it is a final snapshot, which never expires. With ``comparable``, the member also hashes its
+    keys, so that the snapshot check can compare them. If the response of the proxy function is lost, this waits for
+    the snapshot to appear in the bucket.
+    """
+    clock = stack.services.clock
+    deadline = clock.monotonic() + SNAPSHOT_TIMEOUT_SECONDS
+    name_prefix = snapshot_names.format_name_prefix(clock.time(), last=last)
+    try:
+        uri = gateway.copy(stack.cluster, name_prefix, source, comparable=comparable)
+    except Unanswered:
+        if not (found_uri := _wait_for_snapshot(stack.services, stack.cluster, name_prefix, deadline)):
+            raise
+        uri = found_uri
+    logger.info("snapshot from %s: %s", source.label, uri)
+    return uri
+
+
+def _wait_for_snapshot(services: Services, cluster: str, name_prefix: str, deadline: float) -> str:
+    """Wait for the snapshot with this name prefix, and return its URI, or an empty string after the deadline.
+
+    The proxy function may still be uploading the snapshot.
+    """
+    while True:
+        newest = services.snapshots.find_newest_snapshot(cluster)
+        if newest and newest[1].rpartition("/")[2].startswith(f"{name_prefix}-"):
+            return newest[1]
+        if services.clock.monotonic() >= deadline:
+            return ""
+        services.clock.sleep(SNAPSHOT_POLL_INTERVAL_SECONDS)
+
+
+def find_drainable_instances(stack: Stack, members: Iterable[Member]) -> dict[int, Identity]:
+    """Return the stack's instances that support the drain command, by member ID.
+
+    Instances of older releases do not know that command.
+    """
+    identity_by_address = {managed.identity.address: managed.identity for managed in stack.state.members}
+    identities = {
+        member.id: identity_by_address[host]
+        for member in members
+        for host in member.hosts & identity_by_address.keys()
+    }
+    statuses = stack.services.proxy.get_instance_statuses(identities.values())
+    return {member: identity for member, identity in identities.items() if statuses[identity].supports_drain}
+
+
+MAX_ATTEMPTS = 3
+"""How often Lambda runs an event that does not finish
+(https://docs.aws.amazon.com/lambda/latest/dg/invocation-async-error-handling.html)."""
+
+
+INTERRUPTED_CHANGE_SECONDS = 11.0
+"""How long a change can still run after the function that requested it was interrupted. The change starts within 5
+seconds, and etcd has 5 seconds to apply it."""
+UNPROTECT_TIMEOUT_SECONDS = 40.0
+"""How long EC2 may take to show that an instance is no longer protected. Others have observed 25 seconds."""
+
+
+@dataclass
+class StepExecutor:
+    """Applies the steps of a plan on behalf of one event that holds the lock."""
+
+    stack: Stack
+    """The stack, whose lock must already be acquired."""
+    request: Request
+    deadline: float
+    """The deadline of this attempt, in monotonic seconds."""
+    statuses: dict[Identity, InstanceStatus] = field(default_factory=dict)
+    """The last status that each instance reported."""
+    last_snapshot_uri: str = "the newest snapshot"
+    """The URI of the last snapshot that this event took, for error messages. It is a description until there is one."""
+    _sent_pems: dict[Identity, str] = field(default_factory=dict)
+    """The certificate and the revocation list that each instance received with its command."""
+    _drained_member_ids: set[int] = field(default_factory=set)
+    """The IDs of the members for which a drain was already attempted."""
+
+    def create_loop(
+        self, gateway: Gateway | None, extra_handlers: Mapping[type, StepHandler] | None = None
+    ) -> ControlLoop:
+        """Create a loop that applies the resize steps and ``extra_handlers``, each only while the lock is held.
+
+        Without a gateway, the loop can only protect and unprotect instances, and apply ``extra_handlers``.
+        """
+        handlers: dict[type, StepHandler] = {
+            ProtectInstance: lambda step: self._set_protection(step.instance, protected=True),
+            UnprotectInstance: lambda step: self._set_protection(step.instance, protected=False),
+            **(extra_handlers or {}),
+        }
+        if gateway:
+            handlers |= {
+                JoinCommand: self._send_join_command,
+                AddLearner: lambda step: self._add_learner(gateway, step),
+                StartEtcd: self._start_etcd,
+                Promote: lambda step: gateway.promote(step.member),
+                MoveLeader: lambda step: gateway.move_leader(step.leader, step.target),
+                RemoveMember: lambda step: gateway.remove(
+                    step.member, self._choose_instance_to_drain(step.member)
+                ),
+                TakeSnapshot: lambda step: self._apply_snapshot_step(gateway, step),
+                DisarmAlarm: lambda _: gateway.disarm(),
+            }
+        locked_handlers = {
+            step_type: self._guard_with_lock(handler) for step_type, handler in handlers.items()
+        }
+        return ControlLoop(locked_handlers, self.stack.services.clock, self.deadline)
+
+    def run_loop(
+        self, loop: ControlLoop, observe: Callable[[], Sight], plan: Callable[[Sight, Progress], Plan]
+    ) -> Sight:
+        """Run the loop until its plan is empty, and return the last observation.
+
+        If the time runs out and Lambda will retry the event, this raises Unfinished, and the next attempt
+        continues.
+        """
+        try:
+            return loop.run(observe, plan)
+        except OutOfTime as reason:
+            if self.stack.state.lock.attempt < MAX_ATTEMPTS:
+                raise Unfinished(str(reason)) from reason
+            raise
+
+    def wait_for_interrupted_change(self) -> None:
+        """Wait until any change that an interrupted event requested must have finished."""
+        if self.stack.lock.previous_event_may_be_running:
+            self.stack.services.clock.sleep(INTERRUPTED_CHANGE_SECONDS)
+            self.stack.lock.previous_event_may_be_running = False
+
+    def wait_until_unprotected(self, instances: Iterable[str]) -> None:
+        """Wait until EC2 shows these instances as unprotected, because CloudFormation terminates them next."""
+        clock = self.stack.services.clock
+        deadline = clock.monotonic() + UNPROTECT_TIMEOUT_SECONDS
+        for instance in instances:
+            while self.stack.services.instances.is_protected(instance) and clock.monotonic() < deadline:
+                clock.sleep(1)
+
+    def _guard_with_lock(self, handler: StepHandler) -> StepHandler:
+        """Wrap a step handler so that it runs only while this event holds the lock.
+
+        Before the first step, the wrapper records in the stored state that a change is in progress.
+        """
+
+        def guarded_handler(step: object) -> None:
+            if self.stack.state.settled:
+                self.stack.lock.write_state(replace(self.stack.state, settled=False))
+            else:
+                self.stack.lock.check_held()
+            try:
+                handler(step)
+            except Unanswered:
+                self.stack.lock.has_lost_response = True
+                raise
+
+        return guarded_handler
+
+    def _send_join_command(self, step: JoinCommand) -> None:
+        """Record the new member in the stored state, then tell its instance which cluster to join."""
+        desired, state = step.listed, self.stack.state
+        if step.state == "new" and state.bootstrap_member not in {"", str(desired)}:
+            raise Refused(
+                f"{state.bootstrap_member} may have started this cluster already, and have its data",
+                "start that instance again",
+            )
+        existing = next((managed for managed in state.members if managed.desired == desired), None)
+        record = self.stack.services.state_store.read_member_record(desired.identity)
+        managed = existing or ManagedMember(desired, settings=record.settings if record else ())
+        managed, pem = self._issue_certificate(managed)
+        restore = token = ""
+        if step.state == "new":
+            restore, token = self._get_bootstrap_arguments(state.recovery)
+            state = replace(state, bootstrap_member=str(desired))
+        self.stack.lock.write_state(state.with_member(managed))
+        if status := self.statuses.get(desired.identity):
+            # The message predates this command.
+            self.statuses[desired.identity] = replace(status, last_message="")
+        command = build_join_command(step.initial_cluster, step.state, pem, restore, token)
+        self.stack.services.proxy.send_command(desired.identity, command)
+
+    def _issue_certificate(self, managed: ManagedMember) -> tuple[ManagedMember, str]:
+        """Sign a new certificate for the member, because with TLS every command must contain one.
+
+        Returns the member with the certificate recorded, and the PEM text of the certificate and the revocation
+        list. Without TLS, the text is empty.
+        """
+        authority, desired = self.stack.authority, managed.desired
+        if not authority:
+            return managed, ""
+        self.stack.services.instances.verify_member_instance(desired, self.request.stack_id)
+        signed = authority.issue_member_certificate(
+            desired.identity, self.statuses.get(desired.identity, InstanceStatus()).public_key
+        )
+        pem = self._sent_pems[desired.identity] = signed.certificate + authority.build_crl()
+        return replace(managed, certificates=(*managed.certificates, (signed.serial, signed.expires))), pem
+
+    def _get_bootstrap_arguments(self, recovery: RecoveryRecord) -> tuple[str, str]:
+        """Return the restore source and the cluster token for the join command of a cluster's first member.
+
+        The source is empty for an empty cluster, and the token is empty unless this is a recovery.
+        """
+        restoration, token, bump = recovery.snapshot, "", ""
+        if recovery.number:
+            token = build_cluster_token(self.stack.cluster, self.request.stack_id, recovery.number)
+            bump = f" {recovery.revision_bump}"
+        else:
+            restoration = self.stack.stored_settings.restore_snapshot
+        if restoration:
+            return (
+                f"{self.stack.services.snapshots.presign_get(restoration.uri)} {restoration.sha256}{bump}",
+                token,
+            )
+        return f"{OWN_DATA_SOURCE}{bump}" if recovery.number else "", token
+
+    def stop_etcd(self, step: StopEtcd) -> None:
+        """Tell an instance to stop its etcd."""
+        state = self.stack.state
+        managed, pem = self._issue_certificate(
+            next(managed for managed in state.members if managed.desired == step.listed)
+        )
+        self.stack.lock.write_state(state.with_member(managed))
+        self.stack.services.proxy.send_command(step.listed.identity, build_stop_command(pem))
+
+    def _add_learner(self, gateway: Gateway, step: AddLearner) -> None:
+        """Add the learner, and remove it again if a later event has taken the lock in the meantime."""
+        state = self.stack.state
+        # The instance has moved its discarded data aside.
+        if step.identity.address in state.recovery.stale_addresses:
+            discarded = tuple(
+                address for address in state.recovery.stale_addresses if address != step.identity.address
+            )
+            self.stack.lock.write_state(
+                replace(state, recovery=replace(state.recovery, stale_addresses=discarded))
+            )
+        gateway.add_learner(step.identity.peer_url)
+        try:
+            self.stack.lock.check_held()
+        except Overtaken:  # The later event may have observed the cluster before the learner was added.
+            if added := gateway.view().find_member_by_url(step.identity.peer_url):
+                gateway.remove(added)
+            raise
+
+    def _choose_instance_to_drain(self, member: Member) -> Identity | None:
+        """Return the instance to drain before this member is removed, or None if it must not or cannot be drained.
+
+        Only a healthy voter is drained, and only once. If etcd refuses the removal, the drained member restarts,
+        and that restart may make etcd refuse again.
+        """
+        if member.is_learner or not member.health.serving or member.id in self._drained_member_ids:
+            return None
+        self._drained_member_ids.add(member.id)
+        identity = find_drainable_instances(self.stack, [member]).get(member.id)
+        self.stack.lock.check_held()  # The instance can take seconds to respond.
+        return identity
+
+    def _start_etcd(self, step: StartEtcd) -> None:
+        """Tell an instance to start its etcd now.
+
+        This only saves time. An instance that misses the command starts etcd by itself, so a failure is only
+        logged.
+        """
+        identity = step.listed.identity
+        try:
+            self.stack.services.proxy.send_command(
+                identity, build_start_command(self._sent_pems.get(identity, ""))
+            )
+        except Retryable as reason:
+            logger.info("%s", reason)
+
+    def _apply_snapshot_step(self, gateway: Gateway, step: TakeSnapshot) -> None:
+        self.last_snapshot_uri = take_snapshot(self.stack, gateway, step.source, last=step.last)
+
+    def _set_protection(self, instance: str, *, protected: bool) -> None:
+        """Turn EC2's protection of an instance on or off, and record that in the stored state."""
+        change = (
+            self.stack.services.instances.protect if protected else self.stack.services.instances.unprotect
+        )
+        change(instance)
+        state = self.stack.state
+        members = (
+            replace(managed, protected=protected) if managed.instance == instance else managed
+            for managed in state.members
+        )
+        self.stack.lock.write_state(replace(state, members=tuple(members)))

@@ -1,0 +1,181 @@
+"""Check whether a snapshot can be restored, and choose the newest data from which a cluster can start."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from etcd_resize.cloudformation.request import Settings
+from etcd_resize.engine.services import Services
+from etcd_resize.errors import Refused
+from etcd_resize.etcd import releases
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.records import RecoveryRecord
+from etcd_resize.model.recovery_preview import LeaseSummary, RecoverySource
+from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.recovery import (
+    parse_snapshot_time,
+    rank_recovery_sources,
+    select_candidate_snapshots,
+)
+from etcd_resize.planning.rules import find_quota_error
+from etcd_resize.planning.users import find_login_error
+
+BCRYPT_MAX_BYTES = 72
+"""bcrypt ignores everything in a password after this many bytes."""
+WRONG_PASSWORD_REMEDY = "put that one into the secret again. If the cluster works, first change it there, too"
+"""The remedy if EtcdUser has a different password in the snapshot. A working cluster must accept that password
+before it can be restored."""
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class RestoreSources:
+    """Validates and prepares the data from which a cluster can start.
+
+    The data is always read completely, and the leases to revoke are removed from it. The methods raise Refused.
+    """
+
+    services: Services
+    settings: Settings
+    version: str
+    """The version of the etcd that will read the data."""
+    leases: str
+    """What happens to the leases: one of ``LEASES``."""
+    summarize: bool = False
+    """Whether the full summary of the leases is needed, for which all keys are read."""
+
+    def prepare_snapshot(
+        self, uri: str, password_remedy: str = "set EtcdPasswordSecret to a secret with that one"
+    ) -> tuple[RestoreSnapshot, LeaseSummary]:
+        """Check that a snapshot can be restored, and return it prepared, together with a summary of its leases.
+
+        The snapshot must fit the quota and the etcd version, and the functions must be able to log in to it.
+        ``password_remedy`` is the remedy if EtcdUser has a different password in the snapshot.
+        """
+        settings, description = self.settings, self.services.restore_folder.describe_snapshot(uri)
+        version_parameter = (
+            "EtcdRelease" if settings.release else "EtcdImage" if settings.image else "EtcdVersion"
+        )
+        obstacle = (
+            find_quota_error(settings.quota, description.size)
+            or releases.find_data_version_conflict(self.version, description.version, version_parameter)
+            or find_login_error(description.admins, settings.user, tls=settings.tls_settings is not None)
+            or (
+                self._find_password_mismatch(description, password_remedy)
+                if description.admins and settings.user
+                else None
+            )
+        )
+        if obstacle:
+            raise obstacle.with_context(f"cannot restore {uri}")
+        return self.prepare_parts([uri])
+
+    def prepare_own_snapshot(self, uri: str) -> tuple[RestoreSnapshot, LeaseSummary]:
+        """Check and prepare a snapshot for a restore, and raise Refused if it was taken of another cluster.
+
+        The snapshot is recognized by its members, because the bucket has a record of every member that was ever
+        added.
+        """
+        restoration, lease_summary = self.prepare_snapshot(uri, WRONG_PASSWORD_REMEDY)
+        members = [
+            Identity(self.settings.cluster, name, host)
+            for name, _, host in (text.partition("@") for text in restoration.members)
+        ]
+        if not any(map(self.services.state_store.read_member_record, members)):
+            names = ", ".join(member.name for member in members)
+            raise Refused(
+                f"{uri} is of another cluster, whose members are {names}",
+                "bring it into a new stack, with --stack and another name",
+            )
+        return restoration, lease_summary
+
+    def prepare_parts(self, parts: Sequence[str]) -> tuple[RestoreSnapshot, LeaseSummary]:
+        """Prepare the data in these S3 objects without further checks, and return it with a summary of its leases.
+
+        Data that a member has uploaded needs no checks, because the cluster has already worked with it.
+        """
+        restoration, lease_summary = self.services.restore_folder.prepare_snapshot(
+            self.settings.cluster, parts, self.leases, summarize=self.summarize
+        )
+        logger.info("leases in the data: %d are revoked, %d stay", lease_summary.revoked, lease_summary.kept)
+        return replace(restoration, passwords=()), lease_summary
+
+    def choose_newest(
+        self, members: Iterable[RecoverySource], last_recovery: RecoveryRecord
+    ) -> tuple[list[RecoverySource], RestoreSnapshot | None, LeaseSummary | None]:
+        """Rank the members' data and the snapshots for a repair, and prepare the best source if it is a snapshot.
+
+        Returns the sources with the newest usable one first, followed by the prepared snapshot and its lease
+        summary. The last two are None if a member has the newest data. The list is empty if there is no data at
+        all.
+
+        Raises Refused if there are only snapshots that cannot be restored.
+        """
+        snapshots = [
+            *map(
+                self._describe_source,
+                select_candidate_snapshots(
+                    self.services.snapshots.list_snapshot_uris(self.settings.cluster), last_recovery
+                ),
+            )
+        ]
+        dated_members = (
+            replace(
+                member,
+                complete_until=max(
+                    (older.complete_until for older in snapshots if 0 < older.revision <= member.revision),
+                    default=0.0,
+                ),
+            )
+            for member in members
+        )
+        sources = rank_recovery_sources(dated_members, snapshots)
+        for index, source in enumerate(sources):
+            others = [*sources[:index], *sources[index + 1 :]]
+            if source.member:
+                return [source, *others], None, None
+            try:
+                if not source.problem:
+                    return [source, *others], *self.prepare_snapshot(source.uri, WRONG_PASSWORD_REMEDY)
+            except Refused as reason:
+                sources[index] = replace(source, problem=reason.full_message)
+        if unusable := [source for source in sources if source.uri != last_recovery.snapshot_uri]:
+            raise Refused(
+                f"no member has its data any more, and {unusable[0].problem}", "restore another snapshot"
+            )
+        return [], None, None
+
+    def read_newest_snapshot_members(self) -> tuple[str, ...]:
+        """Return the members in the newest snapshot as ``name@host``, or none if the snapshot cannot be read."""
+        with suppress(Refused):
+            if newest := self.services.snapshots.find_newest_snapshot(self.settings.cluster):
+                return self.services.restore_folder.describe_snapshot(newest[1]).members
+        return ()
+
+    def _describe_source(self, uri: str) -> RecoverySource:
+        """Return a snapshot as a candidate for a repair, with its revision or the reason why it is unreadable."""
+        try:
+            return RecoverySource(
+                "",
+                uri,
+                self.services.restore_folder.describe_snapshot(uri).revision,
+                parse_snapshot_time(uri),
+            )
+        except Refused as reason:
+            return RecoverySource(
+                "", uri, complete_until=parse_snapshot_time(uri), problem=reason.full_message
+            )
+
+    def _find_password_mismatch(self, restoration: RestoreSnapshot, remedy: str) -> Refused | None:
+        """Return an error if EtcdUser's password in the snapshot differs from the one in the secret, or else None."""
+        import bcrypt  # noqa: PLC0415 - few events need it
+
+        password = self.services.secrets.read_password(self.settings.secret).encode()
+        password_hash = dict(restoration.passwords)[self.settings.user].encode()
+        if password_hash and bcrypt.checkpw(password[:BCRYPT_MAX_BYTES], password_hash):
+            return None
+        return Refused(f"its user {self.settings.user} has another password", remedy)

@@ -1,0 +1,298 @@
+"""Provide access to one stack's cluster: its settings, its state, its lock, and connections to its members.
+
+The bucket holds the settings and the state for the whole lifetime of the stack. A missing object is never treated
+as empty: ``Stack.reload`` and the checks raise Missing, and nothing is changed.
+
+``Lock`` allows only the newest event to change a cluster. CloudFormation sends the event of a rollback while the
+function of the cancelled update may still be running, and Lambda retries an event that did not finish. The stored
+state therefore names the event that holds the lock, and every write is conditional on the version that was read. An
+older event stops before its next step.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import cached_property
+
+from etcd_resize.aws.bucket import StateStore, get_member_record_key
+from etcd_resize.certificates.authority import CA_DOCUMENT, FUNCTION_DOCUMENT, CertificateAuthority
+from etcd_resize.cloudformation.request import Request, Settings, parse_stored_settings
+from etcd_resize.engine.services import Gateway, Services
+from etcd_resize.errors import Missing, Overtaken, Refused, Retryable
+from etcd_resize.model.membership import User
+from etcd_resize.model.records import LockRecord, State, StoredSettings
+from etcd_resize.model.specs import ArchiveChecksums
+
+logger = logging.getLogger(__name__)
+
+
+def is_rollback_request(
+    services: Services, request: Request, current_settings: StoredSettings | None
+) -> bool:
+    """Return whether an Update is part of a rollback, which the function never refuses.
+
+    The function has no permission to describe a stack that uses it from outside, as
+    ``examples/one-more-member.yaml`` does. Such an Update counts as a rollback if it returns to the settings that
+    preceded ``current_settings``.
+    """
+    try:
+        return "ROLLBACK" in services.stacks.describe(request.stack_id).status
+    except Refused as reason:
+        logger.warning("whether the stack is rolled back is not known: %s", reason)
+        return current_settings is not None and current_settings.previous_properties == request.raw_properties
+
+
+def with_published_releases(settings: Settings, published: ArchiveChecksums) -> Settings:
+    """Return a copy of the settings in which these newer etcd releases are known."""
+    return replace(settings, version=replace(settings.version, published=published))
+
+
+class Stack:
+    """The cluster of the stack whose stored state is under ``prefix``.
+
+    If ``settings`` is given, it is used instead of the stored settings.
+    """
+
+    lock: Lock
+    """The lock of the current event. The attribute exists only after ``acquire_lock``."""
+
+    def __init__(self, services: Services, prefix: str, settings: Settings | None = None) -> None:
+        self.services, self.prefix = services, prefix
+        self.cluster, self.name = prefix.partition("/")[0], prefix.rpartition("/")[2]
+        if settings:
+            self.settings = settings
+            """Return the parsed settings of the stack."""
+
+    @cached_property
+    def stored_settings(self) -> StoredSettings:
+        """Return the settings record from the bucket. Raises Missing if there is none."""
+        if stored := self.services.state_store.read_settings(self.prefix):
+            return stored
+        raise Missing(f"{self.prefix}/settings.json")
+
+    @cached_property
+    def settings(self) -> Settings:
+        """The same, parsed."""
+        stored = self.stored_settings
+        return with_published_releases(
+            parse_stored_settings(dict(stored.properties), stored.documents), stored.published_releases
+        )
+
+    @property
+    def state(self) -> State:
+        """Return the state that the lock holds. Without the lock, the state is read from the bucket on every access."""
+        return (
+            self.lock.state if hasattr(self, "lock") else self.services.state_store.read_state(self.prefix)[0]
+        )
+
+    def reload(self) -> State:
+        """Read the state and ``stored_settings`` from the bucket again, and return the state.
+
+        Raises Missing with the keys of all objects that were deleted.
+        """
+        store = self.services.state_store
+        (state, version), stored = store.read_state(self.prefix), store.read_settings(self.prefix)
+        if version and stored:
+            self.stored_settings = stored
+            return state
+        names = {"state.json": version, "settings.json": stored}
+        raise Missing(*(f"{self.prefix}/{name}" for name, exists in names.items() if not exists))
+
+    def acquire_lock(self, request: Request) -> Lock:
+        """Acquire the cluster's lock for this request, and return it. See ``Lock``."""
+        self.lock = Lock(self.services.state_store, request, self.services.clock.time())
+        return self.lock
+
+    @contextmanager
+    def hold_restart_lock(self, seconds: float) -> Iterator[None]:
+        """Hold the lock for restarting members between updates, for at most ``seconds``.
+
+        Two concurrent restarts could cost the quorum. Raises Refused if another command holds this lock.
+        """
+        store, now = self.services.state_store, self.services.clock.time()
+        locked_until = store.read_restart_lock(self.prefix)
+        if locked_until > now or not store.write_restart_lock(self.prefix, now + seconds):
+            minutes = math.ceil((locked_until - now if locked_until > now else seconds) / 60)
+            raise Refused(
+                "another command restarts the members",
+                f"run this again after it, in at most {minutes} minutes",
+            )
+        try:
+            yield
+        finally:
+            store.write_restart_lock(self.prefix, 0.0)
+
+    def get_settings_with_latest_releases(self, version: str) -> Settings:
+        """Return a copy of the settings in which the newest patch releases of this etcd version are known, too."""
+        known = self.settings.version.published
+        return with_published_releases(
+            self.settings, {**known, **self.services.find_published_releases(version)}
+        )
+
+    @cached_property
+    def authority(self) -> CertificateAuthority | None:
+        """Return the certificate authority of the cluster, or None without TLS."""
+        services, trust = self.services, self.settings.tls_settings
+        return (
+            CertificateAuthority(services.key_store, services.clock, self.cluster, trust) if trust else None
+        )
+
+    def connect(self, state: State, *extra_endpoints: str, renew: bool = False) -> Gateway:
+        """Return a gateway to the stack's members and ``extra_endpoints``.
+
+        If none of the stack's members responds, the gateway uses the members that others have in the cluster. Those
+        can leave without an event, and another cluster may then reuse their addresses, so the cluster ID is checked
+        first.
+        """
+        for endpoints in (state.endpoints, state.external_endpoints) if state.external_endpoints else ():
+            with suppress(Refused, Retryable):
+                if self.connect_to_endpoints(endpoints).view().cluster_id == state.cluster_id:
+                    return self.connect_to_endpoints((*endpoints, *extra_endpoints), renew=renew)
+        return self.connect_to_endpoints((*state.endpoints, *extra_endpoints), renew=renew)
+
+    def connect_to_endpoints(
+        self, endpoints: Iterable[str], *, renew: bool = False, user: User | None = None
+    ) -> Gateway:
+        """Return a gateway to the members at these client URLs, and to all other members that they list.
+
+        With ``renew``, the function's own certificate is renewed if that is due. ``user`` is used instead of
+        EtcdUser.
+        """
+        settings, authority = self.settings, self.authority
+
+        def read_user() -> User | None:
+            if user or not settings.user:
+                return user
+            return User(settings.user, self.services.secrets.read_password(settings.secret))
+
+        return self.services.proxy.connect(
+            tuple(dict.fromkeys((*endpoints, *settings.endpoints))),
+            authority.ensure_function_credentials(renew=renew) if authority else None,
+            read_user(),
+            read_user,
+        )
+
+    def check_ready_for_change(self, *, is_recovery: bool = False) -> State:
+        """Reload and return the state, and check that the cluster may be changed.
+
+        Raises Missing if the state, the settings, the certificate authority or a member's record was deleted.
+        Raises Refused if a recovery is unfinished, unless this change is itself a recovery (``is_recovery``).
+        """
+        state, store = self.reload(), self.services.state_store
+        missing_keys = [
+            get_member_record_key(member.identity)
+            for member in state.members
+            if not store.read_member_record(member.identity)
+        ]
+        if missing_keys := [*self._find_missing_pki_objects(CA_DOCUMENT), *missing_keys]:
+            raise Missing(*missing_keys)
+        if state.recovery.unfinished and not is_recovery:
+            raise Refused(
+                "the cluster was stopped to bring it back, and that has not ended", "run etcd-resize repair"
+            )
+        return state
+
+    def check_ready_for_snapshot(self) -> None:
+        """Raise Missing if the final snapshot lacks the settings or, with TLS, a certificate for the functions."""
+        if missing_keys := self._find_missing_pki_objects(FUNCTION_DOCUMENT, CA_DOCUMENT):
+            raise Missing(*missing_keys)
+
+    def _find_missing_pki_objects(self, *names: str) -> list[str]:
+        """Return the S3 keys of these objects if none of them exists, and the cluster has its own CA."""
+        if (
+            not self.settings.tls_settings
+            or self.settings.tls_settings.adopted_ca_location
+            or self.settings.endpoints
+        ):
+            return []
+        for name in names:
+            with suppress(Missing):
+                if self.services.key_store.read_document(self.cluster, name) is not None:
+                    return []
+        return [f"{self.cluster}/{name}" for name in names]
+
+
+MAX_PAST_EVENTS = 20
+"""How many earlier events the lock remembers. Lambda retries an event within an hour, and a resize has only a few
+events."""
+
+
+class Lock:
+    """A fenced lock that allows only the newest event to change a cluster. It also holds the cluster's state."""
+
+    previous_event_may_be_running: bool
+    """Whether the previous event, or a change that it requested, may still be running."""
+    has_lost_response: bool = False
+    """Whether the response to one of this event's changes was lost."""
+
+    def __init__(self, state_store: StateStore, request: Request, now: float) -> None:
+        """Take the lock over from the event that holds it.
+
+        Raises Overtaken if this event has already lost the lock to a later one. Raises Missing for an Update if the
+        state was deleted, because the cluster's members would then look like members of others.
+        """
+        self._state_store, self._prefix = state_store, request.prefix
+        while True:
+            state, version = state_store.read_state(self._prefix)
+            if request.action == "Update" and not version:
+                raise Missing(f"{self._prefix}/state.json")
+            # The state belongs to an earlier stack with this name.
+            if state.stack_id not in {"", request.stack_id}:
+                state = State(lock=state.lock, members=state.members)
+            lock = build_next_lock_record(state.lock, request.event_id, now)
+            previous_event_ended = state.settled or state.lock.ended
+            self.previous_event_may_be_running = (
+                state.lock.event_id not in {"", request.event_id} and not previous_event_ended
+            )
+            self.state = replace(state, stack_id=request.stack_id, lock=lock)
+            try:
+                self._version = state_store.write_state(self._prefix, self.state, version)
+            except Overtaken:  # Another event wrote the state after it was read.
+                continue
+            return
+
+    def check_held(self) -> None:
+        """Verify that this event still holds the lock. Call this before each change.
+
+        Raises Overtaken if another event holds the lock, and Missing if the state was deleted.
+        """
+        version = self._state_store.read_state(self._prefix)[1]
+        if not version:
+            raise Missing(f"{self._prefix}/state.json")
+        if version != self._version:
+            raise Overtaken(f"a later event changes the cluster of {self._prefix} now")
+
+    def write_state(self, state: State) -> None:
+        """Store the state. Raises Overtaken, and writes nothing, if another event holds the lock."""
+        self._version = self._state_store.write_state(self._prefix, state, self._version)
+        self.state = state
+
+    def mark_ended(self) -> None:
+        """Record that this refused event changes nothing more, so that its rollback does not have to wait.
+
+        Nothing is recorded if the response to a change was lost, because that change may still be running.
+        """
+        if not self.has_lost_response:
+            with suppress(Overtaken, Refused):  # If the write fails, the rollback simply waits.
+                self.write_state(replace(self.state, lock=replace(self.state.lock, ended=True)))
+
+
+def build_next_lock_record(previous: LockRecord, event: str, now: float) -> LockRecord:
+    """Return the lock record after ``event`` has acquired the lock, or has started another attempt.
+
+    Raises Overtaken if the event has already lost the lock to a later one.
+    """
+    if event in previous.previous_event_ids:
+        raise Overtaken("this event was replaced by a later one before")
+    if event == previous.event_id:
+        return replace(previous, attempt=previous.attempt + 1, ended=False)
+    past = (
+        (previous.event_id, *previous.previous_event_ids)[:MAX_PAST_EVENTS]
+        if previous.event_id
+        else previous.previous_event_ids
+    )
+    return LockRecord(event, 1, now, past)

@@ -1,0 +1,363 @@
+"""Implement the proxy function, which talks to etcd and to the instances on behalf of the other functions.
+
+It is the only function in the VPC, and its logical ID is "Inside". The other functions invoke it through
+``ProxyClient``, and make all decisions themselves. A snapshot is too large for a Lambda response, so this function
+uploads it to the bucket.
+"""
+
+from __future__ import annotations
+
+import gc
+import logging
+import os
+import time
+import traceback
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import cache
+from itertools import chain
+from operator import attrgetter
+from typing import Any
+
+from etcd_resize.aws.bucket import Bucket
+from etcd_resize.errors import REPAIR_COMMAND, REPORT_BUG_REMEDY, LockedOut, Refused, Retryable
+from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.instance import agent
+from etcd_resize.instance.agent import AgentClient
+from etcd_resize.model import snapshot_names
+from etcd_resize.model.membership import (
+    ClusterExamination,
+    ClusterView,
+    Credentials,
+    Identity,
+    Member,
+    User,
+    VoterCheck,
+    compute_quorum_size,
+)
+from etcd_resize.model.plan import Clock
+from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.specs import InstanceStatus
+from etcd_resize.planning import v2_api
+from etcd_resize.planning.rules import can_drain_member
+
+SnapshotUploader = Callable[..., str]
+"""The type of ``SnapshotStore.upload_snapshot``, which returns a URI."""
+
+logger = logging.getLogger(__name__)
+
+
+def stream_snapshot_to_bucket(
+    etcd: EtcdClient, upload: SnapshotUploader, cluster: str, begin: str, source: Member, *, comparable: bool
+) -> str:
+    """Stream a snapshot of the member ``source`` into the bucket, and return its URI.
+
+    The name consists of the prefix ``begin``, a revision that the snapshot contains, and the member's name. With
+    ``comparable``, a summary of the contents is stored too, for which the member reads its whole database.
+    """
+    revision = etcd.read_revision(source)
+    name = snapshot_names.format_name(begin, revision, source.name)
+    chunks, contents = etcd.stream_snapshot(source), None
+    if comparable:
+        # Start the snapshot now, so that a later compaction does not affect it.
+        chunks = chain([next(chunks)], chunks)
+        try:
+            contents = etcd.summarize_keyspace(source, revision)
+        except (Refused, Retryable) as error:
+            logger.warning("%s can be restored, but not compared: %s", name, error)
+    return upload(cluster, name, chunks, source.health.version, contents)
+
+
+SLOW_READ_THRESHOLD_SECONDS = 0.05
+"""After a read that took longer than this, a second read shows whether a volume is slow."""
+
+
+def examine_cluster(etcd: EtcdClient, cluster_id: int, key: str, value: str) -> ClusterExamination:
+    """Return the view of the cluster, and the result of a test write of ``key`` through each voter that responds.
+
+    Nothing is written if ``key`` is empty, or if the cluster has an ID other than ``cluster_id``.
+    """
+    view = etcd.observe_cluster()
+    if _get_slowest_read_seconds(view) > SLOW_READ_THRESHOLD_SECONDS:
+        # The first read may have begun when a slow volume had almost finished a write. The next read waits for a
+        # whole write.
+        view = max(view, etcd.observe_cluster(), key=_get_slowest_read_seconds)
+    if view.cluster_id != cluster_id:
+        return ClusterExamination(view)
+    serving_voters = (member for member in view.voters if member.health.serving and member.client_urls)
+    voter_tests = tuple(_test_voter(etcd, member, key, value) for member in serving_voters)
+    return ClusterExamination(view, voter_tests, _find_permission_problem(etcd) if view.has_quorum else "")
+
+
+def _get_slowest_read_seconds(view: ClusterView) -> float:
+    return max((member.health.read_seconds for member in view.members), default=0.0)
+
+
+def _find_permission_problem(etcd: EtcdClient) -> str:
+    """Return why etcd does not let the functions administer the cluster, or an empty string if it does."""
+    try:
+        etcd.authorize()
+    except Refused as reason:
+        return str(reason)
+    except Retryable:
+        pass  # The test of the voters reports what is wrong.
+    return ""
+
+
+def _test_voter(etcd: EtcdClient, member: Member, key: str, value: str) -> VoterCheck:
+    """Time a write through one voter, and check its certificate expiry and whether it serves the v2 API."""
+    seconds, problem = None, ""
+    try:
+        seconds = etcd.measure_write(member, key, value) if key else None
+    except Retryable as error:
+        problem = str(error)
+    except Refused:
+        # The member is healthy. Either the database is full, which etcd's alarm reports, or the permission for the
+        # key is missing.
+        pass
+    serves_v2 = v2_api.is_supported_by(member.health.version) and etcd.is_serving_v2_api(member)
+    return VoterCheck(member.id, seconds, problem, etcd.fetch_certificate_expiry(member), serves_v2)
+
+
+MAX_CONNECTION_IDLE_SECONDS = 30.0
+"""Lambda freezes a function between events, so a connection that was idle for this long may be dead."""
+
+MAX_VIEW_AGE_SECONDS = 0.5
+"""How long a view of the cluster is recent enough for a change. Usually, the function that requests the change has
+just read the view. A removal always reads a new view."""
+
+DRAIN_GRACE_SECONDS = 0.3
+"""How long a member that accepts no new requests may finish its pending ones, before it is removed."""
+SHUTDOWN_TIMEOUT_SECONDS = 2.0
+"""How long a drained etcd may take to begin its shutdown, and to exit after its removal."""
+POLL_INTERVAL_SECONDS = 0.05
+
+Event = Mapping[str, Any]
+
+
+@dataclass
+class EtcdProxy:
+    """Executes the requests of the other functions, and keeps its connection to etcd between invocations.
+
+    ``connect`` takes the client URLs, the TLS credentials and the etcd user. The last two may be None.
+    """
+
+    connect: Callable[[Sequence[str], Credentials | None, User | None], EtcdClient]
+    agent_client: AgentClient
+    upload_snapshot: SnapshotUploader
+    clock: Clock
+    check_urls_reachable: Callable[[Iterable[str]], None] = agent.check_urls_reachable
+    can_resolve: Callable[[str], bool] = agent.can_resolve
+    _etcd: EtcdClient | None = None
+    _access: Any = None
+    _last_used_at: float = 0.0
+    _last_view_at: float = 0.0
+    _last_view: ClusterView | None = None
+
+    def handle_request(self, event: Event) -> dict[str, Any]:
+        """Execute a request of ``ProxyClient``, and return the response as JSON data.
+
+        Errors are returned as part of the response, and are not raised.
+        """
+        response: dict[str, Any]
+        try:
+            response = {"answer": self._execute(event)}
+        except (Refused, Retryable) as error:
+            response = _serialize_error(error)
+        except Exception as bug:  # noqa: BLE001 - its text may have a secret in it
+            location = " < ".join(
+                f"{frame.name}:{frame.lineno}" for frame in traceback.extract_tb(bug.__traceback__)
+            )
+            logger.error("a defect: %s in %s", type(bug).__name__, location)  # noqa: TRY400
+            text = f"a defect of the function inside the VPC, {type(bug).__name__}"
+            response = _serialize_error(Refused(text, f"{REPORT_BUG_REMEDY} inside"))
+        if self._etcd:
+            response["left"] = self._etcd.exclude_removed_members({})
+        return to_dict({**response, "now": self.clock.time()})
+
+    def _execute(self, event: Event) -> Any:
+        """Execute the operation that the event names, and return its result."""
+        action, arguments = event["do"], event["told"]
+        if "access" in event:
+            return self._execute_etcd_operation(self._get_etcd_client(event["access"], event["left"]), event)
+        self._check_deadline(event)
+        if action == "ask":
+            return self._get_instance_statuses(arguments["identities"])
+        if action == "order":
+            return self.agent_client.send_command(
+                from_dict(Identity, arguments["identity"]), arguments["text"]
+            )
+        return (
+            self.check_urls_reachable(arguments["urls"])
+            if action == "reach"
+            else self.can_resolve(arguments["name"])
+        )
+
+    def _get_instance_statuses(self, identities: Iterable[Event]) -> list[InstanceStatus]:
+        parsed = [from_dict(Identity, identity) for identity in identities]
+        statuses = self.agent_client.get_statuses(parsed)
+        return [statuses[identity] for identity in parsed]
+
+    def _read_view_and_statuses(
+        self, etcd: EtcdClient, identities: Iterable[Event]
+    ) -> tuple[ClusterView, list[InstanceStatus]]:
+        """Read the cluster view and the instance statuses concurrently, because instances respond slowly."""
+        with ThreadPoolExecutor(1, thread_name_prefix="instances") as pool:
+            statuses = pool.submit(self._get_instance_statuses, identities)
+            return self._read_view(etcd), statuses.result()
+
+    def _read_view(self, etcd: EtcdClient) -> ClusterView:
+        """Read the cluster view, and cache it for a change that follows immediately."""
+        self._last_view = view = etcd.observe_cluster()
+        self._last_view_at = self.clock.time()
+        return view
+
+    def _execute_etcd_operation(self, etcd: EtcdClient, event: Event) -> Any:
+        """Execute an operation on the cluster.
+
+        A change first gets a recent view, and is checked against its deadline.
+        """
+        action, arguments = event["do"], event["told"]
+        if action == "view":
+            return self._read_view(etcd)
+        if action == "look":
+            return self._read_view_and_statuses(etcd, arguments["identities"])
+        if action == "examine":
+            return examine_cluster(etcd, **arguments)
+        view = self._last_view
+        if (
+            view is None
+            or action in {"remove", "drain"}
+            or self.clock.time() - self._last_view_at >= MAX_VIEW_AGE_SECONDS
+        ):
+            view = self._read_view(etcd)
+        self._last_view_at = 0.0
+        self._check_deadline(event)
+        parsed: dict[str, Any] = {
+            name: from_dict(Member, argument) if name in _MEMBER_ARGUMENTS else argument
+            for name, argument in arguments.items()
+        }
+        if action in {"promote", "remove"}:
+            _check_quorum_after_change(view, action, parsed["member"])
+        if (drain := parsed.pop("drain", None)) and can_drain_member(view, parsed["member"]):
+            change = self._drain_member if action == "drain" else self._drain_and_remove
+            return change(etcd, event, parsed["member"], from_dict(Identity, drain))
+        if action == "drain":
+            raise Retryable(f"{parsed['member'].label} cannot restart now: it leads, or one is down")
+        if action == "copy":
+            return stream_snapshot_to_bucket(etcd, self.upload_snapshot, **parsed)
+        return _ALLOWED_ETCD_METHODS[action](etcd)(**parsed)
+
+    def _drain_member(self, etcd: EtcdClient, event: Event, member: Member, identity: Identity) -> None:
+        """Tell the member's instance to shut etcd down gracefully, and wait until etcd accepts no new requests."""
+        credentials = event["access"]["credentials"]
+        try:
+            self.agent_client.send_command(
+                identity, agent.build_drain_command(credentials["certificate"] if credentials else "")
+            )
+        except Retryable as reason:
+            logger.warning("%s may keep its clients: %s", member.label, reason)
+        else:
+            self._wait_until(lambda: not etcd.is_responding(member))
+            self.clock.sleep(DRAIN_GRACE_SECONDS)
+
+    def _drain_and_remove(self, etcd: EtcdClient, event: Event, member: Member, identity: Identity) -> None:
+        """Drain a member, and remove it once its clients send their requests to the other members.
+
+        A removed member fails its pending requests, and a client must not retry a write that may have been applied.
+        An etcd that is shutting down finishes its pending requests instead, and accepts no new ones.
+        """
+        with etcd.hold_watch_stream(member) as has_ended:
+            self._drain_member(etcd, event, member, identity)
+            _check_quorum_after_change(etcd.observe_cluster(), "remove", member)
+            self._check_deadline(event)
+            etcd.remove(member=member)
+            # If etcd exits before it learns of its removal, the instance restarts it.
+            self._wait_until(has_ended)
+
+    def _wait_until(self, condition: Callable[[], bool]) -> None:
+        """Poll until ``condition`` is true, for at most ``SHUTDOWN_TIMEOUT_SECONDS``. A timeout is not an error."""
+        deadline = self.clock.monotonic() + SHUTDOWN_TIMEOUT_SECONDS
+        while not condition() and self.clock.monotonic() < deadline:
+            self.clock.sleep(POLL_INTERVAL_SECONDS)
+
+    def _check_deadline(self, event: Event) -> None:
+        """Raise Retryable if the deadline for starting the requested change has passed."""
+        if self.clock.time() > event.get("not_after", float("inf")):
+            raise Retryable(f"it is too late to {event['do'].replace('_', ' ')}, so nothing was changed")
+
+    def _get_etcd_client(self, access: Event, removed: Mapping[str, int]) -> EtcdClient:
+        """Return the cached etcd client, or a new one if the connection details changed or it was idle too long."""
+        now = self.clock.time()
+        if (
+            self._etcd is None
+            or access != self._access
+            or now - self._last_used_at > MAX_CONNECTION_IDLE_SECONDS
+        ):
+            if self._etcd:
+                self._etcd.close()
+            self._last_view_at = 0.0
+            credentials, user = access["credentials"], access["user"]
+            self._etcd = self.connect(
+                access["endpoints"],
+                from_dict(Credentials, credentials) if credentials else None,
+                from_dict(User, user) if user else None,
+            )
+            self._access = access
+        self._last_used_at = now
+        self._etcd.exclude_removed_members(removed)
+        return self._etcd
+
+
+def _serialize_error(error: Refused | Retryable) -> dict[str, Any]:
+    """Return the response for an error.
+
+    The response also has the error as text, because during an upgrade the caller can be a function of release 0.5,
+    which does not know the key ``problem``.
+    """
+    outcome = "refused" if isinstance(error, Refused) else "retry"
+    return {outcome: str(error), "locked_out": isinstance(error, LockedOut), "problem": error.problem}
+
+
+def _check_quorum_after_change(view: ClusterView, action: str, member: Member) -> None:
+    """Raise Retryable if too few voters would be healthy for a quorum after this promotion or removal.
+
+    etcd's own check is not enough, because etcd reports a hanging member as connected for five seconds.
+    """
+    voters = [
+        voter
+        for voter in view.members
+        if (voter.id == member.id and action == "promote") or not voter.is_learner
+    ]
+    if action == "remove":
+        voters = [voter for voter in voters if voter.id != member.id]
+    healthy_count = sum(member.health.serving for member in voters)
+    if healthy_count < compute_quorum_size(len(voters)):
+        raise Retryable(
+            f"cannot {action} {member.label}: the cluster would have no quorum, as {healthy_count} of {len(voters)} voting members"
+            " would answer",
+            f"run {REPAIR_COMMAND}",
+        )
+
+
+_MEMBER_ARGUMENTS = frozenset({"member", "leader", "target", "source"})
+"""The names of the request arguments that hold a serialized member."""
+_ALLOWED_ETCD_METHODS = {name: attrgetter(name) for name in (
+    "authorize", "auth", "first_keys", "asks_for_users", "add_learner", "promote",
+    "remove", "move_leader", "disarm", "publish", "defragment",
+)}  # fmt: skip
+"""The methods of ``EtcdClient`` that other functions may call."""
+
+
+@cache
+def _get_proxy() -> EtcdProxy:
+    """Return the proxy, which is cached so that later invocations reuse its connections."""
+    gc.freeze()  # Keep the garbage collector from scanning the imported modules.
+    return EtcdProxy(EtcdClient, AgentClient(), Bucket(os.environ["BUCKET"]).upload_snapshot, time)
+
+
+def handler(event: dict[str, Any], context: Any) -> dict[str, Any]:
+    """Handle a Lambda invocation. Errors are returned as part of the response."""
+    del context
+    return _get_proxy().handle_request(event)

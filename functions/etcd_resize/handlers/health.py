@@ -1,0 +1,281 @@
+"""Implement the Lambda function ``ClusterHealth``, which runs every minute and on demand.
+
+It reads the stored state, tests a read and a write through each member, and builds the health report from the
+results. If ``HEAL_AFTER_MINUTES`` is set, it then repairs a dead member. If ``REFRESH_DAYS`` is set, it replaces
+members that have old images.
+
+The function returns the report as data, with its text under the key "text". It also logs one line for each member,
+and the metrics in CloudWatch's embedded metric format, which needs no call to CloudWatch.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from dataclasses import replace
+from itertools import groupby
+from typing import Any
+
+from aws_lambda_powertools import Logger
+from aws_lambda_powertools.metrics import EphemeralMetrics
+
+from etcd_resize.aws import heartbeat
+from etcd_resize.certificates.authority import read_function_certificate_expiry
+from etcd_resize.engine.services import Gateway, Services, create_services
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import EtcdResizeError, LockedOut, Missing, Problem, Refused, Unreached
+from etcd_resize.etcd import releases
+from etcd_resize.maintenance.healing import heal_dead_member, refresh_old_members
+from etcd_resize.maintenance.report import (
+    HEALTHY,
+    MAX_CHECK_AGE_HOURS,
+    HealthReport,
+    Metric,
+    Observations,
+    build_metrics,
+    build_report,
+    compute_max_snapshot_age,
+    format_report_lines,
+    select_alarm_metrics,
+    serialize_report,
+)
+from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.membership import HEALTH_KEY, Identity, format_hex_id
+from etcd_resize.model.records import SnapshotCheckResult
+
+
+def check_cluster_health(
+    stack: Stack,
+    max_snapshot_age: float | None = None,
+    max_check_age: float | None = None,
+    *,
+    read_only: bool = False,
+    check_memory_mb: int = 0,
+) -> HealthReport | None:
+    """The report of a stack's cluster; None before the stack is complete.
+
+    ``snapshot_limit``: seconds that the newest snapshot may be old, None for any; ``check_limit``: the same of the last
+    check of a snapshot. ``read_only``: members are only read, and no write shows whether they accept one.
+    ``check_memory_mb`` is the current memory size of the function that checks snapshots.
+
+    Raises Refused when the bucket cannot be read, and Unreached if the function inside the VPC does not answer. A
+    cluster that does not answer is a report.
+    """
+    services, cluster, state = stack.services, stack.cluster, stack.reload()
+    if not state.reconciled_member_lists:
+        return None
+    snapshot = services.snapshots.find_newest_snapshot(cluster)
+    observed = Observations(
+        cluster,
+        services.clock.time(),
+        state,
+        size=_read_cluster_size_parameter(stack),
+        snapshot_at=snapshot[0] if snapshot else None,
+        snapshot=snapshot[1] if snapshot else "",
+        max_snapshot_age=max_snapshot_age,
+        last_check=None if max_check_age is None else _read_last_snapshot_check(stack),
+        max_check_age=max_check_age,
+        check_memory_mb=check_memory_mb,
+        certificate_expiry=read_function_certificate_expiry(services.key_store, cluster),
+        quota=stack.settings.quota,
+    )
+    if trust := stack.settings.tls_settings:
+        observed = replace(observed, clients=_read_clients_or_problem(stack), authorities=trust.authorities)
+    if bucket := stack.settings.copy_bucket:
+        observed = replace(observed, copy_status=services.state_store.read_copy_status(stack.prefix, bucket))
+    observed = _add_member_tests(stack.connect(state), observed, "" if read_only else HEALTH_KEY)
+    if (problem := observed.problem) and problem.kind in {"login", "password"}:
+        observed = replace(observed, problem=replace(problem, command=_suggest_login_command(problem, stack)))
+    if (view := observed.view) and stack.settings.version.name != releases.DISTRIBUTION:
+        archives = {**releases.ARCHIVE_CHECKSUMS, **services.find_published_releases(view.version)}
+        observed = replace(observed, newer_etcd=releases.find_newer_patch_release(view.version, archives))
+    return build_report(
+        _add_image_details(
+            stack, replace(observed, members_without_data=_find_members_without_data(services, observed))
+        )
+    )
+
+
+def _suggest_login_command(problem: Problem, stack: Stack) -> str:
+    """Return the etcdctl command that makes etcd accept the functions.
+
+    Without TLS and without EtcdUser, the result is empty, because an operator must choose the functions' user.
+    """
+    etcdctl, user = "etcdctl --user root user", stack.settings.user
+    if problem.kind == "password":
+        return f"etcdctl --user admin user passwd {user}"
+    if user:
+        return f"{etcdctl} grant-role {user} root"
+    create = f"{etcdctl} add etcd-resize --no-password; {etcdctl} grant-role etcd-resize root"
+    return create if stack.settings.tls_settings else ""
+
+
+def _read_cluster_size_parameter(stack: Stack) -> int:
+    """Return the stack's ClusterSize, or 0 during an update or if the stack cannot be described.
+
+    The cluster can have a different size after a rollback that skipped the resource ``Cluster``.
+    """
+    try:
+        deployed = stack.services.stacks.describe(stack.name)
+    except Refused:
+        return 0
+    return int(deployed.parameters.get("ClusterSize", 0)) if deployed.status.endswith("_COMPLETE") else 0
+
+
+def _read_last_snapshot_check(stack: Stack) -> SnapshotCheckResult | None:
+    """Return the result of the last snapshot check.
+
+    A deleted result may have been a failure, so it is treated as a check that is too old.
+    """
+    try:
+        return stack.services.state_store.read_snapshot_check(stack.prefix)
+    except Missing:
+        return SnapshotCheckResult(0.0, "")
+
+
+def _read_clients_or_problem(stack: Stack) -> ClientRegistry | Problem:
+    try:
+        return stack.services.state_store.read_clients(stack.prefix)
+    except Missing as reason:
+        return reason.problem
+
+
+def _add_image_details(stack: Stack, observed: Observations) -> Observations:
+    """Return the observations with the newest image and the creation times of all images added.
+
+    If the lookup fails, the problem is recorded, and the report is made without those details.
+    """
+    images = stack.services.images
+    try:
+        created = {
+            member.image: images.get_creation_time(member.image)
+            for member in observed.state.members
+            if member.image
+        }
+        observed = replace(observed, image_creation_times=created)
+        newest = images.get_newest(stack.name)
+        return replace(
+            observed,
+            newest_image=newest,
+            image_creation_times={**created, newest: images.get_creation_time(newest)},
+        )
+    except Refused as reason:
+        return replace(observed, image_lookup_problem=reason.problem)
+
+
+def _find_members_without_data(services: Services, observed: Observations) -> frozenset[Identity]:
+    """Return the stack's members that do not respond, and whose instances report that their data is gone."""
+    unreachable = [
+        managed.identity
+        for managed in observed.state.members
+        if not (
+            observed.view
+            and (member := observed.view.find_member_by_url(managed.identity.peer_url))
+            and member.health.reachable
+        )
+    ]
+    return frozenset(
+        identity
+        for identity, status in services.proxy.get_instance_statuses(unreachable).items()
+        if status.data_lost
+    )
+
+
+def _add_member_tests(gateway: Gateway, observed: Observations, key: str) -> Observations:
+    """Return the observations with the cluster view and the test results added, or with the reason for a failure.
+
+    Raises Unreached if the proxy function could not be invoked. In that case, there is no report.
+    """
+    try:
+        result = gateway.examine(observed.state.cluster_id, key, f"{observed.now:.0f}")
+    except Unreached:
+        raise
+    except EtcdResizeError as error:
+        return replace(observed, problem=error.problem, locked_out=isinstance(error, LockedOut))
+    view = result.view
+    if observed.state.cluster_id != view.cluster_id:
+        own_id, other_id = format_hex_id(observed.state.cluster_id), format_hex_id(view.cluster_id)
+        difference = f"the cluster {other_id} answers, but {observed.cluster} is {own_id} by the stored state"
+        return replace(observed, problem=Problem("foreign", difference))
+    voter_tests = {voter_test.member_id: voter_test for voter_test in result.voter_checks}
+    login_problem = Problem("login", result.permission_error) if result.permission_error else None
+    return replace(observed, view=view, voter_tests=voter_tests, problem=login_problem)
+
+
+READ_ONLY_ACTION = "look"
+
+
+def handler(event: object, context: Any) -> dict[str, Any]:
+    """Handle a Lambda invocation, and return the health report. Raises Refused if the bucket cannot be read."""
+    read_only = isinstance(event, Mapping) and event.get("action") == READ_ONLY_ACTION
+    stack = Stack(create_services(), os.environ["STATE_PREFIX"])
+    max_snapshot_age = compute_max_snapshot_age(
+        os.environ["SNAPSHOT_RATE"], int(os.environ["SNAPSHOT_MAX_AGE_HOURS"])
+    )
+    max_check_age = MAX_CHECK_AGE_HOURS * 3600.0 if os.environ["SNAPSHOT_CHECK"] == "on" else None
+    wants_test_write = isinstance(event, Mapping) and bool(event.get("test_write"))
+    check_memory_mb = int(os.environ.get("SNAPSHOT_CHECK_MEMORY", "0"))
+    report = check_cluster_health(
+        stack,
+        max_snapshot_age,
+        max_check_age,
+        read_only=read_only and not wants_test_write,
+        check_memory_mb=check_memory_mb,
+    )
+    if report is None:
+        if not read_only and _is_being_created(stack):
+            heartbeat.emit_sample(stack.name, stack.services.clock.time())
+        return {"text": ["the cluster is not complete yet"]}
+    if minutes := int(os.environ["HEAL_AFTER_MINUTES"]):
+        report = replace(report, healing=heal_dead_member(stack, report, minutes * 60.0, read_only=read_only))
+    if days := int(os.environ["REFRESH_DAYS"]):
+        hour = os.environ["REFRESH_HOUR"]
+        report = replace(
+            report, refreshing=refresh_old_members(stack, report, days, hour, read_only=read_only)
+        )
+    if not read_only:
+        _log_report(report, stack.name, context.aws_request_id)
+        metrics = build_metrics(report)
+        metrics_to_send = metrics if os.environ["METRICS"] == "all" else select_alarm_metrics(metrics)
+        for member, member_metrics in groupby(metrics_to_send, key=lambda metric: metric.member):
+            _emit_metrics(stack.name, member, list(member_metrics))
+    return {"text": format_report_lines(report), **serialize_report(report)}
+
+
+def _is_being_created(stack: Stack) -> bool:
+    """Return whether CloudFormation is still creating the stack, or is rolling its creation back.
+
+    Only then may a heartbeat be sent. A complete stack whose stored state has no cluster must fire an alarm.
+    """
+    try:
+        return stack.services.stacks.describe(stack.name).status in {
+            "CREATE_IN_PROGRESS",
+            "ROLLBACK_IN_PROGRESS",
+        }
+    except Refused:  # A new permission takes a while to apply, and an error would fire HealthErrorsAlarm.
+        return False
+
+
+def _log_report(report: HealthReport, stack: str, request_id: str) -> None:
+    """Log one line for each member and one for the cluster, each with the stack's name and the request ID."""
+    logger = Logger(service="etcd-resize", level="INFO")
+    # The keys are not passed to the constructor, because in a warm function it reuses the logger of an earlier
+    # event.
+    logger.append_keys(stack=stack, cluster=report.observed.cluster, request=request_id)
+    data = serialize_report(report)
+    del data["managed"], data["elected"], data["newer_version"], data["findings"]
+    for member in data.pop("members"):
+        log = logger.info if member["healthy"] else logger.warning
+        log("member", extra={"member": member["name"] or member["id"], "seen": member})
+    log = logger.info if report.state == HEALTHY else logger.warning
+    log(f"cluster is {report.state}", extra={"seen": data})
+
+
+def _emit_metrics(stack: str, member: str, metrics: list[Metric]) -> None:
+    emitter = EphemeralMetrics(namespace=heartbeat.METRIC_NAMESPACE)
+    emitter.add_dimension(name="Stack", value=stack)
+    if member:
+        emitter.add_dimension(name="Member", value=member)
+    for metric in metrics:
+        emitter.add_metric(name=metric.name, unit=metric.unit, value=metric.value)
+    emitter.flush_metrics()

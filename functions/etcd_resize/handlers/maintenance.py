@@ -1,0 +1,81 @@
+"""Implement the Lambda function ``ClusterMaintenance``.
+
+It takes snapshots and defragments the members, on a schedule or on demand, and it manages etcd's users.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from etcd_resize.engine import executor
+from etcd_resize.engine.executor import ControlLoop
+from etcd_resize.engine.services import Attributes, create_services, get_time_budget
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import InvalidRequest
+from etcd_resize.maintenance import authentication, offsite_copies
+from etcd_resize.maintenance.context import MaintenanceContext
+from etcd_resize.maintenance.defragmentation import auto_defragment, defragment_all
+from etcd_resize.model.plan import TakeSnapshot
+from etcd_resize.planning import housekeeping
+
+logger = logging.getLogger(__name__)
+
+
+def run_action(stack: Stack, event: object, budget: float) -> dict[str, Any]:
+    """Run the action that the event ``{"action": …}`` names, and return its result.
+
+    ``budget`` is the number of seconds that are left. Raises InvalidRequest for any other event, and passes on the
+    errors of the action.
+    """
+    arguments: Mapping[str, Any] = event if isinstance(event, Mapping) else {}
+    action = arguments.get("action")
+    if not isinstance(action, str) or action not in ACTIONS:
+        raise InvalidRequest(f'the event must be {{"action": …}} with one of {", ".join(ACTIONS)}')
+    state = stack.reload()
+    if not state.has_data:
+        return {"Nothing": "the cluster is not complete yet"}
+    logger.info("%s of %s", action, stack.prefix)
+    gateway = stack.connect(state)
+    return ACTIONS[action](
+        MaintenanceContext(stack, gateway, stack.services.clock.monotonic() + budget, arguments)
+    )
+
+
+def take_and_copy_snapshot(context: MaintenanceContext) -> Attributes:
+    """Take a snapshot of a healthy voter, preferably not the leader, and copy it to ``SnapshotCopyBucket``."""
+    attributes: Attributes = {}
+
+    def apply_snapshot_step(step: TakeSnapshot) -> None:
+        comparable = housekeeping.can_pause_for_hashing(step.source)
+        attributes["Snapshot"] = executor.take_snapshot(
+            context.stack, context.gateway, step.source, comparable=comparable
+        )
+        attributes["Source"] = step.source.name
+
+    ControlLoop({TakeSnapshot: apply_snapshot_step}, context.stack.services.clock, context.deadline).run(
+        context.read_view, housekeeping.plan_snapshot
+    )
+    offsite_copies.copy_snapshot(context.stack, attributes["Snapshot"])
+    return attributes
+
+
+ACTIONS: dict[str, Callable[[MaintenanceContext], dict[str, Any]]] = {
+    "snapshot": take_and_copy_snapshot,
+    "defragment": defragment_all,
+    "tidy": auto_defragment,
+    "upkeep": lambda of: {**take_and_copy_snapshot(of), **auto_defragment(of)},
+    "list-users": authentication.list_users,
+    "add-user": authentication.add_user,
+    "remove-user": authentication.remove_user,
+    "enable-auth": authentication.enable_authentication,
+    "disable-auth": authentication.disable_authentication,
+}
+"""The handler of each action. The schedule uses the action "upkeep", which takes a snapshot and then defragments."""
+
+
+def handler(event: object, context: Any) -> dict[str, Any]:
+    """Handle a Lambda invocation, such as ``{"action": "snapshot"}`` or ``{"action": "defragment"}``."""
+    return run_action(Stack(create_services(), os.environ["STATE_PREFIX"]), event, get_time_budget(context))

@@ -1,0 +1,328 @@
+"""The Lambda handler of ``NetworkProvider``: the custom resources for the network, which change no cluster.
+
+    Custom::EtcdVpcGuard           refuses to move the stack to another VPC
+    Custom::EtcdS3Endpoint         shares the gateway endpoint for S3 of the VPC with other stacks
+    Custom::EtcdNames              writes the records of one member into the hosted zone
+    Custom::EtcdZone               keeps CloudFormation from deleting a hosted zone before its records are gone
+    Custom::EtcdNetworkDefaults    remembers the defaults of the release that created the stack
+    Custom::EtcdPublicAddress      gives the network interface of one member a public address, or none
+
+It needs only Python's own library and boto3, so it has no layer.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any, TypeAlias
+from uuid import uuid4
+
+from etcd_resize.aws import call_with_retries
+from etcd_resize.aws.apis import Stacks
+from etcd_resize.aws.ec2 import HostedZone, NetworkInterfaces, S3Endpoints
+from etcd_resize.cloudformation import response
+from etcd_resize.cloudformation.request import normalize_event
+from etcd_resize.errors import REPORT_BUG_REMEDY, EtcdResizeError, Refused
+from etcd_resize.planning import vpc
+from etcd_resize.planning.check_memory import EARLIER_STACK_MB
+from etcd_resize.planning.vpc import EndpointStep, plan_acquire_endpoint, plan_release_endpoint
+
+KEEP_ACTIVE_EVENT = {"awake": True}
+"""The event that a schedule sends every day, so that Lambda keeps the function active."""
+RETRY_TIMEOUT_SECONDS = 60.0
+"""How long a refused AWS call is retried. New permissions take a few seconds, and another stack may be changing the
+same endpoint."""
+PAUSE_SECONDS = 1.0
+"""The pause after each step and between retries, because EC2 may show a change only after a delay."""
+SUBNET_DEFAULT = "subnet"
+"""The value of PublicAddresses with which members get a public address if their subnet assigns one."""
+LEGACY_ID_PREFIX, NEW_STACK_ID = "network/earlier/", "network/new"
+"""The physical IDs of ``Custom::EtcdNetworkDefaults``. A stack gets the legacy prefix if it had members before it
+had this resource. The replacement markers of those members follow the prefix."""
+CHECK_MEMORY = "/check-memory-"
+"""If a release after 0.6 created the stack, ``NEW`` is followed by this and the default of SnapshotCheckMemory."""
+MEMBER_LOGICAL_ID_PATTERN = re.compile(r"Member([1-7])")
+"""Matches the logical ID of a member's nested stack, and captures the member's number."""
+
+Event: TypeAlias = dict[str, Any]
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class ResourceResponse:
+    """The physical ID and the attributes of a resource, which are sent to CloudFormation."""
+
+    physical_id: str
+    attributes: Mapping[str, str] = field(default_factory=dict)
+
+
+def handler(event: object, context: Any) -> None:
+    """Handle a Lambda invocation, and send the response to CloudFormation.
+
+    Raises InvalidRequest, without sending a response, if the event does not come from CloudFormation.
+    """
+    if event == KEEP_ACTIVE_EVENT:
+        return
+    logger.setLevel(logging.INFO)
+    response.check_event_origin(
+        event, context.invoked_function_arn, local=response.LOOPBACK_RESPONSES_VARIABLE in os.environ
+    )
+    request = normalize_event(event)
+    problem, result = "", ResourceResponse(request.get("PhysicalResourceId") or "none")
+    try:
+        result = HANDLERS[request["ResourceType"]](request)
+    except EtcdResizeError as reason:
+        problem = str(reason)
+        logger.warning("%s", reason.full_message)
+    except Exception as bug:
+        problem = f"the function has a bug ({type(bug).__name__}): {REPORT_BUG_REMEDY} net"
+        logger.exception("a defect of this function")
+    # The deletion of a stack must not fail because of a resource that costs nothing.
+    failed = bool(problem) and request["RequestType"] != "Delete"
+    response.respond_to_event(request, context, result.physical_id, problem, result.attributes, failed=failed)
+
+
+def guard_vpc(request: Event) -> ResourceResponse:
+    """Handle ``Custom::EtcdVpcGuard``, which raises Refused if ``VpcId`` changes.
+
+    The physical ID remembers the VPC. A refused update keeps that ID, so its rollback is accepted.
+    """
+    properties, current = request["ResourceProperties"], request.get("PhysicalResourceId", "")
+    if request["RequestType"] == "Delete":
+        return ResourceResponse(current)
+    requested = properties["VpcId"]
+    if request["RequestType"] == "Create":
+        current = _find_previous_vpc(request["StackId"], properties["Provider"], requested) or requested
+    if problem := vpc.check_vpc_unchanged(current, requested):
+        raise Refused.from_problem(problem)
+    return ResourceResponse(current)
+
+
+def _find_previous_vpc(stack: str, provider: str, requested: str) -> str | None:
+    """Return the VPC of the stack's members if it is not the requested one.
+
+    A stack of release 0.6 or earlier has no guard yet, and the update that adds it may also change ``VpcId``.
+    """
+    vpcs = retry_while_refused(lambda: NetworkInterfaces().find_member_vpcs(provider))
+    if not vpcs or requested in vpcs:
+        return None
+    # A new stack has no security group yet. Then these instances were left by a deleted stack of the same name.
+    resources = retry_while_refused(lambda: Stacks().list_resources(stack))
+    return min(vpcs) if "MemberSecurityGroup" in resources else None
+
+
+def handle_s3_endpoint_resource(request: Event) -> ResourceResponse:
+    """Handle ``Custom::EtcdS3Endpoint``: use or create the VPC's shared S3 endpoint, or release it on Delete."""
+    properties, stack = request["ResourceProperties"], request["StackId"]
+    endpoints = S3Endpoints(properties["VpcId"], uuid4().hex)
+    if request["RequestType"] == "Delete":
+        reconcile_endpoints(
+            endpoints,
+            lambda: plan_release_endpoint(endpoints.list_endpoints(), stack, needed=endpoints.are_needed()),
+        )
+    else:
+        route_tables = frozenset(table.strip() for table in properties["RouteTableIds"])
+        reconcile_endpoints(
+            endpoints,
+            lambda: _add_stack_tags(
+                plan_acquire_endpoint(endpoints.list_endpoints(), route_tables, stack), stack
+            ),
+        )
+    return ResourceResponse("s3-endpoint")
+
+
+def _add_stack_tags(step: EndpointStep | None, stack: str) -> EndpointStep | None:
+    """Add the stack's tags to a step that creates an endpoint, because a company policy may require them."""
+    if not isinstance(step, vpc.CreateEndpoint):
+        return step
+    try:
+        return replace(step, tags={**Stacks().describe(stack).tags, **step.tags})
+    except Refused as reason:  # A custom permissions boundary may forbid the call.
+        logger.warning("the endpoint does not get the tags of the stack: %s", reason.full_message)
+        return step
+
+
+def handle_network_defaults_resource(request: Event) -> ResourceResponse:
+    """``Custom::EtcdNetworkDefaults``. Its ID never changes, so the stack keeps what its first members have.
+
+    Members that release 0.4 or earlier has created keep what their subnets give them, which may be their way to the
+    internet. A stack that release 0.6 or earlier has created keeps the memory of its snapshot check.
+    """
+    properties, physical_id = request["ResourceProperties"], request.get("PhysicalResourceId")
+    if request["RequestType"] == "Delete":
+        return ResourceResponse(physical_id or NEW_STACK_ID)
+    if properties["HostedZoneId"] and properties["Domain"] and not properties["ExistingEndpoints"]:
+        _check_domain_available(properties["HostedZoneId"], properties["Domain"], properties["Provider"])
+    markers = properties["Markers"]
+    if not physical_id:
+        has_members = retry_while_refused(lambda: NetworkInterfaces().has_members(properties["Provider"]))
+        physical_id = LEGACY_ID_PREFIX + ",".join(markers) if has_members else NEW_STACK_ID
+        if physical_id == NEW_STACK_ID and not properties["PublicAddresses"]:
+            _check_internet_access(properties["Internet"], properties["SubnetIds"])
+        if (
+            physical_id == NEW_STACK_ID and "NewSnapshotCheckMemory" in properties
+        ):  # the template of 0.6 lacks it
+            physical_id += CHECK_MEMORY + properties["NewSnapshotCheckMemory"]
+    legacy_markers = (
+        physical_id.removeprefix(LEGACY_ID_PREFIX).split(",")
+        if physical_id.startswith(LEGACY_ID_PREFIX)
+        else []
+    )
+    existing_resources = (
+        _list_member_stack_resources(request["StackId"], legacy_markers) if legacy_markers else {}
+    )
+    return ResourceResponse(
+        physical_id,
+        {
+            "PublicAddresses": properties["PublicAddresses"] or (SUBNET_DEFAULT if legacy_markers else "off"),
+            "SnapshotCheckMemory": physical_id.partition(CHECK_MEMORY)[2] or str(EARLIER_STACK_MB),
+            **vpc.get_dns_record_owners(markers, existing_resources),
+        },
+    )
+
+
+def _check_domain_available(zone: str, domain: str, provider: str) -> None:
+    """Raise Refused if only another cluster has DNS records in the domain.
+
+    The clients of that cluster would connect to this one. If this cluster has records there too, nothing is
+    refused, because the event may be a rollback.
+    """
+    interfaces = NetworkInterfaces()
+    try:
+        members = retry_while_refused(lambda: HostedZone(zone).list_members(domain))
+        providers = retry_while_refused(lambda: interfaces.find_providers(members))
+    except Refused as reason:  # The service role of an earlier release forbids the call.
+        logger.warning("whether another cluster has the domain is not known: %s", reason.full_message)
+        return
+    if providers and provider not in providers:
+        names = ", ".join(sorted(members.values()))
+        raise Refused(f"Domain {domain} has the members of another cluster ({names})", "set another Domain")
+
+
+def _check_internet_access(dependency: str, subnets: Sequence[str]) -> None:
+    """Raise Refused if BaseUserData needs the internet, and the members could reach it only with public addresses.
+
+    ``dependency`` names what needs the internet, and is empty if nothing does. Up to release 0.4, members got
+    public addresses from their subnets by default.
+    """
+    interfaces = NetworkInterfaces()
+    if dependency and any(
+        retry_while_refused(partial(interfaces.has_public_ip_on_launch, subnet)) for subnet in subnets
+    ):
+        raise Refused(
+            f"BaseUserData needs the internet ({dependency}), and the members have no public address",
+            "set PublicAddresses=on,"
+            " or set SubnetIds to private subnets with a NAT gateway. If the members can do without, set"
+            " PublicAddresses=off",
+        )
+
+
+def _list_member_stack_resources(stack: str, legacy_markers: Sequence[str]) -> dict[int, Collection[str]]:
+    """Return the logical IDs of the resources in each member's nested stack, by member number.
+
+    If CloudFormation does not list them, they are derived from ``legacy_markers``, because a rollback must not
+    fail.
+    """
+    stacks, by_number = Stacks(), dict[int, Collection[str]]()
+
+    def collect_resources() -> None:
+        for logical_id, physical_id in stacks.list_resources(stack).items():
+            if match := MEMBER_LOGICAL_ID_PATTERN.fullmatch(logical_id):
+                by_number[int(match[1])] = stacks.list_resources(physical_id)
+
+    try:
+        retry_while_refused(collect_resources)
+    except Refused as reason:
+        logger.warning("%s", reason.full_message)
+        return {number: {vpc.LEGACY_RECORD_GROUPS[marker]} for number, marker in enumerate(legacy_markers, 1)}
+    return by_number
+
+
+def handle_names_resource(request: Event) -> ResourceResponse:
+    """Handle ``Custom::EtcdNames``: write or delete the DNS records of one member.
+
+    The change is retried, because Route 53 refuses concurrent changes of a zone, on which CloudFormation may give
+    up.
+    """
+    properties = request["ResourceProperties"]
+    zone, domain, name, marker = (properties[key] for key in ("HostedZoneId", "Domain", "Name", "Marker"))
+    records = vpc.build_dns_records(
+        domain, name, properties["Address"], marker, tls=properties["Tls"] == "on"
+    )
+    change = (
+        HostedZone(zone).delete_records
+        if request["RequestType"] == "Delete"
+        else HostedZone(zone).upsert_records
+    )
+    retry_while_refused(lambda: change(records))
+    return ResourceResponse(f"{zone}/{domain}/{name}-{marker}")
+
+
+def handle_zone_resource(request: Event) -> ResourceResponse:
+    """Handle ``Custom::EtcdZone``: on Delete, wait until the hosted zone is empty.
+
+    The physical ID is the ID of the hosted zone. After a change of ``Domain``, CloudFormation deletes the old zone
+    while the members' stacks are still deleting their records in it, and it tries only three times. A leftover zone
+    prevents its name from being used in the VPC again.
+    """
+    if request["RequestType"] != "Delete":
+        return ResourceResponse(request["ResourceProperties"]["HostedZoneId"])
+    zone = request["PhysicalResourceId"]
+    try:
+        retry_while_refused(HostedZone(zone).check_empty)
+    except Refused as reason:  # CloudFormation deletes the zone next, or reports why it cannot.
+        logger.warning("the hosted zone %s may still have names: %s", zone, reason.full_message)
+    return ResourceResponse(zone)
+
+
+def handle_public_address_resource(request: Event) -> ResourceResponse:
+    """Handle ``Custom::EtcdPublicAddress``: add or remove the public address of a member's network interface.
+
+    This runs before the instance is launched, and whenever the setting changes.
+    """
+    properties, old_properties = request["ResourceProperties"], request.get("OldResourceProperties", {})
+    interface, setting = properties["NetworkInterface"], properties["PublicAddresses"]
+    result = ResourceResponse(interface, {"PrivateAddress": properties["PrivateAddress"]})
+    changed = setting != old_properties.get("PublicAddresses", SUBNET_DEFAULT)
+    if request["RequestType"] != "Delete" and (setting != SUBNET_DEFAULT or changed):
+        interfaces = NetworkInterfaces()
+        public = setting == "on"
+        if setting == SUBNET_DEFAULT:
+            public = retry_while_refused(lambda: interfaces.has_public_ip_on_launch(properties["SubnetId"]))
+        retry_while_refused(lambda: interfaces.set_public_address(interface, public=public))
+    return result
+
+
+HANDLERS: Mapping[str, Callable[[Event], ResourceResponse]] = {
+    "Custom::EtcdVpcGuard": guard_vpc,
+    "Custom::EtcdNames": handle_names_resource,
+    "Custom::EtcdZone": handle_zone_resource,
+    "Custom::EtcdS3Endpoint": handle_s3_endpoint_resource,
+    "Custom::EtcdNetworkDefaults": handle_network_defaults_resource,
+    "Custom::EtcdPublicAddress": handle_public_address_resource,
+}
+
+
+def reconcile_endpoints(endpoints: S3Endpoints, plan: Callable[[], EndpointStep | None]) -> None:
+    """Apply steps to the S3 endpoints until ``plan`` returns none. Raises Refused if EC2 refuses for too long."""
+
+    def apply_next_step() -> bool:
+        step = plan()
+        if step:
+            logger.info("%s", step)
+            endpoints.apply_step(step)
+        return step is not None
+
+    while retry_while_refused(apply_next_step):
+        time.sleep(PAUSE_SECONDS)
+
+
+def retry_while_refused(call: Callable[[], Any], clock: Any = time) -> Any:
+    """Return the result of ``call``, and retry it while AWS refuses it. The error is raised after the timeout."""
+    return call_with_retries(call, (Refused,), RETRY_TIMEOUT_SECONDS, PAUSE_SECONDS, clock)

@@ -1,0 +1,230 @@
+"""Implement the Lambda function ``Provider``, which handles the events of the custom resources.
+
+Read this module first.
+
+    resource   event            what the function does                               module
+    Settings   Create, Update   validates the stack's settings, and stores them      settings
+    Member     Create           generates the UserData of an instance                member
+    Cluster    Create, Update   adds new members, and removes those that leave       cluster
+    Cluster    Delete           takes a final snapshot, unprotects the instances     cluster
+
+A Delete of ``Settings`` or ``Member`` changes nothing in etcd. CloudFormation sends the events of an update in the
+order of this table, and deletes instances only after ``Cluster`` has responded.
+
+crhelper sends the response to CloudFormation, even when the Lambda function is about to time out. It receives the
+physical resource ID before anything is changed. So even after a failed Create, CloudFormation sends a Delete with
+that ID.
+"""
+
+from __future__ import annotations
+
+import gc
+import logging
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any
+
+from crhelper import CfnResource
+
+from etcd_resize.aws import heartbeat
+from etcd_resize.cloudformation import response
+from etcd_resize.cloudformation.request import (
+    CLUSTER_RESOURCE_TYPE,
+    MEMBER_RESOURCE_TYPE,
+    SETTINGS_RESOURCE_TYPE,
+    Request,
+    normalize_event,
+    parse_request,
+)
+from etcd_resize.engine.services import Attributes, Services, create_services, get_time_budget
+from etcd_resize.engine.stack import Stack, is_rollback_request
+from etcd_resize.errors import (
+    REPORT_BUG_REMEDY,
+    EtcdResizeError,
+    InvalidRequest,
+    Overtaken,
+    Refused,
+    Unfinished,
+)
+from etcd_resize.maintenance import client_certificates
+from etcd_resize.maintenance.renewal import renew_all_stacks
+from etcd_resize.model.client_registry import CLIENT_EVENT_KEY
+from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State, parse_stack_name
+from etcd_resize.recovery import procedure
+from etcd_resize.resources import cluster, member, settings
+from etcd_resize.resources.cluster import prepare_state_for_deletion
+
+logger = logging.getLogger(__name__)
+
+
+def dispatch_request(services: Services, request: Request, budget: float) -> Attributes:
+    """Handle a custom resource request, and return the attributes for the response, shortened to fit.
+
+    ``budget`` is the number of seconds that are left for this event. No event changes a cluster whose stored state
+    is missing.
+
+    Raises Refused, Retryable or InvalidRequest, whose text becomes the reason in the stack's events. Raises
+    Overtaken or Unfinished if no response must be sent.
+    """
+    available_bytes = partial(
+        response.compute_free_bytes, request.physical_id, request.stack_id, request.logical_id
+    )
+    return response.truncate_attributes(_route_to_resource(services, request, budget), available_bytes)
+
+
+def _route_to_resource(services: Services, request: Request, budget: float) -> Attributes:
+    """Pass the request to the module that handles its resource type, and return the attributes."""
+    if request.resource_type == SETTINGS_RESOURCE_TYPE:
+        return _handle_settings(services, request, budget)
+    if request.resource_type == MEMBER_RESOURCE_TYPE:
+        return member.handle_member_resource(services, request)
+    if request.resource_type == CLUSTER_RESOURCE_TYPE:
+        stack = Stack(services, request.prefix)
+        if request.action == "Delete":
+            prepare_state_for_deletion(stack, request)
+        elif not _is_change_allowed(stack, request):
+            # A rollback adds no new member, so it needs only the state and the settings.
+            stack.reload()
+        return cluster.handle_cluster_resource(services, request, budget)
+    logger.info("nothing to delete: its member left when the list of members was made true")
+    return {}
+
+
+def _is_change_allowed(stack: Stack, request: Request) -> bool:
+    """Return whether the stored state allows a change of the cluster.
+
+    Returns False only during a rollback. Otherwise, a state that forbids the change raises Refused.
+    """
+    try:
+        stack.check_ready_for_change()
+    except Refused as reason:
+        if not is_rollback_request(stack.services, request, None):
+            raise
+        logger.warning("the rollback goes on, although %s", reason)
+        return False
+    return True
+
+
+def _handle_settings(services: Services, request: Request, budget: float) -> Attributes:
+    """Handle an event of ``Custom::EtcdSettings``, which is the first resource in every deployment.
+
+    A Create therefore writes the initial stored state, and an Update is refused here if that state is missing.
+    """
+    is_update = request.action == "Update" and request.previous_physical_id == request.prefix
+    if is_update and not _is_change_allowed(Stack(services, request.prefix), request):
+        return settings.build_unchanged_response(services, request)
+    attributes = settings.handle_settings_resource(services, request, budget)
+    if request.action == "Create" and not services.state_store.read_state(request.prefix)[1]:
+        with suppress(Overtaken):  # Another event has already written the state.
+            services.state_store.write_state(request.prefix, State(stack_id=request.stack_id), "")
+    if request.action == "Create":
+        heartbeat.emit_sample(parse_stack_name(request.stack_id), services.clock.time())
+    return attributes
+
+
+@contextmanager
+def _skip_crhelper_clients() -> Iterator[None]:
+    """Set ``AWS_SAM_LOCAL`` temporarily, so that crhelper does not create three unused AWS clients for polling."""
+    previous_value = os.environ.get("AWS_SAM_LOCAL")
+    os.environ["AWS_SAM_LOCAL"] = previous_value or "true"
+    try:
+        yield
+    finally:
+        if previous_value is None:
+            del os.environ["AWS_SAM_LOCAL"]
+
+
+class _CfnResourceHelper(CfnResource):
+    """A crhelper resource that stops retrying a response before Lambda times out, and that can skip the response."""
+
+    no_response_reason: Exception | None = None
+    """The reason why no response is sent to CloudFormation, or why the response did not arrive."""
+
+    def _send(self, status: Any = None, reason: str = "", _: object = None) -> None:
+        """Send the response with its full reason, unless ``no_response_reason`` is set."""
+        if self.no_response_reason:
+            return
+        remaining_millis = self._context.get_remaining_time_in_millis  # type: ignore[attr-defined]
+        # crhelper would keep only the last 240 characters.
+        full_reason = {"Reason": reason if status else self.Reason}
+
+        def send(url: str, body: dict[str, object], _: object) -> None:
+            if not response.send_response(url, body | full_reason, lambda: remaining_millis() / 1000):
+                self.no_response_reason = Unfinished("CloudFormation did not get the answer")
+
+        super()._send(status, reason, send)  # type: ignore[misc]
+
+    def _timeout(self) -> None:
+        """Send a FAILED response half a second before Lambda times out, except for an event of ``Cluster``.
+
+        Lambda retries the event of ``Cluster``, and the next attempt continues the change.
+        """
+        if self._event["ResourceType"] != CLUSTER_RESOURCE_TYPE:  # type: ignore[attr-defined]
+            super()._timeout()  # type: ignore[misc]
+
+
+with _skip_crhelper_clients():
+    helper = _CfnResourceHelper(log_level="INFO", boto_level="ERROR", sleep_on_delete=0)
+
+gc.freeze()  # Keep the garbage collector from scanning the imported modules.
+
+
+def handler(event: object, context: Any) -> Attributes | None:
+    """Handle a Lambda invocation: a CloudFormation event, a renewal, a recovery or a client certificate request.
+
+    The return value is only for direct invocations. Raises InvalidRequest, without sending a response, if a
+    CloudFormation event does not come from a stack in this function's account. Raises Unfinished if Lambda must
+    retry the event.
+    """
+    if event == RENEW_CERTIFICATES_EVENT:
+        return renew_all_stacks(create_services())
+    if isinstance(event, dict) and RECOVERY_EVENT_KEY in event:
+        return procedure.handle_recovery_request(
+            create_services(), event[RECOVERY_EVENT_KEY], get_time_budget(context)
+        )
+    if isinstance(event, dict) and CLIENT_EVENT_KEY in event:
+        return client_certificates.handle_client_request(
+            create_services(), event[CLIENT_EVENT_KEY], get_time_budget(context)
+        )
+    try:
+        response.check_event_origin(
+            event, context.invoked_function_arn, local=response.LOOPBACK_RESPONSES_VARIABLE in os.environ
+        )
+    except InvalidRequest as reason:
+        logger.warning("%s", reason)
+        raise
+    helper.no_response_reason = None
+    helper(normalize_event(event), context)
+    if isinstance(helper.no_response_reason, Unfinished):  # Lambda retries the event after a minute or two.
+        raise helper.no_response_reason
+    return None
+
+
+@helper.create
+@helper.update
+@helper.delete
+def handle_resource_event(event: dict[str, Any], context: Any) -> str:
+    """Handle one custom resource event for crhelper, and return the physical resource ID.
+
+    The text of a raised exception becomes the reason of a FAILED response.
+    """
+    helper.PhysicalResourceId = event.get("PhysicalResourceId", "")
+    try:
+        request = parse_request(event)
+        helper.PhysicalResourceId = request.physical_id
+        logger.info("%s %s %s", request.action, request.resource_type, request.physical_id)
+        budget = get_time_budget(context)
+        helper.Data.update(dispatch_request(create_services(), request, budget))
+    except (Overtaken, Unfinished) as reason:
+        logger.info("not answered: %s", reason)
+        helper.no_response_reason = reason
+        raise
+    except EtcdResizeError as reason:
+        logger.info("refused: %s", reason.full_message)
+        raise
+    except Exception as bug:
+        logger.exception("a defect of this function")
+        raise Refused(f"the function has a bug ({type(bug).__name__})", REPORT_BUG_REMEDY) from bug
+    return request.physical_id

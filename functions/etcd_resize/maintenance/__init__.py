@@ -1,0 +1,1 @@
+"""Maintain a cluster between deployments, with health reports, healing, snapshots and certificate renewal."""

@@ -1,0 +1,144 @@
+"""Manage etcd's users, and enable or disable its authentication, for ``etcd-resize user``."""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import suppress
+from typing import Any
+
+from etcd_resize.engine.services import Attributes
+from etcd_resize.errors import EtcdResizeError, Refused, Retryable
+from etcd_resize.maintenance.context import MaintenanceContext
+from etcd_resize.model.membership import User
+from etcd_resize.planning import clients, users
+from etcd_resize.planning.users import CERTIFICATE_USER, RESCUE_USER
+
+LOGIN_GRACE_SECONDS = 10.0
+"""Patroni's clients log in within this time after authentication is enabled. No user is changed during that time,
+because a change makes etcd verify the password of every pending login again, which takes 0.07 seconds of CPU time
+each."""
+MAX_UNOWNED_PREFIXES = 10
+"""The search for key prefixes that no user can access stops after this many."""
+
+
+def _read_users_and_roles(context: MaintenanceContext) -> tuple[list[users.UserAccount], list[str]]:
+    """Return etcd's users with their permissions, and the names of all roles."""
+    listed_users, listed_roles = context.gateway.auth(("UserList", {}), ("RoleList", {}), changes=False)
+    names, roles = listed_users.get("users", []), listed_roles.get("roles", [])
+    responses = context.gateway.auth(*users.build_account_queries(names, roles), changes=False)
+    return users.parse_accounts(names, roles, responses), roles
+
+
+def _get_reserved_user_names(context: MaintenanceContext) -> set[str]:
+    return users.get_reserved_user_names(context.stack.cluster, context.stack.settings.user)
+
+
+def list_users(context: MaintenanceContext) -> dict[str, Any]:
+    """List etcd's users with the keys that they can access.
+
+    The result also says whether authentication is enabled, which key prefixes belong to no user, and which clients
+    have no user.
+    """
+    accounts, _ = _read_users_and_roles(context)
+    issued = context.stack.services.state_store.read_clients(context.stack.prefix)
+    has_kubernetes = any(context.gateway.first_keys(users.encode_key_ranges(clients.KUBERNETES_KEY_RANGES)))
+    # These keys are reported under LockedOut.
+    kubernetes = users.UserAccount("Kubernetes", (), clients.KUBERNETES_KEY_RANGES)
+    ranges, unowned = users.find_unowned_ranges([*accounts, kubernetes]), list[str]()
+    while ranges and len(unowned) < MAX_UNOWNED_PREFIXES:
+        keys = context.gateway.first_keys(ranges)
+        remainders = [
+            users.skip_key_prefix(key, end) for key, (_, end) in zip(keys, ranges, strict=True) if key
+        ]
+        unowned += [prefix for prefix, _ in remainders]
+        ranges = [keys_behind for _, keys_behind in remainders]
+    return {
+        "Authentication": "enabled" if context.gateway.asks_for_users() else "disabled",
+        "Users": {account.name: account.access_description for account in accounts},
+        "Unowned": sorted(unowned),
+        "LockedOut": [
+            *map(str, clients.find_locked_out_clients(issued, accounts, has_kubernetes=has_kubernetes))
+        ],
+    }
+
+
+def add_user(context: MaintenanceContext) -> Attributes:
+    """Add a user who can access the keys under the event's ``prefix``, or everything with ``"root": "yes"``.
+
+    The result also names the other users who can read those keys.
+    """
+    name, prefix, password = (str(context.event.get(key, "")) for key in ("user", "prefix", "password"))
+    if not password:
+        raise Refused("a user needs a password", "add it with etcd-resize user add")
+    accounts, roles = _read_users_and_roles(context)
+    allowed_prefix = None if context.event.get("root") == "yes" else prefix
+    calls, other_readers = users.plan_add_user(
+        name, allowed_prefix, password, accounts, roles, _get_reserved_user_names(context)
+    )
+    context.gateway.auth(*calls)
+    return {
+        "Authentication": "enabled" if context.gateway.asks_for_users() else "disabled",
+        "Others": ", ".join(other_readers),
+    }
+
+
+def remove_user(context: MaintenanceContext) -> Attributes:
+    """Remove a user and the user's role."""
+    accounts, roles = _read_users_and_roles(context)
+    name = str(context.event.get("user", ""))
+    context.gateway.auth(
+        *users.plan_remove_user(name, accounts, roles, _get_reserved_user_names(context) - {RESCUE_USER})
+    )
+    return {"Removed": name}
+
+
+def enable_authentication(context: MaintenanceContext) -> Attributes:
+    """Enable etcd's authentication, and disable it again if etcd then rejects the functions.
+
+    A temporary rescue user makes it possible to undo the change.
+    """
+    settings = context.stack.settings
+    function_user = settings.user or (CERTIFICATE_USER if settings.tls_settings else "")
+    if not function_user:
+        raise Refused("without TLS, the functions need a user", "set EtcdUser and EtcdPasswordSecret first")
+    if context.gateway.asks_for_users():
+        return {"Authentication": "enabled"}
+    rescuer = User(RESCUE_USER, secrets.token_hex())
+    password = (
+        context.stack.services.secrets.read_password(settings.secret)
+        if settings.user
+        else secrets.token_hex()
+    )
+    accounts, _ = _read_users_and_roles(context)
+    calls = [
+        *(
+            [("UserDelete", {"name": RESCUE_USER})]
+            if any(user.name == RESCUE_USER for user in accounts)
+            else []
+        ),
+        *users.plan_ensure_root_user(RESCUE_USER, rescuer.password, ()),
+        *users.plan_ensure_root_user(users.ROOT, secrets.token_hex(), accounts),
+        *users.plan_ensure_root_user(function_user, password, accounts),
+    ]
+    context.gateway.auth(*calls)
+    context.gateway.auth(("AuthEnable", {}), changes=False)  # This call is safe to repeat.
+    try:
+        context.gateway.auth(("UserList", {}), changes=False)
+    except EtcdResizeError as error:
+        context.stack.connect_to_endpoints(context.stack.state.endpoints, user=rescuer).auth(
+            ("AuthDisable", {}), changes=False
+        )
+        raise error.with_context(
+            "authentication is disabled again, because the functions were refused"
+        ) from error
+    context.stack.services.clock.sleep(LOGIN_GRACE_SECONDS)
+    # A leftover user is harmless, because its password is random and is not stored.
+    with suppress(Retryable):
+        context.gateway.auth(("UserDelete", {"name": RESCUE_USER}))
+    return {"Authentication": "enabled"}
+
+
+def disable_authentication(context: MaintenanceContext) -> Attributes:
+    """Disable etcd's authentication, so that clients need no user. The users are kept."""
+    context.gateway.auth(("AuthDisable", {}), changes=False)
+    return {"Authentication": "disabled"}

@@ -1,0 +1,258 @@
+"""Issue, list and revoke the client certificates of applications, for ``etcd-resize client``.
+
+The command invokes ``Provider``, because only that function can sign. A certificate is recorded before it is handed
+out, so that every certificate can be revoked. Its private key appears only in the reply.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from collections import Counter
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES, CertificateAuthority
+from etcd_resize.engine.executor import ControlLoop
+from etcd_resize.engine.services import Services
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import EtcdResizeError, Refused, Retryable
+from etcd_resize.maintenance import renewal
+from etcd_resize.model.client_registry import SHARED_CLIENT_NAME, ClientRegistry, IssuedCertificate
+from etcd_resize.model.membership import ClusterView
+from etcd_resize.model.plan import MoveLeader, Plan, RenewCertificate, RestartMember
+from etcd_resize.model.serialization import from_dict, json_keys, to_dict
+from etcd_resize.planning import clients as decisions
+from etcd_resize.planning import users
+from etcd_resize.planning.housekeeping import MemberTrust, plan_ca_rotation
+from etcd_resize.planning.rules import Progress
+
+RESTART_ATTEMPTS = 3
+
+logger = logging.getLogger(__name__)
+
+Reply = dict[str, Any]
+
+
+@json_keys(dry_run="check")
+@dataclass(frozen=True)
+class ClientCertRequest:
+    """The request that ``etcd-resize client`` sends."""
+
+    stack: str
+    """The prefix of the stack's stored state."""
+    action: str
+    name: str = ""
+    dry_run: bool = False
+    """Whether the actions "add" and "renew" only report if they would be refused."""
+    proof: str = ""
+    """The SHA-256 of the shared bundle's private key. It is required because the permission to invoke the function
+    must not be enough to obtain a certificate."""
+    kubernetes: bool = False
+    secret: str = ""
+    old: bool = False
+    serial: str = ""
+    """The serial number of the only certificate to revoke, which is one that the command could not store."""
+    disconnects: bool = False
+    """Whether the command restarts the members next. It may also do that for an earlier revocation."""
+
+
+def handle_client_request(services: Services, event: Mapping[str, Any], budget: float) -> Reply:
+    """Run the action that ``event`` requests, and return the reply. See ``ClientCertRequest``.
+
+    A refusal is returned under the key "Refused", because a raised error would fire an alarm.
+    """
+    request = from_dict(ClientCertRequest, event)
+    stack = Stack(services, request.stack)
+    try:
+        stack.reload()
+        if not (authority := stack.authority):
+            raise Refused(
+                "a cluster without TLS has no certificates",
+                "give each client a user with etcd-resize user add",
+            )
+        logger.info("client %s %r of %s", request.action, request.name, stack.prefix)
+        match request.action:
+            case "add" | "renew":
+                return _issue_certificate(stack, authority, request)
+            case "revoke":
+                return _revoke_certificates(stack, authority, request)
+            case "disconnect":
+                return _disconnect_clients(stack, authority, budget)
+            case _:
+                return _list_certificates(stack, authority)
+    except EtcdResizeError as reason:
+        return {"Refused": reason.full_message}
+
+
+def _list_certificates(stack: Stack, authority: CertificateAuthority) -> Reply:
+    now, clients = stack.services.clock.time(), renewal.record_shared_bundle(stack, authority)
+    return {
+        "Certificates": [
+            {
+                **to_dict(issued),
+                "state": decisions.get_certificate_state(issued, authority.trusted_ca_numbers, now),
+            }
+            for issued in clients.certificates
+        ]
+    }
+
+
+def _issue_certificate(stack: Stack, authority: CertificateAuthority, request: ClientCertRequest) -> Reply:
+    """Issue or renew a client certificate, and return its files under the key "Files".
+
+    A renewal of the shared bundle returns no files, because the bucket has the newest bundle.
+    """
+    name, now = request.name, stack.services.clock.time()
+    if not authority.is_shared_key(request.proof):
+        raise Refused(
+            "the request does not prove access to the shared bundle", "run etcd-resize client again"
+        )
+    if (request.action, name) == ("renew", SHARED_CLIENT_NAME):
+        if request.dry_run:
+            return {"Kubernetes": False, "Secret": "", "Authentication": _read_authentication(stack)}
+        renewal.record_shared_bundle(stack, authority, everywhere=True)
+        return {"Kubernetes": False, "Secret": ""}
+
+    def check_and_get_previous(clients: ClientRegistry) -> IssuedCertificate | None:
+        """Check that the request is allowed, and return the certificate that it renews, if any."""
+        if request.action == "renew":
+            return decisions.require_unrevoked_certificates(clients, name)[-1]
+        reserved_names = users.get_reserved_user_names(stack.cluster, stack.settings.user)
+        decisions.check_new_client_name(clients, name, reserved_names, kubernetes=request.kubernetes)
+        return None
+
+    previous = check_and_get_previous(stack.services.state_store.read_clients(stack.prefix))
+    kubernetes = previous.kubernetes if previous else request.kubernetes
+    if kubernetes:
+        _add_kubernetes_user(stack, name, dry_run=request.dry_run)
+    reply = {"Kubernetes": kubernetes, "Secret": previous.secret if previous else ""}
+    if request.dry_run:
+        return {**reply, "Authentication": _read_authentication(stack)}
+    signed = authority.issue_application_certificate(name, is_user=kubernetes)
+    issued = IssuedCertificate(
+        name, signed.serial, signed.expires, authority.trusted_ca_numbers, kubernetes, request.secret
+    )
+
+    def add_certificate(clients: ClientRegistry) -> ClientRegistry:
+        check_and_get_previous(
+            clients
+        )  # Check again, because another command may have added or revoked the name.
+        return decisions.add_certificate(clients, issued, now)
+
+    renewal.update_client_records(stack, add_certificate)
+    renewal.try_update_offsite_copy(stack)
+    files = dict(
+        zip(CLIENT_BUNDLE_FILES, (authority.get_ca_bundle(), signed.certificate, signed.key), strict=True)
+    )
+    return {**reply, "Files": files, "Serial": signed.serial, "Expires": signed.expires}
+
+
+def _read_authentication(stack: Stack) -> str:
+    """Return ``enabled``, ``disabled`` or ``unknown``. A certificate must also be issued while etcd is down."""
+    try:
+        return "enabled" if stack.connect(stack.state).asks_for_users() else "disabled"
+    except EtcdResizeError as error:
+        logger.warning("cannot tell whether authentication is enabled: %s", error)
+        return "unknown"
+
+
+def _add_kubernetes_user(stack: Stack, name: str, *, dry_run: bool) -> None:
+    """Add the etcd user for Kubernetes, even if authentication is not enabled yet.
+
+    The user gets the role root, because only that role may compact. With ``dry_run``, nothing is changed.
+    """
+    gateway = stack.connect(stack.state)
+    (user_list,) = gateway.auth(("UserList", {}), changes=False)
+    names = [name] if name in user_list.get("users", ()) else []
+    accounts = users.parse_accounts(
+        names, [], gateway.auth(*users.build_account_queries(names, []), changes=False)
+    )
+    for account in accounts:
+        decisions.check_kubernetes_user(account)
+    if not dry_run and (calls := users.plan_ensure_root_user(name, secrets.token_hex(), accounts)):
+        gateway.auth(*calls)
+
+
+def _revoke_certificates(stack: Stack, authority: CertificateAuthority, request: ClientCertRequest) -> Reply:
+    """Revoke the requested certificates, and distribute the new revocation list.
+
+    The key "Unfinished" in the reply says where the certificates may still work. Repeating the request retries
+    those places.
+    """
+    members = [managed.identity.address for managed in stack.state.members]
+    selected = list[IssuedCertificate]()
+
+    def mark_revoked(clients: ClientRegistry) -> ClientRegistry:
+        try:
+            selected[:] = decisions.select_certificates_to_revoke(
+                clients, request.name, old=request.old, serial=request.serial
+            )
+        except Refused:
+            has_revoked = any(
+                issued.revoked and issued.name == request.name for issued in clients.certificates
+            )
+            if has_revoked and (
+                request.disconnects or clients.members_missing_crl or clients.crl_copy_pending
+            ):
+                selected.clear()
+                return clients
+            raise
+        return decisions.mark_certificates_revoked(
+            clients, selected, members, authority.count_revoked_certificates()
+        )
+
+    renewal.update_client_records(stack, mark_revoked)
+    unfinished = renewal.distribute_crl(stack, authority, is_new=bool(selected))
+    return {"Revoked": len(selected), "Unfinished": [*map(str, unfinished)]}
+
+
+def _disconnect_clients(stack: Stack, authority: CertificateAuthority, budget: float) -> Reply:
+    """Restart the members one at a time, as a CA rotation does, because only a restart closes open connections."""
+    services = stack.services
+    state, version = services.state_store.read_state(stack.prefix)
+    gateway = stack.connect(state)
+    rotation, restarted = renewal.AuthorityRotation(stack, authority, gateway), dict[int, str]()
+    attempts = Counter[int]()
+    busy_error = Refused(
+        "the members cannot restart while the stack is changed or repaired",
+        "run the same command again when etcd-resize status no longer says so",
+    )
+    if state.recovery.unfinished or services.stacks.describe(stack.name).status.endswith("_IN_PROGRESS"):
+        raise busy_error
+
+    def restart_member(step: RestartMember) -> None:
+        member = step.member
+        attempts[member.id] += 1
+        try:
+            rotation.restart_with_new_authorities(step)
+        except Retryable as reason:
+            # etcd can take longer to restart than the function waits for a response.
+            if any(
+                current.id == member.id and current.health.reachable for current in gateway.view().members
+            ):
+                if attempts[member.id] < RESTART_ATTEMPTS:
+                    raise
+                raise reason.with_context("open connections may remain") from reason
+        restarted[member.id] = member.name
+
+    def plan_restarts(observation: tuple[ClusterView, Mapping[int, MemberTrust]], progress: Progress) -> Plan:
+        if services.state_store.read_state(stack.prefix)[1] != version:
+            raise busy_error
+        trusts = {
+            member: replace(trust, trusts_current_authorities=member in restarted)
+            for member, trust in observation[1].items()
+        }
+        planned = plan_ca_rotation(observation[0], trusts, stack.settings.stabilization_seconds, progress)
+        return replace(planned, goal="close all connections")
+
+    handlers: dict[type, Callable[[Any], None]] = {
+        RenewCertificate: rotation.send_new_certificate,
+        RestartMember: restart_member,
+        MoveLeader: lambda step: gateway.move_leader(step.leader, step.target),
+    }
+    clock = services.clock
+    with stack.hold_restart_lock(budget):
+        ControlLoop(handlers, clock, clock.monotonic() + budget).run(rotation.observe, plan_restarts)
+    return {"Restarted": [*restarted.values()]}

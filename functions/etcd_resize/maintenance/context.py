@@ -1,0 +1,36 @@
+"""Define the context that every action of ``ClusterMaintenance`` receives."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from etcd_resize.engine.services import Gateway
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import Retryable
+from etcd_resize.model.membership import ClusterView
+
+
+@dataclass
+class MaintenanceContext:
+    """The stack, the connection, the deadline and the event of one maintenance action."""
+
+    stack: Stack
+    gateway: Gateway
+    deadline: float
+    """The deadline in monotonic seconds."""
+    event: Mapping[str, Any]
+    """The Lambda event, with the name of the action and its arguments."""
+
+    def read_view(self) -> ClusterView:
+        """Return the current view of the cluster.
+
+        If no member responds, this reconnects once, because an update may have replaced all members in the
+        meantime.
+        """
+        try:
+            return self.gateway.view()
+        except Retryable:
+            self.gateway = self.stack.connect(self.stack.state)
+            return self.gateway.view()

@@ -1,0 +1,104 @@
+"""Defragment the members one at a time, as ``planning.housekeeping`` decides."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+
+from etcd_resize.engine import executor
+from etcd_resize.engine.executor import ControlLoop
+from etcd_resize.engine.services import Attributes
+from etcd_resize.errors import GaveUp
+from etcd_resize.maintenance.context import MaintenanceContext
+from etcd_resize.model.membership import ClusterView, Identity, Member
+from etcd_resize.model.plan import Defragment, DisarmAlarm, Drain, MoveLeader, Plan
+from etcd_resize.planning import housekeeping
+from etcd_resize.planning.rules import Progress
+
+
+def defragment_all(context: MaintenanceContext) -> Attributes:
+    """Defragment all members."""
+    return Defragmentation(context, automatic=False).run()
+
+
+def auto_defragment(context: MaintenanceContext) -> Attributes:
+    """Defragment the members that would gain enough space, if the cluster is in a safe state for that."""
+    return Defragmentation(context, automatic=True).run()
+
+
+@dataclass
+class Defragmentation:
+    """One defragmentation run over the members. If it fails halfway, the remaining members are unchanged."""
+
+    context: MaintenanceContext
+    automatic: bool
+    _sizes_before: dict[str, int] = field(default_factory=dict)
+    """The database size in bytes that each defragmented member had before, by member name."""
+    _longest_seconds: float = 0.0
+    """How long the slowest member has taken so far."""
+    _drainable_instances: dict[int, Identity] | None = None
+    _lock: ExitStack = field(default_factory=ExitStack)
+    _has_lock: bool = False
+    """Whether the restart lock is held. It is acquired only before the first restart, so that a run without
+    restarts is never refused."""
+
+    def run(self) -> Attributes:
+        """Defragment the members, and return their database sizes before and after."""
+        context = self.context
+        handlers: dict[type, executor.StepHandler] = {
+            MoveLeader: lambda step: context.gateway.move_leader(step.leader, step.target),
+            Drain: self._drain_member,
+            Defragment: self._defragment_member,
+            DisarmAlarm: lambda _: context.gateway.disarm(),
+        }
+        with self._lock:
+            view = ControlLoop(handlers, context.stack.services.clock, context.deadline).run(
+                context.read_view, self._plan_next_steps
+            )
+        sizes_after = {member.name: member.health.db_size for member in view.members}
+        changes = [
+            f"{name} from {size} to {sizes_after[name]} bytes" for name, size in self._sizes_before.items()
+        ]
+        return {"Defragmented": "; ".join(changes) or "none"}
+
+    def _plan_next_steps(self, view: ClusterView, progress: Progress) -> Plan:
+        # A resize can begin at any time, and no member may restart during one. The stored state is read each time,
+        # because this function has no permission to ask CloudFormation.
+        state = self.context.stack.state
+        if self._drainable_instances is None and any(
+            map(housekeeping.needs_drain_before_defragmentation, view.voters)
+        ):
+            self._drainable_instances = executor.find_drainable_instances(self.context.stack, view.voters)
+        drainable = (self._drainable_instances or {}) if state.settled else {}
+        if self.automatic:
+            return housekeeping.plan_auto_defragmentation(
+                view, progress, quotas=state.quotas, draining=drainable, resizing=not state.settled
+            )
+        return housekeeping.plan_defragmentation(view, progress, quotas=state.quotas, draining=drainable)
+
+    def _drain_member(self, step: Drain) -> None:
+        """Restart a member gracefully under the restart lock, so that its clients move to other members."""
+        seconds = self._check_time_left(step.member)
+        if not self._has_lock:
+            self._lock.enter_context(self.context.stack.hold_restart_lock(seconds))
+            self._has_lock = True
+        self.context.gateway.drain(step.member, (self._drainable_instances or {})[step.member.id])
+
+    def _defragment_member(self, step: Defragment) -> None:
+        seconds = self._check_time_left(step.member)
+        self.context.gateway.defragment(step.member)
+        self._longest_seconds = max(self._longest_seconds, seconds - self._seconds_left)
+        self._sizes_before[step.member.name] = step.member.health.db_size
+
+    @property
+    def _seconds_left(self) -> float:
+        return self.context.deadline - self.context.stack.services.clock.monotonic()
+
+    def _check_time_left(self, member: Member) -> float:
+        """Return the seconds that are left. Raises GaveUp if the slowest member so far took longer than that."""
+        if self._longest_seconds > self._seconds_left:
+            raise GaveUp(
+                f"no time was left for {member.label}",
+                f"use etcdctl defrag (done: {', '.join(self._sizes_before) or 'none'})",
+            )
+        return self._seconds_left

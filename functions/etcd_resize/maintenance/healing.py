@@ -1,0 +1,203 @@
+"""Replace a dead member, or all members when their images are old, by having the stack update itself.
+
+The health function calls this module every minute, and ``planning.replacing`` makes the decisions.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from dataclasses import replace
+
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import InvalidRequest, Problem, Refused
+from etcd_resize.maintenance.report import AutomationStatus, HealthReport
+from etcd_resize.model.membership import ClusterView
+from etcd_resize.model.plan import RebootInstance, ReplaceAllMembers, ReplaceMember, StartInstance, Step, Wait
+from etcd_resize.model.records import StackDescription
+from etcd_resize.planning.replacement import (
+    REFRESH_PARAMETER,
+    HealingState,
+    RefreshState,
+    build_refresh_record,
+    build_replacement_parameter,
+    find_self_update_problem,
+    has_refresh_failed,
+    is_in_refresh_window,
+    plan_healing,
+    plan_refresh,
+    track_outages,
+    wait_if_stack_busy,
+)
+from etcd_resize.resources.member import choose_etcd_source
+
+logger = logging.getLogger(__name__)
+HANDLED_BY_ANOTHER_RUN = Wait("another", "another report has just looked after this")
+
+
+def _run_automation(
+    report: HealthReport, act: Callable[[ClusterView], AutomationStatus], *, alarm: bool
+) -> AutomationStatus:
+    """Return the result of ``act``, unless a recovery is unfinished or no member responds.
+
+    If AWS refuses a call, the error is returned in the status and is not raised. ``alarm`` says whether such an
+    error fires an alarm.
+    """
+    if report.observed.state.recovery.unfinished:
+        return AutomationStatus(
+            Wait("recovery", "etcd-resize repair has not ended, so nothing is done automatically")
+        )
+    if report.view is None:
+        return AutomationStatus(Wait("nobody", "no member answers, so nothing is done automatically"))
+    try:
+        return act(report.view)
+    except Refused as error:
+        logger.warning("nothing is done automatically: %s", error)
+        return AutomationStatus(error.problem, (error.problem,), alarm)
+
+
+def heal_dead_member(
+    stack: Stack, report: HealthReport, replace_after: float, *, read_only: bool = False
+) -> AutomationStatus:
+    """Start the first step of the healing plan, which starts, reboots or replaces the instance of a dead member.
+
+    ``report`` must be current. ``replace_after`` is the number of seconds after which a dead member is replaced.
+    With ``read_only``, the step is only returned, and nothing is started or written.
+    """
+    services, prefix = stack.services, stack.prefix
+
+    def plan_and_heal(view: ClusterView) -> AutomationStatus:
+        now, previous = services.clock.time(), services.state_store.read_outages(prefix)
+        desired_members = tuple(managed.desired for managed in report.observed.state.members)
+        current = track_outages(now, view, desired_members, previous)
+        healing = HealingState(
+            now=now,
+            view=view,
+            managed_members=desired_members,
+            instances={
+                desired.instance: services.instances.get_condition(desired.instance)
+                for desired in desired_members
+            },
+            outages={outage.instance: outage for outage in current.members},
+            stack=services.stacks.describe(stack.name),
+            snapshot_age_ratio=report.snapshot_age_ratio,
+        )
+        plan = plan_healing(healing, replace_after)
+        step = plan.steps[0] if plan.steps else None
+        if isinstance(step, StartInstance | RebootInstance):
+            revived = step.listed.instance
+            members = tuple(
+                replace(outage, restart_attempted=outage.restart_attempted or outage.instance == revived)
+                for outage in current.members
+            )
+            current = replace(current, members=members)
+        # Record the step first, so that it happens only once, even if this function ends now or another invocation
+        # is running.
+        if not read_only and current != previous and not services.state_store.write_outages(prefix, current):
+            return AutomationStatus(HANDLED_BY_ANOTHER_RUN)
+        if step and not read_only:
+            logger.info("%s", plan)
+            _start_healing_step(stack, step, healing)
+        retirement_warnings = tuple(
+            Problem(
+                "instance",
+                f"AWS stops {desired.instance}, the instance of {desired.name}, on {stop_date}",
+            )
+            for desired in desired_members
+            if (stop_date := healing.instances[desired.instance].scheduled_stop_date)
+        )
+        obstacle = find_self_update_problem(healing.stack)
+        return AutomationStatus(step, (*retirement_warnings, *filter(None, [obstacle])), bool(obstacle))
+
+    return _run_automation(report, plan_and_heal, alarm=True)
+
+
+def _start_healing_step(stack: Stack, step: Step, healing: HealingState) -> None:
+    if isinstance(step, StartInstance):
+        stack.services.instances.start(step.listed.instance)
+    elif isinstance(step, RebootInstance):
+        stack.services.instances.reboot(step.listed.instance)
+    elif isinstance(step, ReplaceMember):
+        name = step.listed.name
+        changed = build_replacement_parameters(stack, healing.stack, int(name.rpartition("-")[2]))
+        stack.services.stacks.update_parameters(stack.name, changed, f"heal-{name}-{healing.now:.0f}")
+
+
+def build_replacement_parameters(stack: Stack, deployed: StackDescription, *members: int) -> dict[str, str]:
+    """Return the parameter change that makes the stack replace the members with these numbers, or all members."""
+    stack.reload()  # An update may have changed the markers since the report was made.
+    return build_replacement_parameter(deployed.parameters, stack.stored_settings.markers, members)
+
+
+def _get_next_etcd_version(stack: Stack, cluster_version: str) -> str:
+    """Return the etcd release that new members would get, or an empty string if the settings pin it."""
+    settings = stack.settings
+    if settings.version.name or settings.release or settings.image:
+        return ""
+    try:
+        return choose_etcd_source(
+            stack.get_settings_with_latest_releases(cluster_version), cluster_version
+        ).version
+    except InvalidRequest as reason:
+        logger.warning("%s", reason)
+        return ""
+
+
+def refresh_old_members(
+    stack: Stack, report: HealthReport, days: int, hour: str, *, read_only: bool = False
+) -> AutomationStatus:
+    """Start a stack update that replaces all members, if ``plan_refresh`` calls for it. The update is not awaited.
+
+    ``report`` must be current. ``days`` is the maximum age of a member's image, and ``hour`` is the hour of the
+    week in which members may be replaced. With ``read_only``, the step is only returned, and nothing is started or
+    written.
+    """
+    services, prefix = stack.services, stack.prefix
+
+    def plan_and_refresh(view: ClusterView) -> AutomationStatus:
+        # Read this before the stack's status. Otherwise, an update that begins now would look like one that has
+        # failed.
+        last = services.state_store.read_last_refresh(prefix)
+        now, managed_members = services.clock.time(), report.observed.state.members
+        newest = services.images.get_newest(stack.name, bypass_cache=is_in_refresh_window(now, hour))
+        refreshing = RefreshState(
+            now=now,
+            view=view,
+            managed_members=managed_members,
+            newest_image=newest,
+            image_creation_times={
+                image: services.images.get_creation_time(image)
+                for image in {newest, *(desired.image for desired in managed_members)} - {""}
+            },
+            stack=services.stacks.describe(stack.name),
+            last_refresh=last,
+            release=_get_next_etcd_version(stack, view.version),
+            snapshot_age_ratio=report.snapshot_age_ratio,
+            healing=report.healing.step_text if report.healing else "",
+        )
+        plan = plan_refresh(refreshing, days, hour)
+        step = plan.steps[0] if plan.steps else None
+        if isinstance(step, ReplaceAllMembers) and not read_only:
+            # Record the attempt first, so that no image is tried twice, even if this function ends now or another
+            # invocation is running.
+            if not services.state_store.write_last_refresh(prefix, build_refresh_record(refreshing)):
+                return AutomationStatus(HANDLED_BY_ANOTHER_RUN)
+            logger.info("%s", plan)
+            replacement = build_replacement_parameters(stack, refreshing.stack)
+            try:
+                services.stacks.update_parameters(stack.name, replacement, f"refresh-{now:.0f}")
+            except Refused:
+                current_stack = services.stacks.describe(stack.name)
+                wait_step = wait_if_stack_busy(current_stack)
+                if not wait_step or replacement.items() <= current_stack.parameters.items():
+                    raise
+                # Another update started first, so nothing was attempted. The record must be read again before the
+                # conditional write can reset it.
+                services.state_store.read_last_refresh(prefix)
+                services.state_store.write_last_refresh(prefix, last)
+                return AutomationStatus(wait_step)
+            return AutomationStatus(step)
+        obstacle = find_self_update_problem(refreshing.stack, REFRESH_PARAMETER)
+        return AutomationStatus(step, (obstacle,) if obstacle else (), has_refresh_failed(refreshing))
+
+    return _run_automation(report, plan_and_refresh, alarm=False)

@@ -1,0 +1,95 @@
+"""Keep copies in another region or account, from which ``etcd-resize restore`` can recreate a lost cluster.
+
+``SnapshotCopyBucket`` has a folder ``<account>/<region>/<stack>/`` for each stack, so no stack overwrites the
+copies of another. The function that takes a snapshot also copies it there. ``Provider`` writes the other objects,
+because only that function can read the certificate authority.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from dataclasses import replace
+
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import Refused, Retryable
+from etcd_resize.etcd import releases
+from etcd_resize.model.records import SnapshotCopyRecord, State, parse_stack_name
+from etcd_resize.resources.member import choose_etcd_source
+
+SNAPSHOTS_PREFIX, PARAMETERS_FILE, AUTHORITY_EXPORT_FILE = "snapshots/", "parameters.json", "authority.json"
+"""The contents of a stack's folder: its snapshots, its parameters, and with TLS its certificate authority."""
+
+logger = logging.getLogger(__name__)
+
+
+def get_stack_folder(stack_id: str) -> str:
+    """Return the stack's folder in the copy bucket. watch.yaml and template.yaml permit access to no other folder."""
+    _, _, _, region, account, _ = stack_id.split(":")
+    return f"{account}/{region}/{parse_stack_name(stack_id)}/"
+
+
+def copy_parameters_and_authority(stack: Stack, state: State) -> None:
+    """Write the stack's parameters and its certificate authority to the copy bucket, if the stack has one.
+
+    With these and a snapshot, a new cluster looks the same to its clients as the lost one.
+    """
+    services, stored = stack.services, stack.stored_settings
+    if not stack.settings.copy_bucket:
+        return
+    bucket, folder = services.open_copy_bucket(stack.settings.copy_bucket), get_stack_folder(stored.stack_id)
+    parameters = services.stacks.describe(stored.stack_id).parameters
+    defaults = {
+        # The default domain would be derived from the name of the new stack.
+        "Domain": stack.settings.domain or "off",
+        # The default version might be unable to read this data.
+        "EtcdVersion": _get_pinned_etcd_version(stack, state.version),
+    }
+    missing = {name: value for name, value in defaults.items() if not parameters.get(name)}
+    document = json.dumps({**parameters, **missing}, indent=1, sort_keys=True)
+    bucket.write_object(f"{folder}{PARAMETERS_FILE}", document.encode())
+    written_clients = None
+    # A client certificate may be revoked during the write. Repeat it then, so that the last copy is not outdated.
+    while stack.authority and (clients := services.state_store.read_clients(stack.prefix)) != written_clients:
+        bucket.write_object(
+            f"{folder}{AUTHORITY_EXPORT_FILE}", stack.authority.export_authorities(state.members, clients)
+        )
+        written_clients = clients
+
+
+def _get_pinned_etcd_version(stack: Stack, cluster_version: str) -> str:
+    """Return the EtcdVersion that selects the etcd of the next member, or an empty string for the image's etcd.
+
+    A release that is not in the built-in table includes its checksum.
+    """
+    stored = stack.stored_settings
+    version = choose_etcd_source(replace(stack.settings, release=None, image=""), cluster_version).version
+    architecture = releases.resolve_archive_url("{arch}", stored.architecture)
+    checksum = stored.published_releases.get(version, {}).get(architecture)
+    return (
+        f"{version}#sha256={checksum}" if checksum and version not in releases.ARCHIVE_CHECKSUMS else version
+    )
+
+
+def copy_snapshot(stack: Stack, snapshot: str) -> None:
+    """Copy the snapshot at this URI to the copy bucket, if the stack has one.
+
+    A failure is recorded for the health report and is not raised, because the snapshot itself is good.
+    """
+    services, bucket_name, started_at = (
+        stack.services,
+        stack.settings.copy_bucket,
+        stack.services.clock.time(),
+    )
+    if not bucket_name:
+        return
+    key = f"{get_stack_folder(stack.stored_settings.stack_id)}{SNAPSHOTS_PREFIX}{snapshot.rpartition('/')[2]}"
+    try:
+        services.open_copy_bucket(bucket_name).copy_object(snapshot, key)
+        status = SnapshotCopyRecord(bucket_name, started_at)
+    except (Refused, Retryable) as error:
+        logger.warning("%s", error)
+        status = replace(
+            services.state_store.read_copy_status(stack.prefix, bucket_name), problem=error.full_message
+        )
+    services.state_store.write_copy_status(stack.prefix, status)

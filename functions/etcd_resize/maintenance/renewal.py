@@ -1,0 +1,355 @@
+"""Manage the certificates of running members: renewal, revocation, new DNS names and CA rotation.
+
+``Provider`` calls this module every hour, and for each event of ``Cluster``. An instance receives its certificate
+and the revocation list on port 2378, and etcd reads both for each new connection, so no member has to restart.
+Renewal does not use etcd's API, so it works without a quorum, and for a member whose certificate has expired.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
+
+from etcd_resize.certificates.authority import CertificateAuthority
+from etcd_resize.engine.executor import StepExecutor
+from etcd_resize.engine.services import Attributes, Gateway, Services
+from etcd_resize.engine.stack import Stack, is_rollback_request
+from etcd_resize.errors import EtcdResizeError, OutOfTime, Problem, Refused, Retryable
+from etcd_resize.maintenance import offsite_copies
+from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.membership import ClusterView, Identity, Member, parse_host
+from etcd_resize.model.plan import RenewCertificate, RestartMember
+from etcd_resize.model.specs import CRL_ETCD_KEY
+from etcd_resize.planning import clients as decisions
+from etcd_resize.planning.housekeeping import MemberTrust, plan_ca_rotation
+
+CLUSTER_EVENT_TIMEOUT_SECONDS = 3600.0
+"""How long CloudFormation waits for an event of ``Cluster``, which may be changing the members during that time."""
+
+logger = logging.getLogger(__name__)
+
+
+def renew_all_stacks(services: Services) -> Attributes:
+    """Renew the due certificates of every stack that uses this function, and return the renewed members by stack.
+
+    The newest certificate authorities are also written to each copy bucket again, because a lifecycle rule may have
+    deleted the previous copy.
+
+    After an error, the remaining stacks are still processed, and the first error is raised at the end. The next
+    attempt is within the hour.
+    """
+    errors, renewed = [], {}
+    for prefix in services.state_store.list_stack_prefixes():
+        stack = Stack(services, prefix)
+        try:
+            renewed[prefix] = ", ".join(_renew_member_certificates(stack))
+            _maintain_client_records(stack)
+            _update_offsite_copy(stack)
+        except EtcdResizeError as error:
+            logger.warning("the certificates of %s are not renewed or not copied: %s", prefix, error)
+            errors.append(error)
+    if errors:
+        raise errors[0]
+    return renewed
+
+
+def _update_offsite_copy(stack: Stack) -> None:
+    """Copy the parameters and the CA to the copy bucket, if the stack is complete and is not being deleted."""
+    if (state := stack.state).reconciled_member_lists and not state.deleting:
+        offsite_copies.copy_parameters_and_authority(stack, state)
+
+
+def try_update_offsite_copy(stack: Stack) -> bool:
+    """Copy the CA and the client records to the copy bucket now, and return whether that succeeded.
+
+    This does not wait for the hourly run, because the region could be lost before then.
+    """
+    try:
+        _update_offsite_copy(stack)
+    except EtcdResizeError as error:
+        logger.warning("the authorities and the clients are not copied yet: %s", error)
+        return False
+    return True
+
+
+def _renew_member_certificates(stack: Stack) -> list[str]:
+    """Renew the due certificates of one stack, and return the names of the members that received a new one."""
+    services, prefix = stack.services, stack.prefix
+    state, version = services.state_store.read_state(prefix)
+    if not state.members or state.deleting:
+        return []
+    if not state.settled and services.clock.time() - state.lock.started_at < CLUSTER_EVENT_TIMEOUT_SECONDS:
+        logger.info("%s is being changed: its certificates are for the next hour", prefix)
+        return []
+    if not (authority := stack.authority):
+        return []
+    authority.ensure_function_credentials(renew=True)
+    current_certificates = _fetch_current_certificates(
+        services, (managed.identity for managed in state.members)
+    )
+    certificates = _renew_if_due(authority, current_certificates)
+    # If a resize has begun, send nothing, because removed members must not get a new certificate.
+    if services.state_store.read_state(prefix)[1] != version:
+        return []
+    received = _send_certificates(services, authority.build_crl(), certificates)
+    return [
+        identity.name for identity in received if certificates[identity] != current_certificates[identity]
+    ]
+
+
+def update_client_records(stack: Stack, change: Callable[[ClientRegistry], ClientRegistry]) -> ClientRegistry:
+    """Apply ``change`` to the record of client certificates, store the result, and return it.
+
+    If another command writes the record first, ``change`` is applied again to the new record.
+    """
+    store = stack.services.state_store
+    while True:
+        before = store.read_clients(stack.prefix)
+        if (after := change(before)) == before or store.write_clients(stack.prefix, after):
+            return after
+
+
+def record_shared_bundle(
+    stack: Stack, authority: CertificateAuthority, *, everywhere: bool = False
+) -> ClientRegistry:
+    """Add the current shared bundle to the record of client certificates, and return the record.
+
+    Each bundle is recorded because clients keep using it after the bucket has a newer one. With ``everywhere``, the
+    user replaces all earlier bundles, so those are dropped from the record. See ``with_shared``.
+    """
+    bundle, now = authority.read_shared_certificate(), stack.services.clock.time()
+    return update_client_records(
+        stack,
+        lambda clients: (
+            decisions.add_shared_certificate(clients, bundle, now, everywhere=everywhere)
+            if bundle
+            else clients
+        ),
+    )
+
+
+def _maintain_client_records(stack: Stack) -> None:
+    """Record the shared bundle, and finish an incomplete revocation.
+
+    This is safe during a resize, because no member gets a new certificate.
+    """
+    state = stack.state
+    if not state.reconciled_member_lists or state.deleting or not stack.authority:
+        return
+    clients = record_shared_bundle(stack, stack.authority)
+    if clients.members_missing_crl or clients.crl_copy_pending:
+        for problem in distribute_crl(stack, stack.authority):
+            logger.warning("%s", problem)
+
+
+def distribute_crl(stack: Stack, authority: CertificateAuthority, *, is_new: bool = False) -> list[Problem]:
+    """Send the revocation list to all members and to the copy bucket, and return a problem for each failure.
+
+    ``is_new`` means that no member has this list yet, including the members of other stacks.
+    """
+    services, bucket = stack.services, stack.settings.copy_bucket
+    before = services.state_store.read_clients(stack.prefix)
+    crl = authority.revoke_certificates(before.revoked_serials)
+    state = stack.state  # A member that joins later gets the new list with its join command.
+    members = {managed.identity.address: managed.identity for managed in state.members}
+    received = _send_certificates(services, crl, _fetch_current_certificates(services, members.values()))
+    try:
+        cluster_members = [
+            build_member_identity(stack.cluster, member) for member in stack.connect(state).view().members
+        ]
+    except (Refused, Retryable):
+        cluster_members = [
+            Identity(stack.cluster, host, host, tls=True)
+            for host in map(parse_host, state.external_endpoints)
+        ]
+    foreign_members = {
+        identity.address: identity for identity in cluster_members if identity.address not in members
+    }
+    received += _send_certificates(
+        services, crl, _fetch_current_certificates(services, foreign_members.values())
+    )
+    members |= foreign_members
+    needing_crl = members.keys() if is_new else members.keys() & before.members_missing_crl
+    missed = tuple(sorted(needing_crl - {identity.address for identity in received}))
+    uncopied = not try_update_offsite_copy(stack) and before.crl_copy_pending
+
+    def record_crl_delivery(clients: ClientRegistry) -> ClientRegistry:
+        """Record who still lacks the list, unless a later revocation has happened, which records that itself."""
+        is_latest = clients.revoked_serials.keys() <= before.revoked_serials.keys()
+        return (
+            replace(clients, members_missing_crl=missed, crl_copy_pending=uncopied) if is_latest else clients
+        )
+
+    update_client_records(stack, record_crl_delivery)
+    names = {address: identity.name or address for address, identity in members.items()}
+    return [*decisions.find_incomplete_revocations(record_crl_delivery(before), names, bucket, state.members)]
+
+
+def revoke_removed_members(stack: Stack, gateway: Gateway, view: ClusterView) -> None:
+    """Revoke the certificates of the stack's members that are no longer in ``view``.
+
+    An instance that does not accept the revocation list now receives it within the hour.
+    """
+    removed = [
+        managed
+        for managed in stack.state.members
+        if view.find_member_by_url(managed.identity.peer_url) is None
+    ]
+    certificates = dict(certificate for managed in removed for certificate in managed.certificates)
+    services, authority = stack.services, stack.authority
+    if not authority or not certificates:
+        return
+    try:
+        crl = authority.revoke_certificates(
+            certificates | authority.read_renewed_serials(managed.identity for managed in removed)
+        )
+        members = [build_member_identity(stack.cluster, member) for member in view.members]
+        _send_certificates(services, crl, _fetch_current_certificates(services, members))
+        gateway.publish(CRL_ETCD_KEY, crl)
+    except (Refused, Retryable) as reason:
+        logger.warning("not every member knows yet whose certificates are revoked: %s", reason)
+
+
+def build_member_identity(cluster: str, member: Member) -> Identity:
+    """Return the identity of a cluster member, which another stack may have added through this function."""
+    return Identity(cluster, member.name, parse_host(member.peer_urls[0]), tls=True)
+
+
+def _fetch_current_certificates(services: Services, members: Iterable[Identity]) -> dict[Identity, str]:
+    """Return the certificate that each member currently uses, in PEM.
+
+    Instances that are down, and instances of release 0.2, report none and are omitted.
+    """
+    statuses = services.proxy.get_instance_statuses(members)
+    return {identity: status.certificate for identity, status in statuses.items() if status.certificate}
+
+
+def _renew_if_due(
+    authority: CertificateAuthority, current_certificates: Mapping[Identity, str]
+) -> dict[Identity, str]:
+    """Return the certificate that each member should use from now on. A member whose renewal is refused is omitted."""
+    certificates = {}
+    for identity, certificate in current_certificates.items():
+        try:
+            certificates[identity] = authority.renew_member_certificate(identity, certificate)
+        except Refused as reason:
+            logger.warning("%s", reason)
+    return certificates
+
+
+def _send_certificates(services: Services, crl: str, certificates: Mapping[Identity, str]) -> list[Identity]:
+    """Send each member its certificate and the revocation list, and return the members that accepted them."""
+    received = []
+    for identity, certificate in certificates.items():
+        try:
+            services.proxy.send_command(identity, certificate + crl)
+        except Retryable as reason:
+            logger.warning("%s; the next try is within the hour", reason)
+        else:
+            received.append(identity)
+    return received
+
+
+def rotate_authority(executor: StepExecutor) -> None:
+    """Move all members to the certificate authorities in the settings, if those have changed.
+
+    A rollback is never refused. If it leaves the rotation unfinished, the next update completes it.
+    """
+    stack, lock = executor.stack, executor.stack.lock
+    trust, authority, state = stack.settings.tls_settings, stack.authority, lock.state
+    if (
+        trust is None
+        or authority is None
+        or (trust.authorities == state.authorities and not state.ca_rotation_pending)
+    ):
+        return
+    lock.write_state(replace(state, settled=False, ca_rotation_pending=True))
+    gateway = stack.connect_to_endpoints(state.endpoints)
+    rotation = AuthorityRotation(stack, authority, gateway)
+    loop = executor.create_loop(
+        gateway,
+        {
+            RenewCertificate: rotation.send_new_certificate,
+            RestartMember: rotation.restart_with_new_authorities,
+        },
+    )
+    stabilization = stack.settings.stabilization_seconds
+    try:
+        executor.run_loop(
+            loop,
+            rotation.observe,
+            lambda trusts, progress: plan_ca_rotation(*trusts, stabilization, progress),
+        )
+    except OutOfTime:
+        raise
+    except Refused as reason:
+        if trust.authorities != state.authorities and not is_rollback_request(
+            stack.services, executor.request, None
+        ):
+            raise
+        logger.warning("the rollback leaves some members with other authorities: %s", reason)
+        return
+    lock.write_state(
+        replace(lock.state, settled=True, authorities=trust.authorities, ca_rotation_pending=False)
+    )
+    try_update_offsite_copy(stack)
+
+
+class AuthorityRotation:
+    """The observation and the steps for moving the members from one certificate authority to another."""
+
+    def __init__(self, stack: Stack, authority: CertificateAuthority, gateway: Gateway) -> None:
+        self._proxy, self._cluster = stack.services.proxy, stack.cluster
+        self._authority, self._gateway = authority, gateway
+
+    def observe(self) -> tuple[ClusterView, dict[int, MemberTrust]]:
+        """Return the cluster view, and by member ID whether each member's certificate and trusted CAs are current."""
+        view = self._gateway.view()
+        members = {member.id: build_member_identity(self._cluster, member) for member in view.members}
+        statuses = self._proxy.get_instance_statuses(members.values())
+        expected_authorities = self._authority.get_ca_bundle()
+        return view, {
+            member: MemberTrust(
+                not self._authority.needs_renewal(certificate.certificate),
+                certificate.authorities == expected_authorities,
+            )
+            for member, identity in members.items()
+            if (certificate := statuses[identity]).certificate
+        }
+
+    def send_new_certificate(self, step: RenewCertificate) -> None:
+        """Send a member a new certificate, which etcd uses for all new connections."""
+        self._send_certificate(step.member, "")
+
+    def restart_with_new_authorities(self, step: RestartMember) -> None:
+        """Send a member the new certificate authorities. The instance responds after it has restarted etcd."""
+        self._send_certificate(step.member, self._authority.build_vouched_ca_bundle())
+
+    def _send_certificate(self, member: Member, authorities: str) -> None:
+        identity = build_member_identity(self._cluster, member)
+        current_certificate = self._proxy.get_instance_statuses([identity])[identity].certificate
+        certificate = self._authority.renew_member_certificate(identity, current_certificate)
+        self._proxy.send_command(identity, certificate + self._authority.build_crl() + authorities)
+
+
+def add_dns_names_to_certificates(stack: Stack) -> bool:
+    """Renew the certificates that lack their member's DNS names, and return whether all members now have them.
+
+    A member lacks the names if release 0.2 created it, or if it was down during the last update.
+    """
+    state, domain, authority = stack.state, stack.settings.domain, stack.authority
+    outdated = [managed.identity for managed in state.members if managed.launch_settings["Domain"] != domain]
+    if not authority or not outdated:
+        return True
+    certificates = _renew_if_due(authority, _fetch_current_certificates(stack.services, outdated))
+    updated = _send_certificates(stack.services, authority.build_crl(), certificates) if certificates else []
+    members = tuple(
+        replace(managed, settings=tuple({**managed.launch_settings, "Domain": domain}.items()))
+        if managed.identity in updated
+        else managed
+        for managed in state.members
+    )
+    if updated:
+        stack.lock.write_state(replace(state, members=members))
+    return len(updated) == len(outdated)

@@ -1,0 +1,61 @@
+"""Define the registry of the client certificates that a stack has issued.
+
+The registry is stored as ``clients.json``. It contains no private keys.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from etcd_resize.model.serialization import json_keys
+
+CLIENT_EVENT_KEY = "client"
+"""The key of the event with which ``etcd-resize client`` invokes ``Provider``."""
+SHARED_CLIENT_NAME = "shared"
+"""The name of the shared client bundle that ``etcd-resize connect`` downloads."""
+
+
+@dataclass(frozen=True)
+class IssuedCertificate:
+    """The record of one issued client certificate. Times are in seconds since the epoch."""
+
+    name: str
+    """The name of the application, or ``SHARED_CLIENT_NAME``."""
+    serial: str
+    """The serial number in hexadecimal."""
+    expires: float
+    authorities: tuple[int, ...]
+    """The numbers of the CAs in the client's ``ca.pem``. The first CA has signed the certificate."""
+    kubernetes: bool = False
+    """Whether ``name`` is also the certificate's common name, which etcd uses as the user name."""
+    secret: str = ""
+    """The secret in Secrets Manager that holds the certificate, or empty if it was written to a directory."""
+    revoked: bool = False
+
+
+@json_keys(members_missing_crl="uninformed", crl_copy_pending="uncopied")
+@dataclass(frozen=True)
+class ClientRegistry:
+    """All issued client certificates, and the places that have not received the latest revocation list yet."""
+
+    certificates: tuple[IssuedCertificate, ...] = ()
+    """The certificates, oldest first."""
+    members_missing_crl: tuple[str, ...] = ()
+    """The addresses of the members that have not received the latest revocation list."""
+    crl_copy_pending: bool = False
+    """Whether the latest revocation list still has to be copied to ``SnapshotCopyBucket``."""
+
+    def find_unrevoked(self, name: str) -> list[IssuedCertificate]:
+        """Return a client's certificates that are not revoked, oldest first. They may have expired."""
+        return [issued for issued in self.certificates if issued.name == name and not issued.revoked]
+
+    @property
+    def newest_certificates(self) -> list[IssuedCertificate]:
+        """Return the newest unrevoked certificate of each application, sorted by name."""
+        by_name = {issued.name: issued for issued in self.certificates if not issued.revoked}
+        return [by_name[name] for name in sorted(by_name) if name != SHARED_CLIENT_NAME]
+
+    @property
+    def revoked_serials(self) -> dict[str, float]:
+        """Return the expiry time of each revoked certificate, by serial number."""
+        return {issued.serial: issued.expires for issued in self.certificates if issued.revoked}

@@ -1,0 +1,78 @@
+"""Describe what a restore or a repair would do.
+
+``Provider`` computes the preview, and ``etcd-resize`` prints it before asking for confirmation.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from etcd_resize.model.serialization import json_keys
+
+LEASES_AUTO, LEASES_KEEP, LEASES_REVOKE = "auto", "keep", "revoke"
+LEASE_POLICIES = LEASES_AUTO, LEASES_KEEP, LEASES_REVOKE
+"""The policies for the leases in restored data. ``auto`` revokes the leases whose TTL is at most
+``MAX_LOCK_TTL_SECONDS``."""
+MAX_LOCK_TTL_SECONDS = 300
+"""The longest TTL of a lease that is treated as a lock.
+
+A short lease records which client holds a lock or is alive, and that is outdated after a restore. A long lease is
+data. For example, flannel holds each subnet with a lease of one day, and exits if it loses the lease.
+"""
+
+
+@dataclass(frozen=True)
+class PrefixLeaseCount:
+    """The numbers of revoked and kept leases that have keys under one prefix."""
+
+    prefix: str
+    revoked: int = 0
+    kept: int = 0
+
+
+@json_keys(patroni_prefixes="patroni", last_report_time="reported")
+@dataclass(frozen=True)
+class LeaseSummary:
+    """A summary of the leases and Patroni clusters that clients will find in restored data."""
+
+    revoked: int = 0
+    kept: int = 0
+    """``revoked`` and ``kept`` count all leases. A lease can have keys under several prefixes, or no keys at all."""
+    prefixes: tuple[PrefixLeaseCount, ...] = ()
+    """The counts for each prefix, starting with the prefix that has the most leases."""
+    patroni_prefixes: tuple[str, ...] = ()
+    """The key prefix of each Patroni cluster."""
+    last_report_time: float = 0.0
+    """The time of the last health report in the data, in seconds since the epoch, or 0 if there is none. The data
+    contains all earlier writes."""
+
+
+@json_keys(complete_until="until")
+@dataclass(frozen=True)
+class RecoverySource:
+    """A member's data or a snapshot, from which a cluster without a quorum can be recovered."""
+
+    member: str = ""
+    """The name of the member that has the data, or empty for a snapshot."""
+    uri: str = ""
+    revision: int = 0
+    """The revision of the data, or 0 if the instance can report it only after its etcd has stopped."""
+    complete_until: float = 0.0
+    """The data contains all writes that were acknowledged before this time, in seconds since the epoch. It is 0 if
+    the time is unknown."""
+    problem: str = ""
+    """The reason why the snapshot cannot be restored, or why the member's data cannot be read."""
+
+
+@json_keys(lease_summary="survey", legacy_members="older")
+@dataclass(frozen=True)
+class RecoveryPreview:
+    """The result of a dry run of a restore or a repair."""
+
+    lease_summary: LeaseSummary | None = None
+    """The summary of the leases, or None if the data cannot be read. In that case, all leases are kept."""
+    has_quorum: bool = False
+    legacy_members: tuple[str, ...] = ()
+    """The members whose instances are too old to upload their data, or to resume after their etcd was stopped."""
+    sources: tuple[RecoverySource, ...] = ()
+    """For a repair, the source that it will use, followed by the other candidates."""

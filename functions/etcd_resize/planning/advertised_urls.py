@@ -1,0 +1,70 @@
+"""Check that a new instance can reach the members of an existing cluster at their advertised URLs.
+
+This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from ipaddress import ip_address, ip_network
+from urllib.parse import urlsplit
+
+from etcd_resize.model.membership import ClusterView, Member, format_hex_id, parse_host
+from etcd_resize.model.plan import Refuse
+
+_UNREACHABLE_TEXT = "which no other machine can reach"
+_LOOPBACK_NETWORKS = (ip_network("127.0.0.0/16"), ip_network("::1"))
+"""The addresses that always refer to the local host: 127.0.0.1, and 127.0.1.1, which Debian uses for its own host
+name. Other loopback addresses are allowed, because the playground assigns them to machines that run as processes."""
+
+
+def collect_dns_names(view: ClusterView) -> set[str]:
+    """Collect the host names in the members' URLs that must resolve in DNS.
+
+    Names without a dot are left out, because each host completes them with its own search domain.
+    """
+    hosts = {host for member in view.members for host in member.hosts}
+    return {host for host in hosts if "." in host and not _is_ip_address(host)}
+
+
+def refuse_if_unreachable_urls(members: Iterable[Member], unresolved_names: Collection[str]) -> Refuse | None:
+    """Return a refusal if a member advertises only peer URLs or only client URLs that other hosts cannot reach.
+
+    One reachable URL of each kind is enough. ``unresolved_names`` contains the host names that DNS cannot resolve.
+    """
+
+    def is_unreachable(url: str) -> bool:
+        return parse_host(url) in unresolved_names or _is_local_host(parse_host(url))
+
+    for member in members:
+        if member.peer_urls and all(map(is_unreachable, member.peer_urls)):
+            url = member.peer_urls[0]
+            advice = f"run etcdctl member update {format_hex_id(member.id)} --peer-urls={_format_suggested_url(url)}"
+            return Refuse(f"{member.label} advertises the peer URL {url}, {_UNREACHABLE_TEXT}", advice)
+        if member.client_urls and all(map(is_unreachable, member.client_urls)):
+            url = member.client_urls[0]
+            advice = f"start it with --advertise-client-urls={_format_suggested_url(url)}"
+            return Refuse(f"{member.label} advertises the client URL {url}, {_UNREACHABLE_TEXT}", advice)
+    return None
+
+
+def _is_local_host(host: str) -> bool:
+    """Return whether a host name or address always refers to the local host."""
+    if not _is_ip_address(host):
+        return host == "localhost"
+    return ip_address(host).is_unspecified or any(
+        ip_address(host) in network for network in _LOOPBACK_NETWORKS
+    )
+
+
+def _is_ip_address(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def _format_suggested_url(url: str) -> str:
+    parts = urlsplit(url)
+    return f"{parts.scheme}://<its address>:{parts.port}"

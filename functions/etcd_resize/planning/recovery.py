@@ -1,0 +1,187 @@
+"""Plan a recovery: how to stop the members, and which data is the newest. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+
+from etcd_resize.errors import Refused
+from etcd_resize.model import snapshot_names
+from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, compute_quorum_size
+from etcd_resize.model.plan import Plan, Refuse, Step, StopEtcd, Wait
+from etcd_resize.model.records import ManagedMember, RecoveryRecord
+from etcd_resize.model.recovery_preview import RecoverySource
+from etcd_resize.model.specs import READY, UNREACHABLE, InstanceStatus
+from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS
+
+STOPPED_INSTANCE_STATES = frozenset({"stopped", "shutting-down", "terminated"})
+"""The EC2 states in which an instance's etcd cannot be running."""
+ETCD_STOP_TIMEOUT_SECONDS = 300.0
+"""How long etcd may take to flush its data to disk and exit."""
+FIRST_RELEASE_WITH_STOP = (0, 5, 0)
+"""The first release whose instances support the command to stop etcd."""
+MAX_SNAPSHOT_CANDIDATES = 3
+"""The maximum number of snapshots that a repair tries if the newest ones cannot be restored."""
+
+
+@dataclass(frozen=True)
+class SurvivingMembers:
+    """The state of the old cluster's members at one point in time."""
+
+    members: tuple[ManagedMember, ...]
+    statuses: Mapping[Identity, InstanceStatus]
+    ec2_states: Mapping[str, str]
+    """The EC2 state of each instance that does not respond, by instance ID."""
+
+    def get_instance_status(self, managed: ManagedMember) -> InstanceStatus:
+        """Return the status that the member's instance has reported."""
+        return self.statuses.get(managed.identity, InstanceStatus())
+
+    def is_instance_stopped(self, managed: ManagedMember) -> bool:
+        """Return whether the member's instance is stopped or terminated."""
+        return self.ec2_states.get(managed.instance) in STOPPED_INSTANCE_STATES
+
+    @property
+    def responding_members(self) -> list[ManagedMember]:
+        """Return the members whose instances respond."""
+        return [managed for managed in self.members if self.get_instance_status(managed).state == READY]
+
+    @property
+    def legacy_member_names(self) -> tuple[str, ...]:
+        """Return the names of the responding members that are too old to upload their data or resume etcd."""
+        return tuple(
+            managed.name
+            for managed in self.responding_members
+            if not self.get_instance_status(managed).upload
+        )
+
+
+def has_quorum_without_unreachable(view: ClusterView, survivors: SurvivingMembers) -> bool:
+    """Return whether the cluster would keep its quorum after the CLI stops the instances that do not respond."""
+    hosts = {managed.identity.address for managed in survivors.responding_members}
+    staying = [member for member in view.voters if member.health.serving and member.hosts & hosts]
+    return len(staying) >= compute_quorum_size(len(view.voters))
+
+
+def find_old_release_error(members: Iterable[ManagedMember], *, has_quorum: bool) -> Refused | None:
+    """Return an error if any member's release is too old to support the command to stop etcd, or otherwise None."""
+    old_members = [
+        managed
+        for managed in members
+        if tuple(map(int, (managed.launch_settings["Release"] or "0").split("."))) < FIRST_RELEASE_WITH_STOP
+    ]
+    if not old_members:
+        return None
+    remedy = (
+        "run etcd-resize replace --all first"
+        if has_quorum
+        else "bring the cluster back as docs/lost-quorum.md says"
+    )
+    return Refused(f"{_format_member_names(old_members)} are of an older release", remedy)
+
+
+def plan_stop_members(survivors: SurvivingMembers, commanded_instances: frozenset[str]) -> Plan:
+    """Plan to stop the etcd of every member.
+
+    ``commanded_instances`` contains the IDs of the instances that have already received the stop command.
+    """
+    running = [
+        managed
+        for managed in survivors.members
+        if not survivors.get_instance_status(managed).stopped and not survivors.is_instance_stopped(managed)
+    ]
+    goal = "stop all members"
+    return Plan(
+        goal,
+        (*_find_stop_blockers(survivors, running),) or (*_build_stop_steps(running, commanded_instances),),
+    )
+
+
+def _find_stop_blockers(survivors: SurvivingMembers, running: Iterable[ManagedMember]) -> Iterable[Step]:
+    """Yield a refusal for members that are too old to be stopped, and a wait step for unreachable instances."""
+    if error := find_old_release_error(running, has_quorum=False):
+        yield Refuse(error.problem.text, error.problem.remedy)
+    if unreachable := [
+        managed for managed in running if survivors.get_instance_status(managed).state == UNREACHABLE
+    ]:
+        instances = ", ".join(managed.instance for managed in unreachable)
+        reason = f"{_format_member_names(unreachable)} may still run, and does not answer: stop the instance {instances}"
+        yield Wait("silent", reason, HEALTH_TIMEOUT_SECONDS)
+
+
+def _build_stop_steps(
+    running: Iterable[ManagedMember], commanded_instances: frozenset[str]
+) -> Iterable[Step]:
+    """Yield a stop command for each member that has not received one, and a wait step for the others."""
+    stopping = [managed for managed in running if managed.instance in commanded_instances]
+    yield from (StopEtcd(managed.desired) for managed in running if managed not in stopping)
+    if stopping:
+        yield Wait(
+            "rest",
+            f"{_format_member_names(stopping)} has not stopped its etcd yet",
+            ETCD_STOP_TIMEOUT_SECONDS,
+        )
+
+
+def _format_member_names(members: Iterable[ManagedMember]) -> str:
+    return ", ".join(managed.name for managed in members)
+
+
+def sort_stopped_members_by_revision(survivors: SurvivingMembers) -> tuple[DesiredMember, ...]:
+    """Return the members whose etcd is stopped, starting with the member that has the newest data."""
+    stopped = [managed for managed in survivors.members if survivors.get_instance_status(managed).stopped]
+    stopped.sort(key=lambda managed: -survivors.get_instance_status(managed).revision)
+    return tuple(managed.desired for managed in stopped)
+
+
+def parse_snapshot_time(uri: str) -> float:
+    """Return the time in a snapshot's name in seconds since the epoch, or 0 if the snapshot has a custom name."""
+    name = snapshot_names.parse_name(uri)
+    return name.time.timestamp() if name else 0.0
+
+
+def backfill_recovery_record(
+    last_recovery: RecoveryRecord, uris: Iterable[str], now: float
+) -> RecoveryRecord:
+    """Fill in the start time and the snapshot URI of a recovery, which release 0.5 did not store.
+
+    The time is an estimate. The recovery ended before its last heartbeat, and before the first snapshot that
+    contains its revisions.
+    """
+    if last_recovery.started_at or not last_recovery.number:
+        return last_recovery
+    names = filter(None, map(snapshot_names.parse_name, uris))
+    later_snapshot_times = [
+        name.time.timestamp() - 1 for name in names if name.revision >= last_recovery.revision
+    ]
+    snapshot_uri = last_recovery.snapshot.uri if last_recovery.snapshot else ""
+    return replace(
+        last_recovery,
+        started_at=min([last_recovery.last_heartbeat or now, *later_snapshot_times]),
+        snapshot_uri=snapshot_uri,
+    )
+
+
+def select_candidate_snapshots(uris: Iterable[str], last_recovery: RecoveryRecord) -> list[str]:
+    """Return the snapshots that a repair may start from, newest first.
+
+    Snapshots from before the last restore or repair are excluded, because they contain data that was discarded
+    then. Their revisions do not reveal this, because etcd 3.4 reuses revisions. The snapshot that the last recovery
+    itself started from remains a candidate.
+    """
+    newer = sorted(
+        (uri for uri in uris if parse_snapshot_time(uri) > last_recovery.started_at),
+        key=parse_snapshot_time,
+        reverse=True,
+    )
+    return [*newer, *filter(None, [last_recovery.snapshot_uri])][:MAX_SNAPSHOT_CANDIDATES]
+
+
+def rank_recovery_sources(
+    members: Iterable[RecoverySource], snapshots: Iterable[RecoverySource]
+) -> list[RecoverySource]:
+    """Sort the recovery sources by revision, newest first.
+
+    At the same revision, a member ranks above a snapshot, because it may have more leases and users.
+    """
+    return sorted([*members, *snapshots], key=lambda source: -source.revision)

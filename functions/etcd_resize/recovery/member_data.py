@@ -1,0 +1,99 @@
+"""Read the data of members whose cluster has lost its quorum or was stopped.
+
+etcd provides no snapshot in that state, so the instances upload their databases themselves.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass
+from uuid import uuid4
+
+from etcd_resize.aws import call_with_retries
+from etcd_resize.aws.restore_folder import UPLOAD_PART_BYTES
+from etcd_resize.engine.executor import ControlLoop
+from etcd_resize.engine.services import SNAPSHOT_TIMEOUT_SECONDS
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import Refused, Retryable
+from etcd_resize.instance.agent import build_resume_command, build_upload_command
+from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.plan import Plan, Wait
+from etcd_resize.model.specs import InstanceStatus, UploadResult
+from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS
+
+UPLOAD_REMEDY = "check that its subnet may write to the bucket. For a repair, --leases keep needs no upload"
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass
+class MemberDataClient:
+    """Sends the agent commands that change neither the stored state nor a member's data.
+
+    Every method raises Refused if it fails.
+    """
+
+    stack: Stack
+    stack_id: str
+    deadline: float
+    """The deadline in monotonic seconds."""
+
+    def read_revision(self, member: DesiredMember) -> int:
+        """Return the revision in the member's database, or 0 without readable data. etcd may be running or stopped."""
+        return self._request_upload(member, uuid4().hex, []).revision
+
+    def upload_database(self, member: DesiredMember) -> list[str]:
+        """Have the instance upload its database as a snapshot, and return the URIs of the parts.
+
+        etcd must not write to the database during the upload.
+        """
+        name = uuid4().hex
+        logger.info("%s uploads its data", member.identity.name)
+        parts = self.stack.services.restore_folder.presign_upload(self.stack.cluster, name)
+        upload = self._request_upload(member, name, [url for _, url in parts])
+        if not upload.parts:
+            raise Refused(f"{member.identity.name} cannot upload its data: {upload.problem}", UPLOAD_REMEDY)
+        return [uri for uri, _ in parts[: upload.parts]]
+
+    def resume_etcd(self, member: DesiredMember) -> None:
+        """Restart the etcd of a member that a command has stopped. For any other member, nothing happens."""
+        self._send_command_with_retries(member, build_resume_command(self._get_command_pem(member)))
+
+    def _request_upload(self, member: DesiredMember, name: str, urls: list[str]) -> UploadResult:
+        """Send the upload command, and wait until the instance reports its result under ``name``."""
+        self._send_command_with_retries(
+            member, build_upload_command(name, UPLOAD_PART_BYTES, urls, self._get_command_pem(member))
+        )
+
+        def plan_wait(upload: UploadResult | None, _: object) -> Plan:
+            goal, member_name = "read the data of a member", member.identity.name
+            if upload is None:
+                return Plan(goal, (Wait("silent", f"{member_name} does not answer", HEALTH_TIMEOUT_SECONDS),))
+            wait = Wait(
+                "upload", f"{member_name} has not uploaded its data yet", SNAPSHOT_TIMEOUT_SECONDS, soon=True
+            )
+            return Plan(goal, () if upload.name == name else (wait,))
+
+        loop = ControlLoop({}, self.stack.services.clock, self.deadline)
+        return loop.run(lambda: self._get_status(member).upload, plan_wait) or UploadResult()
+
+    def _get_status(self, member: DesiredMember) -> InstanceStatus:
+        return self.stack.services.proxy.get_instance_statuses([member.identity])[member.identity]
+
+    def _get_command_pem(self, member: DesiredMember) -> str:
+        """Return the certificate and the CRL that authenticate a command, or an empty string without TLS.
+
+        The instance's current certificate is reused, because a new one would have to be recorded in the stored
+        state.
+        """
+        if not self.stack.authority:
+            return ""
+        self.stack.services.instances.verify_member_instance(member, self.stack_id)
+        return self._get_status(member).certificate + self.stack.authority.build_crl()
+
+    def _send_command_with_retries(self, member: DesiredMember, text: str) -> None:
+        """Send a command, and retry it for a while. That is safe, because these commands are idempotent."""
+        proxy, clock = self.stack.services.proxy, self.stack.services.clock
+        call_with_retries(
+            lambda: proxy.send_command(member.identity, text), (Retryable,), HEALTH_TIMEOUT_SECONDS, 1, clock
+        )

@@ -1,0 +1,781 @@
+"""Recover a cluster on one of its own instances, for ``etcd-resize repair`` and ``etcd-resize restore``.
+
+Both commands invoke the function ``Provider`` directly.
+
+    repair    after the quorum is lost, start from the newest data of any member or snapshot
+    restore   start from a given snapshot, after saving the members' newest data in a final snapshot
+
+All members are stopped first, so that there are never two clusters. One member bootstraps the new cluster, like the
+first member of a new stack, and the others join it as in a resize. The command then updates the stack to replace
+the members that did not join. If no member has its data any more, all members are replaced, and start from the
+snapshot.
+
+The stored state records an unfinished recovery, so ``repair`` resumes it after any interruption. After a refusal,
+the stopped members are restarted, and the previous stored state is written back.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any
+
+from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, ClusterProperties, Request
+from etcd_resize.cloudformation.response import build_cluster_attributes
+from etcd_resize.engine.executor import StepExecutor, take_snapshot
+from etcd_resize.engine.restore_sources import RestoreSources
+from etcd_resize.engine.services import Gateway, Services
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import EtcdResizeError, GaveUp, LockedOut, Refused, Retryable, Unfinished
+from etcd_resize.instance.agent import REVISION_BUMP
+from etcd_resize.model import snapshot_names
+from etcd_resize.model.membership import ClusterView, DesiredMember, build_client_url, parse_host
+from etcd_resize.model.plan import StopEtcd
+from etcd_resize.model.records import RecoveryRecord, State
+from etcd_resize.model.recovery_preview import (
+    LEASES_AUTO,
+    LEASES_KEEP,
+    LeaseSummary,
+    RecoveryPreview,
+    RecoverySource,
+)
+from etcd_resize.model.serialization import from_dict, json_keys, to_dict
+from etcd_resize.model.specs import UNREACHABLE, RestoreSnapshot
+from etcd_resize.planning.recovery import (
+    SurvivingMembers,
+    backfill_recovery_record,
+    find_old_release_error,
+    has_quorum_without_unreachable,
+    plan_stop_members,
+    sort_stopped_members_by_revision,
+)
+from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source
+from etcd_resize.recovery.member_data import MemberDataClient
+from etcd_resize.resources.cluster import ClusterReconciler
+
+HEARTBEAT_TIMEOUT_SECONDS = 60.0
+"""A recovery that has not written a heartbeat for this long is considered to have ended."""
+HEARTBEAT_INTERVAL_SECONDS = 15.0
+PATRONI_DEMOTION_SECONDS = 45.0
+"""Within 20 seconds without etcd, Patroni begins to restart its primary as read-only. If etcd came back before that
+restart has finished, an outdated replica would see no rival, and would take over."""
+
+logger = logging.getLogger(__name__)
+
+
+Reply = dict[str, Any]
+
+
+@json_keys(run_id="run", dry_run="check", min_revision="least", keep_data_of="own_data")
+@dataclass(frozen=True)
+class RecoveryRequest:
+    """The request that ``etcd-resize repair`` or ``etcd-resize restore`` sends."""
+
+    stack: str
+    """The prefix of the stack's stored state."""
+    run_id: str
+    """The ID of this run of the command."""
+    snapshot: str = ""
+    """The URI of the snapshot to restore, or empty for a repair."""
+    dry_run: bool = False
+    """Whether to only preview the recovery, without changing anything."""
+    leases: str = LEASES_AUTO
+    min_revision: int | None = None
+    """The revision that the user has accepted for a repair. It is None for a command of release 0.5, which does not
+    ask the user."""
+    lossless: bool = False
+    """Whether the user was not asked for confirmation, because the preview found that no recovery is needed."""
+    keep_data_of: str = ""
+    """The name of a member that starts from its data unchanged, because the data has no lease to revoke or cannot
+    be uploaded."""
+
+
+def handle_recovery_request(services: Services, event: Mapping[str, Any], budget: float) -> Reply:
+    """Preview or run the recovery that ``event`` requests, and return the reply. See ``RecoveryRequest``.
+
+    The reply can have these keys:
+
+    - "Refused": why nothing was changed, or what went wrong
+    - "Unfinished": why the recovery did not finish before Lambda's timeout. The same request resumes it
+    - "Replace": the members that the command must replace
+    - "NoData": no member has its data any more. The command must send another request with this snapshot
+    - after a preview, "Outlook", and for a snapshot also its "Revision" and what happens to etcd's "Users"
+    """
+    try:
+        request = from_dict(RecoveryRequest, event)
+        recovery = _RecoveryProcedure(services, request, services.clock.monotonic() + budget)
+        return recovery.preview() if request.dry_run else recovery.run()
+    except (GaveUp, Unfinished) as reason:
+        logger.warning("%s", reason.full_message)
+        return {"Unfinished" if isinstance(reason, Unfinished) else "Refused": reason.full_message}
+    except EtcdResizeError as reason:
+        return {"Refused": reason.full_message}
+
+
+class _WorksElsewhere(Refused):
+    """The cluster is working, but without any member of this stack."""
+
+    def __init__(self, reason: str, remedy: str, view: ClusterView) -> None:
+        super().__init__(reason, remedy)
+        self.view = view
+
+
+class _RecoveryProcedure:
+    """The handling of one recovery request. Only ``run`` changes anything."""
+
+    def __init__(self, services: Services, request: RecoveryRequest, deadline: float) -> None:
+        self._services, self._recovery_request, self._deadline = services, request, deadline
+        self._stack = Stack(services, request.stack)
+        state = self._stack.check_ready_for_change(is_recovery=True)
+        settings, last_recovery = self._stack.settings, state.recovery
+        if (
+            last_recovery.unfinished
+            and last_recovery.run_id != request.run_id
+            and services.clock.time() - last_recovery.last_heartbeat < HEARTBEAT_TIMEOUT_SECONDS
+        ):
+            raise Refused(
+                "another etcd-resize repair or restore runs, or has just ended", "run this again in a minute"
+            )
+        _check_no_foreign_members(settings.endpoints, has_quorum=True)
+        self._initial_state = state
+        self._member_data = MemberDataClient(self._stack, state.stack_id, deadline)
+        self._restore_sources = RestoreSources(
+            services,
+            settings,
+            state.version or self._stack.stored_settings.version,
+            request.leases,
+            summarize=request.dry_run or bool(request.snapshot),
+        )
+        self._stopped_instances = set(last_recovery.paused_instances)
+        """The instances whose etcd was running until this recovery, or the interrupted one, stopped it."""
+        self.restoration: RestoreSnapshot | None = None
+        self._lease_summary: LeaseSummary | None = None
+        if request.snapshot:
+            self.restoration, self._lease_summary = self._restore_sources.prepare_own_snapshot(
+                request.snapshot
+            )
+
+    def preview(self) -> Reply:
+        """Return what ``run`` would do, and raise the errors that can be detected in advance.
+
+        The reply says whether etcd's users are "replaced" by those of the snapshot, or "disabled" because the
+        snapshot predates authentication.
+        """
+        state = self._initial_state
+        try:
+            view, survivors = self._observe_and_check(state)
+        except _WorksElsewhere:
+            if self.restoration:
+                raise
+            return to_dict({"Outlook": RecoveryPreview(has_quorum=True)})
+        is_working = bool(view and view.has_quorum)
+        preview = RecoveryPreview(self._lease_summary, is_working, survivors.legacy_member_names)
+        if not self.restoration:
+            can_resume = is_working or state.recovery.paused_instances
+            return to_dict(
+                {
+                    "Outlook": replace(preview, has_quorum=True)
+                    if can_resume
+                    else self._preview_repair_sources(survivors)
+                }
+            )
+        self._check_upload_for_restore(state.recovery, survivors, has_quorum=is_working)
+        auth_enabled = (
+            self._stack.connect_to_endpoints(state.endpoints).asks_for_users()
+            if is_working
+            else self._stack.settings.user
+        )
+        users = "replaced" if self.restoration.admins else "disabled" if auth_enabled else ""
+        preview = replace(preview, has_quorum=bool(view and has_quorum_without_unreachable(view, survivors)))
+        return to_dict({"Revision": str(self.restoration.revision), "Users": users, "Outlook": preview})
+
+    def _observe_and_check(self, state: State) -> tuple[ClusterView | None, SurvivingMembers]:
+        """Return the view of the cluster and the status of its instances.
+
+        Raises Refused if the members would have to be stopped, but cannot be.
+        """
+        view, survivors = self._read_own_cluster_view(state), self._read_instance_statuses(state)
+        is_working = bool(view and view.has_quorum)
+        if (self.restoration or not is_working) and (
+            obstacle := find_old_release_error(survivors.responding_members, has_quorum=is_working)
+        ):
+            raise obstacle
+        if self.restoration and is_working:
+            self._stack.connect_to_endpoints(state.endpoints).authorize()
+        return view, survivors
+
+    def _check_upload(self, last: RecoveryRecord, remains: SurvivingMembers, *, has_quorum: bool) -> None:
+        """Raise Refused if S3 would deny an upload without which this request cannot succeed."""
+        if self.restoration:
+            self._check_upload_for_restore(last, remains, has_quorum=has_quorum)
+        else:
+            self._check_upload_for_repair(remains)
+
+    def _check_upload_for_restore(
+        self, last: RecoveryRecord, remains: SurvivingMembers, *, has_quorum: bool
+    ) -> None:
+        """Raise Refused if the restore requires a last snapshot, and S3 would deny its upload.
+
+        That snapshot is optional if the cluster had already lost its quorum when the restore began. If a working
+        cluster has members that cannot upload, the snapshot comes from etcd instead.
+        """
+        is_resumed = last.unfinished and last.snapshot == self.restoration
+        is_required = not remains.legacy_member_names if has_quorum else bool(last.paused_instances)
+        can_upload = any(
+            remains.get_instance_status(managed).upload for managed in remains.responding_members
+        )
+        if is_required and can_upload and not is_resumed:
+            self._services.restore_folder.check_writable(self._stack.cluster)
+
+    def _check_upload_for_repair(self, remains: SurvivingMembers) -> None:
+        """Raise Refused if the repair must upload a member's data to revoke its leases, and S3 would deny that."""
+        if self._recovery_request.leases == LEASES_KEEP:
+            return
+        try:
+            self._services.restore_folder.check_writable(self._stack.cluster)
+        except Refused as denial:
+            sources, _ = self._rank_sources(remains)  # This can be slow, so it is done only after a denial.
+            newest = sources[0].member if sources else ""
+            if newest and newest not in {self._recovery_request.keep_data_of, *remains.legacy_member_names}:
+                remedy = f"{denial.problem.remedy}. With --leases keep, a repair needs no upload"
+                raise Refused.from_problem(replace(denial.problem, remedy=remedy)) from denial
+
+    def _rank_sources(self, remains: SurvivingMembers) -> tuple[list[RecoverySource], LeaseSummary | None]:
+        """Return the data that a repair can use, newest first, and the survey of the newest if that is a snapshot."""
+        members, sources = self._find_members_with_data(remains), list[RecoverySource]()
+        for name, member in members.items():
+            status = remains.statuses[member.identity]
+            try:
+                revision = self._member_data.read_revision(member) if status.upload else status.revision
+                if revision or not status.upload:
+                    sources.append(RecoverySource(name, revision=revision))
+            except Refused as reason:
+                sources.append(RecoverySource(name, problem=reason.full_message))
+        sources, _, survey = self._restore_sources.choose_newest(
+            sources, self._get_last_recovery(self._initial_state)
+        )
+        return sources, survey
+
+    def _preview_repair_sources(self, survivors: SurvivingMembers) -> RecoveryPreview:
+        """Compare the data of the members and the snapshots, and return which one a repair would start from.
+
+        No member is stopped for this comparison.
+        """
+        members = self._find_members_with_data(survivors)
+        sources, lease_summary = self._rank_sources(survivors)
+        first = sources[0] if sources else RecoverySource()
+        if (
+            first.member
+            and not first.problem
+            and first.member not in survivors.legacy_member_names
+            and self._recovery_request.leases != LEASES_KEEP
+        ):
+            try:
+                _, lease_summary = self._restore_sources.prepare_parts(
+                    self._member_data.upload_database(members[first.member])
+                )
+                sources[0] = replace(
+                    first, complete_until=max(first.complete_until, lease_summary.last_report_time)
+                )
+            except Refused as reason:
+                sources[0] = replace(first, problem=reason.full_message)
+        return RecoveryPreview(
+            lease_summary, legacy_members=survivors.legacy_member_names, sources=tuple(sources)
+        )
+
+    def _find_members_with_data(self, survivors: SurvivingMembers) -> dict[str, DesiredMember]:
+        """Return the members that have data of the cluster, by name. Members that missed a restore are skipped."""
+        discarded = self._initial_state.recovery.stale_addresses if self._initial_state.cluster_id else ()
+        return {
+            managed.name: managed.desired
+            for managed in survivors.responding_members
+            if managed.identity.address not in discarded
+            and (
+                status.revision
+                if (status := survivors.get_instance_status(managed)).stopped
+                else status.joined
+            )
+        }
+
+    def _get_last_recovery(self, state: State) -> RecoveryRecord:
+        """Return the record of the last recovery, with its start time derived from the snapshots if it has none."""
+        snapshots = self._services.snapshots.list_snapshot_uris(self._stack.cluster)
+        return backfill_recovery_record(state.recovery, snapshots, self._services.clock.time())
+
+    # --- Steps that change the cluster ---
+
+    def run(self) -> Reply:
+        """Run the recovery, and return the members to replace or what the command must do first.
+
+        After a failure, the recovery is undone if that is safe, and another command can start immediately.
+        """
+        foreign_view = None
+        try:
+            self._observe_and_check(self._initial_state)
+        except _WorksElsewhere as reason:
+            if self.restoration:
+                raise
+            foreign_view = reason.view
+        request = self._build_cluster_request(self._initial_state, ())
+        lock = self._stack.acquire_lock(request)
+        self._executor = StepExecutor(self._stack, request, self._deadline)
+        self._executor.wait_for_interrupted_change()
+        self._initial_state = state = lock.state
+        # No recovery is needed. The next update finds the cluster at these endpoints.
+        if foreign_view:
+            recovery = replace(state.recovery, unfinished=False, paused_instances=())
+            lock.write_state(
+                replace(
+                    state, response=tuple(build_cluster_attributes(foreign_view).items()), recovery=recovery
+                )
+            )
+            return {"Replace": self._format_members_to_replace(foreign_view)}
+        try:
+            return self._recover_cluster()
+        except (Refused, Retryable) as reason:
+            is_undone = False
+            with suppress(EtcdResizeError):
+                is_undone = self._try_undo()
+            if is_undone:
+                raise reason.with_context("the cluster is unchanged") from reason
+            with suppress(EtcdResizeError):  # A later event may hold the lock.
+                lock.write_state(
+                    replace(
+                        lock.state, recovery=replace(self._get_last_recovery(lock.state), last_heartbeat=0.0)
+                    )
+                )
+            raise
+
+    def _recover_cluster(self) -> Reply:
+        """Stop the members and bootstrap the cluster again, or resume a recovery that was interrupted."""
+        lock = self._stack.lock
+        last_recovery = self._get_last_recovery(lock.state)
+        # A restore was interrupted before its bootstrap.
+        if last_recovery.paused_instances and not self.restoration and self._try_undo():
+            return {"Replace": self._format_members_to_replace(self._read_own_cluster_view(lock.state))}
+        view, survivors = self._observe_and_check(lock.state)
+        is_working = bool(view and view.has_quorum)
+        if is_working and not self.restoration and not last_recovery.unfinished:
+            return {"Replace": self._format_members_to_replace(view)}
+        is_resumed = last_recovery.unfinished and last_recovery.snapshot == self.restoration
+        # The cluster is up, but other members must still join.
+        if is_working and (is_resumed or not self.restoration):
+            self._write_state_with_heartbeat(replace(lock.state, cluster_id=view.cluster_id))  # type: ignore[union-attr]
+            return self._join_members(self._find_responding_members())
+        if self._recovery_request.lossless:
+            raise Refused("the cluster has just lost its quorum", "run etcd-resize repair again")
+        self._check_upload(last_recovery, survivors, has_quorum=is_working)
+        if view and is_working and survivors.legacy_member_names:
+            take_snapshot(self._stack, self._connect(), choose_snapshot_source(view), last=True)
+        elif is_working:
+            running = (
+                managed
+                for managed in survivors.responding_members
+                if not survivors.get_instance_status(managed).stopped
+            )
+            last_recovery = replace(
+                last_recovery,
+                paused_instances=tuple(
+                    {*last_recovery.paused_instances, *(managed.instance for managed in running)}
+                ),
+            )
+        # No member has started from this snapshot yet, even if the last recovery used the same one.
+        started_recovery = replace(
+            last_recovery, snapshot=None, run_id=self._recovery_request.run_id, unfinished=True
+        )
+        self._write_state_with_heartbeat(replace(lock.state, recovery=started_recovery, settled=False))
+        survivors = self._stop_all_members()
+        stopped_at = self._services.clock.monotonic()
+        if self.restoration and not is_resumed and not (is_working and survivors.legacy_member_names):
+            try:
+                self._take_final_snapshot(survivors, view.leader.name if view and view.leader else "")
+            except (Refused, Retryable) as reason:
+                if last_recovery.paused_instances:
+                    raise reason.with_context("cannot take the last snapshot") from reason
+                logger.warning("there is no last snapshot: %s", reason)
+        self._wait_for_patroni_demotion(stopped_at)
+        return self._bootstrap_cluster(survivors)
+
+    def _wait_for_patroni_demotion(self, stopped_at: float) -> None:
+        """Keep etcd down until Patroni has demoted its primaries, if the data contains a Patroni cluster."""
+        if not (self._lease_summary and self._lease_summary.patroni_prefixes):
+            return
+        logger.info(
+            "etcd stays down for %.0f s, until Patroni has restarted its primaries", PATRONI_DEMOTION_SECONDS
+        )
+        clock = self._services.clock
+        while clock.monotonic() < min(stopped_at + PATRONI_DEMOTION_SECONDS, self._deadline):
+            clock.sleep(1)
+            self._write_heartbeat_if_due()
+
+    def _take_final_snapshot(self, survivors: SurvivingMembers, leader: str) -> None:
+        """Store the newest data of the stopped members as a final snapshot.
+
+        The member with the highest revision has all acknowledged writes, because a member applies a write before it
+        acknowledges it. Among members with the same revision, the leader is preferred, because it has the most of
+        what has no revision: leases and users.
+        """
+        members = self._find_members_with_data(survivors)
+        statuses = {name: survivors.statuses[member.identity] for name, member in members.items()}
+        newest = max(statuses, key=lambda name: (statuses[name].revision, name == leader), default="")
+        if not newest or newest in survivors.legacy_member_names:
+            raise Refused("no instance can upload the newest data", "see docs/lost-quorum.md")
+        name_prefix = snapshot_names.format_name_prefix(self._services.clock.time(), last=True)
+        name = snapshot_names.format_name(name_prefix, statuses[newest].revision, newest)
+        chunks = self._services.restore_folder.stream_joined_parts(
+            self._member_data.upload_database(members[newest])
+        )
+        uri = self._services.snapshots.upload_snapshot(
+            self._stack.cluster, name, chunks, statuses[newest].version
+        )
+        logger.info("snapshot from %s: %s", newest, uri)
+
+    def _try_undo(self) -> bool:
+        """Restart the stopped members, and write the initial state back. Returns False if that would be unsafe."""
+        initial_state, lock = self._initial_state, self._stack.lock
+        if initial_state.recovery.unfinished and not initial_state.recovery.paused_instances:
+            return False
+        survivors = self._observe_instances()
+        stopped = [
+            managed
+            for managed in survivors.members
+            if managed.instance in self._stopped_instances and not survivors.is_instance_stopped(managed)
+        ]
+        are_all_stopped = all(
+            survivors.get_instance_status(managed).stopped or survivors.is_instance_stopped(managed)
+            for managed in survivors.members
+        )
+        if lock.state.recovery.number != initial_state.recovery.number and (
+            lock.state.cluster_id or not are_all_stopped
+        ):
+            return False  # A member may already have bootstrapped the new cluster.
+        if any(managed.name in survivors.legacy_member_names for managed in stopped):
+            return False
+        for managed in sorted(
+            stopped, key=lambda managed: survivors.get_instance_status(managed).state == UNREACHABLE
+        ):
+            lock.check_held()
+            self._member_data.resume_etcd(managed.desired)
+        recovery = replace(initial_state.recovery, unfinished=False, paused_instances=())
+        lock.write_state(
+            replace(initial_state, lock=lock.state.lock, members=lock.state.members, recovery=recovery)
+        )
+        self._wait_for_quorum(len(stopped))
+        return True
+
+    def _wait_for_quorum(self, restarted_count: int) -> None:
+        """Wait until the restarted members are healthy, if they are enough for a quorum.
+
+        Otherwise, the command would exit or check the cluster while the members are still starting.
+        """
+        clock, state = self._services.clock, self._initial_state
+        deadline = min(clock.monotonic() + HEALTH_TIMEOUT_SECONDS, self._deadline)
+        while 2 * restarted_count > len(state.members) and clock.monotonic() < deadline:
+            view = self._try_read_view(state.endpoints)
+            if view and sum(member.health.serving for member in view.voters) >= restarted_count:
+                return
+            clock.sleep(0.5)
+
+    def _bootstrap_cluster(self, survivors: SurvivingMembers) -> Reply:
+        """Bootstrap the cluster on one member, and let the others join.
+
+        If that member fails, for example because its disk is full, the next member is tried.
+        """
+        failed_members = list[DesiredMember]()
+        while True:
+            stopped_members, restoration, owner = (
+                sort_stopped_members_by_revision(survivors),
+                self.restoration,
+                None,
+            )
+            if not restoration:
+                source, restoration, owner = self._choose_repair_source(survivors, failed_members)
+                if not source or (
+                    self._recovery_request.min_revision is None
+                    and not self._find_members_with_data(survivors)
+                ):
+                    # There is no data to start from, so allow the stack to be deleted.
+                    if not source and not self._try_undo():
+                        state = self._stack.state
+                        self._write_state_with_heartbeat(
+                            replace(state, recovery=replace(state.recovery, unfinished=False))
+                        )
+                    return {"NoData": source.uri if source else ""}
+            candidates = (
+                [owner]
+                if owner
+                else [desired for desired in stopped_members if desired not in failed_members]
+            )
+            self._record_bootstrap(survivors, restoration, candidates[:1])
+            if not stopped_members:
+                return {"Replace": "all"}
+            try:
+                return self._join_members(
+                    (candidates[0], *(other for other in stopped_members if other != candidates[0]))
+                )
+            except LockedOut:  # The new cluster is already running.
+                raise
+            except Refused as reason:
+                failed_members.append(candidates[0])
+                if len(failed_members) == len(stopped_members) or self._stack.state.cluster_id:
+                    raise
+                logger.warning("%s, so another member begins", reason)
+            survivors = self._stop_all_members()
+
+    def _choose_repair_source(
+        self, survivors: SurvivingMembers, failed_members: Sequence[DesiredMember]
+    ) -> tuple[RecoverySource | None, RestoreSnapshot | None, DesiredMember | None]:
+        """Choose the newest data for a repair.
+
+        Returns the source, the snapshot to restore, and the member that starts from its own data. At most one of
+        the last two is set, and all three are None if there is no data.
+        """
+        request, members = self._recovery_request, self._find_members_with_data(survivors)
+        candidates = [
+            RecoverySource(name, revision=survivors.statuses[member.identity].revision)
+            for name, member in members.items()
+            if member not in failed_members or name not in survivors.legacy_member_names
+        ]
+        sources, restoration, _ = self._restore_sources.choose_newest(
+            candidates, self._get_last_recovery(self._initial_state)
+        )
+        if not sources and failed_members:
+            raise Refused(
+                f"{failed_members[-1].identity.name} cannot begin with its data, and there is no other",
+                "see docs/lost-quorum.md",
+            )
+        if (sources[0].revision if sources else 0) < (request.min_revision or 0):
+            raise Refused(
+                f"the data of revision {request.min_revision} is no longer there",
+                "run etcd-resize repair again",
+            )
+        if not sources or restoration:
+            return next(iter(sources), None), restoration, None
+        name = sources[0].member
+        owner = members[name]
+        if owner in failed_members or not (
+            name in {request.keep_data_of, *survivors.legacy_member_names} or request.leases == LEASES_KEEP
+        ):
+            restoration, lease_summary = self._restore_sources.prepare_parts(
+                self._member_data.upload_database(owner)
+            )
+            if owner in failed_members or lease_summary.revoked:
+                return sources[0], restoration, None
+        return sources[0], None, owner
+
+    def _record_bootstrap(
+        self, survivors: SurvivingMembers, restoration: RestoreSnapshot | None, first: list[DesiredMember]
+    ) -> None:
+        """Record which member bootstraps the cluster, before its command is sent, so that two members never do."""
+        state = self._stack.state
+        source_revision = (
+            restoration.revision if restoration else survivors.statuses[first[0].identity].revision
+        )
+        revisions = (status.revision for status in survivors.statuses.values())
+        revision = max(*revisions, state.recovery.revision, source_revision) + REVISION_BUMP
+        discarded = state.quotas.keys() if self.restoration else self._initial_state.recovery.stale_addresses
+        recovery = RecoveryRecord(
+            state.recovery.number + 1,
+            restoration,
+            revision,
+            revision - source_revision,
+            self._recovery_request.run_id,
+            unfinished=bool(first),
+            started_at=self._services.clock.time(),
+            snapshot_uri=restoration.uri if restoration else "",
+            stale_addresses=tuple(sorted({*discarded} - {desired.identity.address for desired in first})),
+        )
+        self._write_state_with_heartbeat(
+            replace(
+                state,
+                cluster_id=0,
+                bootstrap_member="".join(map(str, first)),
+                recovery=recovery,
+                settled=False,
+            )
+        )
+
+    def _join_members(self, desired_members: tuple[DesiredMember, ...]) -> Reply:
+        """Let the first member bootstrap the cluster if there is none yet, and let the other members join.
+
+        The state keeps the desired members that CloudFormation last sent, because a rollback needs them. It also
+        keeps the members that are down, so that the next update unprotects their instances.
+        """
+        previous_state = self._stack.state
+        reconciler = ClusterReconciler(
+            replace(self._executor, request=self._build_cluster_request(previous_state, desired_members))
+        )
+        # Stopping may have taken minutes.
+        elapsed_seconds = self._services.clock.time() - previous_state.lock.started_at
+        try:
+            reconciler.resize(self._stack.settings.timeout + elapsed_seconds)
+        except Refused as reason:
+            if not self._stack.state.cluster_id:
+                raise
+            logger.warning("the cluster works, but not all have joined: %s", reason)
+        state = self._stack.state
+        absent_members = tuple(
+            managed for managed in previous_state.members if managed.desired not in desired_members
+        )
+        joined = tuple(managed for managed in state.members if managed not in absent_members)
+        recovery = replace(state.recovery, unfinished=False)
+        self._write_state_with_heartbeat(
+            replace(
+                state,
+                reconciled_member_lists=previous_state.reconciled_member_lists,
+                members=(*joined, *absent_members),
+                settled=False,
+                recovery=recovery,
+            )
+        )
+        return {"Replace": self._format_members_to_replace(self._connect().view())}
+
+    # --- Observation ---
+
+    def _stop_all_members(self) -> SurvivingMembers:
+        """Stop the etcd of all members, and return the status of their instances."""
+        confirmed_instances = set[str]()
+
+        def stop_member(step: StopEtcd) -> None:
+            self._stopped_instances.add(step.listed.instance)  # Record it even if the response is lost.
+            self._executor.stop_etcd(step)
+            confirmed_instances.add(step.listed.instance)
+
+        loop = self._executor.create_loop(None, {StopEtcd: stop_member})
+        return self._executor.run_loop(
+            loop,
+            self._observe_instances,
+            lambda survivors, _: plan_stop_members(survivors, frozenset(confirmed_instances)),
+        )
+
+    def _observe_instances(self) -> SurvivingMembers:
+        """Poll the instances, pass their statuses to the executor, and write a heartbeat if one is due."""
+        survivors = self._read_instance_statuses(self._stack.state)
+        self._executor.statuses |= survivors.statuses
+        self._write_heartbeat_if_due()
+        return survivors
+
+    def _read_instance_statuses(self, state: State) -> SurvivingMembers:
+        """Return the status of each member's instance, and EC2's state of the instances that do not respond."""
+        members, instances = state.members, self._services.instances
+        statuses = self._services.proxy.get_instance_statuses(managed.identity for managed in members)
+        silent = [managed.desired for managed in members if statuses[managed.identity].state == UNREACHABLE]
+        return SurvivingMembers(
+            members,
+            statuses,
+            {desired.instance: instances.get_condition(desired.instance).state for desired in silent},
+        )
+
+    def _find_responding_members(self) -> tuple[DesiredMember, ...]:
+        """Return the members whose instances respond."""
+        survivors = self._observe_instances()
+        return tuple(
+            managed.desired
+            for managed in survivors.members
+            if survivors.get_instance_status(managed).state != UNREACHABLE
+        )
+
+    def _read_own_cluster_view(self, state: State) -> ClusterView | None:
+        """Return the view of the cluster, or None if no member responds or the members belong to different clusters.
+
+        Raises LockedOut if a working cluster rejects the functions' user. Such a cluster must not be stopped, and a
+        restore could not take its final snapshot. Raises Refused if the cluster has members outside this stack,
+        because they would continue as the old cluster.
+        """
+        view = self._try_read_view(state.endpoints)
+        if view is None and (other_endpoints := [*state.external_endpoints, *self._get_snapshot_endpoints()]):
+            view = self._try_read_view(other_endpoints)
+            # Another cluster now has these addresses.
+            if view and view.cluster_id != state.cluster_id:
+                view = None
+        foreign_members, has_quorum = [*state.external_endpoints], bool(view and view.has_quorum)
+        if view and has_quorum:
+            foreign_members = [
+                member.label for member in view.members if not member.hosts & state.quotas.keys()
+            ]
+            serving_hosts = {
+                host for member in view.members if member.health.serving for host in member.hosts
+            }
+            if foreign_members and not serving_hosts & state.quotas.keys():
+                raise _WorksElsewhere(
+                    f"others have members in this cluster ({', '.join(foreign_members)}): it works with its newest data",
+                    "run etcd-resize repair",
+                    view,
+                )
+        elif view:
+            hosts = {host for member in view.members for host in member.hosts}
+            foreign_members = [url for url in foreign_members if parse_host(url) in hosts]
+        _check_no_foreign_members(foreign_members, has_quorum=has_quorum)
+        return view
+
+    def _get_snapshot_endpoints(self) -> list[str]:
+        """Return the client URLs of the members listed in the snapshot to restore, or else in the newest snapshot."""
+        members = (
+            self.restoration.members
+            if self.restoration
+            else self._restore_sources.read_newest_snapshot_members()
+        )
+        tls = self._stack.settings.tls_settings is not None
+        return [build_client_url(text.partition("@")[2], tls=tls) for text in members]
+
+    def _try_read_view(self, endpoints: Iterable[str]) -> ClusterView | None:
+        """Return the view of the cluster at these endpoints, or None if it cannot be read. LockedOut is passed on."""
+        try:
+            return self._stack.connect_to_endpoints(endpoints).view()
+        except LockedOut:
+            raise
+        except (Refused, Retryable) as reason:
+            logger.info("%s", reason)
+            return None
+
+    def _connect(self) -> Gateway:
+        return self._stack.connect_to_endpoints(self._stack.state.endpoints)
+
+    def _format_members_to_replace(self, view: ClusterView | None) -> str:
+        """Return the comma-separated names of the stack's members that are not in the cluster, or are unhealthy."""
+        members = [managed.identity for managed in self._stack.state.members]
+        member_by_identity = {
+            identity: view and view.find_member_by_url(identity.peer_url) for identity in members
+        }
+        return ", ".join(
+            sorted(
+                identity.name
+                for identity, member in member_by_identity.items()
+                if not (member and member.health.serving)
+            )
+        )
+
+    # --- The stored state ---
+
+    def _write_state_with_heartbeat(self, state: State) -> None:
+        now = self._services.clock.time()
+        self._stack.lock.write_state(replace(state, recovery=replace(state.recovery, last_heartbeat=now)))
+
+    def _write_heartbeat_if_due(self) -> None:
+        """Refresh the heartbeat in the stored state, so that no other recovery starts in the meantime."""
+        state = self._stack.state
+        if self._services.clock.time() - state.recovery.last_heartbeat > HEARTBEAT_INTERVAL_SECONDS:
+            self._write_state_with_heartbeat(state)
+
+    def _build_cluster_request(self, state: State, desired_members: tuple[DesiredMember, ...]) -> Request:
+        """Express this recovery as an Update of ``Cluster``, so that a later CloudFormation event stops it."""
+        cluster = self._stack.cluster
+        properties = ClusterProperties(cluster, desired_members, state.digest)
+        raw = (("ClusterName", cluster),)
+        run_id = self._recovery_request.run_id
+        return Request(
+            "Update", CLUSTER_RESOURCE_TYPE, state.stack_id, run_id, "Cluster", "", run_id, properties, raw
+        )
+
+
+def _check_no_foreign_members(foreign_members: Collection[str], *, has_quorum: bool) -> None:
+    """Raise Refused if ``foreign_members``, the members that do not belong to this stack, is not empty."""
+    if foreign_members:
+        remedy = "remove them from it first"
+        if not has_quorum:
+            remedy = (
+                "start them again, or restore the newest snapshot with --stack and the name of a new stack"
+            )
+        raise Refused(f"others have members in this cluster ({', '.join(foreign_members)})", remedy)

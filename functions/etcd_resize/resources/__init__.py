@@ -1,0 +1,1 @@
+"""Handle the custom resources of the function ``Provider``, one in each module."""

@@ -1,0 +1,553 @@
+"""Handle ``Custom::EtcdCluster``, which reconciles the cluster with the stack's desired members.
+
+``planning.resize`` decides which members to add and remove, and the executor applies those steps. When the stack is
+deleted, this module takes a final snapshot and unprotects all instances.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import cached_property
+
+from etcd_resize.aws import Forbidden
+from etcd_resize.cloudformation import response
+from etcd_resize.cloudformation.request import ClusterProperties, Request
+from etcd_resize.compatibility import takeover
+from etcd_resize.engine.executor import StepExecutor
+from etcd_resize.engine.services import Attributes, Gateway, Services
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import REPAIR_COMMAND, GaveUp, Missing, OutOfTime, Refused, Retryable, Unreached
+from etcd_resize.maintenance.renewal import (
+    add_dns_names_to_certificates,
+    revoke_removed_members,
+    rotate_authority,
+)
+from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, format_hex_id
+from etcd_resize.model.plan import ProtectInstance
+from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, ManagedMember, State
+from etcd_resize.model.specs import AGENT_VERSION, READY, UNREACHABLE, InstanceStatus
+from etcd_resize.planning import resize
+from etcd_resize.planning.resize import DesiredState, ObservedState
+from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, Progress, format_member_labels
+
+FINAL_SNAPSHOT_CONNECT_TIMEOUT_SECONDS = 5.0
+"""How long the deletion of a stack waits for a cluster whose members do not respond."""
+CONNECT_RETRY_INTERVAL_SECONDS = 0.5
+"""The pause between two attempts to reach the cluster."""
+
+logger = logging.getLogger(__name__)
+
+
+def prepare_state_for_deletion(stack: Stack, request: Request) -> None:
+    """Make sure that the stored objects exist that the deletion of the cluster needs.
+
+    If the state was deleted from the bucket, it is rebuilt from the members that the event lists.
+
+    If other deleted objects make a final snapshot impossible, this protects all instances and raises Missing. The
+    protection is needed because CloudFormation terminates the instances even after a refusal.
+    """
+    services = stack.services
+    state, version = services.state_store.read_state(stack.prefix)
+    if not version:
+        stored = services.state_store.read_settings(stack.prefix)
+        tls = bool(stored and dict(stored.properties).get("Tls") == "on")
+        parsed_members = (
+            DesiredMember.parse(str(text)) for text in dict(request.raw_properties).get("Members", ())
+        )
+        desired_members = tuple(
+            desired.with_cluster(stack.cluster, tls=tls) for desired in parsed_members if desired
+        )
+        members = tuple(ManagedMember(desired, protected=True) for desired in desired_members)
+        state = State(
+            request.stack_id,
+            reconciled_member_lists=(tuple(map(str, desired_members)),) if desired_members else (),
+            members=members,
+        )
+        services.state_store.write_state(request.prefix, state, version)
+    if not state.members or state.deleting:
+        return
+    try:
+        stack.check_ready_for_snapshot()
+    except Missing:
+        for managed in state.members:
+            with suppress(Refused):  # The instance may no longer exist.
+                services.instances.protect(managed.instance)
+        raise
+
+
+def delete_cluster(executor: StepExecutor) -> None:
+    """Take a final snapshot, and unprotect the instances so that CloudFormation can terminate them.
+
+    Raises Refused if the cluster is healthy but the snapshot fails. All instances then stay protected.
+    """
+    stack, state = executor.stack, executor.stack.state
+    if state.recovery.unfinished and not state.deleting:
+        raise Refused(
+            "the data of the cluster is only on its instances", "run etcd-resize repair, then delete it"
+        )
+    if state.has_data and not state.deleting:
+        _take_final_snapshot(executor)
+        _check_not_deleted_by_update(executor)
+    stack.lock.write_state(replace(stack.state, deleting=True))
+    is_protection_enabled = stack.settings.protect  # The stored state may not record every protection.
+    protected_instances = [
+        managed.instance
+        for managed in state.members
+        if managed.protected or (is_protection_enabled and managed.instance)
+    ]
+    for instance in protected_instances:
+        stack.services.instances.unprotect(instance)
+    executor.wait_until_unprotected(protected_instances)
+
+
+def _check_not_deleted_by_update(executor: StepExecutor) -> None:
+    """Raise Refused if the cluster is being deleted because the stack was updated with a template that lacks it.
+
+    Such a deletion is a mistake. CloudFormation still deletes the other resources, but EC2 keeps the protected
+    instances. The check applies only to the stack that owns the function. A stack that uses the function of another
+    stack may remove its cluster.
+    """
+    name = executor.stack.name
+    if not str(dict(executor.request.raw_properties).get("ServiceToken", "")).endswith(
+        f":{name}-etcd-resize"
+    ):
+        return
+    try:
+        status = executor.stack.services.stacks.describe(name).status
+    except Forbidden:
+        raise
+    except Refused as reason:
+        logger.warning("whether the whole stack is deleted is not known: %s", reason)
+        return
+    if status == UPDATE_CLEANUP_STATUS:
+        raise Refused(
+            "the stack got another template, which would delete its cluster",
+            f"to get the data back, create a new stack with RestoreFrom={executor.last_snapshot_uri}",
+        )
+
+
+def _take_final_snapshot(executor: StepExecutor) -> None:
+    """Take the final snapshot before the stack is deleted.
+
+    A cluster without a quorum cannot provide a snapshot, and does not block the deletion.
+
+    Raises Unreached if the proxy function could not be invoked. Raises Refused if the cluster may be healthy,
+    because only the certificates are wrong or instances are stopped.
+    """
+    clock = executor.stack.services.clock
+    deadline = clock.monotonic() + FINAL_SNAPSHOT_CONNECT_TIMEOUT_SECONDS
+    gateway = executor.stack.connect_to_endpoints(executor.stack.state.endpoints)
+    while True:
+        try:
+            view = gateway.view()
+        except Unreached:
+            raise
+        except Retryable as error:
+            if clock.monotonic() >= deadline:
+                if error.problem.kind == "certificate":
+                    raise error.with_context("cannot take the last snapshot") from error
+                _check_no_stopped_instances(executor.stack)
+                logger.warning("there is no last snapshot: %s", error)
+                return
+            clock.sleep(CONNECT_RETRY_INTERVAL_SECONDS)
+        else:
+            break
+    try:
+        executor.create_loop(gateway).run(gateway.view, resize.plan_final_snapshot)
+    except GaveUp as reason:
+        if _may_have_quorum(gateway):
+            raise
+        _check_no_stopped_instances(executor.stack)
+        logger.warning("there is no last snapshot: %s", reason)
+    _check_no_foreign_voters(view, executor)
+
+
+def _check_no_stopped_instances(stack: Stack) -> None:
+    """Raise Refused if instances are stopped, because their members may have the newest data.
+
+    An outage of EC2 does not block the deletion of the stack, but a missing permission does.
+    """
+    instances = [managed.instance for managed in stack.state.members if managed.instance]
+    try:
+        states = {instance: stack.services.instances.get_condition(instance).state for instance in instances}
+    except Forbidden as reason:
+        raise reason.with_context("cannot take the last snapshot, and instances may be stopped") from reason
+    except Refused as reason:
+        logger.warning("whether instances are stopped is not known: %s", reason)
+        return
+    if stopped := ", ".join(
+        instance for instance, state in states.items() if state in {"stopping", "stopped"}
+    ):
+        raise Refused("cannot take the last snapshot, because instances are stopped", f"start {stopped}")
+
+
+def _check_no_foreign_voters(view: ClusterView, executor: StepExecutor) -> None:
+    """Raise Refused if the cluster has a quorum and healthy voters outside this stack, which would lose that quorum.
+
+    CloudFormation deletes the functions even after this refusal, so the final snapshot must be taken first.
+    """
+    own_hosts = executor.stack.state.quotas.keys()
+    foreign_voters = [
+        member for member in view.voters if member.health.serving and not member.hosts & own_hosts
+    ]
+    if foreign_voters and view.has_quorum:
+        raise Refused(
+            f"{format_member_labels(foreign_voters)} would lose the quorum",
+            f"delete the stack of these members, then run etcd-resize delete"
+            f" --without-snapshot. The last snapshot is {executor.last_snapshot_uri}",
+        )
+
+
+def _may_have_quorum(gateway: Gateway) -> bool:
+    """Return whether the cluster has a quorum, and assume that it has one if the proxy function is unreachable."""
+    try:
+        return gateway.view().has_quorum
+    except Unreached:
+        return True  # unknown, and this is the safe answer
+    except Retryable:
+        return False
+
+
+STATUS_POLL_INTERVAL_SECONDS = 0.2
+"""How often the status of new instances is polled."""
+MAX_PENDING_JOINS = 2
+"""How many new members have a join command at a time: the member that is joining, and the next one."""
+
+
+def handle_cluster_resource(services: Services, request: Request, budget: float) -> Attributes:
+    """Handle an event of ``Custom::EtcdCluster`` under the lock, and return the attributes for the response.
+
+    ``budget`` is the number of seconds that this attempt may take. Raises Refused with the reason for the stack's
+    events. Raises Overtaken or Unfinished if no response must be sent.
+    """
+    deadline, stack = services.clock.monotonic() + budget, Stack(services, request.prefix)
+    lock = stack.acquire_lock(request)
+    if request.action == "Delete" and not lock.state.members:
+        return {}
+    try:
+        reconciler = ClusterReconciler(StepExecutor(stack, request, deadline))
+        if request.action != "Delete":
+            return reconciler.reconcile()
+        # The cluster stays, and only this stack's members leave.
+        if stack.settings.endpoints and reconciler.may_have_foreign_members():
+            reconciler.resize(HEALTH_TIMEOUT_SECONDS)
+        else:
+            delete_cluster(reconciler.executor)
+    except Refused:
+        lock.mark_ended()
+        raise
+    return {}
+
+
+class ClusterReconciler:
+    """Reconciles the cluster with the desired members, on behalf of one event that holds the lock."""
+
+    def __init__(self, executor: StepExecutor) -> None:
+        self.executor, self._stack, self._request = executor, executor.stack, executor.request
+        self._services, self._settings = self._stack.services, self._stack.settings
+        self._statuses_polled_at = float("-inf")
+        self._pending_members: list[Identity] = []
+        """The desired members that were not in the cluster at the last observation, or were unhealthy learners."""
+        self._is_rollback = False
+
+    def may_have_foreign_members(self) -> bool:
+        """Return whether an existing cluster may have members that do not belong to this stack.
+
+        After a completed migration, no such members are left. If the cluster is unreachable or has no quorum, the
+        safe answer is True.
+        """
+        state = self._stack.state
+        try:
+            view = self._stack.connect(state).view()
+        except Retryable:
+            return True  # unknown, and this is the safe answer
+        return not view.has_quorum or any(not member.hosts & state.quotas.keys() for member in view.members)
+
+    def reconcile(self) -> Attributes:
+        """Add and remove members until the cluster has the desired members, and return the response attributes.
+
+        This handles a Create, an Update and a rollback. A rollback is never refused. A member that cannot rejoin in
+        time stays out, and the health report shows that. CloudFormation terminates instances next, so the instances
+        of members that may still vote are then protected, even with ProtectMachines=false.
+        """
+        state, desired_entries = self._stack.state, tuple(map(str, self._desired_members))
+        # This must be a rollback. The recovery that stopped the members continues.
+        if state.recovery.unfinished:
+            logger.warning("the rollback leaves the cluster as it is: it has not begun anew yet")
+            return self._build_response_attributes()
+        shrinks = {*desired_entries} < {str(managed.desired) for managed in state.members}
+        # A return to the previous list of members is usually a rollback. The exception is a smaller list, which the
+        # user may really want, and which may be refused. If the list contains an instance whose member has left, it
+        # is a rollback, because CloudFormation deletes such an instance after a successful update.
+        self._is_rollback = state.reconciled_member_lists[:1] == (desired_entries,) or (
+            desired_entries in state.reconciled_member_lists and not shrinks
+        )
+        if (
+            state.reconciled_member_lists[:1] == (desired_entries,)
+            and state.settled
+            and not state.external_endpoints
+        ):
+            self.executor.create_loop(None).apply_steps(
+                resize.plan_instance_protection(self._build_desired_state(0), Progress())
+            )
+            self._stack.lock.write_state(
+                replace(self._stack.state, settled=True, digest=self._settings_digest)
+            )
+        else:
+            self._resize_or_roll_back(desired_entries)
+        rotate_authority(self.executor)
+        return self._build_response_attributes()
+
+    def _resize_or_roll_back(self, desired_entries: tuple[str, ...]) -> None:
+        """Resize the cluster. If that is refused during a rollback, accept the cluster as it is instead of failing."""
+        try:
+            self.resize(HEALTH_TIMEOUT_SECONDS if self._is_rollback else self._settings.timeout)
+        except Refused as reason:
+            if not self._is_rollback:
+                raise
+            leaving = [
+                managed.desired
+                for managed in self._stack.state.members
+                if str(managed.desired) not in desired_entries
+            ]
+            if not self._settings.protect:
+                self._protect_leaving_instances(leaving, reason)
+            logger.warning("the rollback leaves the cluster as it is: %s", reason)
+            # The health report then shows which members differ from the desired ones.
+            state = self._stack.state
+            accepted = (
+                desired_entries,
+                *(text for text in state.reconciled_member_lists if text != desired_entries),
+            )[:2]
+            self._stack.lock.write_state(replace(state, reconciled_member_lists=accepted, settled=False))
+
+    def _protect_leaving_instances(self, leaving: Sequence[DesiredMember], reason: Refused) -> None:
+        """Protect the instances that CloudFormation terminates next, because they may have the only data."""
+        try:
+            self.executor.create_loop(None).apply_steps(
+                [ProtectInstance(desired.instance) for desired in leaving]
+            )
+        except (Refused, Retryable) as error:
+            names = ", ".join(desired.name for desired in leaving)
+            raise Refused(
+                f"{reason}; {names} may still vote", f"fix this, then run {REPAIR_COMMAND}"
+            ) from error
+
+    @cached_property
+    def _desired_members(self) -> tuple[DesiredMember, ...]:
+        """Return the members that the stack wants, or none if the stack is being deleted."""
+        properties = self._request.properties
+        members = properties.members if isinstance(properties, ClusterProperties) else ()
+        return tuple(
+            desired.with_cluster(self._stack.cluster, tls=self._settings.tls_settings is not None)
+            for desired in members
+        )
+
+    @property
+    def _settings_digest(self) -> str:
+        properties = self._request.properties
+        return properties.digest if isinstance(properties, ClusterProperties) else ""
+
+    # --- Membership changes ---
+
+    def resize(self, timeout: float) -> None:
+        """Add and remove members until the cluster has the desired members, and record that in the stored state.
+
+        ``timeout`` is the number of seconds that new instances may take, counted from the first attempt of the
+        event.
+        """
+        timeout -= self._services.clock.time() - self._stack.state.lock.started_at
+        if (
+            completed_state := takeover.fill_in_instance_ids(self._stack.state, self._desired_members)
+        ) != self._stack.state:
+            self._stack.lock.write_state(completed_state)
+        self.executor.wait_for_interrupted_change()
+        # A new cluster has no other endpoint.
+        bootstrap_endpoints = (desired.identity.client_url for desired in self._desired_members[:1])
+        gateway = self._stack.connect(self._stack.state, *bootstrap_endpoints)
+        loop = self.executor.create_loop(gateway)
+        try:
+            observed = self.executor.run_loop(
+                loop,
+                lambda: self._observe(gateway),
+                lambda observed, progress: resize.plan_reconciliation(
+                    self._build_desired_state(timeout), observed, progress
+                ),
+            )
+        except OutOfTime:
+            raise
+        except GaveUp as reason:
+            raise Refused(
+                reason.problem.text + self._describe_silent_console(), reason.problem.remedy
+            ) from reason
+        if observed.view:  # The view is None if there is no cluster.
+            revoke_removed_members(self._stack, gateway, observed.view)
+            self._record_reconciliation(observed.view)
+        self.executor.wait_until_unprotected(loop.progress.released)
+
+    def _build_desired_state(self, timeout: float) -> DesiredState:
+        """Build the planner's description of the goal from the desired members, the settings and the stored state."""
+        state = self._stack.state
+        # Release 0.2 did not protect instances from being stopped, so its members are protected again.
+        must_protect_again = state.has_data and not state.reconciled_member_lists and self._settings.protect
+        return DesiredState(
+            self._desired_members,
+            managed_members=tuple(managed.desired for managed in state.members),
+            previous_size=len(state.reconciled_member_lists[0]) if state.reconciled_member_lists else 0,
+            patience=timeout,
+            stabilization_seconds=self._settings.stabilization_seconds,
+            protect=self._settings.protect,
+            protected=frozenset(
+                managed.instance for managed in state.members if managed.protected and not must_protect_again
+            ),
+            # In a recovery, the members rejoin with the data that they had, even if it fills their quota.
+            quota=float("inf") if state.recovery.unfinished else self._smallest_quota,
+            quotas=state.quotas,
+            rollback=self._is_rollback,
+        )
+
+    @cached_property
+    def _smallest_quota(self) -> int:
+        """Return the smallest database quota, in bytes, among the desired members that have not joined yet.
+
+        In a rollback, these can be old instances whose quota is smaller than the stack's current setting.
+        """
+        state = self._stack.state
+        joining_quotas = [
+            ManagedMember(desired, settings=record.settings).quota
+            for desired in self._desired_members
+            if desired.identity.address not in state.quotas
+            and (record := self._services.state_store.read_member_record(desired.identity))
+        ]
+        return min([self._settings.quota, *joining_quotas])
+
+    def _observe(self, gateway: Gateway) -> ObservedState:
+        """Observe the cluster, and poll the instances whose members have not joined or are not healthy yet."""
+        now = self._services.clock.monotonic()
+        is_poll_due = now - self._statuses_polled_at >= STATUS_POLL_INTERVAL_SECONDS
+        # The status of a ready instance does not change until the instance is about to join.
+        identities = [
+            candidate
+            for number, candidate in enumerate(self._pending_members)
+            if number < MAX_PENDING_JOINS or self.executor.statuses[candidate].state != READY
+        ]
+        view = self._read_cluster_view(gateway, identities if is_poll_due else ())
+        members = {
+            desired.identity: view and view.find_member_by_url(desired.identity.peer_url)
+            for desired in self._desired_members
+        }
+        pending = [
+            identity
+            for identity, member in members.items()
+            if not member or (member.is_learner and not member.health.serving)
+        ]
+        pending.sort(key=lambda desired: not members[desired])  # Put a learner first.
+        # A status from the time when the member was healthy is outdated.
+        unpolled = (
+            pending
+            if is_poll_due and view is None
+            else [desired for desired in pending if desired not in self._pending_members]
+        )
+        self.executor.statuses |= self._services.proxy.get_instance_statuses(unpolled)
+        self._pending_members, self._statuses_polled_at = (
+            pending,
+            now if is_poll_due else self._statuses_polled_at,
+        )
+        return ObservedState(view, self.executor.statuses)
+
+    def _read_cluster_view(self, gateway: Gateway, identities: Iterable[Identity]) -> ClusterView | None:
+        """Return the current view of the cluster, or None if the cluster has not started yet.
+
+        The instances in ``identities`` are polled in the same request. The cluster ID is stored when it is first
+        seen, and a different ID later raises Refused.
+        """
+        state = self._stack.state
+        try:
+            view, statuses = gateway.look(identities)
+        except Unreached:
+            raise
+        except Retryable:
+            if state.cluster_id or self._settings.endpoints:
+                raise
+            return None
+        self.executor.statuses |= statuses
+        if not state.cluster_id:
+            self._stack.lock.write_state(replace(state, cluster_id=view.cluster_id))
+        elif state.cluster_id != view.cluster_id:
+            raise Refused(
+                f"the endpoints belong to the cluster {format_hex_id(view.cluster_id)}, but {self._stack.cluster} is"
+                f" {format_hex_id(state.cluster_id)}",
+                "correct ExistingEndpoints",
+            )
+        return view
+
+    def _describe_silent_console(self) -> str:
+        """Return a suffix for an error message with the last console line of an instance that never responded.
+
+        The console is the only place that can show why the instance is silent.
+        """
+        silent_members = [
+            desired
+            for desired in self._desired_members
+            if self.executor.statuses.get(desired.identity, InstanceStatus("")).state == UNREACHABLE
+        ]
+        lines = [
+            (desired.name, self._services.instances.read_last_console_line(desired.instance))
+            for desired in silent_members[:1]
+        ]
+        return "".join(f"; the last line of {name}'s console is: {line}" for name, line in lines if line)
+
+    def _record_reconciliation(self, view: ClusterView) -> None:
+        """Record that the cluster has the desired members, and drop the members that have left from the state."""
+        state, desired_entries = self._stack.state, tuple(map(str, self._desired_members))
+        self._stack.lock.write_state(
+            replace(
+                state,
+                members=tuple(
+                    managed for managed in state.members if view.find_member_by_url(managed.identity.peer_url)
+                ),
+                reconciled_member_lists=(
+                    desired_entries,
+                    *(text for text in state.reconciled_member_lists if text != desired_entries),
+                )[:2],
+                response=tuple(response.build_cluster_attributes(view).items()),
+                settled=True,
+                digest=self._settings_digest,
+            )
+        )
+
+    # --- The response ---
+
+    def _build_response_attributes(self) -> Attributes:
+        """Return the attributes from the last completed reconciliation, and the members whose settings are outdated."""
+        use_dns_names = self._ensure_dns_names()
+        state = self._stack.state
+        current_settings = {**dict(self._settings.launch_settings), "Release": AGENT_VERSION}
+        attributes_to_send = {
+            **dict(state.response),
+            "Outdated": response.format_outdated_members(state, current_settings),
+        }
+        if use_dns_names:
+            attributes_to_send["Endpoints"] = response.format_dns_endpoints(state, self._settings.domain)
+        return attributes_to_send
+
+    def _ensure_dns_names(self) -> bool:
+        """Add missing DNS names to the members' certificates, and return whether clients can use those names.
+
+        That requires that the domain resolves in the VPC, and that every member's certificate has its names.
+        """
+        domain = self._settings.domain
+        try:
+            return (
+                add_dns_names_to_certificates(self._stack)
+                and bool(domain)
+                and self._services.proxy.can_resolve(domain)
+            )
+        except (
+            Retryable
+        ) as reason:  # The membership is correct, so this failure must not roll back the update.
+            logger.warning("the outputs have addresses until the next update: %s", reason)
+            return False

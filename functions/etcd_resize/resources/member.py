@@ -1,0 +1,257 @@
+"""Handle ``Custom::EtcdMember``, which generates the UserData of a new instance and never changes the cluster.
+
+Instances download etcd's archive from the stack's bucket, so they need no internet access.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+from dataclasses import replace
+
+from etcd_resize.aws.bucket import get_member_record_key
+from etcd_resize.cloudformation import response, user_data_parts
+from etcd_resize.cloudformation.request import MemberProperties, Request, Settings, UserDataPartProperties
+from etcd_resize.engine.services import Attributes, Services
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import REPORT_BUG_REMEDY, RETRY_LATER_REMEDY, Missing, Refused
+from etcd_resize.etcd import releases
+from etcd_resize.etcd.releases import resolve_archive_url
+from etcd_resize.etcd.tuning import build_client_settings, build_raft_log_settings
+from etcd_resize.instance import userdata
+from etcd_resize.model.membership import Identity, build_metrics_url
+from etcd_resize.model.records import MemberRecord, build_cluster_token
+from etcd_resize.model.specs import AGENT_VERSION, DEFAULT_ROOT_DEVICE, EtcdSource, MemberSpec, ReleaseArchive
+
+logger = logging.getLogger(__name__)
+
+
+def mirror_etcd_archive(
+    services: Services, cluster: str, release: ReleaseArchive, architecture: str
+) -> ReleaseArchive:
+    """Copy etcd's archive into the bucket, and return the release with a presigned URL that is valid for an hour.
+
+    The archive is downloaded only once for each cluster. ``architecture`` is EC2's name of the CPU architecture.
+    Raises Refused if the download fails.
+    """
+    url, name = _get_archive_url_and_name(release, architecture)
+    uri = services.snapshots.find_etcd_archive(cluster, name)
+    if not uri:
+        uri = services.snapshots.upload_etcd_archive(cluster, name, _download_archive(services, url, release))
+        logger.info("new instances get etcd from %s", uri)
+    return replace(release, url=services.snapshots.presign_get(uri))
+
+
+def read_etcd_archive(services: Services, cluster: str, release: ReleaseArchive, architecture: str) -> bytes:
+    """Return etcd's archive from the bucket, or from the internet if the bucket does not have it."""
+    url, name = _get_archive_url_and_name(release, architecture)
+    uri = services.snapshots.find_etcd_archive(cluster, name)
+    return _download_archive(services, services.snapshots.presign_get(uri) if uri else url, release)
+
+
+def _get_archive_url_and_name(release: ReleaseArchive, architecture: str) -> tuple[str, str]:
+    """Return the download URL of the archive, and its name in the bucket, which includes part of its checksums."""
+    url = resolve_archive_url(release.url, architecture)
+    return url, f"{'-'.join(checksum[:8] for checksum in release.checksums)}/{url.rpartition('/')[2]}"
+
+
+def _download_archive(services: Services, url: str, release: ReleaseArchive) -> bytes:
+    """Download the archive and verify its checksum. Raises Refused if either step fails."""
+    try:
+        return services.download(url, release.checksums)
+    except (OSError, ValueError) as error:
+        url_without_query = url.partition("?")[0]
+        raise Refused(
+            f"cannot download etcd from {url_without_query} ({error})",
+            "deploy again, or set EtcdRelease to a mirror",
+        ) from error
+
+
+def handle_member_resource(services: Services, request: Request) -> Attributes:
+    """Handle an event of ``Custom::EtcdMember``, and return the attributes for the response.
+
+    Create and Update return the properties of the instance. Delete records that the member has left.
+    """
+    properties, previous = request.properties, request.previous_identity
+    if isinstance(properties, UserDataPartProperties):
+        return {"UserData": _get_user_data_part(services, properties)}
+    if not isinstance(properties, MemberProperties):
+        if previous and (record := services.state_store.read_member_record(previous)):
+            services.state_store.overwrite_member_record(previous, replace(record, state="left"))
+        return {}
+    record = services.state_store.read_member_record(properties.identity)
+    if record and _should_repeat_response(record, request):
+        # Records of release 0.2 lack RootDevice.
+        return _truncate_user_data(request, {"RootDevice": DEFAULT_ROOT_DEVICE, **dict(record.response)})
+    stack = Stack(services, properties.settings_prefix)
+    state = stack.state
+    is_existing_member = properties.identity in {previous, *(managed.identity for managed in state.members)}
+    if request.action == "Update" and is_existing_member and not (record and record.response):
+        # Different UserData would restart the instance.
+        raise Missing(get_member_record_key(properties.identity))
+    return _truncate_user_data(request, _create_member_record(stack, request, properties))
+
+
+def _get_user_data_capacity(request: Request, attributes: Attributes) -> int:
+    """Return how many bytes the response has left for UserData, next to the other attributes."""
+    return response.compute_free_bytes(
+        request.physical_id, request.stack_id, request.logical_id, {**attributes, "UserData": ""}
+    )
+
+
+def _truncate_user_data(request: Request, attributes: Attributes) -> Attributes:
+    """Return the attributes with only as much of the UserData as fits into the response."""
+    return {
+        **attributes,
+        "UserData": user_data_parts.get_first_part(
+            attributes["UserData"], _get_user_data_capacity(request, attributes)
+        ),
+    }
+
+
+def _get_user_data_part(services: Services, properties: UserDataPartProperties) -> str:
+    """Return a further part of the UserData in the member's record.
+
+    If the member's response already contained the whole UserData, the part is empty and the record is not read.
+    """
+    if user_data_parts.is_complete(properties.first_part):
+        return ""
+    record = services.state_store.read_member_record(properties.identity)
+    user_data = dict(record.response).get("UserData", "") if record else ""
+    if not user_data.startswith(properties.first_part):
+        raise Missing(get_member_record_key(properties.identity))
+    return user_data_parts.get_extra_part(user_data, properties.first_part, properties.number)
+
+
+def _should_repeat_response(record: MemberRecord, request: Request) -> bool:
+    """Return whether the event gets the response that is stored in the member's record.
+
+    The response is repeated if the member stays, if a rollback returns to it, and if Lambda retries the event. It
+    is not repeated for a new member that has the address of a member that has left.
+    """
+    if not record.response:
+        return False
+    if request.action == "Create":
+        return record.request_id == request.request_id
+    return record.state != "left" or str(request.previous_identity) == request.physical_id
+
+
+def _create_member_record(stack: Stack, request: Request, properties: MemberProperties) -> Attributes:
+    """Build the attributes of a new member, including its UserData, store them in its record, and return them."""
+    services, state = stack.services, stack.state
+    if request.action == "Update" and state.cluster_id and not state.reconciled_member_lists:
+        raise Refused(
+            "an update to another release cannot replace members",
+            "deploy it with the old colours first, then replace them",
+        )
+    stored, settings = stack.stored_settings, stack.settings
+    identity = replace(properties.identity, cluster=stack.cluster, tls=settings.tls_settings is not None)
+    token = build_cluster_token(settings.cluster, stored.stack_id)
+    version = state.version or stored.version
+    spec = build_member_spec(stack, identity, token, version)
+    upload_url_prefix = services.restore_folder.get_upload_url_prefix(settings.cluster)
+    spec = replace(spec, already_validated=True, lenient=stored.lenient, upload_url_prefix=upload_url_prefix)
+    if spec.release and not settings.release:
+        spec = replace(
+            spec, release=mirror_etcd_archive(services, settings.cluster, spec.release, stored.architecture)
+        )
+    if obstacle := releases.find_version_conflict(spec.version, [version] if version else []):
+        raise obstacle.with_context(f"{identity.name} cannot {'join' if version else 'start a cluster'}")
+    attributes = {
+        "Name": identity.name,
+        **dict(settings.instance_attributes),
+        "VolumeSize": str(max(settings.volume_gib, stored.image_size)),
+        "RootDevice": stored.root_device,
+        "HttpTokens": userdata.get_http_tokens_option(settings.dialect),
+    }
+    attributes["UserData"] = _build_user_data(
+        services, settings, spec, _get_user_data_capacity(request, attributes)
+    )
+    instance_settings = {
+        **dict(settings.launch_settings),
+        "EtcdVersion": spec.version or releases.DISTRIBUTION,
+        "Release": AGENT_VERSION,
+    }
+    record = MemberRecord(
+        "added", request.request_id, tuple(attributes.items()), tuple(instance_settings.items())
+    )
+    if services.state_store.write_member_record(identity, record):
+        return attributes
+    # Lambda has run this event twice. Both invocations must return the same attributes, because the further parts
+    # of the UserData are cut from the record.
+    existing_record = services.state_store.read_member_record(identity)
+    if existing_record is None or existing_record.request_id != request.request_id:
+        raise Refused(f"another event has written the record of {identity.name}", RETRY_LATER_REMEDY)
+    return dict(existing_record.response)
+
+
+def build_member_spec(stack: Stack, identity: Identity, token: str, version: str) -> MemberSpec:
+    """Build the specification from which the UserData of a new instance is rendered.
+
+    ``version`` is the etcd version of the cluster, or empty for a new cluster.
+    """
+    settings, authority = stack.settings, stack.authority
+    user_configuration = userdata.extract_configuration_text(settings.base_user_data)
+    etcd = choose_etcd_source(settings, version or None)
+    metrics = (
+        (("ETCD_LISTEN_METRICS_URLS", build_metrics_url(identity.address)),) if settings.prometheus else ()
+    )
+    return MemberSpec(
+        identity,
+        token,
+        settings=(
+            *settings.tuning,
+            *metrics,
+            *releases.build_corruption_check_settings(etcd.version, user_configuration),
+            *build_raft_log_settings(
+                etcd.version, dict(settings.instance_attributes)["InstanceType"], user_configuration
+            ),
+            *build_client_settings(etcd.version, user_configuration),
+        ),
+        release=etcd.release,
+        image=etcd.image,
+        version=etcd.version,
+        ca_certificate=authority.get_ca_bundle() if authority else "",
+        peer_common_name=authority.get_peer_common_name() if authority else "",
+    )
+
+
+def choose_etcd_source(settings: Settings, version: str | None) -> EtcdSource:
+    """Return the etcd that a new instance installs: from the user's mirror, or else a version that fits the cluster.
+
+    ``version`` is the etcd version of the cluster, or None if the instance starts a new cluster.
+    """
+    if settings.release or settings.image:
+        mirror_version = releases.extract_version_from_url(
+            settings.release.url if settings.release else settings.image
+        )
+        return EtcdSource(mirror_version, settings.release, settings.image)
+    user_configuration = userdata.extract_configuration_text(settings.base_user_data)
+    install_method = userdata.RENDERERS[settings.dialect].install_method
+    return releases.choose_etcd_source(
+        settings.version, install_method, user_configuration, None if version is None else [version]
+    )
+
+
+def _build_user_data(services: Services, settings: Settings, spec: MemberSpec, available_bytes: int) -> str:
+    """Render the UserData, and return it in base64.
+
+    If the document does not fit into the ``available_bytes`` of the response, it is stored in the bucket, and a
+    short document that fetches it is returned instead.
+    """
+    document = userdata.render(settings.dialect, spec, settings.base_user_data)
+    try:
+        return userdata.encode(settings.dialect, document, available_bytes)
+    except userdata.TooLarge:
+        url = services.snapshots.publish_user_data(spec.identity, document)
+    fetch_document = userdata.render_fetcher(settings.dialect, url, document)
+    with suppress(userdata.TooLarge):
+        return userdata.encode(settings.dialect, fetch_document, available_bytes)
+    try:
+        return userdata.encode(
+            settings.dialect, fetch_document, user_data_parts.compute_max_length(available_bytes)
+        )
+    except userdata.TooLarge as error:
+        raise Refused(
+            f"AWS's link to the UserData of {spec.identity} is too long: {error}", REPORT_BUG_REMEDY
+        ) from error

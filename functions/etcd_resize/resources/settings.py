@@ -1,0 +1,718 @@
+"""Handle ``Custom::EtcdSettings``, which validates and stores the stack's settings.
+
+All settings are validated together, before any resource that costs money is created. Two more things are read once
+and stored with the settings: ``BaseUserData``, if it is an object in a bucket, and the replacement markers of the
+members.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import logging
+import re
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from functools import cache
+from typing import TypeVar
+
+from etcd_resize.aws import Forbidden, call_with_retries
+from etcd_resize.cloudformation.request import Request, Settings, parse_stored_settings
+from etcd_resize.cloudformation.validators import parse_replacements
+from etcd_resize.compatibility import takeover
+from etcd_resize.engine.executor import ControlLoop
+from etcd_resize.engine.restore_sources import RestoreSources
+from etcd_resize.engine.services import Attributes, Services
+from etcd_resize.engine.stack import (
+    Stack,
+    build_next_lock_record,
+    is_rollback_request,
+    with_published_releases,
+)
+from etcd_resize.errors import GaveUp, InvalidRequest, Overtaken, Refused, Retryable
+from etcd_resize.etcd import releases
+from etcd_resize.instance import base_user_data, userdata
+from etcd_resize.maintenance import offsite_copies
+from etcd_resize.model.membership import ClusterView, Identity
+from etcd_resize.model.plan import Plan
+from etcd_resize.model.records import (
+    LockRecord,
+    ReplacementMarkers,
+    StackDescription,
+    State,
+    StoredSettings,
+    is_nested_stack,
+    parse_stack_name,
+)
+from etcd_resize.model.specs import ArchiveChecksums, ImageDescription, MemberSpec
+from etcd_resize.planning import v2_api
+from etcd_resize.planning.advertised_urls import collect_dns_names
+from etcd_resize.planning.replacement import (
+    compute_initial_markers,
+    compute_next_markers,
+    format_replace_all_output,
+    format_replace_one_output,
+    roll_back_markers,
+)
+from etcd_resize.planning.rules import (
+    HEALTH_TIMEOUT_SECONDS,
+    RESTORE_FROM_OFF,
+    Progress,
+    RequestedChange,
+    find_pending_restore,
+    find_volume_size_error,
+    find_volume_size_warning,
+    preflight_check,
+)
+from etcd_resize.resources import member
+from etcd_resize.resources.member import build_member_spec
+
+PERMISSION_TIMEOUT_SECONDS, PERMISSION_RETRY_INTERVAL_SECONDS = 20.0, 4.0
+"""A permission that the same update has granted to the function takes effect only after a while."""
+_T = TypeVar("_T")
+
+
+def load_base_user_data_documents(
+    services: Services, uri: str, previous: StoredSettings | None
+) -> tuple[tuple[str, str], ...]:
+    """Return the ``BaseUserData`` documents to store with the settings, as pairs of URI and base64 text.
+
+    These are the document at ``uri``, and the previous document, which a rollback needs. ``uri`` is
+    ``s3://bucket/key``, or empty if ``BaseUserData`` contains the document itself. Raises Refused or
+    InvalidRequest.
+    """
+    previous_uri = dict(previous.properties).get("BaseUserData", "") if previous else ""
+    stored = (
+        {stored_uri: text for stored_uri, text in previous.documents if stored_uri == previous_uri}
+        if previous
+        else {}
+    )
+    if uri and uri not in stored:
+        try:
+            document = base_user_data.decode_document(_read_base_user_data(services, uri))
+        except ValueError as error:
+            raise InvalidRequest(f"BaseUserData {error}") from error
+        stored[uri] = base64.b64encode(document).decode()
+    return tuple(stored.items())
+
+
+def get_legacy_merged_document(previous: StoredSettings | None) -> str:
+    """Return the ``BaseUserData`` that a release before 0.5.0 accepted and merged, or a dash for a new stack.
+
+    ``previous`` holds the settings before this event, and is None for a new stack. The result is stored in
+    ``KeptSettings``.
+    """
+    if previous is None:
+        return "-"
+    previous_document = dict(previous.properties).get("BaseUserData", "")
+    return previous_document if previous.legacy_user_data is None else previous.legacy_user_data
+
+
+def _read_base_user_data(services: Services, uri: str) -> bytes:
+    """Read ``BaseUserData`` from S3, with one byte more than the limit so that an oversized document is detected."""
+    return _retry_until_permitted(
+        services, lambda: services.snapshots.read_user_document(uri, base_user_data.MAX_DOCUMENT_BYTES + 1)
+    )
+
+
+def _retry_until_permitted(
+    services: Services, call: Callable[[], _T], error_type: type[Refused] = Forbidden
+) -> _T:
+    """Return the result of ``call``, and retry while it raises Retryable or ``error_type`` for lack of a permission.
+
+    Raises Refused after ``PERMISSION_TIMEOUT_SECONDS``.
+    """
+    return call_with_retries(
+        call,
+        (error_type, Retryable),
+        PERMISSION_TIMEOUT_SECONDS,
+        PERMISSION_RETRY_INTERVAL_SECONDS,
+        services.clock,
+    )
+
+
+MEMBER_STACK_NAME_PATTERN = re.compile("-Member([1-7])-[A-Z0-9]+$")
+"""Matches the end of the name of a member's nested stack, and captures the member's number."""
+MARKER_PARAMETER = "Colour"
+"""The parameter of ``member.yaml`` that holds the replacement marker."""
+
+
+def get_current_markers(
+    services: Services, request: Request, settings: Settings, stored: StoredSettings | None
+) -> ReplacementMarkers:
+    """Return the replacement markers from before this event, or empty markers if the template does not use them.
+
+    If the bucket does not have the markers, as after an upgrade from release 0.4, they are read from the members'
+    nested stacks.
+    """
+    if not settings.replacement_parameters:
+        return ReplacementMarkers()
+    if stored and stored.markers.current:
+        return stored.markers
+    previous_requests = parse_replacements(dict(stored.properties).get("Replacements", "") if stored else "")
+    return compute_initial_markers(
+        previous_requests or settings.replacement_parameters,
+        settings.automatic_replacement,
+        _read_markers_from_stacks(services, request),
+    )
+
+
+def compute_markers_after_update(current: ReplacementMarkers, settings: Settings) -> ReplacementMarkers:
+    """Return the replacement markers after an update to these settings."""
+    return (
+        compute_next_markers(current, settings.replacement_parameters, settings.automatic_replacement)
+        if settings.replacement_parameters
+        else current
+    )
+
+
+def compute_markers_after_rollback(
+    previous: ReplacementMarkers, current: ReplacementMarkers, settings: Settings
+) -> ReplacementMarkers:
+    """Return the replacement markers after a rollback to these settings.
+
+    ``previous`` holds the markers from before the last update. After several updates that failed without a
+    rollback, the settings are older than ``previous``. The markers are then derived from the requested
+    replacements, because withdrawing a request restores the earlier marker.
+    """
+    return (
+        roll_back_markers(current, previous)
+        if settings.replacement_parameters == previous.parameter_values
+        else compute_markers_after_update(current, settings)
+    )
+
+
+def build_marker_attributes(markers: ReplacementMarkers, settings: Settings) -> Attributes:
+    """Return the marker attributes for the members' nested stacks and for the stack's outputs."""
+    if not markers.current:
+        return {}
+    return {
+        **{f"Marker{number}": marker for number, marker in enumerate(markers.current, 1)},
+        "ReplaceOne": format_replace_one_output(settings.replacement_parameters, settings.size),
+        "ReplaceAll": format_replace_all_output(settings.replacement_parameters, settings.size),
+    }
+
+
+def _read_markers_from_stacks(services: Services, request: Request) -> dict[int, str]:
+    """Return the marker of each member's nested stack, by member number.
+
+    Raises Refused if the nested stacks cannot be described.
+    """
+    stacks = services.instances.find_stack_ids(str(dict(request.raw_properties)["ServiceToken"]))
+    nested = [
+        (int(number[1]), _describe_stack_with_retry(services, stack))
+        for stack in stacks
+        if is_nested_stack(request.stack_id, stack)
+        and (number := MEMBER_STACK_NAME_PATTERN.search(parse_stack_name(stack)))
+    ]
+    return {  # EC2 lists the instance of a deleted stack for another hour.
+        number: stack.parameters.get(MARKER_PARAMETER, "blue")
+        for number, stack in nested
+        if stack.status != "DELETE_COMPLETE"
+    }
+
+
+def _describe_stack_with_retry(services: Services, stack: str) -> StackDescription:
+    return _retry_until_permitted(services, lambda: services.stacks.describe(stack), Refused)
+
+
+PACKAGE_MIRROR_BY_IMAGE_OWNER = {
+    "136693071363": "https://cdn-aws.deb.debian.org",
+    "099720109477": "http://us-east-1.ec2.archive.ubuntu.com",
+}
+"""The package mirrors of the Debian and Ubuntu images, by the AWS account that owns the images."""
+_PROXY_PATTERN = re.compile(
+    rb"^(?!\s*#).*(?:https?_proxy|::proxy|acquire::.*proxy)", re.IGNORECASE | re.MULTILINE
+)
+"""Matches a line of ``BaseUserData`` that configures a proxy for the instances."""
+_CUSTOM_MIRROR_PATTERN = re.compile(rb"^apt:|/etc/apt/", re.MULTILINE)
+"""Matches a line that configures a different package mirror."""
+_PACKAGE_INSTALL_PATTERN = rb"packages:|package_(?:update|upgrade):\s*true|(?:apt|apt-get|dnf|yum)\s+(?:-\S+\s+)*(?:install|update)\b"
+_URL_HOST_PATTERN = rb"https?://(?:[A-Za-z0-9-]+\.)+[A-Za-z][A-Za-z0-9-]*"
+_INTERNET_ACCESS_PATTERN = re.compile(
+    rb"^(?!\s*#)(?:.*[^\w-])?(%b|%b)" % (_PACKAGE_INSTALL_PATTERN, _URL_HOST_PATTERN), re.MULTILINE
+)
+"""Matches a line that is not a comment, and that installs packages or contains the URL of a host."""
+_DESCRIPTION_PATTERN = re.compile(rb"(?:\b|(?<=\\n))(?:Documentation=|Description=|final_message:)[^\n\\\"]*")
+"""Matches descriptive text, whose URLs are never fetched. In JSON, the line ends at a backslash."""
+_VPC_HOST_PATTERN = re.compile(r"\.(?:internal|local)$|//(?:[\w-]+\.)*s3[.-][\w.-]*amazonaws\.com")
+"""Matches hosts in the VPC, and S3, which has an endpoint in the VPC."""
+
+logger = logging.getLogger(__name__)
+
+
+def handle_settings_resource(services: Services, request: Request, budget: float) -> Attributes:
+    """Handle an event of ``Custom::EtcdSettings``, and return the attributes for the response.
+
+    Create and Update validate and store the settings, and Delete does nothing. ``budget`` is the number of seconds
+    that are left for this event.
+
+    The members' stacks get the domain from this response, so no DNS record is created before all checks have
+    passed.
+    """
+    if not isinstance(request.properties, Settings):
+        return {}
+    settings, prefix = request.properties, request.prefix
+    if request.action == "Update" and request.previous_physical_id != prefix:
+        previous_name = request.previous_physical_id.partition("/")[0]
+        raise Refused("ClusterName cannot be changed", f"set it to {previous_name} again")
+    previous, lock = _acquire_settings_lock(services, request)
+    current_markers = get_current_markers(services, request, settings, previous)
+    if previous and previous.properties == request.raw_properties:
+        # This is a repeated event, or the rollback of an update that was refused here.
+        record = replace(previous, markers=current_markers)
+        _ensure_certificate_authorities(Stack(services, prefix, settings), is_rollback=True)
+    elif previous and is_rollback_request(services, request, previous):
+        record = replace(previous, properties=request.raw_properties, previous_properties=previous.properties)
+        running_release = {
+            name: checksums
+            for name, checksums in previous.published_releases.items()
+            if name == previous.version
+        }
+        record = replace(record, published_releases=running_release, warnings=())
+        record = replace(
+            record,
+            markers=compute_markers_after_rollback(previous.previous_markers, current_markers, settings),
+            previous_markers=current_markers,
+        )
+        _ensure_certificate_authorities(Stack(services, prefix, settings), is_rollback=True)
+    else:
+        _check_no_downgrade(settings, previous)
+        record = StoredSettings(
+            request.stack_id, request.raw_properties, previous.properties if previous else ()
+        )
+        record = replace(
+            record, documents=load_base_user_data_documents(services, settings.base_user_data_uri, previous)
+        )
+        record = replace(
+            record,
+            markers=compute_markers_after_update(current_markers, settings),
+            previous_markers=current_markers,
+        )
+        record = replace(record, legacy_user_data=get_legacy_merged_document(previous))
+        record = replace(record, published_releases=previous.published_releases if previous else {})
+        settings = parse_stored_settings(dict(request.raw_properties), record.documents)
+        record = _validate_settings(Stack(services, prefix, settings), request, record, budget)
+    _write_settings_if_locked(services, prefix, replace(record, lock=lock))
+    return _build_response_attributes(request, settings, record.markers, record.warnings)
+
+
+def build_unchanged_response(services: Services, request: Request) -> Attributes:
+    """Return the attributes for a rollback during which stored objects are missing. They replace no member."""
+    settings, stored = request.properties, services.state_store.read_settings(request.prefix)
+    assert isinstance(settings, Settings)  # noqa: S101 - for mypy
+    markers = get_current_markers(services, request, settings, stored)
+    if stored and stored.properties != request.raw_properties:
+        markers = compute_markers_after_rollback(stored.previous_markers, markers, settings)
+    return _build_response_attributes(request, settings, markers)
+
+
+def _build_response_attributes(
+    request: Request, settings: Settings, markers: ReplacementMarkers, warnings: Sequence[str] = ()
+) -> Attributes:
+    template_attributes = {
+        "Internet": find_internet_dependency(settings.base_user_data),
+        "Warnings": "; ".join(warnings) or "none",
+    }
+    return {
+        "Digest": _hash_properties(request.raw_properties),
+        "Domain": settings.domain,
+        **build_marker_attributes(markers, settings),
+        **(template_attributes if settings.replacement_parameters else {}),
+    }
+
+
+def find_internet_dependency(document: bytes) -> str:
+    """Return the first host or package installation in ``BaseUserData`` that needs the internet, or an empty string."""
+    matches = (
+        match[1].decode()
+        for match in _INTERNET_ACCESS_PATTERN.finditer(_DESCRIPTION_PATTERN.sub(b"", document))
+    )
+    return next((text for text in matches if not _VPC_HOST_PATTERN.search(text)), "")
+
+
+def _acquire_settings_lock(services: Services, request: Request) -> tuple[StoredSettings | None, LockRecord]:
+    """Acquire the lock on the settings, and return the settings before this Update (or None) and the new lock.
+
+    CloudFormation sends the event of a rollback while the function of the cancelled update may still be running.
+    The lock is therefore written first, so that the older event can no longer write. Raises Overtaken if this event
+    has already lost the lock to a later one.
+    """
+    while True:
+        stored = services.state_store.read_settings(request.prefix)
+        # An earlier stack with this name may have left them.
+        if stored is None or stored.stack_id != request.stack_id:
+            return None, build_next_lock_record(LockRecord(), request.event_id, services.clock.time())
+        lock = build_next_lock_record(stored.lock, request.event_id, services.clock.time())
+        stored = replace(stored, lock=lock)
+        if services.state_store.write_settings(request.prefix, stored):
+            return stored if request.action == "Update" else None, lock
+
+
+def _write_settings_if_locked(services: Services, prefix: str, record: StoredSettings) -> None:
+    """Store the settings. Raises Overtaken, and writes nothing, if a later event holds the lock."""
+    stored = services.state_store.read_settings(prefix)
+    is_overtaken = stored and stored.stack_id == record.stack_id and stored.lock != record.lock
+    if is_overtaken or not services.state_store.write_settings(prefix, record):
+        raise Overtaken(f"a later event has changed the settings of {prefix}")
+
+
+def _hash_properties(properties: tuple[tuple[str, object], ...]) -> str:
+    return hashlib.sha256(json.dumps(properties).encode()).hexdigest()[:16]
+
+
+def _check_no_downgrade(settings: Settings, previous: StoredSettings | None) -> None:
+    """Raise Refused if a newer release has deployed the stack, because this release may not understand its state."""
+    deployed_release = dict(previous.properties).get("Release", "0") if previous else "0"
+    if tuple(map(int, deployed_release.split("."))) > settings.template_release:
+        this_release = ".".join(map(str, settings.template_release))
+        raise Refused(
+            f"this stack was deployed with release {deployed_release}, and this is release {this_release}",
+            "update your checkout",
+        )
+
+
+def _validate_settings(
+    stack: Stack, request: Request, record: StoredSettings, budget: float
+) -> StoredSettings:
+    """Run all checks of new settings, and return ``record`` completed with what the checks have looked up.
+
+    This also creates missing certificate authorities, copies etcd's archive into the bucket, and takes over a
+    cluster of release 0.2. Raises Refused or InvalidRequest for settings that cannot work.
+    """
+    services, settings = stack.services, stack.settings
+    state, state_version = services.state_store.read_state(request.prefix)
+    legacy_records = takeover.find_legacy_records(services, request, settings, state)
+    if legacy_records:
+        state = replace(
+            takeover.build_state_from_legacy_records(settings.cluster, request.stack_id, legacy_records),
+            lock=state.lock,
+        )
+    previous_properties = dict(record.previous_properties)
+    _check_tls_unchanged(
+        settings,
+        state,
+        previous_properties.get("ExistingTlsBucketKey", "")
+        if previous_properties.get("ExistingEndpoints")
+        else "",
+    )
+    _check_volume_size(settings, state, record)
+    image = services.instances.describe_image(settings.image_id)
+    record = replace(
+        record, root_device=image.root_device, architecture=image.architecture, image_size=image.size
+    )
+    _check_restore_from(settings, state, dict(record.previous_properties).get("RestoreFrom"))
+    if request.action == "Create" and not (dict(record.properties)["RestoreFrom"] or settings.endpoints):
+        _check_no_forgotten_restore(services, request.stack_id)
+    stack.stored_settings = record
+    _check_credentials(stack)
+    if settings.copy_bucket not in {"", previous_properties.get("SnapshotCopyBucket")}:
+        _check_copy_bucket(stack, state)
+    version, warnings = "", [stack.authority.build_strict_client_warning() if stack.authority else ""]
+    warnings.append(str(find_volume_size_warning(settings.volume_gib, image) or ""))
+    if state.restarts_on_new_instances:
+        version = state.version
+    elif state.members or settings.endpoints:
+        had_existing_endpoints = bool(dict(record.previous_properties).get("ExistingEndpoints"))
+        changes_members = (
+            settings.size != len(state.members) or record.markers.current != record.previous_markers.current
+        )
+        becomes_standalone = had_existing_endpoints and not settings.endpoints
+        view = _run_preflight_check(
+            stack, state, budget, becomes_standalone=becomes_standalone, changes_members=changes_members
+        )
+        if legacy_records and (
+            obstacle := takeover.find_takeover_obstacle(
+                settings.cluster, request.stack_id, legacy_records, view
+            )
+        ):
+            raise obstacle
+        version = view.version
+        warnings.append(_check_v2_api(stack, state, record, view, changes_members=changes_members))
+    longest_identity = Identity(
+        settings.cluster, f"{settings.cluster}-7", "255.255.255.255", settings.tls_settings is not None
+    )
+    record = replace(record, published_releases=_find_published_releases(services, settings, record, version))
+    stack.settings = with_published_releases(settings, record.published_releases)
+    # Release 0.2 accepted the document, but did not store it.
+    spec = replace(
+        build_member_spec(stack, longest_identity, "", version), already_validated=bool(legacy_records)
+    )
+    _check_base_user_data(stack, spec, version)
+    services.proxy.check_urls_reachable(_iter_etcd_download_urls(services, settings, spec, image))
+    if settings.restore_from and not state.cluster_id:
+        restore_sources = RestoreSources(services, settings, spec.version, settings.restore_leases)
+        record = replace(record, restore_snapshot=restore_sources.prepare_snapshot(settings.restore_from)[0])
+    if legacy_records:
+        takeover.write_migrated_state(services, request.prefix, state, state_version)
+        record = replace(record, legacy_user_data=dict(record.properties)["BaseUserData"])
+    record = replace(record, version=version, warnings=tuple(filter(None, warnings)))
+    for warning in record.warnings:
+        logger.warning("%s", warning)
+    return record
+
+
+def _check_v2_api(
+    stack: Stack, state: State, record: StoredSettings, view: ClusterView, *, changes_members: bool
+) -> str:
+    """Raise Refused for an upgrade that removes the v2 API while a member serves it.
+
+    Returns a warning, or an empty string. Replacing single members, as healing does, is not an upgrade unless the
+    same update also selects a different etcd.
+    """
+    settings, before, after = stack.settings, dict(record.previous_properties), dict(record.properties)
+    selects_other_etcd = any(
+        before.get(name) != after[name] for name in ("EtcdVersion", "EtcdRelease", "EtcdImage")
+    )
+    if not v2_api.is_supported_by(view.version) or not (changes_members or selects_other_etcd):
+        return ""
+    new_version = member.choose_etcd_source(
+        with_published_releases(settings, record.published_releases), view.version
+    ).version
+    loses_v2_api = v2_api.is_removed_by_upgrade(view.version, new_version) and (
+        selects_other_etcd
+        or settings.size > len(state.members)
+        or _replaces_all_members(record, settings.size)
+    )
+    try:
+        serving_members = stack.connect(state).examine(view.cluster_id, "", "").v2_member_names
+    except Retryable as reason:
+        if loses_v2_api:
+            raise Refused.from_problem(reason.problem) from reason
+        return ""
+    if serving_members and loses_v2_api:
+        raise v2_api.build_upgrade_error(serving_members)
+    return v2_api.build_v2_warning(
+        serving_members, new_version, userdata.extract_configuration_text(settings.base_user_data)
+    )
+
+
+def _replaces_all_members(record: StoredSettings, size: int) -> bool:
+    """Return whether this update changes the replacement marker of every member."""
+    markers = [*zip(record.markers.current[:size], record.previous_markers.current[:size], strict=False)]
+    return bool(markers) and all(new != old for new, old in markers)
+
+
+def _find_published_releases(
+    services: Services, settings: Settings, record: StoredSettings, version: str
+) -> ArchiveChecksums:
+    """Return the published etcd releases that new members can get, in addition to the built-in table.
+
+    ``version`` is the etcd version of the cluster. New releases are looked up only if all members are replaced, or
+    if the cluster runs a release that is newer than all known ones. A release that cannot be downloaded is ignored,
+    so that the update does not fail.
+    """
+    known = {**record.published_releases, **releases.ARCHIVE_CHECKSUMS}
+    is_behind = version not in known and not releases.find_newer_patch_release(version, known)
+    is_pinned = settings.version.name or settings.release or settings.image
+    if not version or is_pinned or not (is_behind or _replaces_all_members(record, settings.size)):
+        return record.published_releases
+    published = {**record.published_releases, **services.find_published_releases(version)}
+    try:
+        etcd = member.choose_etcd_source(with_published_releases(settings, published), version)
+        if etcd.version in published and etcd.release:
+            member.mirror_etcd_archive(services, settings.cluster, etcd.release, record.architecture)
+    except (InvalidRequest, Refused) as reason:
+        logger.warning("%s", reason)
+        return record.published_releases
+    return published
+
+
+def _check_base_user_data(stack: Stack, spec: MemberSpec, version: str) -> None:
+    """Raise InvalidRequest if ``BaseUserData`` has new mistakes.
+
+    Mistakes that an earlier release accepted are only logged.
+    """
+    settings = stack.settings
+    try:
+        userdata.render(settings.dialect, spec, settings.base_user_data)
+    except InvalidRequest as error:
+        earlier_problems = (
+            _find_previous_user_data_problems(stack, spec.identity, version)
+            if stack.stored_settings.previous_properties
+            else ()
+        )
+        if new_problems := [text for text in error.problems if text not in earlier_problems]:
+            raise InvalidRequest(*new_problems) from error
+        logger.warning("%s", error.full_message)
+        userdata.render(settings.dialect, replace(spec, already_validated=True), settings.base_user_data)
+
+
+def _find_previous_user_data_problems(stack: Stack, member: Identity, version: str) -> tuple[str, ...]:
+    """Return the mistakes in the ``BaseUserData`` that the stack had before this update."""
+    try:
+        previous_settings = parse_stored_settings(
+            dict(stack.stored_settings.previous_properties), stack.stored_settings.documents
+        )
+        spec = build_member_spec(Stack(stack.services, stack.prefix, previous_settings), member, "", version)
+        userdata.render(previous_settings.dialect, spec, previous_settings.base_user_data)
+    except InvalidRequest as error:
+        return error.problems
+    return ()
+
+
+def _check_credentials(stack: Stack) -> None:
+    """Raise Refused if the password or the CA certificate cannot be read. A missing CA is created first."""
+    if stack.settings.user:
+        _retry_until_permitted(
+            stack.services, lambda: stack.services.secrets.read_password(stack.settings.secret)
+        )
+    _ensure_certificate_authorities(stack)
+    if stack.authority:
+        stack.authority.get_ca_bundle()
+
+
+def _ensure_certificate_authorities(stack: Stack, *, is_rollback: bool = False) -> None:
+    """Create the certificate authorities that are missing, and import the client certificates of an inherited one.
+
+    A stack that joins an existing cluster creates nothing, because only the owner of that cluster can change its
+    CA. During a rollback, a failure is only logged.
+    """
+    if stack.authority and not stack.settings.endpoints:
+        try:
+            store, inherited = stack.services.state_store, stack.authority.read_inherited_clients()
+            if inherited and not store.read_clients(stack.prefix).certificates:
+                store.write_clients(stack.prefix, inherited)
+            stack.authority.ensure_authorities()
+        except Refused as reason:
+            if not is_rollback:
+                raise
+            logger.warning("%s", reason)
+
+
+def _iter_etcd_download_urls(
+    services: Services, settings: Settings, spec: MemberSpec, image: ImageDescription
+) -> Iterator[str]:
+    """Yield the URLs from which new instances download etcd, as far as they are known and can be tested.
+
+    The archive comes from the bucket unless the user has configured another source.
+    """
+    user_data = settings.base_user_data + b"\n" + userdata.extract_configuration_text(settings.base_user_data)
+    if spec.release and not settings.release:
+        yield member.mirror_etcd_archive(services, settings.cluster, spec.release, image.architecture).url
+    elif settings.public_addresses or _PROXY_PATTERN.search(user_data):
+        # The proxy function has no public address and no HTTP proxy, so it cannot test the URL.
+        return
+    elif spec.release:
+        yield spec.release.url
+    elif spec.image:
+        yield f"https://{spec.image.partition('/')[0]}"
+    elif image.owner in PACKAGE_MIRROR_BY_IMAGE_OWNER and not _CUSTOM_MIRROR_PATTERN.search(user_data):
+        yield PACKAGE_MIRROR_BY_IMAGE_OWNER[image.owner]
+
+
+def _check_tls_unchanged(settings: Settings, state: State, adopted_location: str) -> None:
+    """Raise Refused if the update turns TLS on or off, or drops the adopted certificate authority.
+
+    ``adopted_location`` is where the CA of an existing cluster was stored until now. The members trust no other CA.
+    """
+    if (
+        state.members
+        and adopted_location
+        and settings.tls_settings
+        and not settings.tls_settings.adopted_ca_location
+    ):
+        raise Refused(
+            f"the members have certificates of the authority at {adopted_location}",
+            "set ExistingTlsBucketKey and ExistingEndpoints again",
+        )
+    member_tls_modes = {managed.identity.tls for managed in state.members}
+    if member_tls_modes and member_tls_modes != {settings.tls_settings is not None}:
+        current = "on" if True in member_tls_modes else "off"
+        raise Refused("Tls cannot be changed", f"set Tls={current} again, or create a new cluster")
+
+
+def _check_restore_from(settings: Settings, state: State, previous_snapshot: str | None) -> None:
+    """Raise Refused if RestoreFrom is changed although the cluster exists, because the cluster keeps its data.
+
+    ``previous_snapshot`` is the previous value of RestoreFrom, or None if that is unknown.
+    """
+    if state.cluster_id and settings.restore_from and previous_snapshot not in (None, settings.restore_from):
+        raise Refused(
+            "RestoreFrom is only for a new cluster, and this stack has one",
+            "leave it out, and create another stack from the snapshot",
+        )
+
+
+def _check_copy_bucket(stack: Stack, state: State) -> None:
+    """Raise Refused if snapshots cannot be copied to ``SnapshotCopyBucket``.
+
+    Call this only when that setting changes. A bucket that fails later must not block other updates.
+    """
+    bucket, account = (
+        stack.services.open_copy_bucket(stack.settings.copy_bucket),
+        stack.stored_settings.stack_id.split(":")[4],
+    )
+    _retry_until_permitted(stack.services, lambda: bucket.check_durability(account))
+    _retry_until_permitted(stack.services, lambda: offsite_copies.copy_parameters_and_authority(stack, state))
+
+
+def _check_volume_size(settings: Settings, state: State, record: StoredSettings) -> None:
+    """Raise Refused if the volume is too small for the quota.
+
+    An existing cluster may keep a volume that is too small until an update changes the volume or the quota.
+    """
+    before, after = dict(record.previous_properties), dict(record.properties)
+    is_unchanged = all(
+        after[name] == before.get(name, after[name]) for name in ("VolumeSize", "QuotaBackendBytes")
+    )
+    if not (state.members and is_unchanged) and (
+        error := find_volume_size_error(settings.volume_gib, settings.quota)
+    ):
+        raise error
+
+
+def _run_preflight_check(
+    stack: Stack, state: State, budget: float, *, becomes_standalone: bool, changes_members: bool
+) -> ClusterView:
+    """Return the view of the cluster, after checking that the cluster can be changed now.
+
+    Raises Refused if it cannot, so that no instance is created in vain. ``changes_members`` says whether members
+    join or leave, for which the functions need etcd's role root. ``becomes_standalone`` says whether the update
+    removes ExistingEndpoints.
+    """
+    services, settings = stack.services, stack.settings
+    change = RequestedChange(settings.size, settings.quota, frozenset(state.quotas), becomes_standalone)
+    user_data = settings.base_user_data.decode(
+        errors="replace"
+    )  # BaseUserData may write names into /etc/hosts.
+    resolves = cache(lambda name: name in user_data or services.proxy.can_resolve(name))
+
+    def plan_preflight(view: ClusterView, _: Progress) -> Plan:
+        names = () if change.managed_addresses else collect_dns_names(view)
+        return preflight_check(view, change, {name for name in names if not resolves(name)})
+
+    timeout = min(budget, HEALTH_TIMEOUT_SECONDS, settings.timeout)
+    gateway = stack.connect(state, renew=True)
+
+    def observe() -> ClusterView:
+        view = gateway.view()
+        if changes_members and view.has_quorum:
+            gateway.authorize()
+        return view
+
+    loop = ControlLoop({}, services.clock, services.clock.monotonic() + timeout)
+    try:
+        return loop.run(observe, plan_preflight)
+    except GaveUp as reason:
+        raise Refused.from_problem(reason.problem) from reason
+
+
+def _check_no_forgotten_restore(services: Services, stack_id: str) -> None:
+    """Raise Refused if an earlier stack with this name failed before it had restored its snapshot.
+
+    This protects a new stack without ``RestoreFrom``, whose cluster would be empty. If the earlier stacks cannot be
+    listed, nothing is refused.
+    """
+    name = parse_stack_name(stack_id)
+    try:
+        snapshot = find_pending_restore(services.stacks.list_failed_creations(name))
+    except Refused as reason:
+        logger.warning("whether an earlier stack was to restore a snapshot is not known: %s", reason)
+        return
+    if snapshot:
+        raise Refused(
+            f"the last stack {name} failed before it had restored its snapshot",
+            f"set RestoreFrom={snapshot}, or for an empty cluster RestoreFrom={RESTORE_FROM_OFF}",
+        )

@@ -1,1 +1,0 @@
-"""What looks after a cluster between two deployments: health reports, healing, snapshots, renewal of certificates."""

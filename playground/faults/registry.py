@@ -1,0 +1,52 @@
+"""List all faults. To add one, add a `Fault` to a module in the package `rows`."""
+
+from __future__ import annotations
+
+from playground.faults.fault import Fault
+from playground.faults.rows import (
+    aws,
+    certificates,
+    combined,
+    defragmentation,
+    event_delivery,
+    external_changes,
+    healing,
+    image_refresh,
+    interruptions,
+    invocations,
+    machines,
+    member_failures,
+    no_space,
+    restores,
+    sizes,
+    v2_api,
+)
+
+FAULTS: tuple[Fault, ...] = (
+    # The slowest faults come first, so that the run does not end by waiting for them.
+    *sizes.FAULTS,
+    *member_failures.FAULTS,
+    *interruptions.FAULTS,
+    *event_delivery.FAULTS,
+    *invocations.FAULTS,
+    *machines.FAULTS,
+    *external_changes.FAULTS,
+    *aws.FAULTS,
+    *certificates.FAULTS,
+    *defragmentation.FAULTS,
+    *no_space.FAULTS,
+    *healing.FAULTS,
+    *image_refresh.FAULTS,
+    *combined.FAULTS,
+    *restores.FAULTS,
+    *v2_api.FAULTS,
+)
+
+
+def select_faults(names: list[str]) -> tuple[Fault, ...]:
+    """Return the faults that match the given names, name prefixes or groups, or all faults if none is given."""
+    return tuple(
+        fault
+        for fault in FAULTS
+        if not names or any(fault.name.startswith(name) or fault.group == name for name in names)
+    )

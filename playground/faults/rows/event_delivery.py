@@ -1,0 +1,225 @@
+"""Lose or duplicate responses, and deliver events twice, out of order, or from another stack."""
+
+from __future__ import annotations
+
+import json
+import uuid
+from collections.abc import Callable
+from typing import Any
+
+from etcd_resize.cloudformation.request import (
+    CLUSTER_RESOURCE_TYPE,
+    MEMBER_RESOURCE_TYPE,
+    SETTINGS_RESOURCE_TYPE,
+)
+from playground.faults.fault import Fault
+from playground.faults.mailbox import ResponseMailbox
+from playground.faults.rows.resizes import (
+    GROW,
+    OUTCOME_DESCRIPTIONS,
+    REPLACE,
+    SHRINK,
+    UPDATE_COMPLETE,
+    UPDATE_ROLLBACK_COMPLETE,
+    Resize,
+)
+from playground.faults.world import FaultWorld
+from playground.host.waiting import wait_until
+
+Event = dict[str, Any]
+
+OTHER_STACK_ID = (
+    "arn:aws:cloudformation:us-east-1:000000000000:stack/stranger/11111111-2222-3333-4444-555555555555"
+)
+
+
+def build_lost_response_scenario(resize: Resize) -> Callable[[FaultWorld, ResponseMailbox], None]:
+    """Return a scenario in which the function changes the members, but CloudFormation never gets its response."""
+
+    def run(world: FaultWorld, _: ResponseMailbox) -> None:
+        resize.make_leaving_member_leader(world)
+        world.write_control_file("answers", "lose")
+        with world.resize_in_background(resize.size, **resize.build_parameters(world)):
+            wait_until(lambda: not world.read_control_file("answers"), "an answer was lost")
+            world.time_out_event()
+        resize.expect_outcome(world, UPDATE_ROLLBACK_COMPLETE)
+
+    return run
+
+
+def duplicate_responses(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Make the function send every response twice while a member joins and while it leaves."""
+    for size in (2, 1):
+        world.write_control_file("answers", *["twice"] * 12)
+        world.deploy(size)
+        world.expect_status("UPDATE_COMPLETE")
+
+
+def build_concurrent_events_scenario(resize: Resize) -> Callable[[FaultWorld, ResponseMailbox], None]:
+    """Return a scenario in which Lambda runs two concurrent invocations for every event."""
+
+    def run(world: FaultWorld, _: ResponseMailbox) -> None:
+        resize.make_leaving_member_leader(world)
+        world.write_control_file("copies", "once more")
+        world.deploy(resize.size, **resize.build_parameters(world))
+        resize.expect_outcome(world, UPDATE_COMPLETE)
+
+    return run
+
+
+def replay_past_events(world: FaultWorld, mailbox: ResponseMailbox) -> None:
+    """Replay the events of a resize to two members and of one back to one, and check that nothing changes.
+
+    The last replayed event is the outdated one that lists two members.
+    """
+    grow_events = _resize_and_record_events(world, 2)
+    before = _read_members(world)
+    for event in grow_events:
+        world.replay_event(event)
+    creation = next(event for event in grow_events if event["ResourceType"] == MEMBER_RESOURCE_TYPE)
+    first, second = (world.send_event(mailbox, creation).get("Data", {}) for _ in range(2))
+    world.expect(first and first == second, "the same Create was answered in two ways")
+    world.expect(_read_members(world) == before, "a repeated event of a grow has changed the members")
+    shrink_events = _resize_and_record_events(world, 1)
+    after_shrink = _read_members(world)
+    for event in (
+        *shrink_events,
+        *(event for event in grow_events if event["ResourceType"] == CLUSTER_RESOURCE_TYPE),
+    ):
+        world.replay_event(event)
+    world.expect(_read_members(world) == after_shrink, "an event that came again has changed the members")
+
+
+def delete_nonexistent_resources(world: FaultWorld, mailbox: ResponseMailbox) -> None:
+    """Send Delete events for a member and a cluster that never existed."""
+    before = _read_members(world)
+    for event in _build_delete_events(_resize_and_record_events(world, 2), cluster="nobody", stack=""):
+        _expect_no_deletion(world, mailbox, event)
+    world.deploy(1)
+    world.expect(_read_members(world) == before, "a Delete for what never was has changed the members")
+
+
+def send_events_from_another_stack(world: FaultWorld, mailbox: ResponseMailbox) -> None:
+    """Send events in which another stack deletes this stack's member and cluster, and claims its members."""
+    events = _resize_and_record_events(world, 2)
+    before = _read_members(world)
+    for event in _build_delete_events(events, cluster=world.stack, stack=OTHER_STACK_ID):
+        _expect_no_deletion(world, mailbox, event)
+    world.expect(_read_members(world) == before, "another stack's Delete has changed the members")
+    cluster_event = next(event for event in events if event["ResourceType"] == CLUSTER_RESOURCE_TYPE)
+    response = world.send_event(
+        mailbox, {**cluster_event, "StackId": OTHER_STACK_ID, "RequestId": str(uuid.uuid4())}
+    )
+    world.expect(
+        response.get("Status") == "FAILED", f"another stack was given this stack's cluster: {response}"
+    )
+    world.expect(_read_members(world) == before, "another stack's Create has changed the members")
+
+
+def _expect_no_deletion(world: FaultWorld, mailbox: ResponseMailbox, event: Event) -> None:
+    """Send a Delete event, and check that it is refused for a cluster and succeeds for a member.
+
+    A cluster without stored settings is refused because the settings may have been deleted. For a member, there is
+    nothing to delete.
+    """
+    response = world.send_event(mailbox, event)
+    refused = response.get("Status") == "FAILED" and "run etcd-resize repair" in response.get("Reason", "")
+    is_expected = (
+        refused if event["ResourceType"] == CLUSTER_RESOURCE_TYPE else response.get("Status") == "SUCCESS"
+    )
+    world.expect(is_expected, f"{event['ResourceType']}: {response}")
+
+
+def _resize_and_record_events(world: FaultWorld, size: int) -> list[Event]:
+    """Resize the cluster, and return the events that the function received."""
+    world.write_control_file("events")
+    world.deploy(size)
+    world.expect_status("UPDATE_COMPLETE")
+    events = [json.loads(line) for line in world.read_control_file("events")]
+    world.remove_control_files("events")
+    return events
+
+
+def _build_delete_events(events: list[Event], *, cluster: str, stack: str) -> list[Event]:
+    """Build Delete events, in reverse order, for the resources that the given events created.
+
+    The new events name ``cluster``, and also ``stack`` unless it is empty.
+    """
+    deletions = []
+    for event in events:
+        properties = {**event["ResourceProperties"], "ClusterName": cluster}
+        if event["ResourceType"] == SETTINGS_RESOURCE_TYPE:
+            continue
+        name = f"{properties['Name']}@{properties['Address']}" if "Name" in properties else "cluster"
+        deletions.append(
+            {
+                **{key: value for key, value in event.items() if key != "OldResourceProperties"},
+                "RequestType": "Delete",
+                "RequestId": str(uuid.uuid4()),
+                "StackId": stack or event["StackId"],
+                "PhysicalResourceId": f"{cluster}/{name}",
+                "ResourceProperties": properties,
+            }
+        )
+    return deletions[::-1]
+
+
+def _read_members(world: FaultWorld) -> list[tuple[int, str, bool]]:
+    return sorted((member.id, member.name, member.is_learner) for member in world.read_view().members)
+
+
+def _build_fault(name: str, cause: str, expected_outcome: str, size: int, next_size: int, run: Any) -> Fault:
+    return Fault(name, "answers", cause, expected_outcome, size, next_size, run)
+
+
+FAULTS = (
+    *(
+        _build_fault(
+            f"answer lost in {resize.name}",
+            "the answer of Cluster never arrives",
+            OUTCOME_DESCRIPTIONS[UPDATE_ROLLBACK_COMPLETE],
+            resize.initial_size,
+            resize.choose_next_size(UPDATE_ROLLBACK_COMPLETE),
+            build_lost_response_scenario(resize),
+        )
+        for resize in (GROW, SHRINK, REPLACE)
+    ),
+    _build_fault(
+        "answers twice", "every answer is sent twice", "both updates complete", 1, 2, duplicate_responses
+    ),
+    *(
+        _build_fault(
+            f"events at the same time in {resize.name}",
+            "two functions get the same event at once",
+            OUTCOME_DESCRIPTIONS[UPDATE_COMPLETE],
+            resize.initial_size,
+            resize.choose_next_size(UPDATE_COMPLETE),
+            build_concurrent_events_scenario(resize),
+        )
+        for resize in (GROW, SHRINK, REPLACE)
+    ),
+    _build_fault(
+        "events one after the other",
+        "each event of a grow comes again, also when a shrink has followed",
+        "the same answers or none, no change of the members",
+        1,
+        2,
+        replay_past_events,
+    ),
+    _build_fault(
+        "Delete for what never was",
+        "Deletes for a cluster unheard of",
+        "nothing changes",
+        1,
+        2,
+        delete_nonexistent_resources,
+    ),
+    _build_fault(
+        "events of another stack",
+        "another stack deletes this stack's member and cluster, and lists its members",
+        "nothing changes, and the list is refused",
+        1,
+        1,
+        send_events_from_another_stack,
+    ),
+)

@@ -1,0 +1,628 @@
+"""Kill, hang or isolate members while others join and leave, and make the cluster lose its quorum."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections.abc import Callable
+from typing import Any
+
+from playground.faults.fault import Fault
+from playground.faults.mailbox import ResponseMailbox
+from playground.faults.rows.resizes import (
+    GROW,
+    GROW_FROM_THREE,
+    OUTCOME_DESCRIPTIONS,
+    REPLACE_ONE_OF_THREE,
+    SHRINK,
+    SHRINK_FROM_THREE,
+    UPDATE_COMPLETE,
+    UPDATE_ROLLBACK_COMPLETE,
+    Resize,
+    read_member_ids,
+)
+from playground.faults.world import FaultWorld
+from playground.machines import machines
+from playground.machines.machines import Machine
+
+DOWNTIME_SECONDS = 3.0
+"""How long a machine stays broken if it recovers in time."""
+
+VictimSelector = Callable[[FaultWorld, Machine], Machine]
+"""A function that selects the machine to break. It receives the leaving member's machine, or the first if none
+leaves."""
+
+
+def select_by_number(member_number: int) -> VictimSelector:
+    """Return a selector for the machine of the member with this number."""
+    return lambda world, _: world.get_machine(member_number)
+
+
+def select_leaving_machine(_: FaultWorld, leaving_machine: Machine) -> Machine:
+    """Select the machine of the member that leaves."""
+    return leaving_machine
+
+
+def select_replacement_machine(world: FaultWorld, leaving_machine: Machine) -> Machine:
+    """Select the new machine of the member that is being replaced."""
+    return next(
+        machine
+        for machine in world.machines
+        if machine.name == leaving_machine.name and machine.instance != leaving_machine.instance
+    )
+
+
+def build_machine_failure_scenario(
+    resize: Resize,
+    point: str,
+    select_victim: VictimSelector,
+    failure: str,
+    expected_status: str,
+    *,
+    recovers: bool,
+    leader_number: int = 0,
+) -> Callable[[FaultWorld, ResponseMailbox], None]:
+    """Return a scenario that breaks a machine at an injection point of a resize.
+
+    The machine is repaired in time if ``recovers`` is true, and otherwise after the update has ended.
+    """
+
+    def run(world: FaultWorld, _: ResponseMailbox) -> None:
+        leaving_number = resize.replaced or (resize.initial_size if resize.size < resize.initial_size else 0)
+        world.make_leader(leader_number or leaving_number or 1)
+        leaving_machine = world.get_machine(leaving_number or 1)
+        with contextlib.ExitStack() as cleanup:
+            with world.pause_resize_at(point, resize.size, **resize.build_parameters(world)):
+                machine = select_victim(world, leaving_machine)
+                repair = _break_machine(world, machine, failure)
+                if recovers:
+                    world.write_control_file("go-on")
+                    time.sleep(DOWNTIME_SECONDS)
+                    repair()
+                else:
+                    cleanup.callback(
+                        lambda: (
+                            repair() if _instance_exists(world, machine) or failure == "is cut off" else None
+                        )
+                    )
+            world.expect_status(expected_status)
+        world.wait_for_healthy_voters(
+            resize.size if expected_status == UPDATE_COMPLETE else resize.initial_size
+        )
+
+    return run
+
+
+def _break_machine(world: FaultWorld, machine: Machine, failure: str) -> Callable[[], object]:
+    """Kill, pause or isolate a machine, and return a function that repairs it."""
+    if failure == "dies":
+        world.power_off(machine)
+        return lambda: world.power_on(
+            next(candidate for candidate in world.machines if candidate.instance == machine.instance)
+        )
+    if failure == "hangs":
+        world.playground.pause(machine)
+        return lambda: world.playground.resume(machine)
+    isolation = world.isolate_machines(machine)
+    isolation.__enter__()
+    return lambda: isolation.__exit__(None, None, None)
+
+
+def _instance_exists(world: FaultWorld, machine: Machine) -> bool:
+    return any(candidate.instance == machine.instance for candidate in world.machines)
+
+
+def build_dead_members_scenario(
+    dead: tuple[int, ...], size: int, expected_status: str, error_message: str = "", *, restart: bool = True
+) -> Callable[[FaultWorld, ResponseMailbox], None]:
+    """Return a scenario in which some members are already dead when the resize begins.
+
+    If ``restart`` is true, they are restarted after the update has ended.
+    """
+
+    def run(world: FaultWorld, _: ResponseMailbox) -> None:
+        world.make_leader(1 if 1 not in dead else max(set(range(1, world.size + 1)) - set(dead)))
+        world.kill(*dead)
+        world.deploy(size)
+        world.expect_status(expected_status)
+        if error_message:
+            world.expect_error_message(error_message)
+        if restart:
+            world.restart(*dead)
+
+    return run
+
+
+def restart_member_without_data(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Power off all three machines, and restart the first one alone and without its data."""
+    world.kill(1, 2, 3)
+    first = world.get_machine(1)
+    data = first.folder / "root/var/lib/etcd/default/member"
+    data.rename(data.with_name("elsewhere"))
+    machines.restart(first)
+    time.sleep(DOWNTIME_SECONDS)
+    world.expect(not data.exists(), "no etcd starts without its data")
+    world.restart(2, 3)
+    world.deploy(3, **world.build_replacement_parameters(1))
+    world.expect_status(UPDATE_COMPLETE)
+    world.wait_for_healthy_voters(3)
+
+
+def build_quorum_loss_scenario(*, recovers: bool) -> Callable[[FaultWorld, ResponseMailbox], None]:
+    """Return a scenario in which two of three members die just before the third is removed."""
+
+    def run(world: FaultWorld, _: ResponseMailbox) -> None:
+        world.make_leader(3)
+        with world.pause_resize_at("before-remove", 2):
+            world.kill(1, 2)
+            if recovers:
+                world.write_control_file("go-on")
+                time.sleep(DOWNTIME_SECONDS)
+                world.restart(1, 2)
+        world.expect_status(UPDATE_COMPLETE if recovers else UPDATE_ROLLBACK_COMPLETE)
+        if not recovers:
+            world.restart(1, 2)
+        world.wait_for_healthy_voters(2 if recovers else 3)
+
+    return run
+
+
+def build_death_after_promotion_scenario(
+    *, kill_function: bool
+) -> Callable[[FaultWorld, ResponseMailbox], None]:
+    """Return a scenario in which the second of two members dies right after its promotion, losing the quorum.
+
+    If ``kill_function`` is true, the function dies as well.
+    """
+
+    def run(world: FaultWorld, _: ResponseMailbox) -> None:
+        world.write_control_file("points", f"after-promote {'kill' if kill_function else 'pause'}")
+        if kill_function:
+            world.remove_control_files("retries")
+        with world.resize_in_background(2):
+            world.wait_for_point("after-promote")
+            world.kill(2)
+            if kill_function:
+                world.time_out_event()
+        world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+        protected = [
+            machine for machine in world.machines if machine.name == f"{world.stack}-2" and machine.protected
+        ]
+        world.expect(protected, "the instance of a voter was not kept")
+        for machine in protected:
+            world.power_on(machine)
+
+    return run
+
+
+def build_deletion_without_quorum_scenario(
+    dead: tuple[int, ...],
+) -> Callable[[FaultWorld, ResponseMailbox], None]:
+    """Return a scenario that deletes the stack while its cluster has no quorum."""
+
+    def run(world: FaultWorld, _: ResponseMailbox) -> None:
+        world.kill(*dead)
+        world.try_delete()
+        world.expect(not world.machines, f"machines are left: {[machine.name for machine in world.machines]}")
+
+    return run
+
+
+def build_partitioned_replacement_scenario(
+    *, recovers: bool
+) -> Callable[[FaultWorld, ResponseMailbox], None]:
+    """Return a scenario that replaces all members, and isolates two old ones once the first new member votes.
+
+    One of the isolated members is the leader.
+    """
+
+    def run(world: FaultWorld, _: ResponseMailbox) -> None:
+        size, old = world.size, read_member_ids(world)
+        world.make_leader(size)
+        minority = [world.get_machine(number) for number in (size - 1, size)]
+        markers = world.build_replacement_parameters(*range(1, size + 1))
+        with world.pause_resize_at("after-promote", size, **markers), world.isolate_machines(*minority):
+            world.write_control_file("go-on")
+            time.sleep(DOWNTIME_SECONDS)
+            if not recovers:
+                world.wait_until_idle()
+        world.expect_status(UPDATE_COMPLETE)
+        world.wait_for_healthy_voters(size)
+        world.expect(not old & read_member_ids(world), "some of the old members are still there")
+
+    return run
+
+
+def get_isolation_skip_reason() -> str:
+    """Return why machines cannot be isolated on this host, or an empty string if they can."""
+    return "" if os.geteuid() == 0 else "to cut an address off needs root (ip route)"
+
+
+def _build_machine_failure_fault(
+    role: str,
+    select_victim: VictimSelector,
+    failure: str,
+    point: str,
+    resize: Resize,
+    expected_status: str,
+    *,
+    recovers: bool = False,
+    leader_number: int = 0,
+) -> Fault:
+    name = f"{role} {failure} {point} in {resize.name}{', comes back' if recovers else ''}"
+    run = build_machine_failure_scenario(
+        resize, point, select_victim, failure, expected_status, recovers=recovers, leader_number=leader_number
+    )
+    return Fault(
+        name,
+        "deaths",
+        name,
+        OUTCOME_DESCRIPTIONS[expected_status],
+        resize.initial_size,
+        resize.choose_next_size(expected_status),
+        run,
+        pauses=role == "the newcomer",
+        skip=get_isolation_skip_reason if failure == "is cut off" else lambda: "",
+    )
+
+
+def _build_fault(
+    name: str, expected_outcome: str, size: int, next_size: int, run: Any, **options: Any
+) -> Fault:
+    return Fault(name, "deaths", name, expected_outcome, size, next_size, run, **options)
+
+
+FAULTS = (
+    _build_fault(
+        "five are replaced, two are cut off and come back",
+        "the update completes",
+        5,
+        4,
+        build_partitioned_replacement_scenario(recovers=True),
+        skip=get_isolation_skip_reason,
+    ),
+    _build_fault(
+        "five are replaced, two are cut off for good",
+        "they leave, so the update completes without them",
+        5,
+        4,
+        build_partitioned_replacement_scenario(recovers=False),
+        skip=get_isolation_skip_reason,
+    ),
+    # The leader fails, and is not the member that leaves.
+    _build_machine_failure_fault(
+        "the leader", select_by_number(1), "dies", "before-order", GROW_FROM_THREE, UPDATE_ROLLBACK_COMPLETE
+    ),
+    _build_machine_failure_fault(
+        "the leader",
+        select_by_number(1),
+        "dies",
+        "after-add",
+        GROW_FROM_THREE,
+        UPDATE_COMPLETE,
+        recovers=True,
+    ),
+    _build_machine_failure_fault(
+        "the leader", select_by_number(1), "dies", "before-promote", GROW_FROM_THREE, UPDATE_ROLLBACK_COMPLETE
+    ),
+    _build_machine_failure_fault(
+        "the leader",
+        select_by_number(1),
+        "hangs",
+        "before-promote",
+        GROW_FROM_THREE,
+        UPDATE_COMPLETE,
+        recovers=True,
+    ),
+    _build_machine_failure_fault(
+        "the leader",
+        select_by_number(1),
+        "is cut off",
+        "after-add",
+        GROW_FROM_THREE,
+        UPDATE_COMPLETE,
+        recovers=True,
+    ),
+    _build_machine_failure_fault(
+        "the leader",
+        select_by_number(1),
+        "dies",
+        "before-remove",
+        SHRINK_FROM_THREE,
+        UPDATE_ROLLBACK_COMPLETE,
+        leader_number=1,
+    ),
+    _build_machine_failure_fault(
+        "the leader",
+        select_by_number(1),
+        "dies",
+        "before-remove",
+        SHRINK_FROM_THREE,
+        UPDATE_COMPLETE,
+        leader_number=1,
+        recovers=True,
+    ),
+    _build_machine_failure_fault(
+        "the leader",
+        select_by_number(1),
+        "hangs",
+        "before-remove",
+        SHRINK_FROM_THREE,
+        UPDATE_COMPLETE,
+        leader_number=1,
+        recovers=True,
+    ),
+    _build_machine_failure_fault(
+        "the leader",
+        select_by_number(1),
+        "hangs",
+        "before-remove",
+        SHRINK_FROM_THREE,
+        UPDATE_ROLLBACK_COMPLETE,
+        leader_number=1,
+    ),
+    _build_machine_failure_fault(
+        "the leader",
+        select_by_number(1),
+        "is cut off",
+        "before-snapshot",
+        SHRINK_FROM_THREE,
+        UPDATE_COMPLETE,
+        leader_number=1,
+        recovers=True,
+    ),
+    _build_machine_failure_fault(
+        "the leader",
+        select_by_number(1),
+        "dies",
+        "before-promote",
+        REPLACE_ONE_OF_THREE,
+        UPDATE_ROLLBACK_COMPLETE,
+        leader_number=1,
+    ),
+    # Another remaining voter fails.
+    _build_machine_failure_fault(
+        "another voter",
+        select_by_number(3),
+        "dies",
+        "before-promote",
+        GROW_FROM_THREE,
+        UPDATE_COMPLETE,
+        recovers=True,
+    ),
+    _build_machine_failure_fault(
+        "another voter",
+        select_by_number(2),
+        "dies",
+        "before-move-leader",
+        SHRINK_FROM_THREE,
+        UPDATE_ROLLBACK_COMPLETE,
+    ),
+    _build_machine_failure_fault(
+        "another voter",
+        select_by_number(2),
+        "hangs",
+        "before-remove",
+        SHRINK_FROM_THREE,
+        UPDATE_COMPLETE,
+        recovers=True,
+    ),
+    _build_machine_failure_fault(
+        "another voter",
+        select_by_number(3),
+        "dies",
+        "before-remove",
+        REPLACE_ONE_OF_THREE,
+        UPDATE_ROLLBACK_COMPLETE,
+    ),
+    _build_machine_failure_fault(
+        "another voter",
+        select_by_number(3),
+        "is cut off",
+        "before-remove",
+        REPLACE_ONE_OF_THREE,
+        UPDATE_COMPLETE,
+        recovers=True,
+    ),
+    # The new member fails.
+    _build_machine_failure_fault(
+        "the newcomer", select_by_number(4), "dies", "before-order", GROW_FROM_THREE, UPDATE_ROLLBACK_COMPLETE
+    ),
+    _build_machine_failure_fault(
+        "the newcomer", select_by_number(4), "dies", "before-add", GROW_FROM_THREE, UPDATE_ROLLBACK_COMPLETE
+    ),
+    _build_machine_failure_fault(
+        "the newcomer",
+        select_by_number(4),
+        "dies",
+        "after-add",
+        GROW_FROM_THREE,
+        UPDATE_COMPLETE,
+        recovers=True,
+    ),
+    _build_machine_failure_fault(
+        "the newcomer",
+        select_by_number(4),
+        "dies",
+        "before-promote",
+        GROW_FROM_THREE,
+        UPDATE_ROLLBACK_COMPLETE,
+    ),
+    _build_machine_failure_fault(
+        "the newcomer",
+        select_by_number(4),
+        "dies",
+        "after-promote",
+        GROW_FROM_THREE,
+        UPDATE_ROLLBACK_COMPLETE,
+    ),
+    _build_machine_failure_fault(
+        "the newcomer",
+        select_by_number(4),
+        "hangs",
+        "before-promote",
+        GROW_FROM_THREE,
+        UPDATE_ROLLBACK_COMPLETE,
+    ),
+    _build_machine_failure_fault(
+        "the newcomer",
+        select_by_number(4),
+        "is cut off",
+        "before-promote",
+        GROW_FROM_THREE,
+        UPDATE_COMPLETE,
+        recovers=True,
+    ),
+    _build_machine_failure_fault(
+        "the successor",
+        select_replacement_machine,
+        "dies",
+        "after-promote",
+        REPLACE_ONE_OF_THREE,
+        UPDATE_ROLLBACK_COMPLETE,
+    ),
+    _build_machine_failure_fault(
+        "the successor",
+        select_replacement_machine,
+        "dies",
+        "before-remove",
+        REPLACE_ONE_OF_THREE,
+        UPDATE_COMPLETE,
+        recovers=True,
+    ),
+    # The leaving member fails.
+    _build_machine_failure_fault(
+        "the one that leaves",
+        select_leaving_machine,
+        "dies",
+        "before-remove",
+        SHRINK_FROM_THREE,
+        UPDATE_COMPLETE,
+    ),
+    _build_machine_failure_fault(
+        "the one that leaves",
+        select_leaving_machine,
+        "hangs",
+        "before-remove",
+        SHRINK_FROM_THREE,
+        UPDATE_COMPLETE,
+    ),
+    _build_machine_failure_fault(
+        "the one that leaves",
+        select_leaving_machine,
+        "is cut off",
+        "before-remove",
+        SHRINK_FROM_THREE,
+        UPDATE_COMPLETE,
+    ),
+    _build_machine_failure_fault(
+        "the one that leaves",
+        select_leaving_machine,
+        "dies",
+        "before-order",
+        REPLACE_ONE_OF_THREE,
+        UPDATE_COMPLETE,
+    ),
+    _build_machine_failure_fault(
+        "the one that leaves",
+        select_leaving_machine,
+        "dies",
+        "after-add",
+        REPLACE_ONE_OF_THREE,
+        UPDATE_COMPLETE,
+    ),
+    _build_fault(
+        "the one that leaves is dead already",
+        UPDATE_COMPLETE,
+        3,
+        3,
+        build_dead_members_scenario((3,), 2, UPDATE_COMPLETE, restart=False),
+    ),
+    _build_fault(
+        "two of five are dead, and are the ones that leave",
+        OUTCOME_DESCRIPTIONS[UPDATE_COMPLETE],
+        5,
+        4,
+        build_dead_members_scenario((4, 5), 3, UPDATE_COMPLETE, restart=False),
+    ),
+    # The cluster loses its quorum.
+    _build_fault(
+        "no quorum before a grow",
+        "refused with the sentence; it works when the quorum is back",
+        GROW.size,
+        3,
+        build_dead_members_scenario(
+            (2,), 3, UPDATE_ROLLBACK_COMPLETE, "the cluster has no quorum: 1 of 2 voting members answer"
+        ),
+        outage=True,
+    ),
+    _build_fault(
+        "no quorum before a shrink",
+        "refused, nothing is deleted; it works when the quorum is back",
+        SHRINK.initial_size,
+        1,
+        build_dead_members_scenario(
+            (1,), 1, UPDATE_ROLLBACK_COMPLETE, "the cluster has no quorum: 1 of 2 voting members answer"
+        ),
+        outage=True,
+    ),
+    _build_fault(
+        "quorum lost in the middle of a shrink, comes back",
+        OUTCOME_DESCRIPTIONS[UPDATE_COMPLETE],
+        3,
+        3,
+        build_quorum_loss_scenario(recovers=True),
+        outage=True,
+    ),
+    _build_fault(
+        "quorum lost in the middle of a shrink",
+        OUTCOME_DESCRIPTIONS[UPDATE_ROLLBACK_COMPLETE],
+        3,
+        2,
+        build_quorum_loss_scenario(recovers=False),
+        outage=True,
+    ),
+    _build_fault(
+        "the first of three comes back without its data",
+        "it starts no other cluster, and is replaced when the others are back",
+        3,
+        2,
+        restart_member_without_data,
+        outage=True,
+    ),
+    _build_fault(
+        "the second of two dies as it is promoted",
+        "no quorum until its instance, which is kept, is back; the next resize takes it out",
+        1,
+        2,
+        build_death_after_promotion_scenario(kill_function=False),
+        outage=True,
+    ),
+    _build_fault(
+        "the second of two dies as it is promoted, and the function with it",
+        "the same: the instance was protected before the promotion",
+        1,
+        2,
+        build_death_after_promotion_scenario(kill_function=True),
+        outage=True,
+    ),
+    _build_fault(
+        "stack deleted without a quorum",
+        "no instance is left",
+        2,
+        0,
+        build_deletion_without_quorum_scenario((1,)),
+        outage=True,
+        ends_deleted=True,
+    ),
+    _build_fault(
+        "stack deleted when nobody answers",
+        "no instance is left",
+        2,
+        0,
+        build_deletion_without_quorum_scenario((1, 2)),
+        outage=True,
+        ends_deleted=True,
+    ),
+)

@@ -1,0 +1,226 @@
+"""Run the faults, several at a time. Each gets a new stack, or one that an earlier fault has left healthy."""
+
+from __future__ import annotations
+
+import threading
+import time
+import traceback
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+
+from etcd_resize.errors import EtcdResizeError
+from playground.client.local import Playground
+from playground.faults import invariants
+from playground.faults.fault import Fault
+from playground.faults.mailbox import ResponseMailbox
+from playground.faults.report import FaultResult
+from playground.faults.world import FaultWorld
+from playground.host.waiting import wait_until
+from playground.load.connections import NoResponseError
+from playground.load.write_stream import WriteStream
+from playground.load.writer import WriterTiming
+
+SETTLE_TIMEOUT_SECONDS = 15.0
+"""How long a leader election or the shutdown of a machine may take before it counts as a problem."""
+
+WRITE_PAUSE_SECONDS = 0.02
+"""The pause between two writes. It limits the load, because many stacks share two processors."""
+
+LOOKAHEAD_FAULT_COUNT = 40
+"""How many pending faults a worker searches for one that starts at the current size of its stack."""
+
+
+@dataclass
+class FaultRunner:
+    """A runner that executes faults in a playground, and calls ``on_result`` as soon as each has finished."""
+
+    cloud: Playground
+    mailbox: ResponseMailbox
+    on_result: Callable[[FaultResult], None]
+    results: dict[str, FaultResult] = field(default_factory=dict)
+    _stacks_created: int = 0
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+
+    def run_faults(self, faults: Sequence[Fault], workers: int) -> list[FaultResult]:
+        """Run all faults in ``workers`` parallel threads, and return their results in the order of ``faults``."""
+        pending = list(faults)
+        threads = [
+            threading.Thread(target=self._run_worker, args=(pending,), name=f"lane-{number}", daemon=True)
+            for number in range(workers)
+        ]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        return [self.results[fault.name] for fault in faults]
+
+    def _run_worker(self, pending: list[Fault]) -> None:
+        """Run pending faults until none is left, reusing one stack where possible."""
+        world: FaultWorld | None = None
+        while True:
+            fault = self._take_next_fault(pending, world)
+            if fault is None:
+                break
+            if reason := fault.skip():
+                self._record_result(
+                    FaultResult(fault.name, fault.group, fault.cause, fault.after, None, sentence=reason)
+                )
+                continue
+            world = self._run_and_record_fault(fault, world)
+        if world:
+            self._discard_stack(world)
+
+    def _take_next_fault(self, pending: list[Fault], world: FaultWorld | None) -> Fault | None:
+        """Take the next pending fault, preferring one that starts at the stack's current size."""
+        with self._lock:
+            if not pending:
+                return None
+            size = world.size if world else 0
+            fault = next(
+                (
+                    candidate
+                    for candidate in pending[:LOOKAHEAD_FAULT_COUNT]
+                    if candidate.size == size and not candidate.alone
+                ),
+                pending[0],
+            )
+            pending.remove(fault)
+            return fault
+
+    def _run_and_record_fault(self, fault: Fault, world: FaultWorld | None) -> FaultWorld | None:
+        """Run one fault and record its result. Return its stack if the next fault can reuse it."""
+        started_at = time.monotonic()
+        try:
+            world = self._prepare_stack(fault, world)
+            row = self._run_fault_under_load(fault, world)
+        except Exception as error:  # noqa: BLE001 - a row that breaks is one that did not hold
+            frame = traceback.extract_tb(error.__traceback__)[-1]
+            problem = f"{type(error).__name__}: {error} ({frame.name}, line {frame.lineno})"
+            state = world.status if world else ""
+            row = FaultResult(
+                fault.name,
+                fault.group,
+                fault.cause,
+                fault.after,
+                held=False,
+                seconds=round(time.monotonic() - started_at, 1),
+                end_state=state,
+                problems=(*(world.problems if world else ()), problem),
+            )
+        self._record_result(row)
+        if world and (not row.held or fault.ends_deleted or fault.etcd):
+            self._discard_stack(world)
+            return None
+        return world
+
+    def _prepare_stack(self, fault: Fault, world: FaultWorld | None) -> FaultWorld:
+        """Return a healthy stack of the fault's initial size, reusing the given stack if possible."""
+        if world and not fault.alone and world.tls == (fault.tls == "on"):
+            world.reset_control_files()
+            if world.size == fault.size or world.deploy(fault.size).ok:
+                world.wait_for_healthy_voters(fault.size)
+                return world
+        if world:
+            self._discard_stack(world)
+        with self._lock:
+            self._stacks_created += 1
+            created = FaultWorld(self.cloud, f"f{self._stacks_created}")
+        version = {"EtcdVersion": self.cloud.format_etcd_version(fault.etcd)} if fault.etcd else {}
+        created.resize(fault.size, Tls=fault.tls, **version)
+        return created
+
+    def _run_fault_under_load(self, fault: Fault, world: FaultWorld) -> FaultResult:
+        """Inject a fault while a client writes to the cluster, and return the result."""
+        world.skip_past_records()
+        world.problems = []
+        started_at = time.monotonic()
+        run = f"{world.stack}-{abs(hash(fault.name)) % 10**8}"
+        stream = WriteStream(
+            lambda: world.endpoints, world.client_bundle, run, WriterTiming(pause=WRITE_PAUSE_SECONDS)
+        )
+        world.observations = stream.observer.history
+        try:
+            stream.start()
+            fault.run(world, self.mailbox)
+            state, failure_reason = world.status, world.failure_reason
+            lost_writes = self._verify_recovery(fault, world, stream)
+        finally:
+            stream.close()
+        seconds = time.monotonic() - started_at
+        ledger = stream.ledger
+        statistics = ledger.compute_statistics()
+        world.expect(not lost_writes, f"{len(lost_writes)} acknowledged writes are lost: {lost_writes[:5]}")
+        if not fault.outage:
+            world.expect(not ledger.failures, f"{statistics.failed} writes failed: {ledger.failures[:1]}")
+        return FaultResult(
+            fault.name,
+            fault.group,
+            fault.cause,
+            fault.after,
+            held=not world.problems,
+            seconds=round(seconds, 1),
+            acked=statistics.acked,
+            lost=len(lost_writes),
+            failed=statistics.failed,
+            longest_gap_ms=round(statistics.longest_gap_ms, 1),
+            end_state=state,
+            sentence=failure_reason,
+            problems=tuple(world.problems),
+        )
+
+    def _verify_recovery(self, fault: Fault, world: FaultWorld, stream: WriteStream) -> list[int]:
+        """Remove the injected faults, check the invariants, and return the acknowledged writes that were lost."""
+        world.reset_control_files()
+        if fault.ends_deleted:
+            world.expect_status("DELETE_COMPLETE")
+            stream.stop()
+            return []
+        self._check_settled_state(world)
+        world.problems += [
+            problem
+            for problem in invariants.find_past_problems(world)
+            if not (fault.pauses and "unstarted" in problem)
+        ]
+        self._check_follow_up_resize(world, fault.next_size)
+        return stream.stop_and_find_lost_writes()
+
+    def _check_settled_state(self, world: FaultWorld) -> None:
+        """Wait for the cluster to settle, and record the problems that remain after the timeout."""
+        deadline = time.monotonic() + SETTLE_TIMEOUT_SECONDS
+        while (problems := list(invariants.find_current_problems(world))) and time.monotonic() < deadline:
+            time.sleep(0.3)
+        world.problems += problems
+
+    def _check_follow_up_resize(self, world: FaultWorld, size: int) -> None:
+        """Check that the next resize succeeds, and that the stack's events report any machine that it leaves over."""
+        if world.size == size:  # CloudFormation rejects an update that changes nothing.
+            world.expect(world.problems, "the next resize would change nothing: a mistake in the table")
+            size += 1
+        deployment = world.deploy(size)
+        world.expect(deployment.ok, f"the next resize ended in {deployment.status}: {deployment.reason}")
+        try:
+            wait_until(
+                lambda: world.has_healthy_voters(size),
+                f"{size} healthy members after the next resize",
+                SETTLE_TIMEOUT_SECONDS,
+            )
+            for machine in invariants.find_leftover_machines(world):
+                world.expect(
+                    invariants.is_failed_deletion_reported(world, machine.name),
+                    f"{machine.name} ({machine.instance}) has no member, and no event of the stack reports it",
+                )
+                world.terminate_instance(machine.instance)
+        except (TimeoutError, EtcdResizeError, NoResponseError) as problem:
+            world.problems.append(str(problem))
+
+    def _discard_stack(self, world: FaultWorld) -> None:
+        """Delete a stack that is no longer needed, whatever state it is in."""
+        world.reset_control_files()
+        world.tear_down()
+        for machine in world.machines:
+            world.terminate_instance(machine.instance)
+
+    def _record_result(self, row: FaultResult) -> None:
+        with self._lock:
+            self.results[row.name] = row
+        self.on_result(row)

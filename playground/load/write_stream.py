@@ -1,0 +1,59 @@
+"""Write to a cluster in the background while a test changes or breaks it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from playground.host.waiting import wait_until
+from playground.load.client_bundle import ClientBundleLoader
+from playground.load.connections import Connections
+from playground.load.observer import Observer, select_write_endpoints
+from playground.load.writer import KeySequence, Writer, WriterTiming, find_lost_writes
+
+POLL_INTERVAL_SECONDS = 0.4
+
+
+class WriteStream:
+    """A background writer, together with the observer that finds its endpoints.
+
+    Call ``close`` at the end, even if the stream was never started.
+    """
+
+    def __init__(
+        self,
+        seeds: Callable[[], Sequence[str]],
+        client_bundle: ClientBundleLoader,
+        run: str,
+        timing: WriterTiming = WriterTiming(),  # noqa: B008 - a frozen value
+    ) -> None:
+        self._connections = Connections(client_bundle)
+        self.observer = Observer(seeds, client_bundle, poll_interval=POLL_INTERVAL_SECONDS)
+        self._writer = Writer(
+            self._connections, self.observer.get_write_endpoints, KeySequence(run), timing=timing
+        )
+        self.ledger = self._writer.ledger
+
+    def start(self) -> None:
+        """Start writing, and wait until the first write is acknowledged."""
+        self.observer.start()
+        self._writer.start()
+        wait_until(lambda: self.ledger.acked_numbers, "the writer writes")
+
+    def stop(self) -> None:
+        """Stop the writer and the observer."""
+        self._writer.stop()
+        self.observer.stop()
+
+    def stop_and_find_lost_writes(self) -> list[int]:
+        """Stop writing, and return the numbers of the acknowledged writes that the cluster has lost.
+
+        Raise NoResponseError if no member responds.
+        """
+        self.stop()
+        urls = select_write_endpoints(self.observer.poll())
+        return find_lost_writes(self._connections, urls, self._writer.keys, self.ledger.acked_numbers)
+
+    def close(self) -> None:
+        """Stop writing, and close the connections."""
+        self.stop()
+        self._connections.close()

@@ -1,0 +1,250 @@
+"""Record each AWS API call of a function, and refuse those that its permissions boundary denies.
+
+`cloud/calls.jsonl` has one call per line:
+
+    by         the function's access key, which is its account number. Calls with other keys are left out
+    action     the IAM action, for instance `s3:PutObject`
+    resource   its ARN
+    context    the condition keys of the call that a policy of this project could use
+
+A request to a presigned URL, and a presigned POST, count as calls of the function that has signed them, as in IAM. That
+covers the instances, which have no credentials of their own. The session token tells which role has signed a request.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from dataclasses import asdict, dataclass, replace
+from typing import Any
+from urllib.parse import parse_qs
+
+from playground.host.journal import Journal
+from playground.server import boundaries, function_environment, parts
+from playground.server.boundaries import Permission
+
+Message = dict[str, Any]
+Receive = Callable[[], Awaitable[Message]]
+Send = Callable[[Message], Awaitable[None]]
+App = Callable[[Message, Receive, Send], Awaitable[None]]
+
+SIGV4_CREDENTIAL_PATTERN = re.compile(
+    r"(?P<key>\w+)/\d{8}/(?P<region>[a-z0-9-]+)/(?P<service>[a-z0-9-]+)/aws4_request"
+)
+"""The credential scope of Signature Version 4
+(https://docs.aws.amazon.com/IAM/latest/UserGuide/create-signed-request.html)."""
+FUNCTION_ACCESS_KEY_PATTERN = re.compile(r"\d{12}")
+FORM_CONTENT_TYPE, JSON_CONTENT_TYPE = "application/x-www-form-urlencoded", "application/x-amz-json-1.1"
+MULTIPART = "multipart/form-data"
+FORM_FIELD = re.compile(rb'; name="([^"]+)"\r\n\r\n([^\r]*)\r\n')
+"""A text field in the body of a presigned POST."""
+KMS_KEY = "x-amz-server-side-encryption-aws-kms-key-id"
+EC2_RESOURCES = {
+    "i": "instance",
+    "eni": "network-interface",
+    "rtb": "route-table",
+    "vpc": "vpc",
+    "vpce": "vpc-endpoint",
+}
+"""The type in the ARN of an EC2 resource, by the prefix of its ID."""
+
+
+@dataclass(frozen=True)
+class Request:
+    """Hold a request that a function has signed."""
+
+    account: str
+    region: str
+    service: str
+    token: str
+    """The session token."""
+    method: str
+    path: str
+    headers: Mapping[str, str]
+    query: Mapping[str, list[str]]
+    body: bytes
+    """The body of a form or of a JSON request. The data of an S3 object are left out."""
+
+    @property
+    def form(self) -> dict[str, list[str]]:
+        """Return the fields of a request in the Query protocol."""
+        return {} if self.body.startswith(b"{") or self.service == "s3" else parse_qs(self.body.decode())
+
+
+class CallLogMiddleware:
+    """Wrap an ASGI application, so that the calls of functions are recorded and authorized."""
+
+    def __init__(self, app: App, journal: Journal) -> None:
+        self._app, self._journal = app, journal
+
+    async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
+        """Log the request if a function has signed it, and pass it to the wrapped application."""
+        if scope["type"] == "http":
+            receive, request = await _parse_request(scope, receive)
+            if request and (denial := self._authorize(request)):
+                await _send_denial(request, denial, receive, send)
+                return
+        await self._app(scope, receive, send)
+
+    def _authorize(self, request: Request) -> str:
+        """Record the call, and return why it is denied, or an empty string."""
+        with parts.request_scope(request.account, request.region):
+            call = _describe_call(request)
+            what = f"{request.method} {request.path}"
+            self._journal.write("call", by=request.account, what=what, **asdict(call))
+            role = function_environment.find_role(request.token)
+            if role is None:  # tests also use an account number as their access key
+                return ""
+            return boundaries.find_denial(role, request.region, _list_permissions(request, call))
+
+
+async def _parse_request(scope: Message, receive: Receive) -> tuple[Receive, Request | None]:
+    """Return a `receive` that still has the whole body, and the request if a function has signed it."""
+    headers = {name.decode("latin-1").lower(): value.decode("latin-1") for name, value in scope["headers"]}
+    query = parse_qs(scope["query_string"].decode(), keep_blank_values=True)
+    fields = {name.lower(): values[0] for name, values in query.items()} | headers
+    method, path, content_type = scope["method"], scope["path"], headers.get("content-type", "")
+    if method == "POST" and content_type.startswith(MULTIPART):  # it needs the same permissions as a PUT
+        receive, form = await _read_body(receive)
+        before_file = form.partition(b'; name="file"')[0]
+        fields |= {name.decode().lower(): value.decode() for name, value in FORM_FIELD.findall(before_file)}
+        method, path, headers = "PUT", f"{path.rstrip('/')}/{fields.get('key', '')}", fields
+    credential = SIGV4_CREDENTIAL_PATTERN.search(
+        fields.get("authorization") or fields.get("x-amz-credential", "")
+    )
+    if not credential or not FUNCTION_ACCESS_KEY_PATTERN.fullmatch(credential["key"]):
+        return receive, None
+    body = b""
+    if content_type.startswith((FORM_CONTENT_TYPE, JSON_CONTENT_TYPE)):
+        receive, body = await _read_body(receive)
+    account, region, service = credential.group("key", "region", "service")
+    token = fields.get("x-amz-security-token", "")
+    return receive, Request(account, region, service, token, method, path, headers, query, body)
+
+
+def _describe_call(request: Request) -> Permission:
+    """Return the action of a request, its main resource, and its condition keys."""
+    service, form, account = request.service, request.form, request.account
+    arguments = (service, request.method, request.path, request.headers, request.body)
+    action = parts.iam_actions.extract_iam_action(*arguments, request.query) or ""
+    resource = parts.iam_actions.extract_resource_arn(
+        *arguments, {**request.query, **form}, request.region, account
+    )
+    context = {"s3:prefix": request.query["prefix"][0]} if "prefix" in request.query else {}
+    if service == "secretsmanager":
+        _, secret = parts.find_secret(json.loads(request.body)["SecretId"])
+        resource = secret["ARN"] if secret else resource
+    if service == "ssm":
+        tags = parts.ssm._tags.get(resource, {})
+        context |= {f"aws:ResourceTag/{key}": value for key, value in tags.items()}
+        # The ARN of a public parameter has no account number.
+        resource = resource.replace(f":{account}:parameter/aws/service/", "::parameter/aws/service/")
+    instance = form.get("InstanceId", form.get("InstanceId.1", [""]))[0]
+    if service == "ec2":
+        context |= _read_ec2_tags(instance or form.get("NetworkInterfaceId", [""])[0])
+    if service == "ec2" and instance:
+        resource = f"arn:aws:ec2:{request.region}:{account}:instance/{instance}"
+        context |= _read_ec2_attributes(form)
+    return Permission(action, resource, context)
+
+
+def _list_permissions(request: Request, call: Permission) -> Iterator[Permission]:
+    """Yield every permission that AWS checks for a request."""
+    if request.service == "ec2":
+        yield from _list_ec2_permissions(request, call)
+    elif call.action != "sts:GetCallerIdentity":  # no policy can deny it
+        yield call
+    if request.service == "s3":
+        yield from _list_further_s3_permissions(request, call)
+
+
+def _list_ec2_permissions(request: Request, call: Permission) -> list[Permission]:
+    """Return one permission for each resource that the request names, with the tags of that resource."""
+    if call.action.startswith("ec2:Describe") and call.action != "ec2:DescribeInstanceAttribute":
+        return [Permission(call.action, "*")]
+    prefix, form = f"arn:aws:ec2:{request.region}:{request.account}", request.form
+    identifiers = [values[0] for name, values in form.items() if re.search(r"Id(\.\d+)?$", name)]
+    permissions = [
+        Permission(
+            call.action,
+            f"{prefix}:{resource_type}/{identifier}",
+            _read_ec2_tags(identifier) | _read_ec2_attributes(form),
+        )
+        for identifier in identifiers
+        if (resource_type := EC2_RESOURCES.get(identifier.partition("-")[0]))
+    ]
+    if call.action == "ec2:CreateVpcEndpoint":
+        permissions.append(Permission(call.action, f"{prefix}:vpc-endpoint/*"))
+    return permissions or [call]
+
+
+def _read_ec2_tags(identifier: str) -> dict[str, str]:
+    return {f"aws:ResourceTag/{tag['Key']}": tag["Value"] for tag in parts.ec2._tags.get(identifier, [])}
+
+
+def _read_ec2_attributes(form: Mapping[str, list[str]]) -> dict[str, str]:
+    return {
+        f"ec2:Attribute/{name.removesuffix('.Value')}": values[0]
+        for name, values in form.items()
+        if name.endswith(".Value")
+    }
+
+
+def _list_further_s3_permissions(request: Request, call: Permission) -> Iterator[Permission]:
+    """Yield the permissions for the source of a copy, and for the KMS keys that S3 uses for the caller."""
+    checks = parts.iam_actions.s3_additional_checks(
+        request.method, request.path, request.headers, request.body, request.query
+    )
+    further = [Permission(action, resource) for action, resource in checks]
+    yield from further
+    if key := parts.kms._resolve_key(request.headers.get(KMS_KEY)):
+        yield Permission("kms:GenerateDataKey", key["Arn"])
+    for permission in (call, *further):
+        if permission.action == "s3:GetObject" and request.method != "HEAD":
+            bucket, _, name = permission.resource.removeprefix("arn:aws:s3:::").partition("/")
+            stored = (parts.s3._buckets.get(bucket) or {}).get("objects", {}).get(name, {})
+            if key := parts.kms._resolve_key(stored.get("preserved_headers", {}).get(KMS_KEY)):
+                yield replace(permission, action="kms:Decrypt", resource=key["Arn"])
+
+
+async def _send_denial(request: Request, message: str, receive: Receive, send: Send) -> None:
+    """Answer with the service's own error. The body is read first, or an upload would end with a broken pipe."""
+    while (await receive()).get("more_body"):
+        pass
+    codes = {"ec2": "UnauthorizedOperation", "ssm": "AccessDeniedException"}
+    status, headers, body = parts.iam_actions.access_denied_response(
+        request.service,
+        "",
+        "",
+        parts.new_uuid(),
+        error_code=codes.get(request.service, ""),
+        message=message,
+        headers=request.headers,
+    )
+    if request.service == "s3":
+        headers = {**headers, **_find_region_header(request.path.strip("/"))}
+    encoded = [(name.lower().encode(), value.encode()) for name, value in headers.items()]
+    await send({"type": "http.response.start", "status": status, "headers": encoded})
+    await send({"type": "http.response.body", "body": b"" if request.method == "HEAD" else body})
+
+
+def _find_region_header(bucket: str) -> dict[str, str]:
+    """Return the header with which S3 names the region of a bucket, even in a denial."""
+    for (_, name), record in list(parts.s3._buckets._data.items()):
+        if name == bucket:
+            return {"x-amz-bucket-region": record.get("region") or parts.get_region()}
+    return {}
+
+
+async def _read_body(receive: Receive) -> tuple[Receive, bytes]:
+    """Return a `receive` that yields the same messages again, and the whole body."""
+    messages = [await receive()]
+    while messages[-1].get("more_body"):
+        messages.append(await receive())
+    replay = iter(messages)
+
+    async def receive_again() -> Message:
+        return next(replay, None) or await receive()
+
+    return receive_again, b"".join(message.get("body", b"") for message in messages)

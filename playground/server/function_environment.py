@@ -1,0 +1,81 @@
+"""Build the environment of a Lambda function, which determines the networks that it can reach.
+
+Whether a function reaches the VPC, S3 and the internet depends on its subnets. The restrictions are passed to its
+process as environment variables, and ``playground/client/functions/sitecustomize.py`` enforces them.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import ipaddress
+import os
+from functools import cache
+
+from playground.server import parts, routing
+from playground.server.stack import Record
+
+UNREACHABLE_ADDRESS = "127.0.0.1:1"
+"""An address on which nothing listens."""
+LONG_SESSION_TOKEN = base64.b64encode(hashlib.shake_128(b"session").digest(3072)).decode()
+"""A session token of 4,096 characters that compresses no better than a real one."""
+TYPICAL_TOKEN_LENGTH = 1200
+"""The typical length of Lambda's session tokens. Releases up to 0.5 do not work with much longer tokens."""
+ROLE_PREFIX = 16
+"""How many characters at the start of a token identify its role."""
+
+_roles: dict[str, str] = {}
+"""The ARN of the role of each token that was issued."""
+
+
+def find_role(token: str) -> str | None:
+    """Return the ARN of the role that a session token belongs to, or None if no function has received the token."""
+    return _roles.get(token)
+
+
+def issue_session_token(role: str, code: bytes, event: object = None) -> str:
+    """Return the role's session token for an event. Functions and templates of earlier releases get the usual length.
+
+    ``code``: the function's zip file, which has the names of its modules as plain text.
+    """
+    earlier = b"user_data_parts.py" not in code
+    if isinstance(event, dict) and event.get("ResourceType") == "Custom::EtcdMember":
+        earlier |= any(
+            stack.get("StackId") == event.get("StackId")
+            and "UserData1" not in stack["_template"]["Resources"]
+            for stack in list(parts.stacks._data.values())
+        )
+    prefix = base64.b64encode(hashlib.sha256(role.encode()).digest()).decode()[:ROLE_PREFIX]
+    token = prefix + LONG_SESSION_TOKEN[ROLE_PREFIX : TYPICAL_TOKEN_LENGTH if earlier else None]
+    _roles[token] = role
+    return token
+
+
+def build_network_variables(function: Record) -> dict[str, str]:
+    """Return the environment variables that restrict a function to the networks it could reach on AWS."""
+    vpc = ipaddress.IPv4Network(parts.ec2._vpcs[parts.ec2._DEFAULT_VPC_ID]["CidrBlock"])
+    playground_range = next(vpc.subnets(new_prefix=24))  # This range has the playground's own addresses.
+    subnets = (function.get("VpcConfig") or {}).get("SubnetIds")
+    if not subnets:
+        return {"OUT_OF_REACH": " ".join(map(str, vpc.address_exclude(playground_range)))}
+    environment, reachability = {"IN_VPC": "yes"}, routing.get_reachability(subnets)
+    server_address = os.environ["INTERNET_ON_LOOPBACK"]
+    if not reachability.internet:
+        s3 = os.environ.get("AWS_ENDPOINT_URL_S3", f"https://{server_address}")
+        environment |= {"AWS_ENDPOINT_URL": f"https://{UNREACHABLE_ADDRESS}", "AWS_ENDPOINT_URL_S3": s3}
+        environment["INTERNET_ON_LOOPBACK"] = UNREACHABLE_ADDRESS
+        environment |= _get_certificate_variables()
+    if not reachability.s3:
+        environment["OUT_OF_REACH"] = f"{server_address.partition(':')[0]}/32 {playground_range}"
+    return environment
+
+
+@cache
+def _get_certificate_variables() -> dict[str, str]:
+    """Return the environment variables that make a function trust the certificate of the local AWS.
+
+    The result is cached, because the certificate does not change while the playground runs.
+    """
+    environment: dict[str, str] = {}
+    parts.trust_gateway(environment)
+    return environment

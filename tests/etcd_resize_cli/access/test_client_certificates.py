@@ -1,0 +1,87 @@
+"""Test where ``etcd-resize client`` stores a certificate, and how it cleans up after an error."""
+
+from __future__ import annotations
+
+import stat
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from etcd_resize_cli import commands
+from etcd_resize_cli.__main__ import main
+from etcd_resize_cli.access import bundles, client_certificates, connection, etcd_users
+from tests.etcd_resize_cli.access.test_etcd_users import STACK
+
+BUNDLE_FILES = {name: f"new {name}" for name in bundles.BUNDLE_FILE_NAMES.values()}
+
+
+@pytest.fixture
+def events(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
+    """Replace the Lambda invocations, and return a list that records each action and certificate serial."""
+    requests: list[tuple[str, str]] = []
+
+    def invoke(_account: object, _stack: object, _name: str, event: dict[str, Any]) -> dict[str, Any]:
+        event = event.get("client", event)
+        if not event.get("check"):
+            requests.append((event["action"], event.get("serial", "")))
+            if event.get("name") == "interrupted":
+                raise KeyboardInterrupt
+        issued = {"Files": BUNDLE_FILES, "Serial": "1a", "Expires": 0, "Kubernetes": False, "Secret": ""}
+        return {**issued, "Authentication": "enabled", "Others": ""}
+
+    monkeypatch.setenv("AWS_REGION", "eu-west-1")
+    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: STACK)
+    monkeypatch.setattr(connection, "download_shared_bundle_file", lambda *_: b"key")
+    for module in (client_certificates, etcd_users):
+        monkeypatch.setattr(module, "invoke_new", invoke)
+    return requests
+
+
+@pytest.mark.usefixtures("events")
+def test_renewal_preserves_file_mode_of_private_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        client_certificates.Application, "check_key", lambda *_: ""
+    )  # test_private_keys.py has real keys.
+    key = tmp_path / "files/client-key.pem"
+    key.parent.mkdir()
+    key.touch()
+    key.chmod(0o640)
+    assert main(["client", "renew", "orders", "--folder", str(key.parent)]) == 0
+    assert {path.name: path.read_text() for path in key.parent.iterdir()} == BUNDLE_FILES
+    assert stat.S_IMODE(key.stat().st_mode) == 0o640
+
+
+@pytest.mark.parametrize(
+    ("folder", "reason"), [(".", "may be that of another client"), ("client-key.pem/a", "cannot use")]
+)
+def test_no_certificate_is_issued_for_an_unusable_folder(
+    folder: str,
+    reason: str,
+    events: list[tuple[str, str]],
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    (tmp_path / "client-key.pem").write_text("of another client")
+    assert main(["client", "add", "orders", "--folder", str(tmp_path / folder)]) == 1
+    assert (events, reason in capsys.readouterr().err) == ([], True)
+
+
+def test_user_and_certificate_are_rolled_back_if_files_cannot_be_stored(
+    events: list[tuple[str, str]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def raise_disk_full(*_: object) -> None:
+        raise OSError("No space left on device")
+
+    monkeypatch.setattr(bundles.FolderStore, "store_files", raise_disk_full)
+    assert main(["user", "add", "orders", "--root", "--certificate", "--folder", str(tmp_path / "new")]) == 1
+    assert events == [("add-user", ""), ("add", ""), ("revoke", "1a"), ("remove-user", "")]
+    assert not (tmp_path / "new").exists()
+
+
+@pytest.mark.usefixtures("events")
+def test_an_interrupted_renewal_says_that_its_key_may_be_lost(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert main(["client", "renew", "interrupted", "--folder", str(tmp_path)]) == 1
+    assert "run etcd-resize client renew interrupted" in capsys.readouterr().err

@@ -1,0 +1,155 @@
+"""Test that `etcd-resize why` shows only the last failure, with the error messages of the functions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+from etcd_resize_cli.cloud.stack_failures import (
+    UPDATE_CANCELLED_MESSAGE,
+    StackFailure,
+    find_last_failures,
+    has_later_operation,
+)
+from etcd_resize_cli.deployment.failure_report import format_failures
+from scripts.why import format_failure_lines
+
+ROOT_STACK_ID, CHILD_STACK_ID = "arn:root", "arn:child"
+STACK_TYPE = "AWS::CloudFormation::Stack"
+ERROR_MESSAGE = "etcd-2 could not install etcd: no such package"
+WRAPPED_ERROR_MESSAGE = f"Received response status [FAILED] from custom resource. Message returned: {ERROR_MESSAGE} (RequestId: 1-2)"
+
+
+class FakeCloudFormation:
+    """A fake CloudFormation client that serves stack events.
+
+    Each stack's events are given oldest first, as tuples of minute, physical ID, resource type, status and reason.
+    """
+
+    def __init__(self, **stacks: list[tuple[int, str, str, str, str]]) -> None:
+        self._events = {
+            f"arn:{name}": [build_event(f"arn:{name}", *fields) for fields in reversed(history)]
+            for name, history in stacks.items()
+        }
+
+    def get_paginator(self, _: str) -> FakeCloudFormation:
+        return self
+
+    def paginate(self, *, StackName: str) -> Iterator[dict[str, Any]]:  # noqa: N803 - as boto3 has it
+        for stack_event in self._events[StackName]:
+            yield {"StackEvents": [stack_event]}
+
+    def describe_events(self, **_: object) -> dict[str, Any]:
+        return {"OperationEvents": []}
+
+
+def build_event(
+    stack: str, minute: int, physical_id: str, resource_type: str, status: str, reason: str = ""
+) -> dict[str, Any]:
+    return {
+        "StackId": stack,
+        "StackName": stack.removeprefix("arn:"),
+        "PhysicalResourceId": physical_id,
+        "LogicalResourceId": physical_id.removeprefix("arn:"),
+        "ResourceType": resource_type,
+        "ResourceStatus": status,
+        "ResourceStatusReason": reason,
+        "Timestamp": datetime(2026, 12, 20, 12, tzinfo=UTC) + timedelta(minutes=minute),
+    }
+
+
+def get_failure_messages(cloud: FakeCloudFormation) -> list[str]:
+    return [failure.message for failure in find_last_failures(cloud, ROOT_STACK_ID)]
+
+
+FAILED_CREATION_EVENTS = [
+    (0, ROOT_STACK_ID, STACK_TYPE, "CREATE_IN_PROGRESS", ""),
+    (1, "Cluster", "Custom::EtcdCluster", "CREATE_FAILED", "an older failure"),
+    (2, ROOT_STACK_ID, STACK_TYPE, "ROLLBACK_COMPLETE", ""),
+]
+FAILED_UPDATE_EVENTS = [
+    (10, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", "User Initiated"),
+    (11, CHILD_STACK_ID, STACK_TYPE, "CREATE_IN_PROGRESS", ""),
+    (
+        12,
+        CHILD_STACK_ID,
+        STACK_TYPE,
+        "CREATE_FAILED",
+        f"Embedded stack {CHILD_STACK_ID} was not successfully created: …",
+    ),
+    (13, "Watch", STACK_TYPE, "UPDATE_FAILED", "Resource update cancelled"),
+    (
+        14,
+        ROOT_STACK_ID,
+        STACK_TYPE,
+        "UPDATE_ROLLBACK_IN_PROGRESS",
+        "The following resource(s) failed to create: [child].",
+    ),
+    (15, ROOT_STACK_ID, STACK_TYPE, "UPDATE_ROLLBACK_COMPLETE", ""),
+]
+CHILD_STACK_EVENTS = [
+    (11, CHILD_STACK_ID, STACK_TYPE, "CREATE_IN_PROGRESS", ""),
+    (12, "Member", "Custom::EtcdMember", "CREATE_FAILED", WRAPPED_ERROR_MESSAGE),
+    (14, CHILD_STACK_ID, STACK_TYPE, "DELETE_IN_PROGRESS", ""),
+]
+SUCCESSFUL_UPDATE_EVENTS = [
+    (20, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", ""),
+    (21, ROOT_STACK_ID, STACK_TYPE, "UPDATE_COMPLETE", ""),
+]
+
+
+def test_only_the_last_failure_is_reported_even_after_a_success() -> None:
+    assert get_failure_messages(
+        FakeCloudFormation(root=[*FAILED_CREATION_EVENTS, *FAILED_UPDATE_EVENTS], child=CHILD_STACK_EVENTS)
+    ) == [ERROR_MESSAGE]
+    assert get_failure_messages(
+        FakeCloudFormation(
+            root=[*FAILED_CREATION_EVENTS, *FAILED_UPDATE_EVENTS, *SUCCESSFUL_UPDATE_EVENTS],
+            child=CHILD_STACK_EVENTS,
+        )
+    ) == [ERROR_MESSAGE]
+    assert get_failure_messages(FakeCloudFormation(root=SUCCESSFUL_UPDATE_EVENTS)) == []
+
+
+def test_a_cancelled_update_is_not_explained_with_an_older_failure() -> None:
+    cancelled = [(20, ROOT_STACK_ID, STACK_TYPE, "UPDATE_IN_PROGRESS", "User Initiated")]
+    cancelled += [(21, "Cluster", "Custom::EtcdCluster", "UPDATE_FAILED", "Resource update cancelled")]
+    cancelled += [(22, ROOT_STACK_ID, STACK_TYPE, "UPDATE_ROLLBACK_IN_PROGRESS", "")]
+    assert get_failure_messages(FakeCloudFormation(root=[*FAILED_CREATION_EVENTS, *cancelled])) == [
+        UPDATE_CANCELLED_MESSAGE
+    ]
+
+
+def test_failure_is_resolved_when_a_later_change_has_succeeded() -> None:
+    for history, resolved in (
+        ([*FAILED_UPDATE_EVENTS, *SUCCESSFUL_UPDATE_EVENTS], True),
+        (FAILED_UPDATE_EVENTS, False),
+        (SUCCESSFUL_UPDATE_EVENTS, False),
+    ):
+        cloud = FakeCloudFormation(root=history, child=CHILD_STACK_EVENTS)
+        assert has_later_operation(cloud, ROOT_STACK_ID, find_last_failures(cloud, ROOT_STACK_ID)) == resolved
+
+
+def test_failure_report_includes_advice_from_errors_page() -> None:
+    page = "| error message | what to do |\n|---|---|\n| `… could not install etcd: …` | Use [another](x.md) image. |\n"
+    failed = find_last_failures(
+        FakeCloudFormation(root=FAILED_UPDATE_EVENTS, child=CHILD_STACK_EVENTS), ROOT_STACK_ID
+    )
+    assert format_failures(failed, page).splitlines()[1:] == [
+        ERROR_MESSAGE,
+        "What to do: Use another (docs/x.md) image.",
+    ]
+
+
+def test_machine_readable_output_keeps_format_of_releases_0_2_and_0_3() -> None:
+    at = datetime(2026, 1, 2, 3, 4, 5, 600000, UTC)
+    failed = [
+        StackFailure(at, "etcd", "Settings", "one\nreason"),
+        StackFailure(at, "etcd", "Cluster", "another"),
+    ]
+    assert format_failure_lines(failed).splitlines(keepends=True) == [
+        "2026-01-02T03:04:05.600000+00:00\tetcd\tSettings\tone reason\n",
+        "2026-01-02T03:04:05.600000+00:00\tetcd\tCluster\tanother\n",
+    ]
+    assert format_failure_lines([]) == "", "also if nothing has failed"

@@ -1,0 +1,327 @@
+"""Test deployments through change sets, especially after the creation of a stack has failed.
+
+In that case, the command deletes what is left of the stack, and creates it again with the same parameters.
+"""
+
+from __future__ import annotations
+
+import io
+from datetime import UTC, datetime
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+from botocore.exceptions import ClientError, WaiterError
+from rich.console import Console
+
+from etcd_resize_cli import commands
+from etcd_resize_cli.__main__ import build_parser
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stack_watcher import StackWatcher
+from etcd_resize_cli.cloud.stacks import Stack, find_stack
+from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.errors import CommandError
+
+STACK = {"StackName": "etcd", "StackId": "arn:etcd", "CreationTime": datetime.now(UTC)}
+FAILED_STACK_PARAMETERS = {
+    "ClusterSize": "5",
+    "RestoreFrom": "s3://bucket/last.db",
+    "BaseUserData": "I2Nsb3VkLWNvbmZpZw==",
+    "VpcId": "vpc-1",
+    "SubnetIds": "subnet-1,subnet-2",
+    "RouteTableIds": "rtb-1,rtb-2",
+}
+"""The parameters of the stack whose creation failed."""
+STACK_OPTIONS = {"RoleARN": "arn:role", "Tags": [{"Key": "team", "Value": "data"}]}
+DECLARED_PARAMETERS = [*FAILED_STACK_PARAMETERS, "EtcdUser"]
+
+
+class FakeCloudFormation:
+    """A fake account and CloudFormation client with one stack, which is deleted and created immediately."""
+
+    exceptions = None
+    account_id, region = "111111111111", "eu-west-1"
+
+    def __init__(self, status: str = "ROLLBACK_COMPLETE") -> None:
+        self.status, self.events = (
+            status,
+            [self._build_event(status), self._build_event("CREATE_IN_PROGRESS")],
+        )
+        self.change_set_request: dict[str, Any] = {}
+
+    def client(self, _: str) -> FakeCloudFormation:
+        return self
+
+    def download_fileobj(self, *_: object) -> None:
+        raise ClientError({"Error": {"Code": "403"}}, "HeadObject")
+
+    def _build_event(self, status: str) -> dict[str, Any]:
+        stack_resource = {"PhysicalResourceId": "arn:etcd", "ResourceType": "AWS::CloudFormation::Stack"}
+        timestamp = datetime.now(UTC)
+        return {
+            **STACK,
+            **stack_resource,
+            "EventId": status,
+            "ResourceStatus": status,
+            "Timestamp": timestamp,
+        }
+
+    def describe_stacks(self, **request: object) -> dict[str, Any]:
+        # A deleted stack can only be found by its ID.
+        if self.status == "DELETE_COMPLETE" and request["StackName"] == "etcd":
+            raise ClientError({"Error": {"Message": "Stack with id etcd does not exist"}}, "DescribeStacks")
+        parameters = [
+            {"ParameterKey": name, "ParameterValue": value} for name, value in FAILED_STACK_PARAMETERS.items()
+        ]
+        return {"Stacks": [{**STACK, **STACK_OPTIONS, "StackStatus": self.status, "Parameters": parameters}]}
+
+    def get_template_summary(self, **_: object) -> dict[str, Any]:
+        return {"ResourceTypes": ["Custom::EtcdCluster"]}
+
+    def delete_stack(self, **_: object) -> None:
+        self.status = "DELETE_COMPLETE"
+        self.events[:0] = [self._build_event("DELETE_COMPLETE"), self._build_event("DELETE_IN_PROGRESS")]
+
+    def create_change_set(self, **request: Any) -> dict[str, Any]:
+        self.change_set_request = request
+        return {"Id": "arn:change", "StackId": "arn:etcd"}
+
+    def get_waiter(self, _: str) -> Any:
+        return SimpleNamespace(wait=lambda **_: None)
+
+    def execute_change_set(self, **_: object) -> None:
+        self.status = "CREATE_COMPLETE"
+        self.events.insert(0, {**self._build_event("CREATE_IN_PROGRESS"), "EventId": "again"})
+
+    def get_paginator(self, operation: str) -> Any:
+        pages = {
+            "list_stacks": {"StackSummaries": [STACK]},
+            "describe_stack_events": {"StackEvents": self.events},
+            "filter_log_events": {"events": []},
+        }
+        return SimpleNamespace(paginate=lambda **_: iter([pages[operation]]))
+
+
+def upload() -> str:
+    return "https://template"
+
+
+def deploy_new_stack(cloud: FakeCloudFormation, **parameters: str) -> dict[str, str]:
+    """Deploy with the given parameters, and return all parameters of the stack that is created."""
+    StackChanger(cast("Account", cloud), "etcd", Console(quiet=True)).deploy(
+        upload, parameters, DECLARED_PARAMETERS
+    )
+    assert cloud.change_set_request["ChangeSetType"] == "CREATE"
+    return {
+        parameter["ParameterKey"]: parameter["ParameterValue"]
+        for parameter in cloud.change_set_request["Parameters"]
+    }
+
+
+@pytest.fixture(autouse=True)
+def _without_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail_on_sleep(_: float) -> None:
+        pytest.fail("it waits for a change that has ended")
+
+    monkeypatch.setattr("etcd_resize_cli.cloud.stack_watcher.time.sleep", fail_on_sleep)
+
+
+@pytest.mark.parametrize("status", ["ROLLBACK_COMPLETE", "ROLLBACK_FAILED", "DELETE_COMPLETE"])
+def test_deploy_after_failed_restore_reuses_all_parameters(status: str) -> None:
+    """This also holds if the command was interrupted after it had deleted the failed stack."""
+    cloud = FakeCloudFormation(status)
+    assert deploy_new_stack(cloud, EtcdUser="resizer", ClusterSize="3") == {
+        **FAILED_STACK_PARAMETERS,
+        "ClusterSize": "3",
+        "EtcdUser": "resizer",
+    }
+    assert {name: cloud.change_set_request[name] for name in STACK_OPTIONS} == STACK_OPTIONS
+
+
+def test_deploy_into_another_vpc_drops_previous_network_parameters() -> None:
+    parameters = deploy_new_stack(FakeCloudFormation(), VpcId="vpc-2", SubnetIds="subnet-3")
+    assert parameters == {
+        **{name: FAILED_STACK_PARAMETERS[name] for name in ("ClusterSize", "RestoreFrom", "BaseUserData")},
+        "VpcId": "vpc-2",
+        "SubnetIds": "subnet-3",
+    }
+
+
+@pytest.mark.parametrize(("public", "notes"), [("", 1), ("on", 0), ("off", 0)])
+def test_deploy_with_user_data_warns_that_members_have_no_public_address(public: str, notes: int) -> None:
+    console, cloud = Console(file=io.StringIO(), width=500), FakeCloudFormation("DELETE_COMPLETE")
+    cloud.events.insert(1, cloud._build_event("CREATE_COMPLETE"))
+    parameters = {"VpcId": "vpc-1", "BaseUserData": "I2Nsb3VkLWNvbmZpZwo=", "PublicAddresses": public}
+    StackChanger(cast("Account", cloud), "etcd", console).deploy(upload, parameters, DECLARED_PARAMETERS)
+    assert cast("io.StringIO", console.file).getvalue().count("set PublicAddresses=on") == notes
+
+
+@pytest.mark.parametrize(("dry_run", "protected"), [(False, [True]), (True, [])])
+def test_termination_protection_is_set_even_if_nothing_else_changes(
+    monkeypatch: pytest.MonkeyPatch, *, dry_run: bool, protected: list[bool]
+) -> None:
+    def raise_no_changes(**_: object) -> None:
+        raise WaiterError("", "", {"StatusReason": "The submitted information didn't contain changes."})
+
+    cloud, calls = FakeCloudFormation("UPDATE_COMPLETE"), []
+    monkeypatch.setattr(cloud, "get_waiter", lambda _: SimpleNamespace(wait=raise_no_changes))
+    monkeypatch.setattr(cloud, "delete_change_set", lambda **_: None, raising=False)
+    monkeypatch.setattr(
+        cloud,
+        "update_termination_protection",
+        lambda StackName, EnableTerminationProtection: calls.append(EnableTerminationProtection),  # noqa: N803
+        raising=False,
+    )
+    changer = StackChanger(
+        cast("Account", cloud), "etcd", Console(quiet=True), termination_protection="on", dry_run=dry_run
+    )
+    changer.deploy(upload, {}, DECLARED_PARAMETERS)
+    assert calls == protected
+
+
+@pytest.mark.parametrize(("others", "status"), [([], "DELETE_COMPLETE"), ([{}], "REVIEW_IN_PROGRESS")])
+def test_a_dry_run_deletes_only_a_stack_without_other_change_sets(
+    others: list[dict[str, str]], status: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cloud = FakeCloudFormation("REVIEW_IN_PROGRESS")
+    monkeypatch.setattr("etcd_resize_cli.deployment.change_sets.failed_creation", lambda *_: None)
+    monkeypatch.setattr(
+        cloud, "get_paginator", lambda _: SimpleNamespace(paginate=lambda **_: [{"Changes": []}])
+    )
+    monkeypatch.setattr(cloud, "delete_change_set", lambda **_: None, raising=False)
+    monkeypatch.setattr(cloud, "list_change_sets", lambda **_: {"Summaries": others}, raising=False)
+    changer = StackChanger(cast("Account", cloud), "etcd", Console(quiet=True), dry_run=True)
+    assert changer.deploy(upload, {"VpcId": "vpc-1"}, DECLARED_PARAMETERS) is None
+    assert cloud.status == status
+
+
+@pytest.mark.parametrize(
+    ("status", "is_new"), [("DELETE_COMPLETE", True), ("ROLLBACK_COMPLETE", True), ("UPDATE_COMPLETE", False)]
+)
+def test_a_new_stack_is_announced_before_the_upload(status: str, *, is_new: bool) -> None:
+    def interrupt() -> str:
+        raise KeyboardInterrupt
+
+    printed, cloud = io.StringIO(), FakeCloudFormation(status)
+    with pytest.raises(KeyboardInterrupt):
+        StackChanger(cast("Account", cloud), "etcd", Console(file=printed, width=500)).deploy(
+            interrupt, {}, DECLARED_PARAMETERS
+        )
+    announcement = "etcd is a new stack, in the account 111111111111 and the region eu-west-1."
+    assert (announcement in printed.getvalue()) == is_new
+    assert cloud.status == status
+
+
+def test_new_stack_inherits_no_parameters_from_successfully_created_predecessor() -> None:
+    cloud = FakeCloudFormation("DELETE_COMPLETE")
+    cloud.events.insert(1, cloud._build_event("CREATE_COMPLETE"))
+    assert deploy_new_stack(cloud, VpcId="vpc-1") == {"VpcId": "vpc-1"}
+
+
+@pytest.mark.parametrize("status", ["CREATE_FAILED", "DELETE_FAILED"])
+def test_a_stack_that_may_have_data_is_not_deleted_by_a_deploy(status: str) -> None:
+    cloud = FakeCloudFormation(status)
+    with pytest.raises(
+        CommandError, match=f"is in {status}, and can only be deleted: run etcd-resize delete"
+    ):
+        deploy_new_stack(cloud)
+    assert cloud.status == status
+
+
+@pytest.mark.parametrize("status", ["REVIEW_IN_PROGRESS", "ROLLBACK_COMPLETE", "UPDATE_COMPLETE"])
+def test_restore_accepts_parameters_only_for_a_new_stack(
+    status: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cloud, deployed = FakeCloudFormation(status), []
+    monkeypatch.setattr(commands, "_upload_and_deploy", lambda _, words: deployed.append(words))
+    arguments = build_parser().parse_args(["restore", "s3://bucket/last.db", "ClusterSize=3"])
+    if status == "UPDATE_COMPLETE":
+        with pytest.raises(CommandError, match="the stack etcd exists, and a restore keeps its parameters"):
+            commands.restore(cast("Account", cloud), "etcd", arguments)
+    else:
+        commands.restore(cast("Account", cloud), "etcd", arguments)
+    assert deployed == (
+        [] if status == "UPDATE_COMPLETE" else [["RestoreFrom=s3://bucket/last.db", "ClusterSize=3"]]
+    )
+
+
+@pytest.mark.parametrize("options", [[], ["--dry-run"]])
+def test_restore_reports_completion_except_in_dry_run(
+    options: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(
+        commands, "Recovery", lambda *_, **__: SimpleNamespace(to_snapshot=lambda *_, **__: "")
+    )
+    monkeypatch.setattr(commands, "_repair_stack", lambda *_: None)
+    arguments = build_parser().parse_args(["restore", "s3://bucket/last.db", *options])
+    commands.restore(cast("Account", FakeCloudFormation("UPDATE_COMPLETE")), "etcd", arguments)
+    assert ("has the data of the snapshot" in capsys.readouterr().out) == (not options)
+
+
+@pytest.mark.parametrize("typed", ["resize 5", "replace --all", "upgrade 3.7.4"])
+def test_cluster_changes_are_refused_after_failed_creation(typed: str) -> None:
+    arguments = build_parser().parse_args(typed.split())
+    with pytest.raises(CommandError, match="the first deploy of etcd failed: etcd-resize why says why"):
+        getattr(commands, arguments.command)(cast("Account", FakeCloudFormation()), "etcd", arguments)
+
+
+@pytest.mark.parametrize(("version", "step_count"), [("3.7.4", 2), ("3.6.17", 1)])
+def test_a_dry_run_of_an_upgrade_shows_the_first_step(
+    version: str, step_count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stack = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {}, {"EtcdVersion": "3.5.36"})
+    updates = list[tuple[dict[str, str], str]]()
+    changer = SimpleNamespace(
+        say=lambda _: None, update=lambda _, parameters, plan: updates.append((parameters, plan))
+    )
+    monkeypatch.setattr(commands.upgrade_checks, "fetch_health_report", lambda *_: {})
+    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: stack)
+    monkeypatch.setattr(commands, "_build_changer_with_role", lambda *_: changer)
+    monkeypatch.setattr(commands.members, "build_replacement_parameters", lambda *_: {"Members": "green"})
+    arguments = build_parser().parse_args(["upgrade", version, "--dry-run"])
+    assert commands.upgrade(cast("Account", None), "etcd", arguments) == 0
+    plan = f"Step 1 of {step_count}: etcd 3.6.17"
+    assert updates == [({"EtcdVersion": "3.6.17", "Members": "green"}, plan)]
+
+
+class FakeCloudFormationWithNewStack(FakeCloudFormation):
+    """A fake whose stack has no parameters until its first change set is executed."""
+
+    def describe_stacks(self, **request: object) -> dict[str, Any]:
+        (stack,) = super().describe_stacks(**request)["Stacks"]
+        parameters = [{"ParameterKey": "ClusterName", "ParameterValue": "orders"}]
+        return {
+            "Stacks": [{**stack, "Parameters": [] if self.status == "REVIEW_IN_PROGRESS" else parameters}]
+        }
+
+
+def test_progress_of_new_stack_uses_its_cluster_name() -> None:
+    cloud, printed = FakeCloudFormationWithNewStack("REVIEW_IN_PROGRESS"), io.StringIO()
+    account = cast("Account", cloud)
+    stack = find_stack(account, "etcd")
+    assert stack
+    watcher = StackWatcher(account, stack, Console(file=printed, width=200))
+    cloud.execute_change_set()
+    instance = {
+        "ResourceType": "AWS::EC2::Instance",
+        "PhysicalResourceId": "i-1",
+        "LogicalResourceId": "Instance",
+    }
+    boot_event = {**cloud.events[0], **instance, "EventId": "boots", "StackName": "etcd-Member1-ABCDEF"}
+    cloud.events.insert(0, boot_event)
+    assert watcher.wait_for_completion() == "CREATE_COMPLETE"
+    assert "orders-1: the instance i-1 boots" in printed.getvalue()
+
+
+def test_concurrent_deployment_is_reported(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """CloudFormation deletes all other change sets when it executes one."""
+
+    def execute(**_: object) -> None:
+        raise ClientError({"Error": {"Code": "ChangeSetNotFound"}}, "ExecuteChangeSet")
+
+    cloud = FakeCloudFormation("DELETE_COMPLETE")
+    monkeypatch.setattr(cloud, "execute_change_set", execute)
+    with pytest.raises(CommandError, match="nothing was changed, because another change of etcd has begun"):
+        deploy_new_stack(cloud, VpcId="vpc-1")

@@ -1,0 +1,121 @@
+"""Test how `--dry-run` summarizes a change set."""
+
+from __future__ import annotations
+
+import pytest
+
+from etcd_resize_cli import release_files
+from etcd_resize_cli.deployment.preview import NEW_MEMBER_ONLY_PARAMETERS, summarize_changes
+
+CURRENT_PARAMETERS = {
+    "ClusterSize": "3",
+    "ClusterName": "orders",
+    "SubnetIds": "subnet-a,subnet-b",
+    "Members": "blue",
+    "Replace1": "blue",
+    "Replace2": "green",
+    "Replace3": "blue",
+    "VolumeSize": "20",
+    "TlsAuthorities": "1",
+    "AutomaticReplacement": "3-2",
+}
+
+
+def build_resource_change(
+    logical_id: str, action: str = "Modify", resource_type: str = "AWS::CloudFormation::Stack"
+) -> dict[str, str]:
+    return {"LogicalResourceId": logical_id, "Action": action, "ResourceType": resource_type}
+
+
+MEMBER_CHANGES = [build_resource_change(f"Member{number}") for number in (1, 2, 3)]
+
+
+@pytest.mark.parametrize(
+    ("parameters", "changes", "lines"),
+    [
+        (
+            {"ClusterSize": "5"},
+            [build_resource_change("Member5", "Add"), build_resource_change("Member4", "Add")],
+            ["joining: orders-4, orders-5", "ClusterSize: 3 → 5"],
+        ),
+        (
+            {"ClusterSize": "2"},
+            [build_resource_change("Member3", "Remove")],
+            ["leaving: orders-3", "ClusterSize: 3 → 2"],
+        ),
+        ({"Replace2": "blue"}, [], ["replaced: orders-2", "Replace2: green → blue"]),
+        (
+            {"AutomaticReplacement": "4-1,3"},
+            [],
+            ["replaced: orders-1, orders-3", "AutomaticReplacement: 3-2 → 4-1,3"],
+        ),
+        (
+            {"AutomaticReplacement": ""},
+            [],
+            ["no member joins, leaves or is replaced", "AutomaticReplacement: 3-2 → empty"],
+        ),
+        ({"Members": "green"}, [], ["replaced: orders-1, orders-2, orders-3", "Members: blue → green"]),
+        (
+            {"Members": "green", "Replace1": "green"},
+            [],
+            ["replaced: orders-1, orders-2, orders-3", "Members: blue → green", "Replace1: blue → green"],
+        ),
+        (
+            {"SubnetIds": "subnet-a,subnet-c"},
+            [],
+            ["replaced: orders-2", "SubnetIds: subnet-a,subnet-b → subnet-a,subnet-c"],
+        ),
+        (
+            {"VolumeSize": "40"},
+            [],
+            ["no member joins, leaves or is replaced", "VolumeSize: 20 → 40, for new members only"],
+        ),
+        (
+            {},
+            [
+                build_resource_change("Alarm", "Add", "AWS::CloudWatch::Alarm"),
+                {
+                    **build_resource_change("Inside", resource_type="AWS::Lambda::Function"),
+                    "Replacement": "True",
+                },
+                {
+                    **build_resource_change("Provider", resource_type="AWS::Lambda::Function"),
+                    "Replacement": "False",
+                },
+            ],
+            [
+                "no member joins, leaves or is replaced",
+                "created: Alarm (AWS::CloudWatch::Alarm)",
+                "replaced: Inside (AWS::Lambda::Function)",
+            ],
+        ),
+    ],
+)
+def test_update_summary_lists_affected_members_parameters_and_resources(
+    parameters: dict[str, str], changes: list[dict[str, str]], lines: list[str]
+) -> None:
+    unchanged = [member for member in MEMBER_CHANGES if member["LogicalResourceId"] not in str(changes)]
+    assert [
+        *summarize_changes(CURRENT_PARAMETERS, CURRENT_PARAMETERS | parameters, [*unchanged, *changes])
+    ] == lines
+
+
+@pytest.mark.parametrize(("authorities", "restarts"), [("1,2", 1), ("1", 0), (" 1 ", 0)])
+def test_summary_announces_restarts_if_trusted_cas_change(authorities: str, restarts: int) -> None:
+    lines = summarize_changes(
+        CURRENT_PARAMETERS, CURRENT_PARAMETERS | {"TlsAuthorities": authorities}, MEMBER_CHANGES
+    )
+    assert sum(line.startswith("restarted, ") for line in lines) == restarts
+
+
+def test_the_summary_of_a_new_stack_has_only_its_members() -> None:
+    changes = [build_resource_change("Member1", "Add"), build_resource_change("Provider", "Add")]
+    assert [*summarize_changes({}, CURRENT_PARAMETERS, changes)] == ["joining: orders-1"]
+
+
+def test_the_preview_and_the_template_agree_on_what_applies_to_new_members() -> None:
+    declared = release_files.load_template()["Parameters"]
+    described = {
+        name for name in declared if "Applies to new members" in declared[name].get("Description", "")
+    }
+    assert described == NEW_MEMBER_ONLY_PARAMETERS & declared.keys()

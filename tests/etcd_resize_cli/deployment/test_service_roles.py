@@ -1,0 +1,188 @@
+"""Test which service role a stack gets, and the warning that is printed if it gets none."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import cast
+
+import pytest
+from botocore.exceptions import ClientError
+from rich.console import Console
+
+from etcd_resize_cli import release_files
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment import service_roles
+from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.deployment.service_roles import (
+    RoleChoice,
+    ServiceRole,
+    choose_service_role,
+    format_no_role_warning,
+)
+from etcd_resize_cli.errors import CommandError
+
+BOUNDARY_ARN = "arn:aws:iam::123456789012:policy/etcd-resize-functions"
+ROLE = ServiceRole(
+    "arn:aws:iam::123456789012:role/etcd-resize",
+    BOUNDARY_ARN,
+    service_roles.revision(),
+    "arn:aws:cloudformation:eu-west-1:123456789012:stack/etcd-resize-role/1",
+)
+CUSTOM_ROLE_ARN = "arn:aws:iam::123456789012:role/deployer"
+
+
+def _build_stack(role: str = "", boundary: str = "") -> Stack:
+    options = {"RoleARN": role} if role else {}
+    return Stack("etcd", "arn", "UPDATE_COMPLETE", {"PermissionsBoundary": boundary}, {}, options)
+
+
+def test_new_stack_gets_the_role_and_its_boundary() -> None:
+    assert choose_service_role(ROLE, "", None, {}) == RoleChoice(
+        ROLE.arn, {"PermissionsBoundary": BOUNDARY_ARN}
+    )
+    assert choose_service_role(ROLE, "etcd-resize", None, {}).role == ROLE.arn
+
+
+@pytest.mark.parametrize(
+    "stack", [None, _build_stack(), _build_stack(ROLE.arn, BOUNDARY_ARN), _build_stack("arn:another")]
+)
+def test_explicit_role_takes_precedence(stack: Stack | None) -> None:
+    assert (
+        choose_service_role(ROLE, CUSTOM_ROLE_ARN, stack, {})
+        == choose_service_role(None, CUSTOM_ROLE_ARN, stack, {})
+        == RoleChoice(CUSTOM_ROLE_ARN)
+    )
+
+
+def test_stack_keeps_its_role() -> None:
+    assert (
+        choose_service_role(ROLE, "", _build_stack(CUSTOM_ROLE_ARN), {})
+        == choose_service_role(None, "", _build_stack(CUSTOM_ROLE_ARN), {})
+        == RoleChoice()
+    )
+
+
+def test_existing_stack_needs_the_boundary_before_the_role() -> None:
+    """The service role can only change function roles that have the boundary, and cannot remove it in a rollback."""
+    first = choose_service_role(ROLE, "", _build_stack(), {})
+    assert (first.role, first.parameters) == ("", {"PermissionsBoundary": BOUNDARY_ARN})
+    assert choose_service_role(ROLE, "", _build_stack(boundary=BOUNDARY_ARN), {}) == RoleChoice(ROLE.arn)
+
+
+def test_role_is_not_used_with_another_boundary() -> None:
+    for role in (
+        choose_service_role(ROLE, "", _build_stack(boundary="arn:other"), {}),
+        choose_service_role(ROLE, "", None, {"PermissionsBoundary": "x"}),
+    ):
+        assert not role.role
+        assert f"only for stacks with PermissionsBoundary={BOUNDARY_ARN}" in role.remark
+
+
+def test_warning_without_a_role_says_when_the_credentials_expire() -> None:
+    remark = choose_service_role(None, "", None, {}).remark
+    assert "run etcd-resize role" in remark
+    assert (
+        "They end in 14 minutes. A change that takes longer fails, and so does its rollback."
+        in format_no_role_warning(899, remark)
+    )
+    assert "They end" not in format_no_role_warning(None, remark), "an access key does not end"
+
+
+def test_revision_matches_the_role_template() -> None:
+    assert f"'{service_roles.revision()}'" in release_files.read_template_text("role.yaml")
+
+
+class FakeAccount:
+    """A fake account with the given service role. If ``denied`` is set, looking up the role fails."""
+
+    def __init__(self, role: ServiceRole | None, *, denied: bool = False) -> None:
+        self.role, self.denied = role, denied
+
+    def look_up(self, _: object) -> ServiceRole | None:
+        if self.denied:
+            raise ClientError(
+                {"Error": {"Code": "AccessDenied", "Message": "not authorized: iam:GetRole"}}, "GetRole"
+            )
+        return self.role
+
+    def get_seconds_until_credentials_expire(self) -> float:
+        return 600.0
+
+
+@dataclass(frozen=True)
+class FakeChanger(StackChanger):
+    """A fake that records its messages and stack updates in ``calls``."""
+
+    calls: list[object] = field(default_factory=list)
+
+    def echo(self, text: str) -> None:
+        self.calls.append(text)
+
+    def update(self, stack: Stack, changes: Mapping[str, str], assignments: Sequence[str] = ()) -> Stack:
+        self.calls.append((self.role, dict(changes)))
+        updated = replace(stack, parameters={**stack.parameters, **changes})
+        current_stack[0] = updated
+        return updated
+
+
+current_stack: list[Stack | None] = [None]
+"""A mutable cell with the stack that the fake CloudFormation currently returns."""
+
+
+def _set_up_changer(
+    monkeypatch: pytest.MonkeyPatch, account: FakeAccount, stack: Stack | None, role: str = ""
+) -> FakeChanger:
+    current_stack[0] = stack
+    monkeypatch.setattr(service_roles, "find_service_role", account.look_up)
+    monkeypatch.setattr(service_roles, "find_stack", lambda *_: current_stack[0])
+    monkeypatch.setattr(service_roles, "find_deleted_failed_stack", lambda *_: None)
+    return FakeChanger(cast("Account", account), "etcd", Console(), role)
+
+
+def test_deploy_gives_an_existing_stack_the_boundary_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    changer = _set_up_changer(monkeypatch, FakeAccount(ROLE), _build_stack())
+    ready, parameters = service_roles.apply_service_role(changer, {"HealAfterMinutes": "10"})
+    assert (ready.role, parameters) == (ROLE.arn, {"HealAfterMinutes": "10"})
+    assert changer.calls[1:] == [("", {"PermissionsBoundary": BOUNDARY_ARN})]
+
+
+def test_resize_leaves_a_stack_without_a_role_as_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
+    changer = _set_up_changer(monkeypatch, FakeAccount(ROLE), _build_stack())
+    ready, _ = service_roles.apply_service_role(changer)
+    assert ready.role == ""
+    (message,) = changer.calls
+    assert "The next etcd-resize deploy gives it the role" in str(message)
+    assert "They end in 10 minutes" in str(message)
+
+
+def test_older_role_is_updated_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    old = replace(ROLE, revision=0)
+    for stack in (None, _build_stack(ROLE.arn, BOUNDARY_ARN)):
+        with pytest.raises(CommandError, match="run etcd-resize role"):
+            service_roles.apply_service_role(_set_up_changer(monkeypatch, FakeAccount(old), stack), {})
+    assert (
+        service_roles.apply_service_role(
+            _set_up_changer(monkeypatch, FakeAccount(old), _build_stack(CUSTOM_ROLE_ARN)), {}
+        )[0].role
+        == ""
+    )
+
+
+def test_denied_role_lookup_is_not_reported_as_missing_role(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    account = FakeAccount(ROLE, denied=True)
+    changer = _set_up_changer(monkeypatch, account, None)
+    assert service_roles.apply_service_role(changer, {})[0].role == ""
+    assert "Not authorized: iam:GetRole" in str(changer.calls)
+    assert (
+        service_roles.apply_service_role(_set_up_changer(monkeypatch, account, None, CUSTOM_ROLE_ARN), {})[
+            0
+        ].role
+        == CUSTOM_ROLE_ARN
+    )
+    changer_with_role = _set_up_changer(monkeypatch, account, _build_stack(CUSTOM_ROLE_ARN))
+    assert service_roles.apply_service_role(changer_with_role, {})[0].role == ""
+    assert changer_with_role.calls == [], "the stack has a role"

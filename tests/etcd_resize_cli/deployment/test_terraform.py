@@ -1,0 +1,97 @@
+"""Test what `etcd-resize terraform` refuses, and the warning for stacks that Terraform manages.
+
+The tests in tests/stack run the real Terraform.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, cast
+
+import pytest
+
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment import hcl, service_roles, terraform
+from etcd_resize_cli.deployment.service_roles import ServiceRole
+from etcd_resize_cli.errors import CommandError
+
+if TYPE_CHECKING:
+    from etcd_resize_cli.cloud.account import Account
+
+TERRAFORM_STACK_PARAMETERS = {
+    "ManagedBy": "terraform",
+    "ClusterSize": "3",
+    "VpcId": "vpc-1",
+    "PermissionsBoundary": "arn:boundary",
+}
+STACK = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", TERRAFORM_STACK_PARAMETERS, {})
+ROLE = ServiceRole("arn:role", "arn:boundary", service_roles.revision(), "arn:roles")
+
+
+@pytest.mark.parametrize(
+    ("before", "requested"),
+    [
+        (TERRAFORM_STACK_PARAMETERS | {"ManagedBy": ""}, {"ClusterSize": "5"}),
+        (TERRAFORM_STACK_PARAMETERS, {"ClusterSize": "3"}),
+        (TERRAFORM_STACK_PARAMETERS, {"AutomaticReplacement": "1-all"}),
+        (TERRAFORM_STACK_PARAMETERS, {"ClusterSize": "5", "ManagedBy": ""}),
+    ],
+)
+def test_no_warning_for_change_that_terraform_apply_would_not_revert(
+    before: dict[str, str], requested: dict[str, str]
+) -> None:
+    assert hcl.format_drift_warning("etcd", before, requested, {"UsePreviousTemplate": True}) == ""
+
+
+def test_warning_lists_each_changed_line_and_escapes_interpolation() -> None:
+    request = {
+        "TemplateURL": "https://new",
+        "RoleARN": "arn:role",
+        "Tags": [{"Key": "for", "Value": '${a} %{b} "c"'}],
+    }
+    assert hcl.format_drift_warning(
+        "etcd", TERRAFORM_STACK_PARAMETERS, {"ClusterSize": "5", "ClusterName": "007"}, request
+    ).splitlines()[1:] == [
+        '  template_url = "https://new"',
+        '  iam_role_arn = "arn:role"',
+        "  parameters = {",
+        "    ClusterSize = 5",
+        '    ClusterName = "007"',
+        "  }",
+        "  tags = {",
+        r'    "for" = "$${a} %%{b} \"c\""',
+        "  }",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("stack", "role", "vpc", "remedy"),
+    [
+        (
+            replace(STACK, parameters={"ClusterSize": "3"}),
+            ROLE,
+            "",
+            "earlier release: run etcd-resize deploy",
+        ),
+        (
+            replace(STACK, parameters=TERRAFORM_STACK_PARAMETERS | {"PermissionsBoundary": ""}),
+            ROLE,
+            "",
+            "boundary .*: run etcd-resize deploy",
+        ),
+        (replace(STACK, status="ROLLBACK_COMPLETE"), ROLE, "", "first deploy of etcd failed"),
+        (replace(STACK, status="REVIEW_IN_PROGRESS"), ROLE, "", "only a change set"),
+        (STACK, None, "", "run etcd-resize role"),
+        (STACK, replace(ROLE, revision=1), "", "run etcd-resize role"),
+        (STACK, ROLE, "vpc-2", "cannot move to another VPC"),
+    ],
+)
+def test_configuration_is_refused_if_its_first_apply_would_fail(
+    stack: Stack, role: ServiceRole | None, vpc: str, remedy: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(terraform, "find_stack", lambda *_: stack)
+    monkeypatch.setattr(terraform, "require_cluster_stack", lambda *_: None)
+    monkeypatch.setattr(service_roles, "find_service_role", lambda _: role)
+    with pytest.raises(CommandError, match=remedy):
+        terraform.generate_terraform_configuration(cast("Account", SimpleNamespace()), "etcd", vpc, print)

@@ -1,0 +1,136 @@
+"""Test how ``etcd-resize upgrade`` finds a release and its checksum, and which upgrades it refuses."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import cast
+
+import pytest
+
+from etcd_resize.etcd import releases
+from etcd_resize_cli import commands
+from etcd_resize_cli.__main__ import build_parser
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.deployment import upgrade_checks
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.errors import CommandError
+
+CHECKSUMS = {"amd64": "a" * 64, "arm64": "b" * 64}
+CHECKSUMS_URL = "https://github.com/etcd-io/etcd/releases/download/v3.7.99/SHA256SUMS"
+
+
+@pytest.fixture(autouse=True)
+def _github(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Replace GitHub with a stub that publishes only release 3.7.99."""
+    monkeypatch.setattr(
+        upgrade_checks.published, "fetch_checksums", lambda version: {"3.7.99": CHECKSUMS}[version]
+    )
+    monkeypatch.setattr(upgrade_checks.published, "fetch_newer_releases", lambda _: {"3.7.99": CHECKSUMS})
+    monkeypatch.setattr(members, "get_cpu_architecture", lambda *_: "arm64")
+
+
+def run_upgrade(
+    monkeypatch: pytest.MonkeyPatch, command_line: str, dialect: str = "cloud-init", current: str = "3.7.4"
+) -> tuple[list[str], list[str]]:
+    """Run an upgrade command, and return the deployed values of EtcdVersion and the printed messages."""
+    stack = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {"Dialect": dialect}, {"EtcdVersion": current})
+    messages, versions = list[str](), list[str]()
+
+    def update(before: Stack, parameters: dict[str, str], **_: str) -> Stack:
+        versions.append(parameters["EtcdVersion"])
+        return before
+
+    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: stack)
+    monkeypatch.setattr(
+        commands, "_build_changer_with_role", lambda *_: SimpleNamespace(say=messages.append, update=update)
+    )
+    monkeypatch.setattr(commands.members, "build_replacement_parameters", lambda *_: {"Members": "green"})
+    assert (
+        commands.upgrade(cast("Account", None), "etcd", build_parser().parse_args(command_line.split())) == 0
+    )
+    return versions, messages
+
+
+@pytest.mark.parametrize("typed", ["upgrade 3.7.99", "upgrade v3.7.99", "upgrade"])
+def test_unknown_release_uses_the_checksum_that_etcd_publishes(
+    typed: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    versions, messages = run_upgrade(monkeypatch, typed)
+    assert versions == [f"3.7.99#sha256={CHECKSUMS['arm64']}"]
+    assert f"The sha256 of etcd 3.7.99 for arm64 is from {CHECKSUMS_URL}" in messages
+
+
+def test_explicit_checksum_takes_precedence(monkeypatch: pytest.MonkeyPatch) -> None:
+    pinned_version = f"3.7.99#sha256={'c' * 64}"
+    assert run_upgrade(monkeypatch, f"upgrade {pinned_version}")[0] == [pinned_version]
+
+
+@pytest.mark.parametrize(
+    ("typed", "dialect", "architecture", "reason"),
+    [
+        (
+            "upgrade",
+            "ignition",
+            "arm64",
+            "docker buildx imagetools inspect quay.io/coreos/etcd:v3.7.99, then run",
+        ),
+        ("upgrade 3.7.99", "cloud-init", "s390x", f"{CHECKSUMS_URL} has no archive for Linux on s390x"),
+        (
+            "upgrade 3.7.99",
+            "cloud-init",
+            "",
+            "on the unknown architecture of the members: run etcd-resize upgrade",
+        ),
+        (
+            "upgrade 3.8.0-rc.0",
+            "cloud-init",
+            "arm64",
+            "'3.8.0-rc.0' must be a whole release, like 3.7.4, and no",
+        ),
+    ],
+)
+def test_upgrade_without_a_checksum_is_refused(
+    typed: str, dialect: str, architecture: str, reason: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(members, "get_cpu_architecture", lambda *_: architecture)
+    with pytest.raises(CommandError) as refused:
+        run_upgrade(monkeypatch, typed, dialect)
+    assert reason in str(refused.value)
+
+
+def test_without_a_newer_release_the_newest_known_one_is_chosen(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(upgrade_checks.published, "fetch_newer_releases", lambda _: {})
+    assert upgrade_checks.find_newest_patch_release("3.6.5") == releases.DEFAULT_VERSION
+    assert run_upgrade(monkeypatch, "upgrade") == ([], ["etcd runs etcd 3.7.4 already."])
+
+
+@pytest.mark.parametrize("mirror", ["EtcdRelease", "EtcdImage"])
+def test_upgrade_is_refused_if_etcd_comes_from_a_mirror(mirror: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    stack = Stack(
+        "etcd", "arn:etcd", "UPDATE_COMPLETE", {mirror: "https://a.example"}, {"EtcdVersion": "3.6.17"}
+    )
+    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: stack)
+    with pytest.raises(CommandError, match=f"replace --all {mirror}=…"):
+        commands.upgrade(cast("Account", None), "etcd", build_parser().parse_args(["upgrade", "3.7.4"]))
+
+
+def test_upgrade_with_v2_api_is_refused_before_the_intermediate_3_5_step(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    reported = [{"name": "etcd-1", "serves_v2": False}, {"name": "etcd-2", "serves_v2": True}]
+    monkeypatch.setattr(upgrade_checks, "fetch_health_report", lambda *_: {"members": reported})
+    with pytest.raises(
+        CommandError, match=r"^nothing was changed, because .* v2 API, which is served by etcd-2:"
+    ):
+        run_upgrade(monkeypatch, "upgrade 3.7.4", current="3.5.16")
+    assert run_upgrade(monkeypatch, "upgrade 3.5.36", current="3.5.16")[0] == ["3.5.36"]
+
+
+def test_upgrade_says_that_a_stack_of_an_earlier_release_does_not_report_the_v2_api(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(upgrade_checks, "fetch_health_report", lambda *_: {"members": [{"name": "etcd-1"}]})
+    versions, messages = run_upgrade(monkeypatch, "upgrade 3.6.17", current="3.5.36")
+    assert versions == ["3.6.17"]
+    assert messages[0].startswith("The stack does not report whether a member serves the v2 API")

@@ -1,0 +1,127 @@
+"""Test the advice for error messages.
+
+The messages of the functions contain their own remedy. For the messages of AWS, the remedy is in docs/errors.md.
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from etcd_resize.errors import EtcdResizeError
+from etcd_resize_cli.diagnosis.advice import look_up_remedy
+from playground.host.tools import ROOT
+from tests.support.fake_stack import FakeStack
+
+ERRORS_PAGE = (ROOT / "docs/errors.md").read_text(encoding="utf-8")
+SAMPLE_ERRORS_PAGE = r"""
+| error message | what to do |
+|---|---|
+| `is not healthy` | Wait. |
+| `… is not healthy, and leads`, `has no leader` | See [what to do](operations.md#no-leader), then **type** `a \| b`. |
+| `cannot read …: no such key` | Ask [AWS](https://aws.amazon.com/), or [look above](#errors). |
+"""
+
+
+def provoke_refusal(world: FakeStack, **settings: str) -> str:
+    """Apply settings that the function refuses, and return the reason as it appears in the stack event."""
+    with pytest.raises(EtcdResizeError) as error:
+        world.send_settings_event(**settings)
+    return f"Received response status [FAILED] from custom resource. Message returned: {error.value} (RequestId: 1)"
+
+
+def test_refusal_without_quorum_recommends_repair() -> None:
+    stack = FakeStack()
+    stack.create_cluster(3)
+    stack.etcd.down |= {member.id for member in stack.etcd.voters[:2]}
+    assert ": run etcd-resize repair (RequestId" in provoke_refusal(stack, ClusterSize="5")
+
+
+@pytest.mark.parametrize("setting", [{"VolumeSize": "8"}, {"EtcdVersion": "3.6.71"}])
+def test_function_error_contains_its_remedy_and_matches_no_table_row(setting: dict[str, str]) -> None:
+    message = provoke_refusal(FakeStack(), **setting)
+    assert f": set {next(iter(setting))}" in message
+    assert look_up_remedy(message, ERRORS_PAGE).remedy == ""
+
+
+@pytest.mark.parametrize(
+    ("message", "expected"),
+    [
+        ("etcd-2 is not healthy: start it", "Wait."),
+        ("etcd-2 is not healthy, and leads", "See what to do (docs/operations.md), then type a | b."),
+        ("the cluster has no\nleader", "See what to do (docs/operations.md), then type a | b."),
+        ("cannot read s3://a/b: no such key", "Ask AWS (https://aws.amazon.com/), or look above."),
+        ("no such key: cannot read s3://a/b", ""),
+        ("", ""),
+    ],
+)
+def test_longest_matching_row_is_returned_as_plain_text(message: str, expected: str) -> None:
+    assert look_up_remedy(message, SAMPLE_ERRORS_PAGE).remedy == expected
+
+
+@pytest.mark.parametrize(
+    ("message", "expected"),
+    [
+        (
+            "You have requested more vCPU capacity than your current vCPU limit of 1 allows (Service: Ec2)",
+            "Service Quotas",
+        ),
+        ("VcpuLimitExceeded", "etcd-resize deploy InstanceType=c6g.medium"),
+        ("resource sg-1 has a dependent object (Service: Ec2, Status Code: 400)", "Wait half an hour"),
+        (
+            "We currently do not have sufficient t4g.small capacity in the Availability Zone you requested",
+            "choose another InstanceType",
+        ),
+        ("The provided subnets contain availability zone Lambda doesn't support.", "Choose SubnetIds"),
+        (
+            "route table rtb-1 already has a route with destination-prefix-list-id pl-1 (Service: Ec2)",
+            "'RouteTableIds=\"\"'",
+        ),
+        ("Rate exceeded (Service: Route53, Status Code: 400)", "Deploy again"),
+        (
+            "'MemorySize' value failed to satisfy constraint: Member must have value less than or equal to 512",
+            "Deploy again with SnapshotCheckMemory=512",
+        ),
+        ("The request was rejected (PriorRequestNotComplete)", "Deploy again"),
+    ],
+)
+def test_aws_error_messages_have_advice(message: str, expected: str) -> None:
+    assert expected in look_up_remedy(message, ERRORS_PAGE).remedy
+
+
+def test_expired_credentials_and_missing_role_permissions_have_advice() -> None:
+    expired_message = "The security token included in the request is expired (Service: Ec2, Status Code: 403)"
+    assert (
+        "run etcd-resize role, and repeat the change" in look_up_remedy(expired_message, ERRORS_PAGE).remedy
+    )
+    denied_message = (
+        "User: arn:aws:sts::1:assumed-role/etcd-resize/AWSCloudFormation is not authorized to perform: s3:X"
+    )
+    assert look_up_remedy(denied_message, ERRORS_PAGE).remedy.startswith(
+        "The service role lacks a permission. Run etcd-resize role, and"
+    )
+    assert look_up_remedy(denied_message, ERRORS_PAGE).command == "etcd-resize role"
+
+
+@pytest.mark.parametrize(
+    ("message", "expected"),
+    [
+        ("Volume of size 20GB is smaller than snapshot 'snap-0123', expect size >= 30GB", "VolumeSize"),
+        ("Current state: shutting-down. Reason: Client.InternalError: Client error on launch", "KMS key"),
+        ("Unable to fetch parameters [/my/image] from parameter store for this account.", "ImageId"),
+        ("Function not found: arn:aws:lambda:us-east-1:0:function:etcd-etcd-resize", "repair"),
+        ("Stack:arn:etcd-Watch-1A2B3C/0 is in DELETE_COMPLETE state and can not be updated.", "repair"),
+        (
+            "Error occurred while GetObject. S3 Error Code: NoSuchKey. S3 Error Message: The specified",
+            "repair",
+        ),
+        ("Layer version arn:aws:lambda:us-east-1:0:layer:Packages:1 does not exist.", "repair"),
+        ("Policy arn:aws:iam::0:policy/etcd-InterfacesPolicy does not exist or is not attachable.", "repair"),
+        ("cannot change the names in the hosted zone Z1: NoSuchHostedZone: No hosted zone found", "status"),
+        ("cannot read etcd/pki/authority: KMS.DisabledException: arn:aws:kms:key/1 is disabled.", "repair"),
+        ("Stack:arn:etcd/0 is in ROLLBACK_COMPLETE state and can not be updated.", "etcd-resize why"),
+        ("Your request is being validated (Error Code: PendingVerification)", "e-mail"),
+        ("assumed-role/etcd-resize/A may not with an explicit deny in a service control policy", "--tag"),
+    ],
+)
+def test_errors_from_new_accounts_and_deleted_resources_have_advice(message: str, expected: str) -> None:
+    assert expected in look_up_remedy(message, ERRORS_PAGE).remedy

@@ -1,0 +1,375 @@
+"""Test what ``etcd-resize status`` reports for each problem, and which command it recommends."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Any
+
+import pytest
+
+from etcd_resize.errors import Missing, Problem, ProblemKind
+from etcd_resize.model.records import StackDescription
+from etcd_resize.model.serialization import to_dict
+from etcd_resize.planning.replacement import find_self_update_problem
+from etcd_resize_cli.deployment import parameters, release_template
+from etcd_resize_cli.diagnosis.findings import (
+    MAX_QUOTA_BYTES,
+    MemberInstance,
+    Situation,
+    choose_next_command,
+    diagnose_problems,
+    find_instance_type_with_enough_memory,
+    find_orphaned_instances,
+)
+from tests.support.failure_scenarios import build_scenario_report
+
+GIB = 1024**3
+UNREACHABLE = {"healthy": False, "leader": False, "version": "", "problem": "cannot be reached"}
+
+
+def build_member(number: int, **overrides: Any) -> dict[str, Any]:
+    """Build a member entry of the health report. Member 1 is the leader."""
+    return {
+        "id": f"{number:x}",
+        "name": f"etcd-{number}",
+        "endpoint": f"https://10.0.0.{number}:2379",
+        "healthy": True,
+        "problem": "",
+        "leader": number == 1,
+        "learner": False,
+        "version": "3.6.17",
+        "db_size": GIB // 10,
+        "db_in_use": GIB // 10,
+        "quota_used": 0.05,
+        "read_seconds": 0.002,
+    } | overrides
+
+
+def build_health_report(
+    *members: dict[str, Any], problems: Iterable[Problem] = (), **overrides: Any
+) -> dict[str, Any]:
+    """Build the health report of a stack that manages three members with the default quota."""
+    managed = [
+        {"name": f"etcd-{number}", "address": f"10.0.0.{number}", "instance": f"i-{number}", "quota": 2 * GIB}
+        for number in (1, 2, 3)
+    ]
+    base = {"state": "degraded", "has_quorum": True, "wanted": 3, "members": members, "managed": managed}
+    return base | {"findings": {"problems": [*map(to_dict, problems)], "warnings": []}} | overrides
+
+
+def build_problems(kind: ProblemKind, *members: str) -> list[Problem]:
+    """Build one problem of the given kind for each member."""
+    return [Problem(kind, "any text", member=member) for member in members]
+
+
+def build_instance(number: int, state: str = "running", **overrides: Any) -> MemberInstance:
+    return MemberInstance(f"etcd-{number}", f"10.0.0.{number}", f"i-{number}", state, **overrides)
+
+
+def get_recommended_command(health: dict[str, Any], *instances: MemberInstance, **overrides: Any) -> str:
+    """Return the command that ``status`` recommends, and check that the template accepts its parameters."""
+    recommended = choose_next_command(diagnose_problems(Situation(health, instances, **overrides)))
+    assignments = (
+        re.findall("[A-Z][A-Za-z]+=[^ ]+", recommended) if recommended.startswith("etcd-resize") else []
+    )
+    parameters.check_allowed_values(
+        parameters.parse_assignments(assignments, release_template.get_parameter_types()),
+        release_template.get_allowed_values(),
+    )
+    return recommended
+
+
+HEALTHY_MEMBERS = [build_member(1), build_member(2), build_member(3)]
+
+
+def test_an_upgrade_that_was_rolled_back_too_late_is_repeated() -> None:
+    """Regression: no member could join or be replaced, but ``status`` only advised terminating the old instances."""
+    upgraded = [build_member(number, version="3.7.4") for number in (1, 2, 3)]
+    old = MemberInstance("etcd-1", "10.0.0.4", "i-4", "running")
+    health = build_health_report(*upgraded, state="healthy")
+    assert (
+        get_recommended_command(health, old, parameters={"EtcdVersion": "3.6.17"})
+        == "etcd-resize upgrade 3.7.4"
+    )
+    assert get_recommended_command(health, old, parameters={"EtcdVersion": "3.7.4"}) == "etcd-resize repair"
+
+
+def test_members_left_by_late_rollback_are_replaced_with_sufficient_quota() -> None:
+    """The database was too large for the quota of the stack, so no member could join."""
+    unexpected_members = [f"etcd-{number} ({number:x})" for number in (1, 2, 3)]
+    for size, options in ((GIB // 10, ""), (GIB, f" QuotaBackendBytes={2 * GIB}")):
+        members = (build_member(number, db_size=size) for number in (1, 2, 3))
+        health = build_health_report(
+            *members, ghosts=unexpected_members, problems=build_problems("ghost", "1", "2", "3")
+        )
+        parameters = {"QuotaBackendBytes": str(GIB // 2), "VolumeSize": "20"}
+        assert get_recommended_command(health, parameters=parameters) == f"etcd-resize replace --all{options}"
+
+
+def test_a_healthy_cluster_needs_no_command() -> None:
+    assert (
+        diagnose_problems(
+            Situation(
+                build_health_report(*HEALTHY_MEMBERS, state="healthy"), [build_instance(1), build_instance(2)]
+            )
+        )
+        == []
+    )
+
+
+@pytest.mark.parametrize(
+    ("instances", "expected"),
+    [
+        ([build_instance(2, "stopped"), build_instance(3)], "restart etcd-2 etcd-3"),
+        ([build_instance(2, "terminated"), build_instance(3, "terminated")], "replace etcd-2 etcd-3"),
+        ([build_instance(2, "terminated"), build_instance(3, "stopped")], "restart etcd-3"),
+        ([build_instance(2, seconds_since_restart=20.0), build_instance(3)], "restart etcd-2 etcd-3"),
+        (
+            [build_instance(2, seconds_since_restart=400.0), build_instance(3, "terminated")],
+            "replace etcd-2 etcd-3",
+        ),
+    ],
+)
+def test_unreachable_members_are_replaced_only_if_a_restart_cannot_help(
+    instances: list[MemberInstance], expected: str
+) -> None:
+    """Here, two of five members are down."""
+    health = build_health_report(
+        build_member(1),
+        build_member(2, **UNREACHABLE),
+        build_member(3, **UNREACHABLE),
+        build_member(4),
+        build_member(5),
+        managed=[],
+    )
+    assert get_recommended_command(health, *instances) == f"etcd-resize {expected}"
+
+
+def test_lost_quorum_recommends_repair_and_lists_terminated_instances() -> None:
+    health = build_health_report(
+        build_member(1, healthy=False), *(build_member(n, **UNREACHABLE) for n in (2, 3)), state="unavailable"
+    )
+    instances = [build_instance(1), build_instance(2, "terminated"), build_instance(3, "terminated")]
+    first, *_ = diagnose_problems(Situation(health, instances))
+    assert "The instances of etcd-2, etcd-3 no longer exist" in first.text
+    assert first.command == "etcd-resize repair"
+
+
+def test_all_removed_members_are_replaced_by_one_command() -> None:
+    assert (
+        get_recommended_command(
+            build_health_report(build_member(2), problems=build_problems("stray", "etcd-1", "etcd-3"))
+        )
+        == "etcd-resize replace etcd-1 etcd-3"
+    )
+
+
+UNMANAGED_MEMBER = {**UNREACHABLE, "id": "9", "name": "", "endpoint": "https://10.0.0.9:2380"}
+
+
+@pytest.mark.parametrize(
+    ("name", "existing", "expected"),
+    [
+        ("", "", "etcd-resize repair"),
+        ("other", "", "etcd-resize repair"),
+        ("", "https://10.0.0.9:2379", "etcd-resize repair"),
+        ("other", "https://10.0.0.9:2379", ""),
+    ],
+)
+def test_dead_unmanaged_member_is_removed_unless_its_owner_may_restart_it(
+    name: str, existing: str, expected: str
+) -> None:
+    health = build_health_report(*HEALTHY_MEMBERS, {**build_member(9), **UNMANAGED_MEMBER, "name": name})
+    situation = Situation(health, parameters={"ExistingEndpoints": existing})
+    (finding,) = diagnose_problems(situation)
+    assert "a quorum needs 3 members, and not 2" in finding.text
+    assert finding.command == expected
+
+
+@pytest.mark.parametrize(
+    ("quota", "in_use", "settings", "expected"),
+    [
+        (2 * GIB, GIB, {}, "repair"),
+        (
+            2 * GIB,
+            2 * GIB,
+            {"InstanceType": "t4g.small"},
+            "replace --all QuotaBackendBytes=4294967296 InstanceType=t4g.large",
+        ),
+        (
+            4 * GIB,
+            4 * GIB,
+            {"InstanceType": "t4g.large", "QuotaBackendBytes": str(4 * GIB)},
+            "replace --all QuotaBackendBytes=8589934592 InstanceType=t4g.xlarge VolumeSize=28",
+        ),
+        (2 * GIB, 2 * GIB, {"InstanceType": "m7g.large", "QuotaBackendBytes": str(3 * GIB)}, "replace --all"),
+        (MAX_QUOTA_BYTES, MAX_QUOTA_BYTES, {}, "defragment"),
+    ],
+)
+def test_full_database_recommends_defragmentation_or_larger_quota(
+    quota: int, in_use: int, settings: dict[str, str], expected: str
+) -> None:
+    full = build_member(1, db_size=quota, db_in_use=in_use, quota_used=1.0)
+    managed = [{"name": "etcd-1", "address": "10.0.0.1", "instance": "i-1", "quota": quota}]
+    health = build_health_report(full, managed=managed, problems=build_problems("no-space", "1"))
+    assert get_recommended_command(health, parameters=settings) == f"etcd-resize {expected}"
+    nearly_full_report = build_health_report({**full, "quota_used": 0.85}, managed=managed)
+    assert get_recommended_command(
+        nearly_full_report, parameters=settings
+    ) == f"etcd-resize {expected}".replace("repair", "defragment")
+
+
+def test_members_with_a_smaller_quota_than_the_others_only_have_to_be_replaced() -> None:
+    full = [
+        build_member(number, db_size=2 * GIB, db_in_use=2 * GIB, quota_used=1 / number) for number in (1, 2)
+    ]
+    managed = [
+        {"name": f"etcd-{number}", "address": f"10.0.0.{number}", "instance": "", "quota": number * 2 * GIB}
+        for number in (1, 2)
+    ]
+    health = build_health_report(*full, managed=managed, problems=build_problems("no-space", "1"))
+    settings = {"InstanceType": "m7g.large", "QuotaBackendBytes": str(4 * GIB)}
+    assert get_recommended_command(health, parameters=settings) == "etcd-resize replace --all"
+
+
+def test_an_instance_type_with_enough_memory_is_not_changed() -> None:
+    assert find_instance_type_with_enough_memory("r7g.large", 8 * GIB) == ""
+    assert find_instance_type_with_enough_memory("t4g.medium", 4 * GIB) == "t4g.large"
+
+
+@pytest.mark.parametrize("name", ["HealAfterMinutes", "RefreshDays"])
+def test_recommended_deploy_with_new_role_changes_parameter_to_valid_value(
+    name: str,
+) -> None:
+    for value in {*release_template.get_allowed_values().get(name, ["1", "365"])} - {"0"}:
+        problem = find_self_update_problem(
+            StackDescription("UPDATE_COMPLETE", parameters={name: value}), name
+        )
+        assert problem
+        deploy, changed = get_recommended_command(
+            build_health_report(*HEALTHY_MEMBERS, problems=[problem])
+        ).rsplit(" ", 1)
+        assert deploy == "etcd-resize role && etcd-resize deploy"
+        assert changed.startswith(f"{name}=")
+        assert changed not in {f"{name}={value}", f"{name}=0", f"{name}=366"}
+
+
+def test_only_the_leader_is_replaced_if_all_members_are_slow() -> None:
+    slow = [{**healthy_member, "read_seconds": 0.9} for healthy_member in HEALTHY_MEMBERS]
+    assert get_recommended_command(build_health_report(*slow)) == "etcd-resize replace etcd-1"
+    timed_out = build_member(3, healthy=False, problem="no answer in time")
+    assert (
+        get_recommended_command(
+            build_health_report(HEALTHY_MEMBERS[0], slow[1], timed_out, problems=build_problems("slow", "3"))
+        )
+        == "etcd-resize replace etcd-2 etcd-3"
+    )
+
+
+def test_repair_is_recommended_if_slow_leader_makes_all_reads_time_out() -> None:
+    timed_out = {"healthy": False, "leader": False, "problem": "no answer in time"}
+    members = [build_member(number, **timed_out) for number in (1, 2, 3)]
+    health = build_health_report(*members, state="unavailable", has_quorum=False, elected="1")
+    (first, *_) = diagnose_problems(Situation(health))
+    assert first.text.startswith("the leader etcd-1 works too slowly")
+    assert first.command == "etcd-resize repair"
+
+
+@pytest.mark.parametrize(
+    ("situation", "expected"),
+    [
+        (Situation(build_health_report(*HEALTHY_MEMBERS), [build_instance(2, has_provider_tag=False)]), "etcd-resize repair"),
+        (Situation(build_health_report(*HEALTHY_MEMBERS), disabled_schedules=["etcd-etcd-health"]), "etcd-resize repair"),
+        (Situation(build_health_report(*HEALTHY_MEMBERS), status="UPDATE_ROLLBACK_FAILED"), "etcd-resize repair"),
+        (Situation({}, status="ROLLBACK_COMPLETE"), "etcd-resize deploy"),
+        (Situation({}, status="ROLLBACK_COMPLETE", prerequisite_command="etcd-resize role"), "etcd-resize role && etcd-resize deploy"),
+        (Situation(build_health_report(*HEALTHY_MEMBERS), status="UPDATE_ROLLBACK_COMPLETE", prerequisite_command="etcd-resize role"), ""),
+        (Situation({}, status="DELETE_FAILED"), "etcd-resize delete"),
+        (Situation({}, report_error=Missing("x").problem), "etcd-resize repair"),
+        (Situation(build_health_report(*HEALTHY_MEMBERS), alarms=["MaintenanceErrorsAlarm"]), "etcd-resize snapshot"),
+        (Situation(build_health_report(*HEALTHY_MEMBERS), alarms=["UnhealthyMembersAlarm"]), ""),
+        (Situation(build_health_report(*HEALTHY_MEMBERS, problems=build_problems("stray", "etcd-2")), status="UPDATE_IN_PROGRESS"), ""),
+    ],
+)  # fmt: skip
+def test_aws_resource_problems_have_recommended_commands(situation: Situation, expected: str) -> None:
+    assert choose_next_command(diagnose_problems(situation)) == expected
+
+
+def test_recommended_command_repeats_the_global_options() -> None:
+    problems = diagnose_problems(
+        Situation(build_health_report(build_member(1), build_member(2, **UNREACHABLE), build_member(3)))
+    )
+    assert choose_next_command(problems, "--stack c2") == "etcd-resize --stack c2 restart etcd-2"
+
+
+@pytest.mark.parametrize("state", [{"learner": True}, UNREACHABLE], ids=["learner", "dead"])
+def test_member_left_by_failed_change_is_removed_by_replacing_another_member(
+    state: dict[str, Any],
+) -> None:
+    """The stack no longer contains that member, so no command can refer to it."""
+    health = build_health_report(
+        *HEALTHY_MEMBERS,
+        build_member(4, **state),
+        ghosts=["etcd-4 (4)"],
+        problems=build_problems("ghost", "4"),
+    )
+    health["managed"].append({**health["managed"][0], "name": "etcd-4", "address": "10.0.0.4"})
+    assert get_recommended_command(health) == "etcd-resize replace etcd-2"
+
+
+def test_instances_left_by_rollback_are_reported_only_if_their_data_is_not_needed() -> None:
+    healthy_report = build_health_report(*HEALTHY_MEMBERS, state="healthy")
+    instances = [*map(build_instance, (1, 2, 3, 4)), build_instance(5, "terminated")]
+    assert get_recommended_command(healthy_report, *instances) == "etcd-resize repair"
+    assert [leftover.id for leftover in find_orphaned_instances(Situation(healthy_report, instances))] == [
+        "i-4"
+    ]
+    assert not get_recommended_command(healthy_report, *instances[:3])
+    assert not get_recommended_command(healthy_report, *instances, status="UPDATE_IN_PROGRESS")
+    assert "i-4" not in get_recommended_command(
+        build_health_report(*HEALTHY_MEMBERS[:2], build_member(3, **UNREACHABLE)), *instances
+    )
+
+
+def test_global_options_are_not_inserted_into_etcdctl_commands() -> None:
+    """``etcd-resize`` is also the name of the functions' etcd user, so it appears in etcdctl commands."""
+    problems = diagnose_problems(Situation(build_scenario_report("users")))
+    assert choose_next_command(problems, "--stack c2") == choose_next_command(problems)
+    assert choose_next_command(problems).endswith(" grant-role etcd-resize root")
+
+
+@pytest.mark.parametrize(
+    ("health", "alarm", "is_over"),
+    [
+        (build_health_report(*HEALTHY_MEMBERS, state="healthy"), "UnhealthyMembersAlarm", True),
+        (build_health_report(*HEALTHY_MEMBERS, state="healthy"), "HealthErrorsAlarm", False),
+        (build_health_report(*HEALTHY_MEMBERS, state="healthy"), "FailedResizeAlarm", False),
+        (
+            build_health_report(*HEALTHY_MEMBERS, state="healthy", snapshot_age=1.0),
+            "MaintenanceErrorsAlarm",
+            False,
+        ),
+        (
+            build_health_report(*HEALTHY_MEMBERS, state="healthy", problems=[Problem("snapshot", "no copy")]),
+            "SnapshotAgeAlarm",
+            False,
+        ),
+        (build_health_report(problems=[Problem("login", "no access")]), "NoLeaderAlarm", False),
+        ({}, "NoLeaderAlarm", False),
+    ],
+)
+def test_alarm_with_unknown_cause_is_not_reported_as_resolved(
+    health: dict[str, Any], alarm: str, *, is_over: bool
+) -> None:
+    *_, alarm_finding = diagnose_problems(Situation(health, alarms=[alarm]))
+    assert alarm_finding.text.startswith(f"{alarm} fires")
+    assert ("is over" in alarm_finding.text) == is_over
+
+
+def test_alarm_is_reported_as_resolved_regardless_of_other_alarms() -> None:
+    alarms = ["FailedResizeAlarm", "NoLeaderAlarm", "UnhealthyMembersAlarm"]
+    problems = diagnose_problems(
+        Situation(build_health_report(*HEALTHY_MEMBERS, state="healthy"), alarms=alarms)
+    )
+    assert ["is over" in problem.text for problem in problems] == [False, True, True]

@@ -1,0 +1,135 @@
+"""Test that the advice of ``status`` does not depend on the wording of the functions' messages."""
+
+from __future__ import annotations
+
+import ast
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from etcd_resize_cli.diagnosis.findings import Situation, choose_next_command, diagnose_problems
+from etcd_resize_cli.diagnosis.summary import drop_transient_problems, find_login_problem, is_cluster_healthy
+from playground.host.tools import ROOT
+from tests.support.failure_scenarios import FAILURE_SCENARIOS, build_scenario_report
+
+SENTENCE_PATTERN = re.compile(r"[a-z]{2}[,:;]? [a-z]{2}")
+COMMAND_PATTERN = re.compile(r"(?:etcd-resize|etcdctl|aws) [^,:]*$| add etcd-resize | grant-role ")
+PATHS_NOT_REWORDED = ("instance", "specs.py", "client.py", "pki.py")
+"""The files and packages whose strings are scripts, documents or etcd's own messages."""
+PARAMETERS = {"InstanceType": "t4g.small", "QuotaBackendBytes": str(4 * 1024**3)}
+
+
+def reword_messages(file: Path) -> None:
+    """Append a suffix that is unique to this file to each word of each sentence in its string literals."""
+    tree = ast.parse(file.read_text(encoding="utf-8"))
+    suffix = f"_{file.parent.name}_{file.stem}"
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Constant) and isinstance(text := node.value, str):  # noqa: SIM102
+            if SENTENCE_PATTERN.search(text) and not COMMAND_PATTERN.match(text):
+                node.value = re.sub(r"(?<!\S)[a-z]+(?=[,:;]?(?: |$))", rf"\g<0>{suffix}", text)
+    file.write_text(ast.unparse(tree), encoding="utf-8")
+
+
+@pytest.fixture(scope="module")
+def reworded(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
+    """Return the health report of each failure scenario, from a copy of the functions with reworded messages."""
+    folder = tmp_path_factory.mktemp("reworded")
+    shutil.copytree(ROOT / "functions", folder, dirs_exist_ok=True, ignore=shutil.ignore_patterns("*.pyc"))
+    for file in folder.rglob("*.py"):
+        if not {*file.relative_to(folder).parts} & {*PATHS_NOT_REWORDED}:
+            reword_messages(file)
+    environment = {**os.environ, "PYTHONPATH": str(folder)}
+    program = [sys.executable, "-m", "tests.support.failure_scenarios"]
+    return dict(json.loads(subprocess.check_output(program, cwd=ROOT, env=environment).splitlines()[-1]))
+
+
+def collect_decisions(report: dict[str, Any]) -> object:
+    """Return everything that the command concludes from a health report."""
+    advice = [(problem.kind, problem.command) for problem in diagnose_problems(Situation(report))]
+    return advice, bool(find_login_problem(report)), is_cluster_healthy(drop_transient_problems(report))
+
+
+@pytest.mark.parametrize("trouble", FAILURE_SCENARIOS)
+def test_reworded_messages_get_the_same_advice(trouble: str, reworded: dict[str, Any]) -> None:
+    original_report, reworded_report = build_scenario_report(trouble), reworded[trouble]
+    assert (
+        choose_next_command(diagnose_problems(Situation(original_report, parameters=PARAMETERS)))
+        == FAILURE_SCENARIOS[trouble][1]
+    )
+    assert collect_decisions(reworded_report) == collect_decisions(original_report)
+    # Verify that the copy was used.
+    if trouble in {"emptied", "removed", "no snapshot", "failed update"}:
+        assert not {*original_report["problems"], *original_report["warnings"]} & {
+            *reworded_report["problems"],
+            *reworded_report["warnings"],
+        }
+
+
+SCENARIOS_WITHOUT_LEGACY_ADVICE = {
+    "client",
+    "uninformed",
+    "bad snapshot",
+    "old member",
+    "memory",
+    "users",
+    "no root",
+    "password",
+    "no role",
+    "failed update",
+}
+"""The scenarios for which no command is recommended if the functions are of release 0.5 or older."""
+
+
+@pytest.mark.parametrize("trouble", FAILURE_SCENARIOS)
+def test_messages_of_release_0_5_are_recognized_or_printed(trouble: str) -> None:
+    """The functions of release 0.5 write the same messages as the current ones, as the next test shows."""
+    report = build_scenario_report(trouble)
+    legacy_report = {name: value for name, value in report.items() if name != "findings"}
+    problems = diagnose_problems(Situation(legacy_report))
+    assert bool(find_login_problem(legacy_report)) == bool(find_login_problem(report))
+    assert is_cluster_healthy(drop_transient_problems(legacy_report)) == is_cluster_healthy(
+        drop_transient_problems(report)
+    )
+    if trouble in SCENARIOS_WITHOUT_LEGACY_ADVICE:
+        assert {*report["problems"], *report["warnings"]} <= {*map(str, problems)}
+    else:
+        assert choose_next_command(problems) == FAILURE_SCENARIOS[trouble][1]
+
+
+RELEASE_0_5_SCRIPT = """
+import json, sys
+from etcd_resize_cli import findings, report
+assert hasattr(findings, "COVERED") and hasattr(report, "REFUSAL"), findings.__file__
+situations = [findings.Situation(health, parameters=parameters) for health, parameters in json.load(sys.stdin)]
+json.dump([(findings.next_command(findings.findings(it)), report.refusal(it.report)) for it in situations], sys.stdout)
+"""
+
+
+def test_command_of_release_0_5_understands_current_health_reports(tmp_path: Path) -> None:
+    """That command parses the report's messages, so rewording one that it depends on removes its advice."""
+    subprocess.run(["tar", "-xf", ROOT / "tests/releases/0.5.0.tar.gz", "-C", tmp_path], check=True)
+    reports = {trouble: build_scenario_report(trouble) for trouble in FAILURE_SCENARIOS}
+    parameters = {**PARAMETERS, "HealAfterMinutes": "10", "EtcdUser": "resizer"}
+    printed = subprocess.check_output(
+        [sys.executable, "-c", RELEASE_0_5_SCRIPT],
+        input=json.dumps([(report, parameters) for report in reports.values()]).encode(),
+        cwd=tmp_path,
+        env={**os.environ, "PYTHONPATH": "functions"},
+    )
+    differing_commands = {
+        "users": FAILURE_SCENARIOS["no root"][1],
+        **dict.fromkeys(("password", "client", "uninformed"), ""),
+        "failed update": "etcd-resize replace etcd-2",
+    }
+    for (trouble, report), (command, refused) in zip(reports.items(), json.loads(printed), strict=True):
+        assert (command, refused) == (
+            differing_commands.get(trouble, FAILURE_SCENARIOS[trouble][1]),
+            find_login_problem(report),
+        ), trouble

@@ -1,0 +1,89 @@
+"""Test the parameters with which ``etcd-resize replace`` replaces members."""
+
+from __future__ import annotations
+
+import io
+import json
+from typing import Any, cast
+
+import pytest
+from botocore.exceptions import ClientError
+
+from etcd_resize.model.records import ReplacementMarkers, StoredSettings
+from etcd_resize.model.serialization import to_dict
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.errors import CommandError
+
+OUTPUTS = {
+    "ReplaceOne": "Replace1=green Replace2=green Replace3=blue",
+    "ReplaceAll": "Members=green",
+    "SnapshotsBucket": "b",
+}
+
+
+class FakeS3Account:
+    """A fake account whose stored settings record 7 as the number of the last replacement.
+
+    If ``error`` is given, reading the settings raises that error instead.
+    """
+
+    class exceptions:  # noqa: N801 - as boto3 calls it
+        NoSuchKey = KeyError
+
+    def __init__(self, error: Exception | None = None) -> None:
+        self._error = error
+
+    def client(self, _: str) -> FakeS3Account:
+        return self
+
+    def get_object(self, **request: str) -> dict[str, Any]:
+        assert request == {"Bucket": "b", "Key": "etcd/stacks/prod/settings.json"}
+        if self._error:
+            raise self._error
+        settings = StoredSettings("arn", (), markers=ReplacementMarkers(last_automatic_number=7))
+        return {"Body": io.BytesIO(json.dumps(to_dict(settings)).encode())}
+
+
+def get_replacement_parameters(
+    *names: str, parameters: dict[str, str], bucket: FakeS3Account | None = None
+) -> dict[str, str]:
+    """Return the parameter changes that replace the named members, or all members if none is named."""
+    stack = Stack("prod", "arn", "UPDATE_COMPLETE", parameters, OUTPUTS)
+    return members.build_replacement_parameters(cast("Account", bucket or FakeS3Account()), stack, names)
+
+
+def test_a_replacement_has_a_higher_number_than_all_earlier_ones() -> None:
+    """After a rollback or a deploy with old parameters, only the bucket has the last number."""
+    assert get_replacement_parameters("etcd-2", parameters={"AutomaticReplacement": "3-1"}) == {
+        "AutomaticReplacement": "8-2"
+    }
+    assert get_replacement_parameters("etcd-3", "etcd-1", parameters={"AutomaticReplacement": "9-all"}) == {
+        "AutomaticReplacement": "10-1,3"
+    }
+    assert get_replacement_parameters(parameters={"AutomaticReplacement": ""}) == {
+        "AutomaticReplacement": "8-all"
+    }
+
+
+def test_stack_of_earlier_release_toggles_blue_green_markers() -> None:
+    assert get_replacement_parameters("etcd-3", parameters={}) == {"Replace3": "blue"}
+    assert get_replacement_parameters(parameters={}) == {"Members": "green"}
+
+
+def test_unknown_member_and_missing_settings_are_errors() -> None:
+    with pytest.raises(
+        CommandError, match="there is no member etcd-4: the members are etcd-1, etcd-2, etcd-3"
+    ):
+        get_replacement_parameters("etcd-4", parameters={})
+    with pytest.raises(CommandError, match="run etcd-resize repair"):
+        get_replacement_parameters(
+            "etcd-1", parameters={"AutomaticReplacement": ""}, bucket=FakeS3Account(KeyError())
+        )
+
+
+def test_a_user_who_may_not_read_the_bucket_can_still_replace_a_member() -> None:
+    denied = FakeS3Account(ClientError({"Error": {"Code": "AccessDenied"}}, "GetObject"))
+    parameters = {"AutomaticReplacement": "3-1"}
+    assert get_replacement_parameters("etcd-2", parameters=parameters, bucket=denied) == {"Replace2": "green"}

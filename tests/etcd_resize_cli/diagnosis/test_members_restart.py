@@ -1,0 +1,88 @@
+"""Test that an instance is running and protected after a restart, even if a step has failed."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from typing import Any, cast
+
+import pytest
+from botocore.exceptions import ClientError
+
+from etcd_resize_cli import commands
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.errors import CommandError
+
+
+class FakeEc2:
+    """A fake EC2 client with one protected instance.
+
+    ``refuses`` maps an operation to the error codes with which its first calls fail.
+    """
+
+    def __init__(self, **refuses: list[str]) -> None:
+        self.protected, self.state = True, "running"
+        self.user_data = b"old"
+        self._pending_errors = refuses
+
+    def client(self, _: str) -> FakeEc2:
+        return self
+
+    def _raise_pending_error(self, operation: str) -> None:
+        if codes := self._pending_errors.get(operation):
+            raise ClientError({"Error": {"Code": codes.pop(0), "Message": "not now"}}, operation)
+
+    def describe_instance_attribute(self, **_: object) -> dict[str, Any]:
+        return {"DisableApiStop": {"Value": self.protected}}
+
+    def modify_instance_attribute(self, **attributes: Any) -> None:
+        if "DisableApiStop" in attributes:
+            self.protected = attributes["DisableApiStop"]["Value"]
+        else:
+            assert self.state == "stopped", "EC2 takes it only then"
+            self.user_data = attributes["UserData"]["Value"]
+
+    def stop_instances(self, **_: object) -> None:
+        self._raise_pending_error("stop")
+        assert not self.protected
+        self.state = "stopped"
+
+    def start_instances(self, **_: object) -> None:
+        self._raise_pending_error("start")
+        self.state = "running"
+
+    def get_waiter(self, _: str) -> FakeEc2:
+        return self
+
+    def wait(self, **_: object) -> None:
+        self._raise_pending_error("wait")
+
+
+@pytest.fixture(autouse=True)
+def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("etcd_resize_cli.diagnosis.members.time.sleep", lambda _: None)
+
+
+def test_restart_replaces_user_data_and_restores_protection() -> None:
+    ec2 = FakeEc2(stop=["OperationNotPermitted"], start=["IncorrectInstanceState"])
+    members.restart_instance(cast("Account", ec2), "i-1", b"new")
+    assert (ec2.state, ec2.protected, ec2.user_data) == ("running", True, b"new")
+
+
+@pytest.mark.parametrize("refuses", [{"stop": ["Unauthorized"]}, {"wait": ["Unauthorized"]}])
+def test_failed_restart_leaves_instance_running_and_protected(refuses: dict[str, list[str]]) -> None:
+    ec2 = FakeEc2(**refuses)
+    with pytest.raises(ClientError):
+        members.restart_instance(cast("Account", ec2), "i-1")
+    assert (ec2.state, ec2.protected) == ("running", True)
+
+
+def test_members_are_not_restarted_if_their_health_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    health = {"state": "degraded", "members": [], "problems": ["etcd does not accept the user resizer"]}
+    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: None)
+    monkeypatch.setattr(commands.members, "get_instance_id", lambda *_: "i-1")
+    monkeypatch.setattr(commands, "fetch_health_report", lambda *_: health)
+    with pytest.raises(CommandError, match="does not accept the user resizer"):
+        commands.restart(
+            cast("Account", None), "etcd", Namespace(user_data=None, members=["etcd-1", "etcd-2"])
+        )

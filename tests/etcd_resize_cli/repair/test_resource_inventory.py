@@ -1,0 +1,210 @@
+"""Test how resources that were deleted outside of CloudFormation are detected and removed from the template."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from botocore.exceptions import ClientError
+
+from etcd_resize.errors import REPAIR_COMMAND
+from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
+from etcd_resize_cli.cloud.stacks import ROLLBACK_FAILED_STATUS, Stack
+from etcd_resize_cli.diagnosis import members
+from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation
+from etcd_resize_cli.repair import cluster_repair, last_snapshot, missing_resources, resource_inventory
+from etcd_resize_cli.repair.resource_inventory import (
+    FUNCTION_TYPE,
+    REPAIR_METADATA_KEY,
+    Inventory,
+    StackResource,
+)
+
+STACK_ARN_FORMAT = "arn:aws:cloudformation:eu-west-1:123456789012:stack/{}/1"
+ROOT_STACK = Stack("etcd", STACK_ARN_FORMAT.format("etcd"), "UPDATE_COMPLETE", {}, {})
+PROVIDER = StackResource(ROOT_STACK.id, "Provider", FUNCTION_TYPE, "etcd-etcd-resize", "UPDATE_FAILED")
+CLUSTER = StackResource(ROOT_STACK.id, "Cluster", "Custom::EtcdCluster", "etcd", "DELETE_FAILED")
+
+
+def mock_account_with_error(code: str, metadata: dict[str, Any]) -> Mock:
+    """Mock an account whose stack has one function, and in which Lambda and S3 fail with this error code."""
+    account = Mock()
+    client, error = account.client(), ClientError({"Error": {"Code": code}}, "Look")
+    resource_summary = {
+        "LogicalResourceId": "Provider",
+        "ResourceType": FUNCTION_TYPE,
+        "ResourceStatus": "UPDATE_FAILED",
+    }
+    client.get_paginator().paginate.return_value = [
+        {"StackResourceSummaries": [{**resource_summary, "PhysicalResourceId": PROVIDER.physical_id}]}
+    ]
+    resources = {"Provider": {"Properties": {"Code": {"S3Bucket": "uploads", "S3Key": "code.zip"}}}}
+    client.get_template.return_value = {"TemplateBody": {"Resources": resources, "Metadata": metadata}}
+    client.get_function_configuration.side_effect = client.head_object.side_effect = error
+    return account
+
+
+@pytest.mark.parametrize("code", ["AccessDeniedException", "403", "TooManyRequestsException"])
+def test_inaccessible_resource_is_not_reported_as_missing(code: str) -> None:
+    """Otherwise, a repair would make CloudFormation delete the resource."""
+    assert resource_inventory.take_inventory(mock_account_with_error(code, {}), ROOT_STACK) == Inventory(
+        (PROVIDER,)
+    )
+
+
+@pytest.mark.parametrize(
+    ("code", "advice"), [("NotFoundException", ["move to a new stack"]), ("AccessDeniedException", [])]
+)
+def test_permanently_deleted_kms_key_is_not_recreated(code: str, advice: list[str]) -> None:
+    """A new key could not decrypt the certificate authority."""
+    account = mock_account_with_error("403", {})
+    key = {
+        "LogicalResourceId": "Key",
+        "ResourceType": resource_inventory.KMS_KEY_TYPE,
+        "ResourceStatus": "CREATE_COMPLETE",
+    }
+    account.client().get_paginator().paginate.return_value = [
+        {"StackResourceSummaries": [{**key, "PhysicalResourceId": "1234"}]}
+    ]
+    account.client().describe_key.side_effect = ClientError({"Error": {"Code": code}}, "DescribeKey")
+    problems = resource_inventory.take_inventory(account, ROOT_STACK).list_problems(ROOT_STACK.status)
+    assert [problem.remedy.partition(" while")[0] + problem.command for problem in problems] == advice
+
+
+def test_uploads_are_restored_before_resources_but_after_a_failed_rollback() -> None:
+    inventory = resource_inventory.take_inventory(mock_account_with_error("404", {}), ROOT_STACK)
+    assert [problem.command for problem in inventory.list_problems(ROOT_STACK.status)] == [
+        "etcd-resize deploy",
+        REPAIR_COMMAND,
+    ]
+    assert [problem.command for problem in inventory.list_problems(ROLLBACK_FAILED_STATUS)] == [
+        REPAIR_COMMAND,
+        REPAIR_COMMAND,
+    ]
+
+
+def test_interrupted_repair_is_reported() -> None:
+    metadata = {REPAIR_METADATA_KEY: {"Template": "https://…", "Resources": {"Watch": STACK_RESOURCE_TYPE}}}
+    (problem,) = resource_inventory.take_inventory(
+        mock_account_with_error("403", metadata), ROOT_STACK
+    ).list_problems(ROOT_STACK.status)
+    assert (problem.text, problem.command) == ("somebody has deleted the nested stack Watch", REPAIR_COMMAND)
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "https://s3.eu-west-1.amazonaws.com/up.loads/etcd/a%20b.yaml",
+        "https://s3.cn-north-1.amazonaws.com.cn/up.loads/etcd/a%20b.yaml",
+        "https://up.loads.s3.eu-west-1.amazonaws.com/etcd/a%20b.yaml?versionId=1",
+        "https://up.loads.s3.amazonaws.com/etcd/a%20b.yaml",
+    ],
+)
+def test_bucket_and_key_are_parsed_from_each_template_url_format(url: str) -> None:
+    assert resource_inventory.get_artifact_location({"Properties": {"TemplateURL": url}}) == (
+        "up.loads",
+        "etcd/a b.yaml",
+    )
+
+
+def test_reduced_template_replaces_references_with_last_known_values() -> None:
+    def build_dependent_resource(
+        token: object, image: object, text: str, **attributes: object
+    ) -> dict[str, object]:
+        return {
+            "Type": "Custom::X",
+            **attributes,
+            "Properties": {"A": [token], "B": image, "C": {"Fn::Sub": text}},
+        }
+
+    arn = {"Fn::GetAtt": ["Provider", "Arn"]}
+    template = {
+        "Resources": {
+            "Provider": {"Type": FUNCTION_TYPE},
+            "Permission": {"Type": "AWS::Lambda::Permission", "Properties": {"FunctionName": arn}},
+            "User": build_dependent_resource(
+                arn, {"Ref": "ImageId"}, "${Provider} ${Other}", DependsOn=["Provider", "Other"]
+            ),
+        },
+        "Outputs": {"Provider": {"Value": arn}},
+    }
+    values = {"Provider": "name", "Provider.Arn": "arn", "ImageId": "ami-1"}
+    assert missing_resources.remove_resources_from_template(template, ["Provider"], values) == {
+        "Resources": {"User": build_dependent_resource("arn", "ami-1", "name ${Other}", DependsOn=["Other"])},
+        "Outputs": {"Provider": {"Value": "arn"}},
+    }
+
+
+def test_rollback_skips_only_failed_resources_that_cannot_be_rolled_back() -> None:
+    nested = StackResource(
+        STACK_ARN_FORMAT.format("etcd-Watch-1"),
+        "ClusterHealth",
+        FUNCTION_TYPE,
+        "etcd-etcd-health",
+        "UPDATE_FAILED",
+    )
+    denied = StackResource(ROOT_STACK.id, "Inside", FUNCTION_TYPE, "etcd-etcd-inside", "UPDATE_FAILED")
+    reasons = [("Inside", "AccessDenied"), ("ClusterHealth", "NoSuchKey"), ("Inside", "NoSuchKey")]
+    account = Mock()
+    account.client().get_paginator().paginate.return_value = [
+        {"StackEvents": [{"LogicalResourceId": name, "ResourceStatusReason": text} for name, text in reasons]}
+    ]
+    inventory = Inventory((PROVIDER, CLUSTER, denied, nested), (PROVIDER,))
+    assert missing_resources.find_resources_to_skip(account, inventory, ROOT_STACK) == [
+        "Provider",
+        "etcd-Watch-1.ClusterHealth",
+    ]
+
+
+@pytest.mark.parametrize(("left", "refused"), [((CLUSTER,), True), ((CLUSTER, PROVIDER), False), ((), False)])
+def test_deletion_is_not_retried_if_the_cluster_remains_without_its_functions(
+    left: tuple[StackResource, ...], *, refused: bool
+) -> None:
+    assert bool(last_snapshot.find_missing_resource_obstacle(Inventory(left), "DELETE_FAILED")) == refused
+
+
+def test_leftover_instance_is_terminated_before_its_stack_is_deleted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """If a policy kept CloudFormation from terminating the instance, its network interface would be left behind."""
+    account, events = Mock(), list[str]()
+    states = iter(["shutting-down", "terminated"])
+
+    def describe() -> dict[str, Any]:
+        events.append(next(states))
+        return {"Reservations": [{"Instances": [{"State": {"Name": events[-1]}}]}]}
+
+    account.client().get_paginator().paginate = lambda **_: [describe()]
+    account.client().terminate_instances = lambda **_: events.append("terminate")
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    monkeypatch.setattr(members, "disable_instance_protection", lambda *_: events.append("release"))
+    monkeypatch.setattr(
+        members, "delete_orphaned_member_stacks", lambda *_: events.append("delete the stack")
+    )
+    leftover = MemberInstance("etcd-2", "10.0.0.2", "i-2", "running")
+    (repair,) = cluster_repair.plan_cluster_repairs(
+        account, ROOT_STACK, Situation({"state": "healthy"}, [leftover])
+    )
+    repair.perform()
+    assert events == ["release", "terminate", "shutting-down", "terminated", "delete the stack"]
+
+
+@pytest.mark.parametrize("physical", ["Steps", "/aws/lambda/etcd-etcd-resize|Steps"])
+@pytest.mark.parametrize(
+    ("answer", "is_missing"),
+    [
+        ([{"metricFilters": [{"filterName": "Steps"}]}], False),
+        ([{"metricFilters": [{"filterName": "StepsOfMyOwn"}]}], True),
+        (ClientError({"Error": {"Code": "ResourceNotFoundException"}}, "DescribeMetricFilters"), True),
+        (ClientError({"Error": {"Code": "AccessDeniedException"}}, "DescribeMetricFilters"), False),
+    ],
+)
+def test_a_deleted_metric_filter_is_noticed(physical: str, answer: object, *, is_missing: bool) -> None:
+    kind, account = "AWS::Logs::MetricFilter", Mock()
+    listed = {"LogicalResourceId": "FailedSteps", "ResourceType": kind, "ResourceStatus": "CREATE_COMPLETE"}
+    resources = [{"StackResourceSummaries": [{**listed, "PhysicalResourceId": physical}]}]
+    account.client().get_paginator().paginate.side_effect = [resources, answer]
+    account.client().get_template.return_value = {"TemplateBody": {"Resources": {}}}
+    missing = resource_inventory.take_inventory(account, ROOT_STACK).missing
+    assert [part.logical_id for part in missing] == (["FailedSteps"] if is_missing else [])

@@ -1,0 +1,187 @@
+"""Test the command line: usage errors, the version, and the messages for common failures."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from botocore.exceptions import EndpointConnectionError, NoCredentialsError
+
+from etcd_resize_cli import commands
+from etcd_resize_cli.__main__ import CONNECT_FAILED_SCRIPT, SAM_ABORT_ARGUMENT, main
+from etcd_resize_cli.access import connection
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack, invoke_function
+from etcd_resize_cli.errors import CommandError
+from scripts import release
+from tests.support.etcd import UnmanagedCluster
+
+
+@pytest.mark.parametrize("size", ["9", "0", "three", "3.5", ""])
+def test_invalid_size_error_includes_a_valid_example(size: str, capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main(["resize", size])
+    assert f"{size!r} must be a number from 1 to 7, like 5\n" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("typed", "answer"),
+    [
+        ("statsu", "there is no statsu: do you mean status?"),
+        ("user lst", "there is no lst: do you mean list?"),
+        ("snapshot --lst", "snapshot does not take --lst: see etcd-resize snapshot --help"),
+        ("restore", "the following arguments are required: SNAPSHOT\n"),
+    ],
+)
+def test_typo_error_includes_a_suggestion(
+    typed: str, answer: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main(typed.split())
+    assert answer in capsys.readouterr().err
+
+
+def test_error_message_reminds_to_repeat_the_stack_option(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def fail_status(*_: object) -> int:
+        raise CommandError("it failed: run etcd-resize repair")
+
+    monkeypatch.setattr(commands, "status", fail_status)
+    assert main(["status", "--stack", "staging"]) == 1
+    assert capsys.readouterr().err.endswith("repair\nAdd --stack staging to this command, too.\n")
+
+
+def test_refusal_by_a_function_is_not_reported_as_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
+    account = Account("eu-west-1", "")
+    for error_type, expected_prefix in (
+        ("Refused", "there is no user x"),
+        ("KeyError", "etcd-etcd-upkeep failed: there is no"),
+    ):
+        payload = json.dumps({"errorType": error_type, "errorMessage": "there is no user x"})
+        answer = {"FunctionError": "Unhandled", "Payload": io.StringIO(payload)}
+        function = SimpleNamespace(
+            invoke=lambda answer=answer, **_: answer,
+            exceptions=SimpleNamespace(ResourceNotFoundException=KeyError),
+        )
+        monkeypatch.setattr(account, "client", lambda _, function=function: function)
+        with pytest.raises(CommandError, match=f"^{expected_prefix}"):
+            invoke_function(account, Stack("etcd", "", "", {}, {}), "upkeep", {})
+
+
+def test_command_without_arguments_lists_subcommands(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="0"):
+        main([])
+    assert "change the number of members" in capsys.readouterr().out
+
+
+def test_main_leaves_sigpipe_ignored_for_its_caller() -> None:
+    """Regression: SIGPIPE killed pytest when a subprocess of a later test exited before reading its input."""
+    with pytest.raises(SystemExit, match="0"):
+        main([])
+    assert signal.getsignal(signal.SIGPIPE) == signal.SIG_IGN
+
+
+def test_version_option_prints_release_and_build_checksum(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="0"):
+        main(["--version"])
+    assert (
+        capsys.readouterr().out
+        == f"etcd-resize {release.read_version()} (build {release.compute_source_checksum()})\n"
+    )
+
+
+@pytest.mark.parametrize(
+    "changed", ["member.yaml", "etcd_resize_cli/a/b.py", "functions/a/b.sh", "layers/a.txt"]
+)
+def test_build_checksum_changes_only_with_the_sources(changed: str, tmp_path: Path) -> None:
+    file = tmp_path / changed
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text("1")
+    before = release.compute_source_checksum(tmp_path)
+    (tmp_path / "README.md").touch()
+    file.with_suffix(".pyc").touch()
+    assert release.compute_source_checksum(tmp_path) == before
+    file.write_text("2")
+    assert release.compute_source_checksum(tmp_path) != before
+
+
+@pytest.mark.parametrize(
+    ("typed", "printed"),
+    [
+        ("vpc --wrong", SAM_ABORT_ARGUMENT),
+        ("--region eu-west-1 vpc --wrong", SAM_ABORT_ARGUMENT),
+        ("--stack vpc connect --wrong", CONNECT_FAILED_SCRIPT),
+        ("--stack=connect status --wrong", ""),
+    ],
+)
+def test_failure_in_command_substitution_stops_the_outer_command(
+    typed: str, printed: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main(typed.split())
+    assert capsys.readouterr().out.strip() == printed
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("shell", ["sh", "bash", "dash", "zsh"])
+def test_after_a_failed_connect_etcdctl_reaches_no_other_cluster(
+    shell: str, etcd: Path, hand_made: Callable[[int], UnmanagedCluster]
+) -> None:
+    if not shutil.which(shell):
+        pytest.skip(f"there is no {shell} here")
+    other_endpoint = hand_made(1).endpoints[0]
+    script = f"""
+        PATH={etcd.parent}:$PATH
+        etcdctl put before value || exit 3
+        eval "$({sys.executable} -m etcd_resize_cli connect --wrong)" && exit 4
+        etcdctl --command-timeout=1s put after value && exit 5
+        echo "the shell is open"
+    """
+    previous_environment = {"ETCDCTL_ENDPOINTS": other_endpoint, "PYTHONPATH": "functions"}
+    process = subprocess.run(
+        [shell, "-c", script],
+        env={**os.environ, **previous_environment},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert (process.returncode, process.stdout) == (0, "OK\nthe shell is open\n"), process.stderr
+    assert "etcd-resize-connect-has-failed" in process.stderr
+
+
+def test_connect_unsets_srv_discovery_of_another_cluster() -> None:
+    stack = Stack(
+        "c", "arn", "CREATE_COMPLETE", {"Tls": "off"}, {"ClientEndpoints": "http://c.internal:2379"}
+    )
+    assert connection.prepare_etcdctl_environment(Account("", ""), stack) == [
+        "unset ETCDCTL_DISCOVERY_SRV",
+        "export ETCDCTL_ENDPOINTS=http://c.internal:2379",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("error", "advice"),
+    [
+        (NoCredentialsError(), "run aws login"),
+        (EndpointConnectionError(endpoint_url="https://sts.eu-wset-1.amazonaws.com"), "name of the region"),
+    ],
+)
+def test_boto3_errors_include_advice(
+    error: Exception, advice: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def raise_aws_error(*_: object) -> int:
+        raise error
+
+    monkeypatch.setattr(commands, "status", raise_aws_error)
+    assert main(["status"]) == 1
+    assert advice in capsys.readouterr().err

@@ -1,0 +1,113 @@
+"""Test that real etcd survives large values with the memory of a small instance.
+
+Its log must still be long enough to cover a downtime of ten seconds.
+"""
+
+from __future__ import annotations
+
+import os
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from etcd3.exceptions import Etcd3Exception
+from grpc import RpcError
+
+from etcd_resize.etcd.client import create_client
+from etcd_resize.etcd.tuning import CATCH_UP_ENTRIES, build_raft_log_settings
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import MemberSpec
+from playground.host import tools
+from tests.support.etcd import EtcdProcess, build_etcd_environment, wait_for_healthy_cluster
+from tests.support.memory_limit import create_memory_cgroup
+
+pytestmark = [
+    pytest.mark.ci,
+    pytest.mark.integration,
+    pytest.mark.timeout(120),
+    pytest.mark.parametrize("each_etcd", tools.SUPPORTED_ETCD_VERSIONS, indirect=True),
+]
+
+SCALE_DIVISOR = 4
+"""The values and the memory are smaller than on a t4g.small by this factor. The log settings are not scaled."""
+MEMORY_MIB, HEAP_MIB = 1550 // SCALE_DIVISOR, 1295 // SCALE_DIVISOR
+"""The memory that the system leaves to etcd, and the heap limit that talk.sh sets."""
+LARGE_VALUE = os.urandom(500_000 // SCALE_DIVISOR)
+QUOTA_BYTES = 3000 * len(LARGE_VALUE)
+"""A quota that is large enough for the whole log that etcd keeps."""
+
+
+class TunedCluster:
+    """Members with the settings that the stack gives them. Clients write to the ``leader``."""
+
+    def __init__(self, etcd: Path, folder: Path, addresses: list[str], size: int) -> None:
+        identities = [Identity("etcd", f"m{number}", addresses[number]) for number in range(size)]
+        settings = (
+            *build_raft_log_settings(tools.query_etcd_version(etcd), "t4g.small", b""),
+            ("ETCD_QUOTA_BACKEND_BYTES", str(QUOTA_BYTES)),
+            ("GOMEMLIMIT", f"{HEAP_MIB}MiB"),
+        )
+        urls = {member.name: member.peer_url for member in identities}
+        self.urls = [member.client_url for member in identities]
+        self.members = [
+            EtcdProcess(
+                etcd, folder, build_etcd_environment(MemberSpec(member, "t", settings=settings), urls)
+            )
+            for member in identities
+        ]
+        leader = wait_for_healthy_cluster(self.urls, size).leader
+        assert leader
+        self.leader = next(member for member in self.members if member.client_url in leader.client_urls)
+
+    def write_until_refused(self, max_writes: int, value: bytes, clients: int) -> int:
+        """Write at full speed until etcd refuses or the limit is reached, and return the number of writes."""
+
+        def run_writer(_: int) -> int:
+            with ExitStack() as cleanup:
+                connection = create_client(self.leader.client_url, None, timeout=20)
+                cleanup.callback(connection.close)
+                for number in range(max_writes // clients):
+                    try:
+                        connection.put("key", value)
+                    except (Etcd3Exception, RpcError):
+                        return number
+            return max_writes // clients
+
+        with ThreadPoolExecutor(clients) as threads:
+            return sum(threads.map(run_writer, range(clients)))
+
+
+def test_etcd_survives_large_values_until_its_quota_is_full(
+    each_etcd: Path, tmp_path: Path, addresses: list[str]
+) -> None:
+    with create_memory_cgroup(MEMORY_MIB) as processes:
+        cluster = TunedCluster(each_etcd, tmp_path, addresses, 1)
+        (member,) = cluster.members
+        try:
+            processes.write_text(str(member.process.pid))
+            written = cluster.write_until_refused(4000, LARGE_VALUE, clients=4)
+            assert member.is_running, f"killed after {written} writes"
+            assert written > CATCH_UP_ENTRIES
+            member.kill()
+            member.start()
+            processes.write_text(str(member.process.pid))
+            wait_for_healthy_cluster(cluster.urls, 1)
+        finally:
+            member.kill()
+
+
+def test_a_member_that_was_down_for_ten_seconds_catches_up_from_the_log(
+    each_etcd: Path, tmp_path: Path, addresses: list[str]
+) -> None:
+    cluster = TunedCluster(each_etcd, tmp_path, addresses, 3)
+    try:
+        away = next(member for member in cluster.members if member != cluster.leader)
+        away.kill()
+        assert cluster.write_until_refused(10 * 200, b"small", clients=20) == 10 * 200
+        away.start()
+        wait_for_healthy_cluster(cluster.urls, 3)
+        assert "applied snapshot" not in (tmp_path / f"{away.name}.log").read_text()
+    finally:
+        for member in cluster.members:
+            member.kill()

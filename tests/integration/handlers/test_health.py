@@ -1,0 +1,56 @@
+"""Test the health report of a real cluster, before and after a member dies."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from etcd_resize.engine.stack import Stack
+from etcd_resize.handlers.health import check_cluster_health
+from etcd_resize.model.membership import HEALTH_KEY, format_hex_id
+from tests.support.etcd import UnmanagedCluster
+from tests.support.events import STATE_PREFIX
+from tests.support.fake_clock import FakeClock
+from tests.support.process_stack import create_services_for_cluster
+
+pytestmark = pytest.mark.integration
+
+
+def test_report_shows_three_healthy_members_and_then_the_dead_one(
+    hand_made: Callable[[int], UnmanagedCluster], etcd: Path
+) -> None:
+    cluster = hand_made(3)
+    services = create_services_for_cluster(cluster, FakeClock())
+    healthy_report = check_cluster_health(Stack(services, STATE_PREFIX))
+    assert healthy_report
+    assert [member.healthy for member in healthy_report.members] == [True] * 3
+    assert [member.is_leader for member in healthy_report.members].count(True) == 1
+    for member in healthy_report.members:
+        assert member.member.health.read_seconds > 0
+        assert member.write_seconds
+        assert 0 < member.member.health.db_in_use <= member.member.health.db_size
+        assert 0 <= member.lag < 10
+    assert _list_keys(cluster.endpoints[0], etcd) == [HEALTH_KEY]
+    follower = next(member.member.name for member in healthy_report.members if not member.is_leader)
+    cluster.get_member(follower).kill()
+    degraded_report = check_cluster_health(Stack(services, STATE_PREFIX))
+    assert degraded_report
+    assert [member.member.name for member in degraded_report.members if not member.healthy] == [follower]
+    dead = next(member for member in degraded_report.members if member.member.name == follower)
+    assert f"{dead.member.name} ({format_hex_id(dead.member.id)}): cannot be reached" in map(
+        str, degraded_report.problems
+    )
+
+
+def _list_keys(endpoint: str, etcd: Path) -> list[str]:
+    """Return all keys of the cluster, as etcdctl lists them."""
+    process = subprocess.run(
+        [etcd.with_name("etcdctl"), "--endpoints", endpoint, "get", "", "--prefix", "--keys-only"],
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    return process.stdout.split()

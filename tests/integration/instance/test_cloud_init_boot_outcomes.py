@@ -1,0 +1,106 @@
+"""Test whether instances with various user documents become members, on booted Debian with its real cloud-init."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from playground.machines.network import Network
+from tests.support import boot_outcomes
+from tests.support.boot_outcomes import ENCODED_KEY, HEALTHY, TIMEOUT_SECONDS, SingleMemberInstance
+from tests.support.user_documents import (
+    ACCEPTED_DOCUMENTS,
+    REJECTED_DOCUMENTS,
+    RUNS_ETCD_DOCUMENT,
+    WAITS_FOR_ETCD_DOCUMENT,
+    combine_documents,
+)
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
+
+DEBIAN_RELEASES = (pytest.param("bookworm", marks=pytest.mark.long), "trixie")
+
+
+@pytest.mark.ci
+@pytest.mark.parametrize("release", DEBIAN_RELEASES)
+def test_instance_joins_or_reports_its_obstacles_before_and_after_a_reboot(
+    release: str, net: Network, tmp_path: Path
+) -> None:
+    refused = [document for document, _ in REJECTED_DOCUMENTS.values()]
+    documents = {
+        "joins": combine_documents(*ACCEPTED_DOCUMENTS.values()),
+        "refuses": combine_documents(*refused),
+    }
+    outcome = boot_outcomes.collect_boot_outcomes(documents, tmp_path, net, release)
+    assert outcome["joins"] == (HEALTHY, HEALTHY)
+    for message in outcome["refuses"]:
+        assert [reason for _, reason in REJECTED_DOCUMENTS.values() if reason not in message] == [], message
+
+
+@pytest.mark.ci
+def test_user_script_that_runs_a_second_etcd_is_reported(net: Network, tmp_path: Path) -> None:
+    instance = SingleMemberInstance(tmp_path / "machine", RUNS_ETCD_DOCUMENT.encode(), net)
+    try:
+        instance.machine.start()
+        assert "still runs the command etcd, which is a second etcd" in instance.wait_for_outcome()
+    finally:
+        instance.machine.remove()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", DEBIAN_RELEASES)
+def test_each_document_alone_has_the_same_outcome(release: str, net: Network, tmp_path: Path) -> None:
+    documents = (
+        ACCEPTED_DOCUMENTS
+        | {name: document for name, (document, _) in REJECTED_DOCUMENTS.items()}
+        | {"waits": WAITS_FOR_ETCD_DOCUMENT}
+    )
+    outcome = boot_outcomes.collect_boot_outcomes(
+        {name: text.encode() for name, text in documents.items()}, tmp_path, net, release
+    )
+    assert (
+        "waits for etcd (etcdctl endpoint health), which starts when the scripts have ended"
+        in outcome.pop("waits")[0]
+    )
+    reasons = {name: reason for name, (_, reason) in REJECTED_DOCUMENTS.items()}
+    expected = dict.fromkeys(ACCEPTED_DOCUMENTS, HEALTHY) | reasons
+    assert {
+        name: tuple(expected[name] if expected[name] in message else message for message in pair)
+        for name, pair in outcome.items()
+    } == {name: (message, message) for name, message in expected.items()}
+
+
+@pytest.mark.ci
+def test_image_of_a_member_does_not_start_a_duplicate_member(net: Network, tmp_path: Path) -> None:
+    with ExitStack() as cleanup:
+
+        def start(host: int, prepare: Callable[[Path], None], user_data: bytes = b"") -> SingleMemberInstance:
+            instance = SingleMemberInstance(tmp_path / str(host), b"", net, host, prepare=prepare)
+            cleanup.callback(instance.machine.remove)
+            # The image contains the UserData of the first instance, so replace it.
+            instance.machine.set_user_data(user_data or (instance.machine.folder / "user-data").read_bytes())
+            instance.machine.start()
+            return instance
+
+        def copy(root: Path) -> None:
+            subprocess.run(["cp", "-a", f"{member.machine.upper_dir}/.", str(root)], check=True)
+
+        member = start(11, lambda _: None)
+        assert member.wait_for_outcome() == HEALTHY
+        member.call_json_gateway("kv/put", key=ENCODED_KEY, value=ENCODED_KEY)
+        managed_copy = start(12, copy)
+        assert managed_copy.wait_for_outcome() == HEALTHY
+        assert "count" not in managed_copy.call_json_gateway("kv/range", key=ENCODED_KEY), (
+            "it has the data of the first"
+        )
+        managed_copy.machine.kill()
+        unmanaged_copy = start(13, copy, b"#cloud-config\n{}\n")
+        unmanaged_copy.machine.run_until_success(
+            "sh", "-c", "journalctl -u etcd | grep 'is a copy of i-11'", timeout=TIMEOUT_SECONDS
+        )
+        assert member.list_member_names() == ["etcd-11"]
+        assert member.call_json_gateway("kv/range", key=ENCODED_KEY)["count"] == "1"

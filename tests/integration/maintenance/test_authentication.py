@@ -1,0 +1,213 @@
+"""Test that each database can have its own etcd user, with TLS and with the clients of docs/clients.md."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cryptography import x509
+
+from etcd_resize.certificates import pki
+from etcd_resize.engine.services import Services
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import Refused, Retryable
+from etcd_resize.handlers.maintenance import run_action
+from etcd_resize.model.membership import DesiredMember, Identity
+from etcd_resize.model.records import ManagedMember, State, StoredSettings
+from playground.host.waiting import wait_until
+from playground.load import client_bundle
+from playground.load.observer import has_healthy_voters
+from tests.support import events
+from tests.support.clients import DOCUMENTED_BUNDLE_FOLDER, DocumentedClients
+from tests.support.doc_pages import read_command_blocks
+from tests.support.etcd import EtcdProcess
+from tests.support.fake_aws import FakeInstances, FakeSecrets
+from tests.support.fake_bucket import FakeBucket
+from tests.support.process_stack import create_services_with_fake_aws
+from tests.support.tls import Issuer
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
+
+(_, _, CHECK_CERTIFICATE_COMMANDS, _) = read_command_blocks("docs/etcd-auth.md")["Enable authentication"]
+PASSWORD = "secret"  # noqa: S105
+
+
+class ManagedCluster:
+    """Three members with TLS, and the function ``ClusterMaintenance``, which logs in with its certificate."""
+
+    def __init__(self, etcd: Path, folder: Path, addresses: list[str]) -> None:
+        self.programs = etcd.parent
+        self.issuer, self.folder = Issuer("etcd", folder / "members"), folder / "bundle"
+        names = {f"etcd-{number}": address for number, address in enumerate(addresses[:3], 1)}
+        self.members: list[EtcdProcess] = self.issuer.start_cluster(etcd, names)
+        self.services = self._build_services(names)
+        self.bundle = self.write_client_bundle(pki.CLIENT_SUBJECT)
+
+    def write_client_bundle(self, subject: x509.Name) -> dict[str, str]:
+        """Write a client certificate into the folder, and return the environment variables for etcdctl."""
+        return client_bundle.write_bundle_files(self.issuer.issue_client_credentials(subject), self.folder)
+
+    def _build_services(self, names: dict[str, str]) -> Services:
+        self.bucket = bucket = FakeBucket()
+        function_bundle = self.issuer.issue_client_credentials()
+        members = tuple(
+            ManagedMember(DesiredMember(Identity("etcd", name, address, tls=True), f"i-{name}"))
+            for name, address in names.items()
+        )
+        accepted = (tuple(str(member.desired) for member in members),)
+        bucket.write_state(
+            events.STATE_PREFIX, State(events.STACK_ID, reconciled_member_lists=accepted, members=members), ""
+        )
+        self.store_settings(bucket)
+        credentials = {
+            "authority": function_bundle.authority,
+            "certificate": function_bundle.certificate,
+            "key": function_bundle.key,
+        }
+        bucket.write_document("etcd", "pki/function", json.dumps(credentials).encode())
+        return replace(
+            create_services_with_fake_aws(bucket, FakeInstances()), secrets=FakeSecrets({"secret": PASSWORD})
+        )
+
+    def store_settings(self, bucket: FakeBucket, **settings: str) -> None:
+        """Store these settings as a deployment would."""
+        bucket.kept_settings[events.STATE_PREFIX] = StoredSettings(
+            events.STACK_ID, tuple({**events.SETTINGS, "Tls": "on", **settings}.items())
+        )
+
+    def run_maintenance(self, action: str, **event: str) -> dict[str, Any]:
+        return run_action(Stack(self.services, events.STATE_PREFIX), {"action": action, **event}, 60.0)
+
+    def add_user(self, name: str, prefix: str) -> dict[str, Any]:
+        return self.run_maintenance("add-user", user=name, prefix=prefix, password=PASSWORD)
+
+    def is_healthy(self) -> bool:
+        """Return whether all members are healthy, as the functions see them."""
+        state, _ = self.services.state_store.read_state(events.STATE_PREFIX)
+        gateway = Stack(self.services, events.STATE_PREFIX).connect_to_endpoints(state.endpoints)
+        try:
+            return has_healthy_voters(gateway.view(), 3)
+        except Retryable:
+            return False
+
+    def run_etcdctl(self, *arguments: str, user: str) -> str:
+        """Run etcdctl and return its output, even if it fails."""
+        environment = {**self.bundle, "ETCDCTL_ENDPOINTS": self.members[0].client_url}
+        process = subprocess.run(
+            [self.programs / "etcdctl", "--command-timeout=60s", "--dial-timeout=60s", *arguments],
+            env=environment | ({"ETCDCTL_USER": f"{user}:{PASSWORD}"} if user else {}),
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
+        )
+        return process.stdout
+
+
+@pytest.fixture
+def cluster(etcd: Path, tmp_path: Path, addresses: list[str]) -> Iterator[ManagedCluster]:
+    cluster = ManagedCluster(etcd, tmp_path, addresses)
+    try:
+        wait_until(cluster.is_healthy, "all members serve")
+        yield cluster
+    finally:
+        for member in cluster.members:
+            member.kill()
+
+
+def test_user_can_access_only_the_keys_under_its_prefix(cluster: ManagedCluster) -> None:
+    assert cluster.add_user("orders", "/service/orders/") == {"Authentication": "disabled", "Others": ""}
+    cluster.add_user("orders2", "/service/orders2/")
+    with pytest.raises(Refused, match="the cluster itself uses the name etcd-member"):
+        cluster.add_user(cluster.issuer.peers, "/service/members/")
+    assert "OK" in cluster.run_etcdctl("put", "/service/orders2/leader", "theirs", user="orders2")
+    for key in ("/service/forgotten/leader", "/service/orders1/a", "/service/orders1/b", "single"):
+        assert "OK" in cluster.run_etcdctl("put", key, "value", user="")
+    assert cluster.run_maintenance("enable-auth") == {"Authentication": "enabled"}
+    assert "OK" in cluster.run_etcdctl("put", "/service/orders/leader", "own", user="orders")
+    assert "own" in cluster.run_etcdctl("get", "--prefix", "/service/orders/", user="orders")
+    for arguments in (
+        ("get", "--prefix", "/"),
+        ("get", "--prefix", "/service/orders"),
+        ("get", "/service/orders2/leader"),
+        ("put", "/service/orders2/leader", "stolen"),
+        ("del", "--prefix", ""),
+        ("user", "list"),
+        ("snapshot", "save", "stolen"),
+    ):
+        assert "permission denied" in cluster.run_etcdctl(*arguments, user="orders"), arguments
+    assert "permission denied" in cluster.run_etcdctl("get", "/service/orders/leader", user="")
+    assert cluster.run_maintenance("snapshot")["Snapshot"]
+    assert cluster.run_maintenance("list-users") == {
+        "Authentication": "enabled",
+        "Users": {
+            "etcd-resize": "everything (role root)",
+            "orders": "/service/orders/",
+            "orders2": "/service/orders2/",
+            "root": "everything (role root)",
+        },
+        "Unowned": ["/service/forgotten/", "/service/orders1/", "single"],
+        "LockedOut": [],
+    }
+    cluster.run_maintenance("remove-user", user="orders")
+    assert "authentication failed" in cluster.run_etcdctl("get", "/service/orders/leader", user="orders")
+    assert "theirs" in cluster.run_etcdctl("get", "/service/orders2/leader", user="orders2")
+    cluster.run_maintenance("disable-auth")
+    assert "own" in cluster.run_etcdctl("get", "/service/orders/leader", user="")
+
+
+def test_if_the_functions_cannot_log_in_authentication_is_disabled_again(cluster: ManagedCluster) -> None:
+    assert "created" in cluster.run_etcdctl("user", "add", "resizer:another", user="")
+    cluster.store_settings(cluster.bucket, EtcdUser="resizer", EtcdPasswordSecret="secret")
+    with pytest.raises(Refused, match=r"disabled again.*does not accept the user resizer"):
+        cluster.run_maintenance("enable-auth")
+    assert cluster.run_maintenance("list-users")["Authentication"] == "disabled"
+    cluster.run_etcdctl("user", "delete", "resizer", user="")
+    assert cluster.run_maintenance("enable-auth") == {"Authentication": "enabled"}
+    assert [*cluster.run_maintenance("list-users")["Users"]] == ["resizer", "root"]
+
+
+@pytest.mark.ci
+def test_no_write_fails_while_clients_get_users_and_authentication_is_enabled(
+    cluster: ManagedCluster, addresses: list[str], tmp_path: Path
+) -> None:
+    """The clients start with the certificate of release 0.4, whose common name etcd's JSON gateway refuses."""
+
+    def fill_placeholders(text: str) -> str:
+        text = re.sub(r"etcd-(\d|\{number\})\.etcd\.internal", rf"{addresses[0][:-1]}\g<1>", text)
+        return text.replace(DOCUMENTED_BUNDLE_FOLDER, str(cluster.folder))
+
+    def check_certificate() -> int:
+        return subprocess.run(
+            ["sh", "-euc", fill_placeholders("\n".join(CHECK_CERTIFICATE_COMMANDS))], check=False
+        ).returncode
+
+    cluster.write_client_bundle(x509.Name.from_rfc4514_string("CN=client"))
+    with DocumentedClients(tmp_path, fill_placeholders, cluster.bundle) as writers:
+        cluster.add_user("app", "/app/")
+        assert check_certificate() == 1
+        cluster.write_client_bundle(pki.CLIENT_SUBJECT)
+        assert check_certificate() == 0
+        writers.patroni.restart()  # Its connections used the old certificate.
+        writers.log_in("app", PASSWORD)
+        cluster.run_maintenance("enable-auth")
+        writers.assert_still_writing()
+        assert cluster.add_user("batman", "/app/batman/")["Others"] == "app"
+        writers.log_in_patroni("batman", PASSWORD)
+        cluster.add_user("orders", "/service/orders/")
+        writers.assert_still_writing()
+        cluster.run_maintenance("remove-user", user="orders")
+        writers.assert_still_writing()
+        for member in cluster.members:  # A restarted member forgets all logins.
+            member.kill()
+            member.start()
+            wait_until(cluster.is_healthy, "all members serve")
+            writers.assert_still_writing()
+        cluster.run_maintenance("disable-auth")
+        writers.assert_still_writing()

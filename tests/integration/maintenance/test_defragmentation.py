@@ -1,0 +1,104 @@
+"""Test the function's defragmentation, and the NOSPACE commands of docs/operations.md, on real etcd."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import Refused
+from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.handlers.maintenance import run_action
+from etcd_resize.model.membership import HEALTH_KEY, Identity, Member
+from etcd_resize.model.specs import MemberSpec
+from tests.support.doc_pages import read_command_blocks
+from tests.support.etcd import EtcdProcess, UnmanagedCluster, build_etcd_environment, wait_for_healthy_cluster
+from tests.support.events import STATE_PREFIX
+from tests.support.process_stack import create_services_for_cluster
+
+pytestmark = pytest.mark.integration
+
+QUOTA_BYTES = 4 * 1024 * 1024
+LARGE_VALUE = "x" * 500_000
+
+
+(NO_SPACE_COMMANDS,) = read_command_blocks("docs/operations.md")["Database full (NOSPACE)"]
+
+
+def test_full_database_accepts_writes_after_the_documented_commands(
+    etcd: Path, tmp_path: Path, addresses: list[str]
+) -> None:
+    identity = Identity("full", "full-1", addresses[0])
+    settings = (("ETCD_QUOTA_BACKEND_BYTES", str(QUOTA_BYTES)),)
+    spec = MemberSpec(identity, "full", settings=settings)
+    machine = EtcdProcess(etcd, tmp_path, build_etcd_environment(spec, {identity.name: identity.peer_url}))
+    gateway = EtcdClient([identity.client_url])
+    try:
+        (member,) = wait_for_healthy_cluster([identity.client_url], 1).members
+        with pytest.raises(Refused, match="database space exceeded"):
+            fill_database(gateway, member)
+        assert gateway.observe_cluster().alarms == (f"NOSPACE on {member.label}",)
+        run_script("\n".join(NO_SPACE_COMMANDS), etcd.parent, identity.client_url)
+        gateway.measure_write(member, HEALTH_KEY, "small")
+        after = gateway.observe_cluster()
+        assert after.alarms == ()
+        assert after.members[0].health.db_size < QUOTA_BYTES
+    finally:
+        gateway.close()
+        machine.kill()
+
+
+def fill_database(gateway: EtcdClient, member: Member) -> None:
+    for _ in range(50):
+        gateway.measure_write(member, HEALTH_KEY, LARGE_VALUE)
+
+
+def run_script(script: str, programs: Path, endpoints: str) -> None:
+    environment = {
+        "PATH": os.pathsep.join((str(programs), os.defpath)),
+        "ETCDCTL_ENDPOINTS": endpoints,
+    }
+    subprocess.run(
+        ["sh", "-euxc", script], env=environment, check=True, capture_output=True, text=True, timeout=60
+    )
+
+
+def test_defragmentation_shrinks_every_database_and_handles_the_leader_last(
+    hand_made: Callable[[int], UnmanagedCluster], etcd: Path
+) -> None:
+    cluster = hand_made(3)
+    gateway = EtcdClient(cluster.endpoints)
+    leader = make_leader(gateway, "m1")
+    for _ in range(16):
+        gateway.measure_write(leader, HEALTH_KEY, LARGE_VALUE)
+    compact = [line for line in NO_SPACE_COMMANDS if "defrag" not in line and "disarm" not in line]
+    run_script("\n".join(compact), etcd.parent, leader.client_urls[0])
+    before = read_database_sizes(gateway)
+    report = run_action(
+        Stack(create_services_for_cluster(cluster), STATE_PREFIX), {"action": "defragment"}, 60
+    )
+    after = read_database_sizes(gateway)
+    gateway.close()
+    assert all(after[name] < size / 4 for name, size in before.items())
+    assert report["Defragmented"] == "; ".join(
+        f"{name} from {before[name]} to {after[name]} bytes" for name in ("m2", "m3", "m1")
+    )
+
+
+def make_leader(gateway: EtcdClient, name: str) -> Member:
+    """Make this member the leader."""
+    view = gateway.observe_cluster()
+    expected = view.find_member_by_name(name)
+    assert expected
+    assert view.leader
+    if expected != view.leader:
+        gateway.move_leader(view.leader, expected)
+    return expected
+
+
+def read_database_sizes(gateway: EtcdClient) -> dict[str, int]:
+    return {member.name: member.health.db_size for member in gateway.observe_cluster().members}

@@ -1,0 +1,58 @@
+"""Run a sample of the fault scenarios in CI. `make faults` runs all of them."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from pathlib import Path
+
+import pytest
+
+from playground.faults.__main__ import main
+from playground.host import tools
+from tests.support.addresses import FAULTS_NETWORK, find_free_port
+from tests.support.doc_pages import read_commands_inline
+
+pytestmark = [pytest.mark.stack, pytest.mark.timeout(420)]
+
+DOCUMENTED_COMMANDS = read_commands_inline("docs/promises.md", "python -m playground.faults")
+SAMPLE_FAULTS = (
+    "killed after-add in 1 → 2, and is run again",
+    "cancelled before-promote in a replacement",
+    "answer lost in 1 → 2",
+    "the one that leaves dies before-remove in 3 → 2",
+    "the instance cannot install etcd",
+    "EC2 refuses the protection",
+    "certificates are renewed ten times",
+)
+
+
+@pytest.mark.ci
+def test_a_resize_survives_one_fault_of_each_kind(tmp_path: Path) -> None:
+    """The faults are selected with the option that docs/promises.md documents."""
+    try:
+        tools.find_etcd()
+    except tools.ToolMissing as reason:
+        pytest.skip(str(reason))
+    *_, select_option, example = shlex.split(DOCUMENTED_COMMANDS[0])
+    assert any(name.startswith(example) for name in SAMPLE_FAULTS)
+    result = tmp_path / "result.json"
+    path_options = ["--directory", str(tmp_path / "cloud"), "--result", str(result)]
+    status = main(
+        [
+            select_option,
+            *SAMPLE_FAULTS,
+            *path_options,
+            "--network",
+            FAULTS_NETWORK,
+            "--port",
+            str(find_free_port()),
+        ]
+    )
+    report = json.loads(result.read_text())
+    rows = report["faults"]
+    assert sorted(row["name"] for row in rows) == sorted(SAMPLE_FAULTS)
+    assert {row["name"]: row["problems"] for row in rows if not row["held"]} == {}
+    assert [row["lost"] for row in rows] == [0] * len(SAMPLE_FAULTS)
+    assert all(row["acked"] > 0 for row in rows)
+    assert (status, report["held"], report["skipped"]) == (0, len(SAMPLE_FAULTS), 0)

@@ -1,0 +1,50 @@
+"""Test the table in docs/promises.md, in which each fault tests exactly one promise."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from playground.faults import promises
+from playground.faults.promises import PROMISES, render_section, select_fault_names
+from playground.faults.registry import FAULTS
+
+
+def test_every_fault_tests_one_promise_and_every_promise_is_tested() -> None:
+    names = [fault.name for fault in FAULTS]
+    promised = [name for promise in PROMISES for name in select_fault_names(promise, names)]
+    assert sorted(promised) == sorted(names)
+    assert all(select_fault_names(promise, names) for promise in PROMISES)
+
+
+def test_table_totals_are_the_sums_of_the_rows() -> None:
+    row = {"seconds": 2.0, "acked": 1500, "lost": 0, "failed": 1}
+    rows = [
+        {**row, "name": "S3 refuses the journal", "held": True},
+        {**row, "name": "S3 is slow", "held": False},
+    ]
+    run = {"version": "3.5.16", "seconds": 9.0, "held": 1, "not_held": 1, "skipped": 0, "faults": rows}
+    table = "\n".join(render_section([{**run, "acked": 3000, "lost": 0, "failed": 2}]))
+    assert "1/2, 2 writes failed |" in table
+    assert "etcd 3.5.16: 2 faults in 9 s, 1 held, 1 did not, 0 skipped; 3,000 writes acknowledged" in table
+
+
+def test_command_merges_runs_into_the_page_and_refuses_incomplete_results(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    page, first, second = tmp_path / "promises.md", tmp_path / "1.json", tmp_path / "2.json"
+    page.write_text(promises.PAGE_PATH.read_text())
+    monkeypatch.setattr(promises, "PAGE_PATH", page)
+    row = {"seconds": 2.0, "acked": 1, "lost": 0, "failed": 0, "held": True}
+    rows = [{**row, "name": fault.name} for fault in FAULTS]
+    first.write_text(
+        json.dumps({"version": "3.5.99", "seconds": 9.0, "faults": [{**rows[0], "held": False}, *rows[1:5]]})
+    )
+    second.write_text(json.dumps({"version": "3.5.99", "seconds": 9.0, "faults": [rows[0], *rows[5:]]}))
+    assert promises.main([str(first), str(second)]) == 0
+    held = f"{len(rows)} held (1 only when repeated: `{rows[0]['name']}`), 0 did not"
+    assert f"etcd 3.5.99: {len(rows)} faults in 18 s, {held}" in page.read_text()
+    assert promises.main([str(second)]) == 1
+    assert "run make faults" in capsys.readouterr().err

@@ -1,0 +1,128 @@
+"""Test what Route 53 refuses and what the VPC's resolver returns, according to the AWS documentation."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from tests.playground.stack_client import StackClient
+from tests.support.dns_lookup import resolve_records
+
+pytestmark = pytest.mark.stack
+
+Record = dict[str, Any]
+
+
+def build_hosted_zone(cloud: StackClient, name: str = "corp.internal") -> Record:
+    vpcs = [{"VPCId": cloud.playground.vpc_id, "VPCRegion": "us-east-1"}]
+    return {"Type": "AWS::Route53::HostedZone", "Properties": {"Name": name, "VPCs": vpcs}}
+
+
+def build_record(name: str, *values: str, record_type: str = "A", identifier: str = "") -> Record:
+    multivalue = {"MultiValueAnswer": True, "SetIdentifier": identifier} if identifier else {}
+    return {"Name": name, "Type": record_type, "TTL": "10", "ResourceRecords": [*values], **multivalue}
+
+
+def build_record_set_group(*records: Record) -> Record:
+    properties = {"HostedZoneId": {"Ref": "Zone"}, "RecordSets": [*records]}
+    return {"Type": "AWS::Route53::RecordSetGroup", "Properties": properties}
+
+
+def build_template(**resources: Record) -> str:
+    return json.dumps({"Resources": resources})
+
+
+MULTIVALUE_RECORD = build_record("a.corp.internal", "10.0.0.1", identifier="one")
+
+
+@pytest.mark.parametrize(
+    ("refused", "reason"),
+    [
+        (build_record("a.corp.internal", "10.0.0.2"), "because a non multivalue answer rrset exists"),
+        (build_record("a.corp.internal", "10.0.0.2", identifier="one"), "but it already exists"),
+        (
+            build_record("a.corp.internal", "b.corp.internal", record_type="CNAME"),
+            "as other RRSets exist with the same name",
+        ),
+        (
+            build_record("corp.internal", "b.corp.internal", record_type="CNAME"),
+            "is not permitted at apex in zone corp.internal.",
+        ),
+        (build_record("a.elsewhere.internal", "10.0.0.2"), "is not permitted in zone corp.internal."),
+    ],
+)
+def test_a_record_that_route_53_refuses_fails_the_stack(
+    cloud: StackClient, refused: Record, reason: str
+) -> None:
+    created = build_template(
+        Zone=build_hosted_zone(cloud),
+        One=build_record_set_group(MULTIVALUE_RECORD),
+        Other={**build_record_set_group(refused), "DependsOn": "One"},
+    )
+    assert cloud.create("records", created) == "ROLLBACK_COMPLETE"
+    assert reason in cloud.playground.get_failure_reason("records")
+    cloud.delete("records")
+
+
+def test_route_53_refuses_concurrent_changes_to_a_zone(cloud: StackClient) -> None:
+    groups = {
+        f"Group{number}": build_record_set_group(
+            build_record("a.corp.internal", f"10.0.0.{number}", identifier=str(number))
+        )
+        for number in range(1, 8)
+    }
+    assert (
+        cloud.create("busy-zone", build_template(Zone=build_hosted_zone(cloud), **groups))
+        == "ROLLBACK_COMPLETE"
+    )
+    assert "PriorRequestNotComplete" in cloud.playground.get_failure_reason("busy-zone")
+    cloud.delete("busy-zone")
+
+
+def test_zone_name_is_unique_per_vpc_and_its_records_resolve(cloud: StackClient) -> None:
+    other = build_record("a.corp.internal", "10.0.0.2", identifier="two")
+    assert (
+        cloud.create(
+            "zone",
+            build_template(Zone=build_hosted_zone(cloud), One=build_record_set_group(MULTIVALUE_RECORD)),
+        )
+        == "CREATE_COMPLETE"
+    )
+    assert (
+        cloud.create("second", build_template(Zone=build_hosted_zone(cloud, "Corp.internal")))
+        == "ROLLBACK_COMPLETE"
+    )
+    assert "ConflictingDomainExists" in cloud.playground.get_failure_reason("second")
+    cloud.delete("second")
+    created = build_template(
+        Zone=build_hosted_zone(cloud),
+        One=build_record_set_group(MULTIVALUE_RECORD),
+        Two={**build_record_set_group(other), "DependsOn": "One"},
+    )
+    assert cloud.update("zone", created) == "UPDATE_COMPLETE"
+    if cloud.playground.in_vpc_prefix:
+        assert resolve_records(cloud.playground, "A.corp.internal") == ["10.0.0.1", "10.0.0.2"]
+        assert resolve_records(cloud.playground, "b.corp.internal") == []
+        assert resolve_records(cloud.playground, "a.corp.internal", "AAAA") == []
+    cloud.delete("zone")
+
+
+def test_changed_comment_keeps_the_zone_and_its_records(cloud: StackClient) -> None:
+    def build_template_with_comment(comment: str) -> str:
+        zone_resource = build_hosted_zone(cloud, "Shop.internal")
+        zone_resource["Properties"]["HostedZoneConfig"] = {"Comment": comment}
+        return build_template(
+            Zone=zone_resource,
+            One=build_record_set_group(build_record("a.shop.internal", "10.0.0.1", identifier="one")),
+        )
+
+    assert cloud.create("comment", build_template_with_comment("before")) == "CREATE_COMPLETE"
+    before = cloud.playground.get_physical_ids("comment")
+    assert cloud.update("comment", build_template_with_comment("after")) == "UPDATE_COMPLETE"
+    assert cloud.playground.get_physical_ids("comment") == before
+    hosted_zone = cloud.playground.client("route53").get_hosted_zone(Id=before["Zone"])["HostedZone"]
+    assert (hosted_zone["Name"], hosted_zone["Config"]["Comment"]) == ("shop.internal.", "after")
+    assert hosted_zone["ResourceRecordSetCount"] == 3
+    cloud.delete("comment")

@@ -1,0 +1,60 @@
+"""Test the service role commands of docs/security.md in an account without any cluster."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from playground.client.local import Playground
+from tests.support.doc_pages import read_command_blocks, read_commands_inline
+
+pytestmark = [pytest.mark.stack, pytest.mark.timeout(300)]
+
+(CREATE_COMMAND,), ADMINISTRATOR_COMMANDS = read_command_blocks("docs/security.md")["The service role"]
+INLINE_ROLE_COMMANDS = read_commands_inline("docs/security.md", "etcd-resize role")
+DEPENDENT_STACK_TEMPLATE = "Resources: {Handle: {Type: AWS::CloudFormation::WaitConditionHandle}}"
+ROLE_STACK_NAME, ROLE_ARN = "etcd-resize-role", "arn:aws:iam::000000000000:role/etcd-resize"
+
+
+def run_shell_command(playground: Playground, folder: Path, command: str) -> str:
+    """Run a shell command against the playground, check that it succeeds, and return its standard output."""
+    environment = {**os.environ, **playground.environment}
+    process = subprocess.run(
+        ["sh", "-euc", command], env=environment, cwd=folder, capture_output=True, text=True, check=False
+    )
+    assert process.returncode == 0, f"{command}:\n{process.stdout}{process.stderr}"
+    return process.stdout
+
+
+def test_one_command_creates_the_role_and_updates_it(playground: Playground, tmp_path: Path) -> None:
+    (delete,) = read_commands_inline("docs/security.md", "etcd-resize role --delete")
+    run_shell_command(playground, tmp_path, "\n".join(ADMINISTRATOR_COMMANDS))
+    assert run_shell_command(playground, tmp_path, CREATE_COMMAND) == f"--role-arn {ROLE_ARN}\n"
+    run_shell_command(playground, tmp_path, delete)
+    assert run_shell_command(playground, tmp_path, CREATE_COMMAND) == f"--role-arn {ROLE_ARN}\n"
+    described = playground.describe_stack(ROLE_STACK_NAME) or {}
+    assert described["EnableTerminationProtection"], "clusters need the role until their deletion"
+    assert "PermissionsBoundary=arn:aws:iam::000000000000:policy/etcd-resize-functions" in run_shell_command(
+        playground, tmp_path, "etcd-resize vpc"
+    )
+    parameters = {"InstanceRoleArn": "arn:aws:iam::000000000000:role/machines", "UploadBucket": "my-bucket"}
+    for line in INLINE_ROLE_COMMANDS:
+        name = line.rpartition(" ")[2].partition("=")[0]
+        if name in parameters:
+            run_shell_command(playground, tmp_path, line.replace("…", parameters[name]))
+    assert playground.get_stack_parameters(ROLE_STACK_NAME).items() >= parameters.items(), (
+        "the second update keeps what the first one has set"
+    )
+    # The role is global, but its stack is regional.
+    run_shell_command(playground, tmp_path, f"{CREATE_COMMAND} --region eu-west-1")
+    assert playground.get_stack_status(ROLE_STACK_NAME) == "UPDATE_COMPLETE"
+    cloudformation = playground.client("cloudformation")
+    cloudformation.create_stack(StackName="user", TemplateBody=DEPENDENT_STACK_TEMPLATE, RoleARN=ROLE_ARN)
+    with pytest.raises(AssertionError, match="delete them first: user in us-east-1"):
+        run_shell_command(playground, tmp_path, delete)
+    cloudformation.delete_stack(StackName="user")
+    run_shell_command(playground, tmp_path, delete)
+    assert playground.get_stack_status(ROLE_STACK_NAME) == ""

@@ -1,0 +1,110 @@
+"""Check that some test runs every command in the documentation, except those in ``UNTESTED_COMMANDS``.
+
+A test reads the code blocks of a section and unpacks them into a fixed number of variables, so it fails if a block
+is added.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+from playground.host.tools import ROOT
+from tests.support.doc_pages import DOC_PAGES, read_command_blocks, read_commands_inline
+
+UNTESTED_COMMANDS = {
+    "aws cloudformation cancel-update-stack": "the tests with deliberate faults cancel updates by the same call",
+    "aws cloudformation continue-update-rollback": "the playground's KMS refuses nobody, so no rollback gets stuck",
+    "aws ec2 create-default-subnet": "the playground's account has a default subnet in each zone",
+    "butane --strict": "no package here has Butane; Ignition's own program judges the documents",
+    "etcdctl member remove": "it needs the ID of a member; the tests remove members by the same call",
+    "make bench": "it measures for a quarter of an hour",
+    "make lock": "it takes what the package index has that day",
+    "make proto": "it needs packages that nothing else does",
+    "make test-long": "a release runs it",
+    "skopeo inspect": "it asks a registry of containers, and the tests reach none",
+}
+"""The prefix of each command that no test runs, with the reason."""
+INLINE_COMMAND_PREFIXES = (
+    *("make", "sam", "etcd-resize", "aws", "etcdctl", "python -m", ".venv/bin/python", "sh", "source"),
+    *("systemctl", "journalctl", "skopeo", "butane"),
+)
+"""The prefixes by which commands are recognized in running text."""
+TEST_SOURCES = [path.read_text(encoding="utf-8") for path in (ROOT / "tests").rglob("*.py")]
+MAKEFILE = (ROOT / "Makefile").read_text(encoding="utf-8")
+CI_SCRIPT = (ROOT / ".ci/run").read_text(encoding="utf-8")
+
+(IGNITION_COMMANDS,) = read_command_blocks("docs/dialects/ignition.md")["BaseUserData"]
+(COREOS_COMMANDS,) = read_command_blocks("docs/dialects/coreos-cloudinit.md")["The dialect coreos-cloudinit"]
+
+
+def iter_documented_commands() -> Iterator[tuple[str, str, bool]]:
+    """Yield the page, the command, and whether a test reads it, for each command in a code block or in running text."""
+    for page in DOC_PAGES:
+        for section, sections in read_command_blocks(page).items():
+            is_tested = any(f'blocks("{page}")' in test and f'"{section}"' in test for test in TEST_SOURCES)
+            for lines in sections:
+                joined = "\n".join(lines).replace("\\\n", " ")
+                yield from (
+                    (page, " ".join(line.partition(" # ")[0].split()), is_tested)
+                    for line in joined.splitlines()
+                )
+        for prefix in INLINE_COMMAND_PREFIXES:
+            is_tested = any(f'inline("{page}", "{prefix}' in test for test in TEST_SOURCES)
+            yield from (
+                (page, command, is_tested) for command in read_commands_inline(page, prefix) if " " in command
+            )
+
+
+def is_make_target_tested(command: str) -> bool:
+    """Return whether CI or a test runs the target of a ``make`` command."""
+    target = next(word for word in command.split()[1:] if "=" not in word)
+    recipe = re.search(rf"^{target}:.*\n((?:\t.*\n)+)", MAKEFILE, re.MULTILINE)
+    modules = re.findall(r"-m ([\w.]+)", recipe[1]) if recipe else []
+    imports = [f"from {' import .*'.join(module.rsplit('.', 1))}\\b" for module in modules]
+    return bool(re.search(rf"(?:make|beside) (?:.* )?{target}(?![\w-])", CI_SCRIPT)) or any(
+        re.search(name, test) for name in (*modules, *imports) for test in TEST_SOURCES
+    )
+
+
+def test_every_documented_command_is_run_by_a_test() -> None:
+    all_commands = list(iter_documented_commands())
+    assert len(all_commands) > 200
+    tested_commands = "\n".join(command for _, command, is_tested in all_commands if is_tested)
+    assert [
+        f"{page}: {command}"
+        for page, command, is_tested in all_commands
+        if not is_tested
+        and command not in tested_commands
+        and not command.startswith(tuple(UNTESTED_COMMANDS))
+        and not (command.startswith("make ") and is_make_target_tested(command))
+    ] == []
+    assert [
+        prefix
+        for prefix in UNTESTED_COMMANDS
+        if not any(command.startswith(prefix) for _, command, _ in all_commands)
+    ] == []
+
+
+def test_all_code_blocks_are_fenced() -> None:
+    for page in DOC_PAGES:
+        fenced, previous_line = False, ""
+        for line in (ROOT / page).read_text(encoding="utf-8").splitlines():
+            fenced ^= line.strip().startswith("```")
+            assert fenced or previous_line or not line.startswith("    "), f"{page}: fence it: {line}"
+            previous_line = line
+
+
+def test_documented_commands_encode_user_data_as_one_base64_line(tmp_path: Path) -> None:
+    document = b"#cloud-config\n" * 50
+    for name in ("config.ign", "user-data.yaml"):
+        (tmp_path / name).write_bytes(document)
+    for lines in (IGNITION_COMMANDS, COREOS_COMMANDS):
+        process = subprocess.run(
+            ["sh", "-euc", "\n".join(lines)], cwd=tmp_path, capture_output=True, check=True
+        )
+        assert b"\n" not in process.stdout
+        assert base64.b64decode(process.stdout) == document

@@ -1,0 +1,281 @@
+"""Test stacks whose cluster uses etcd's authentication. The password may be stored only in Secrets Manager."""
+
+from __future__ import annotations
+
+import base64
+import gzip
+import json
+import os
+import re
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.model.membership import ClusterView, User
+from playground.client.local import Playground
+from playground.host.tools import find_etcd
+from playground.load import client_bundle
+from playground.load.world import World
+from tests.support import etcdctl_writes
+from tests.support.clients import ClientProgram
+from tests.support.doc_pages import read_command_blocks, read_commands_inline
+from tests.support.doc_shell import DocShell
+from tests.support.permissions import FUNCTIONS_BY_ROLE, Role, read_aws_calls
+
+pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
+
+(SETUP_COMMANDS,) = read_command_blocks("docs/operations.md")["Set up etcdctl"]
+PAGE = read_command_blocks("docs/etcd-auth.md")
+ADD_USER_COMMANDS, _, CHECK_CERTIFICATE_COMMANDS, ENABLE_AUTH_COMMANDS = PAGE["Enable authentication"]
+(MANAGE_USERS_COMMANDS,) = PAGE["Manage users"]
+(SIZE_BY_PREFIX_COMMANDS,) = PAGE["Database size by prefix"]
+CREATE_SECRET_COMMANDS, DEPLOY_USER_COMMANDS, CHANGE_PASSWORD_COMMANDS = PAGE["Password of the functions"]
+(DISABLE_AUTH_COMMAND,) = read_commands_inline("docs/etcd-auth.md", "etcd-resize user")
+
+PASSWORD = 'n0-One:may_$ee"this"'  # noqa: S105 — what must be nowhere
+CHANGED_PASSWORD = PASSWORD[::-1]
+WRONG_CREDENTIAL = "another one altogether"
+SECRET_READER_ROLES = FUNCTIONS_BY_ROLE.keys() - {"Inside", "Network"}
+"""The roles that may read the secret. The proxy function receives the password with each call instead."""
+SECRET_REFERENCE = "auth/json:SecretString:password"  # noqa: S105 — where it is, too
+
+
+@pytest.mark.long
+def test_cluster_with_auth_is_resized_without_leaking_the_password(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    """The test runs the commands of docs/etcd-auth.md."""
+    secrets = playground.client("secretsmanager")
+    secrets.create_secret(Name="auth/json", SecretString=json.dumps({"password": CHANGED_PASSWORD}))
+    secrets.create_secret(Name="auth/wrong", SecretString=WRONG_CREDENTIAL)
+    world = new_world(playground, "auth")
+    world.resize(1)
+    desk = DocShell(world, tmp_path)
+    desk.run_and_keep_environment(SETUP_COMMANDS)
+    admin = enable_auth(desk)
+    refused = world.deploy(2, EtcdPasswordSecret="auth/wrong")
+    assert (refused.ok, refused.status) == (False, "UPDATE_ROLLBACK_COMPLETE")
+    assert "etcd does not accept the user resizer with this password" in refused.reason
+    assert len(view_as_resizer(world).members) == 1
+    world.resize(2, EtcdPasswordSecret="etcd/resizer")
+    assert len(view_as_resizer(world).voters) == 2
+    change_password(desk, admin)
+    begin = time.time()
+    assert playground.invoke_function("auth", "Watch/ClusterMaintenance", {"action": "snapshot"})["Snapshot"]
+    assert playground.invoke_function("auth", "Watch/ClusterHealth")["state"] == "healthy"
+    read = [
+        call for call in read_aws_calls(playground, begin) if call.action == "secretsmanager:GetSecretValue"
+    ]
+    roles = {name: Role.from_stack(playground, "auth", name) for name in FUNCTIONS_BY_ROLE}
+    assert read
+    assert {
+        name for name, role in roles.items() if all(map(role.find_allowing_grants, read))
+    } == SECRET_READER_ROLES
+    world.resize(1, EtcdPasswordSecret=SECRET_REFERENCE)
+    desk.run_commands([DISABLE_AUTH_COMMAND], answers="auth\n")
+    world.resize(1, EtcdUser="", EtcdPasswordSecret="")
+    assert world.list_member_names() == ["auth-1"]
+    bucket = playground.get_outputs("auth")["SnapshotsBucket"]
+    leaks = [
+        text
+        for text in dump_aws_records(playground, "auth", bucket)
+        if any(spelling in text for spelling in list_password_encodings())
+    ]
+    assert leaks == []
+    world.delete()
+    assert find_files_with_password(playground) == []
+
+
+@pytest.mark.long
+def test_cluster_with_auth_is_resized_without_tls(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    playground.client("secretsmanager").create_secret(Name="open/auth", SecretString=PASSWORD)
+    world = new_world(playground, "open")
+    world.resize(1, Tls="off")
+    desk = DocShell(world, tmp_path)
+    assert "the functions need a user" in desk.run_commands(["! etcd-resize user enable-auth --yes"])
+    world.resize(1, EtcdUser="resizer", EtcdPasswordSecret="open/auth")
+    desk.run_commands(ENABLE_AUTH_COMMANDS, answers="open\n")
+    world.resize(3)
+    world.resize(1)
+    world.delete()
+
+
+@pytest.mark.ci
+@pytest.mark.timeout(900)
+def test_database_users_are_isolated_and_survive_a_restore(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    """With TLS, the functions log in with their certificate."""
+    world = new_world(playground, "shared")
+    world.resize(1)
+    desk = DocShell(world, tmp_path)
+    desk.run_and_keep_environment(SETUP_COMMANDS)
+    password = parse_printed_password(desk.run_commands(ADD_USER_COMMANDS))
+    listed, add_admin, remove = MANAGE_USERS_COMMANDS
+    admin = parse_printed_password(desk.run_commands([add_admin]))
+    assert "etcd does not ask for users yet" in desk.run_commands([listed])
+    desk.run_commands(ENABLE_AUTH_COMMANDS, answers="shared\n")
+    write = f"etcdctl --user orders:{password} put /service/orders/leader one"
+    assert "OK" in desk.run_commands([write])
+    assert "permission denied" in desk.run_commands([f"! {write.replace('/service/orders/', '/service/')}"])
+    assert "permission denied" in desk.run_commands(["! etcdctl get --prefix /service/orders/"])
+    world.resize(2)
+    assert playground.invoke_function("shared", "Watch/ClusterHealth")["state"] == "healthy"
+    snapshot = desk.run_commands(["etcd-resize snapshot"]).strip()
+    assert re.search(r"^/service/orders/ +1 +1 ", desk.run_commands(SIZE_BY_PREFIX_COMMANDS), re.MULTILINE)
+    desk.run_commands([remove])
+    assert "authentication failed" in desk.run_commands([f"! {write}"])
+
+    restored = new_world(playground, "again")
+    restored.resize(1, RestoreFrom=snapshot)
+    other = DocShell(restored, tmp_path / "again")
+    other.run_and_keep_environment(SETUP_COMMANDS)
+    assert "one" in other.run_commands([f"etcdctl --user orders:{password} get /service/orders/leader"])
+    assert "/service/orders/" in other.run_commands([listed])
+    assert find_files_with_password(playground, [password, admin]) == []
+
+
+@pytest.mark.long
+def test_manually_enabled_auth_is_reported_and_users_survive_a_ca_rotation(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    """A client that logs in as a user keeps writing while the certificate authority is rotated."""
+    for name, text in (("resizer", PASSWORD), ("mistyped", WRONG_CREDENTIAL)):
+        playground.client("secretsmanager").create_secret(Name=f"users/{name}", SecretString=text)
+    world = new_world(playground, "users")
+    world.resize(3)
+
+    def download() -> dict[str, str]:
+        bundle = client_bundle.create_bundle_loader(playground, "users")()
+        assert bundle
+        return client_bundle.write_bundle_files(bundle, tmp_path / "bundle")
+
+    environment = {
+        **download(),
+        "ETCDCTL_ENDPOINTS": ",".join(world.endpoints),
+        "PATH": f"{find_etcd().parent}:{os.defpath}",
+    }
+    for arguments in (
+        *(["user", "add", name, "--interactive=false"] for name in ("root", "resizer", "app")),
+        *(["user", "grant-role", name, "root"] for name in ("root", "resizer")),
+        ["role", "add", "app"],
+        ["role", "grant-permission", "app", "--prefix=true", "readwrite", "/app/"],
+        ["user", "grant-role", "app", "app"],
+        ["auth", "enable"],
+    ):
+        subprocess.run(["etcdctl", *arguments], env=environment, input=PASSWORD, text=True, check=True)
+
+    forbidden = "cannot take snapshots or change members"
+    report = playground.invoke_function("users", "Watch/ClusterHealth")
+    assert (report["state"], forbidden in report["problems"][0]) == ("degraded", True)
+    status = DocShell(world, tmp_path / "desk").run_commands(["! etcd-resize status"])
+    assert (
+        "Next: etcdctl --user root user add etcd-resize --no-password; etcdctl --user root user grant-role"
+        in status
+    )
+    for parameters, reason in (
+        ({}, forbidden),
+        ({"EtcdUser": "resizer", "EtcdPasswordSecret": "users/mistyped"}, "does not accept the user resizer"),
+    ):
+        refused = world.deploy(4, **parameters)
+        assert (refused.status, reason in refused.reason) == ("UPDATE_ROLLBACK_COMPLETE", True), refused
+    assert "start 4" not in world.event_summaries, "an instance was made in vain"
+    world.resize(3, EtcdUser="resizer", EtcdPasswordSecret="users/resizer")
+    assert playground.invoke_function("users", "Watch/ClusterHealth")["state"] == "healthy"
+
+    environment["ETCDCTL_USER"] = f"app:{PASSWORD}"
+    with ExitStack() as cleanup:
+        client = ClientProgram(tmp_path / "client.log", etcdctl_writes.WRITE_LOOP_COMMAND, environment)
+        cleanup.callback(client.tear_down)
+        client.start()
+        for authorities in ("1,2", "2,1", "2"):
+            world.resize(3, TlsAuthorities=authorities)
+            client.assert_still_writing()
+            download()
+            client.assert_still_writing()
+        assert playground.invoke_function("users", "Watch/ClusterHealth")["state"] == "healthy"
+
+
+def parse_printed_password(printed: str) -> str:
+    """Return the password from the Patroni settings that the command has printed."""
+    return re.findall(r"^  password: (\w+)$", printed, re.MULTILINE)[0]
+
+
+def enable_auth(desk: DocShell) -> str:
+    """Enable authentication as the page describes, and return the administrator's password.
+
+    Unlike on the page, the password contains special characters, which logs may encode in several ways.
+    """
+    make, keep, remove = CREATE_SECRET_COMMANDS
+    desk.run_commands([make])
+    password = desk.folder / "password"
+    assert re.fullmatch("[0-9a-f]{48}", password.read_text())
+    password.write_text(PASSWORD)
+    desk.run_commands([keep, remove])
+    desk.deploy(DEPLOY_USER_COMMANDS)
+    admin = parse_printed_password(desk.run_commands(["etcd-resize user add admin --root"]))
+    assert "O = client" in desk.run_commands(
+        CHECK_CERTIFICATE_COMMANDS, {"/etc/etcd-client/client.pem": '"$ETCDCTL_CERT"'}
+    )
+    desk.run_commands(ENABLE_AUTH_COMMANDS, answers="auth\n")
+    return admin
+
+
+def change_password(desk: DocShell, admin: str) -> None:
+    (desk.folder / "password").write_text(CHANGED_PASSWORD)
+    desk.run_commands(CHANGE_PASSWORD_COMMANDS, answers=f"{CHANGED_PASSWORD}\n{CHANGED_PASSWORD}\n{admin}\n")
+
+
+def view_as_resizer(world: World) -> ClusterView:
+    """Return the cluster as the page's user ``resizer`` sees it."""
+    with closing(EtcdClient(world.endpoints, world.client_bundle(), User("resizer", PASSWORD))) as gateway:
+        return gateway.observe_cluster()
+
+
+def dump_aws_records(playground: Playground, stack: str, bucket: str) -> Iterator[str]:
+    """Yield everything that CloudFormation, S3 and EC2 show about a stack and its nested stacks, as text."""
+    api, s3 = playground.client("cloudformation"), playground.client("s3")
+    for description in api.describe_stacks()["Stacks"]:
+        if description["StackName"].startswith(stack):
+            yield json.dumps(description, default=str)
+            yield json.dumps(api.get_template(StackName=description["StackId"])["TemplateBody"], default=str)
+            for describe in (api.describe_stack_events, api.describe_stack_resources):
+                yield json.dumps(describe(StackName=description["StackId"]), default=str)
+    for version in s3.list_object_versions(Bucket=bucket)["Versions"]:
+        # etcd's data has only bcrypt hashes.
+        if not re.match("[^/]+/(snapshots|etcd)/", version["Key"]):
+            stored = s3.get_object(Bucket=bucket, Key=version["Key"], VersionId=version["VersionId"])[
+                "Body"
+            ].read()
+            yield (gzip.decompress(stored) if stored.startswith(b"\x1f\x8b") else stored).decode()
+    yield json.dumps(playground.client("ec2").describe_instances(), default=str)
+
+
+def find_files_with_password(playground: Playground, secrets: Sequence[str] = ()) -> list[str]:
+    """Return the playground's files that contain a password, including its journal, logs and machines."""
+    needles = [secret.encode() for secret in secrets or list_password_encodings()]
+    files = (path for path in playground.directory.rglob("*") if path.is_file())
+    return [
+        str(path)
+        for path in files
+        if (content := path.read_bytes()) and any(spelling in content for spelling in needles)
+    ]
+
+
+def list_password_encodings() -> list[str]:
+    """Return the passwords as plain text, as JSON, as JSON within JSON, and as fragments of base64."""
+    texts = []
+    for secret in (PASSWORD, CHANGED_PASSWORD, WRONG_CREDENTIAL):
+        once = json.dumps(secret)[1:-1]
+        texts += [secret, once, json.dumps(once)[1:-1]]
+        for shift in range(3):  # Keep the groups of four characters that depend only on the secret.
+            encoded = base64.b64encode(bytes(shift) + secret.encode()).decode()
+            texts.append(encoded[4 * bool(shift) : -4])
+    return texts

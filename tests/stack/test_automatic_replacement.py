@@ -1,0 +1,136 @@
+"""Test that the stack replaces all members automatically if their image or etcd release is outdated."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from playground.client.account import SERVER_HOST
+from playground.client.local import Playground
+from playground.faults.rows.image_refresh import get_current_refresh_hour
+from playground.host.waiting import wait_until
+from playground.load.world import World
+from playground.machines import archives, images
+from tests.support.doc_pages import read_command_blocks
+from tests.support.doc_shell import DocShell
+from tests.support.permissions import FUNCTIONS_BY_ROLE, Call, Role, read_aws_calls
+
+pytestmark = [pytest.mark.stack, pytest.mark.timeout(500)]
+
+OLD_IMAGE, NEWER_IMAGE = images.derive_image_id(images.TRIXIE.get_ssm_parameter()), "ami-0fedcba9876543210"
+
+PAGE = read_command_blocks("docs/replacing.md")
+(ENABLE_REFRESH_COMMANDS,), (PIN_IMAGE_COMMANDS,) = (
+    PAGE["Replace members automatically"],
+    PAGE["Stay on an image"],
+)
+
+
+def fetch_health_report(world: World) -> dict[str, Any]:
+    """Request a health report, as a schedule also does every minute."""
+    return world.playground.invoke_function(world.stack, "Watch/ClusterHealth")
+
+
+def get_instance_images(world: World) -> set[str]:
+    """Return the images of the stack's current instances."""
+    return {machine.image for machine in world.machines}
+
+
+@pytest.mark.ci
+def test_all_members_get_a_newer_image_automatically(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world = new_world(playground, "patched")
+    world.resize(3)
+    begin, desk = time.time(), DocShell(world, tmp_path)
+    with world.inject_fault(
+        "cold", "patched-etcd-health"
+    ):  # A warm function caches image information for an hour.
+        candidate = fetch_health_report(world)["members"][0]
+        assert (candidate["image"], candidate["newer_image"], candidate["image_days"] > 30) == (
+            OLD_IMAGE,
+            "",
+            True,
+        )
+        desk.deploy(ENABLE_REFRESH_COMMANDS, {"Tue-03:00": get_current_refresh_hour()})
+        assert (fetch_health_report(world)["warnings"], fetch_health_report(world)["refreshing"]) == ([], "")
+        newest = {images.TRIXIE.get_ssm_parameter(): NEWER_IMAGE}
+        with world.write_in_background(), world.inject_fault("images.json", json.dumps(newest)):
+            assert {member["newer_image"] for member in fetch_health_report(world)["members"]} == {
+                NEWER_IMAGE
+            }
+            wait_until(
+                lambda: get_instance_images(world) == {NEWER_IMAGE}, "all have the newer image", timeout=200
+            )
+            assert world.wait_until_idle() == "UPDATE_COMPLETE"
+            world.wait_for_healthy_voters(3)
+            assert world.list_member_names() == ["patched-1", "patched-2", "patched-3"]
+            assert playground.get_stack_parameters("patched")["AutomaticReplacement"] == "1-all"
+            roles = {name: Role.from_stack(playground, "patched", name) for name in FUNCTIONS_BY_ROLE}
+            desk.deploy(
+                PIN_IMAGE_COMMANDS, {"ami-0123456789abcdef0": NEWER_IMAGE, "/etcd/image": "/patched/image"}
+            )
+        report = fetch_health_report(world)
+        assert (report["refreshing"], report["warnings"]) == ("off", [])
+        assert playground.get_stack_parameters("patched")["ImageId"] == "/patched/image"
+        assert {(member["image"], member["newer_image"]) for member in report["members"]} == {
+            (NEWER_IMAGE, "")
+        }
+
+    image_parameter = "parameter/patched/image"  # The recorded calls lack this parameter's tag.
+    requests = [
+        call for call in read_aws_calls(playground, begin) if not call.resource.endswith(image_parameter)
+    ]
+    assert [
+        call for call in requests if not any(role.find_allowing_grants(call) for role in roles.values())
+    ] == []
+    assert_compromised_function_is_denied(roles["Health"])
+
+
+@pytest.mark.long
+def test_members_get_a_patch_release_that_this_project_does_not_know(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    """The newer archive contains the programs of the known release, so members still report the known version."""
+    known = playground.default_etcd_version
+    minor, _, patch = known.rpartition(".")
+    newer = f"{minor}.{int(patch) + 1}"
+    world = new_world(playground, "secured")
+    world.resize(1, EtcdVersion="")
+    (before,), desk = world.machines, DocShell(world, tmp_path)
+    with (
+        world.inject_fault("cold", "secured-etcd-health"),
+        world.inject_fault("published", f"{newer} {known}"),
+    ):
+        desk.deploy(ENABLE_REFRESH_COMMANDS, {"Tue-03:00": get_current_refresh_hour()})
+        wait_until(lambda: before not in world.machines, "the member is replaced", timeout=200)
+        assert world.wait_until_idle() == "UPDATE_COMPLETE"
+        world.wait_for_healthy_voters(1)
+        report = fetch_health_report(world)
+        assert (report["refreshing"], report["newer_version"], report["warnings"]) == ("", newer, [])
+        github = f"INTERNET_ON_LOOPBACK={SERVER_HOST}:{playground.port} SSL_CERT_FILE={playground.certificate_path}"
+        assert f"The sha256 of etcd {newer} for " in desk.deploy([f"{github} etcd-resize upgrade"])
+    packed = archives.format_version_parameter(playground.etcd_binaries[known], newer)
+    assert playground.get_stack_parameters("secured")["EtcdVersion"] == packed
+
+
+def assert_compromised_function_is_denied(role: Role) -> None:
+    """Assert that the role denies other SSM parameters, and reboots, which only HealAfterMinutes needs."""
+    _, partition, _, region, account, *_ = role.function.split(":")
+    parameter = f"arn:{partition}:ssm:{region}:{account}:parameter/shop/image"
+    instance = f"arn:{partition}:ec2:{region}:{account}:instance/i-0123456789abcdef0"
+    provider = role.function.replace("etcd-health", "etcd-resize")
+    assert role.find_allowing_grants(
+        Call("ssm:GetParameter", parameter, {"aws:ResourceTag/etcd-resize": "image"})
+    )
+    hostile = [
+        Call("ssm:GetParameter", parameter, {}),
+        Call("ssm:GetParameters", parameter, {}),
+        Call("ec2:RebootInstances", instance, {"aws:ResourceTag/etcd-resize:provider": provider}),
+    ]
+    assert [call for call in hostile if role.find_allowing_grants(call)] == []

@@ -1,0 +1,270 @@
+"""Test the code that calls S3 and EC2 against the playground.
+
+The tests of the stored state also run against the fake bucket, so that both behave the same.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import ssl
+import urllib.request
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, ExitStack
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from etcd_resize.aws.bucket import Bucket
+from etcd_resize.aws.ec2 import Instances, S3Endpoints
+from etcd_resize.aws.restore_folder import RestoreFolder
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import Overtaken, Refused, Retryable
+from etcd_resize.handlers.network import reconcile_endpoints
+from etcd_resize.model.membership import DesiredMember, Identity
+from etcd_resize.model.records import LockRecord, ManagedMember, MemberRecord, State, StoredSettings
+from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.vpc import plan_acquire_endpoint, plan_release_endpoint
+from playground.client.local import Playground
+from tests.support.fake_bucket import FakeBucket
+from tests.support.fake_clock import FakeClock
+
+pytestmark = pytest.mark.stack
+
+IDENTITY = Identity("etcd", "etcd-2", "10.0.0.2")
+PREFIX = "etcd/stacks/etcd"
+MEMBER_RECORD = MemberRecord(
+    "added", "request", (("Name", "etcd-2"), ("UserData", "e30=")), (("VolumeSize", "20"),)
+)
+MANAGED_MEMBER = ManagedMember(
+    DesiredMember(IDENTITY, "i-1"),
+    protected=True,
+    certificates=(("ab", 1.5),),
+    settings=MEMBER_RECORD.settings,
+)
+STATE = State(
+    "arn:stack",
+    LockRecord("event", 2, 1.5, ("past",)),
+    2**63,
+    "first",
+    (("b",), ("a",)),
+    members=(MANAGED_MEMBER,),
+)
+
+
+@pytest.fixture
+def aws(playground: Playground, monkeypatch: pytest.MonkeyPatch) -> Playground:
+    for name, value in playground.aws_variables.items():
+        monkeypatch.setenv(name, value)
+    return playground
+
+
+@pytest.fixture(params=["fake", "real"])
+def bucket(request: pytest.FixtureRequest, aws: Playground) -> Any:
+    if request.param == "fake":
+        return FakeBucket()
+    name = f"journal-{os.getpid()}-{abs(hash(request.node.name)) % 10**6}"
+    aws.client("s3").create_bucket(Bucket=name)
+    return Bucket(name)
+
+
+def test_member_record_round_trips(bucket: Any) -> None:
+    assert bucket.read_member_record(IDENTITY) is None
+    bucket.overwrite_member_record(IDENTITY, MEMBER_RECORD)
+    assert bucket.read_member_record(IDENTITY) == MEMBER_RECORD
+
+
+def test_state_is_written_only_if_unchanged_since_it_was_read(bucket: Any) -> None:
+    assert bucket.read_state(PREFIX) == (State(), "")
+    first = bucket.write_state(PREFIX, STATE, "")
+    assert bucket.read_state(PREFIX) == (STATE, first)
+    with pytest.raises(Overtaken):
+        # This writer read before any state existed.
+        bucket.write_state(PREFIX, State("another"), "")
+    second = bucket.write_state(PREFIX, replace(STATE, settled=True), first)
+    with pytest.raises(Overtaken):
+        bucket.write_state(PREFIX, State("another"), first)
+    assert bucket.read_state(PREFIX) == (replace(STATE, settled=True), second)
+
+
+def test_settings_round_trip_with_their_restore_source(bucket: Any) -> None:
+    assert bucket.read_settings(PREFIX) is None
+    stored = StoredSettings(
+        "arn", (("Tls", "on"),), (("Tls", "off"),), "3.6.17", RestoreSnapshot("s3://a/b", "5c", 9)
+    )
+    bucket.write_settings(PREFIX, stored)
+    assert bucket.read_settings(PREFIX) == stored
+
+
+def test_object_is_replaced_only_if_unchanged_since_it_was_read(bucket: Any) -> None:
+    assert bucket.read_document("etcd", "pki/revoked") is None
+    assert bucket.replace_document("etcd", "pki/revoked", b"1")
+    assert not bucket.replace_document("etcd", "pki/revoked", b"2")  # The last read found no value.
+    assert bucket.read_document("etcd", "pki/revoked") == b"1"
+    bucket.write_document("etcd", "pki/revoked", b"3")
+    assert not bucket.replace_document("etcd", "pki/revoked", b"2")
+    assert bucket.read_document("etcd", "pki/revoked") == b"3"
+    assert bucket.replace_document("etcd", "pki/revoked", b"4")
+
+
+def test_restart_lock_expiry_round_trips(bucket: Any) -> None:
+    assert bucket.read_restart_lock(PREFIX) == 0
+    for until in (1.5, 0.0):
+        assert bucket.write_restart_lock(PREFIX, until)
+        assert bucket.read_restart_lock(PREFIX) == until
+
+
+def test_restart_lock_stays_exclusive_after_a_holder_times_out(aws: Playground) -> None:
+    name, clock = f"restarts-{os.getpid()}", FakeClock()
+    aws.client("s3").create_bucket(Bucket=name)
+    first, second = Bucket(name), Bucket(name)
+
+    def acquire_restart_lock(bucket: Bucket) -> AbstractContextManager[None]:
+        return Stack(SimpleNamespace(state_store=bucket, clock=clock), PREFIX).hold_restart_lock(60)
+
+    with ExitStack() as later:
+        with acquire_restart_lock(first):
+            with pytest.raises(Refused, match="another command"), acquire_restart_lock(second):
+                pass
+            clock.sleep(61)
+            later.enter_context(acquire_restart_lock(second))
+        with pytest.raises(Refused, match="another command"), acquire_restart_lock(first):
+            pass
+    assert first.read_restart_lock(PREFIX) == second.read_restart_lock(PREFIX) == 0
+    assert (first.write_restart_lock(PREFIX, 1.0), second.write_restart_lock(PREFIX, 2.0)) == (True, False)
+
+
+def test_snapshot_is_stored_unchanged(aws: Playground) -> None:
+    aws.client("s3").create_bucket(Bucket="snapshots")
+    chunks = [os.urandom(1 << 20) for _ in range(18)]  # This makes three parts, the last one short.
+    uri = Bucket("snapshots").upload_snapshot("etcd", "now", iter([*chunks, b"", b"end"]))
+    assert uri == "s3://snapshots/etcd/snapshots/now.db"
+    stored = aws.client("s3").get_object(Bucket="snapshots", Key="etcd/snapshots/now.db")["Body"].read()
+    assert stored == b"".join(chunks) + b"end"
+
+
+@pytest.mark.parametrize("mebibytes", [1, 18])
+def test_interrupted_snapshot_leaves_no_object_or_upload(aws: Playground, mebibytes: int) -> None:
+    def stream_then_fail() -> Iterator[bytes]:
+        yield from (os.urandom(1 << 20) for _ in range(mebibytes))
+        raise Retryable("the snapshot is incomplete or damaged")
+
+    s3, name = aws.client("s3"), f"broken-{mebibytes}"
+    s3.create_bucket(Bucket=name)
+    with pytest.raises(Retryable, match="is incomplete or damaged"):
+        Bucket(name).upload_snapshot("etcd", "now", stream_then_fail())
+    assert s3.list_objects_v2(Bucket=name)["KeyCount"] == 0
+    assert s3.list_multipart_uploads(Bucket=name).get("Uploads", []) == []
+
+
+def test_small_snapshot_chunks_are_combined_into_multipart_parts(
+    aws: Playground,
+) -> None:
+    """A short read must not count as the end of a small file, or the snapshot is buffered and sent in one piece."""
+    s3 = aws.client("s3")
+    s3.create_bucket(Bucket="parts")
+    chunk = os.urandom(32_768)  # etcd sends chunks of this size.
+    Bucket("parts").upload_snapshot("etcd", "now", iter([chunk] * 576))  # 18 MiB
+    etag = s3.head_object(Bucket="parts", Key="etcd/snapshots/now.db")["ETag"].strip('"')
+    assert etag.endswith("-3"), "the number of parts"
+
+
+def test_invalid_or_missing_snapshot_is_not_restored(aws: Playground) -> None:
+    s3 = aws.client("s3")
+    s3.create_bucket(Bucket="foreign")
+    s3.put_object(Bucket="foreign", Key="text.db", Body=b"not a database" * 1000)
+    s3.put_object(Bucket="foreign", Key="zeros.db", Body=bytes(16_384 + 32))
+    for key, message in {
+        "text.db": "cannot restore s3://foreign/text.db: it is incomplete, or not a snapshot: it has 14000 bytes",
+        "zeros.db": "cannot restore s3://foreign/zeros.db: it is not a snapshot of etcd",
+        "nothing.db": "cannot read s3://foreign/nothing.db: ",
+    }.items():
+        with pytest.raises(Refused, match=message):
+            RestoreFolder("journal").describe_snapshot(f"s3://foreign/{key}")
+
+
+def test_document_is_stored_unchanged_and_its_url_needs_no_credentials(
+    bucket: Any, aws: Playground, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    document = bytes(range(256)) * 300
+    monkeypatch.setattr("boto3.DEFAULT_SESSION", None)  # The session caches the first credentials.
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        # The playground's S3 verifies signatures and knows these keys.
+        monkeypatch.setenv(name, "test")
+    url = bucket.publish_user_data(IDENTITY, document)
+    if isinstance(bucket, FakeBucket):
+        assert bucket.documents == {url: document}
+        return
+    digest = hashlib.sha256(document).hexdigest()[:16]
+    key = f"etcd/userdata/etcd-2@10.0.0.2-{digest}"
+    assert aws.client("s3").get_object(Bucket=bucket._name, Key=key)["Body"].read() == document
+    trusted = ssl.create_default_context(cafile=aws.aws_variables["AWS_CA_BUNDLE"])
+    for name in aws.aws_variables:
+        monkeypatch.delenv(name)
+    with urllib.request.urlopen(url, context=trusted) as response:  # noqa: S310 — it is https
+        assert response.read() == document
+
+
+def test_missing_bucket_raises_a_clear_error(aws: Playground) -> None:
+    del aws
+    with pytest.raises(
+        Refused, match=r"cannot write etcd/members/etcd-2@10\.0\.0\.2\.json in the bucket nowhere: "
+    ):
+        Bucket("nowhere").overwrite_member_record(IDENTITY, MEMBER_RECORD)
+    with pytest.raises(
+        Refused, match=r"cannot store etcd/userdata/etcd-2@10\.0\.0\.2-\w{16} in the bucket nowhere: "
+    ):
+        Bucket("nowhere").publish_user_data(IDENTITY, b"document")
+
+
+def test_missing_instance_can_be_unprotected_but_not_protected(aws: Playground) -> None:
+    del aws
+    instances, removed = Instances(), "i-0123456789abcdef0"
+    instances.unprotect(removed)
+    assert not instances.is_protected(removed)
+    assert instances.read_last_console_line(removed) == ""
+    with pytest.raises(
+        Refused, match=rf"cannot turn on the termination protection of {removed}: InvalidInstanceID\.NotFound"
+    ):
+        instances.protect(removed)
+    with pytest.raises(Refused, match=rf"cannot look up the instance {removed}: InvalidInstanceID\.NotFound"):
+        instances.verify_member_instance(DesiredMember(IDENTITY, removed), "arn:stack")
+
+
+def test_unreachable_ec2_raises_a_clear_error_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {
+        "AWS_ENDPOINT_URL": "https://127.0.0.1:9",
+        "AWS_ACCESS_KEY_ID": "a",
+        "AWS_SECRET_ACCESS_KEY": "b",
+        "AWS_DEFAULT_REGION": "eu-west-1",
+    }.items():
+        monkeypatch.setenv(name, value)
+    with pytest.raises(Refused, match=r"cannot look up the image ami-.*: AWS gave no answer"):
+        Instances().describe_image("ami-0123456789abcdef0")
+
+
+def test_stacks_of_a_vpc_share_its_s3_endpoint_and_the_last_one_deletes_it(aws: Playground) -> None:
+    ec2 = aws.client("ec2")
+    vpc = ec2.create_vpc(CidrBlock="10.7.0.0/16")["Vpc"]["VpcId"]
+    tables = [ec2.create_route_table(VpcId=vpc)["RouteTable"]["RouteTableId"] for _ in range(2)]
+    endpoints = S3Endpoints(vpc, "token")
+    first, second = (f"arn:aws:cloudformation:us-east-1:000000000000:stack/{name}/1" for name in "ab")
+    reconcile_endpoints(
+        endpoints, lambda: plan_acquire_endpoint(endpoints.list_endpoints(), frozenset(tables[:1]), first)
+    )
+    (endpoint,) = endpoints.list_endpoints()
+    reconcile_endpoints(
+        endpoints, lambda: plan_acquire_endpoint(endpoints.list_endpoints(), frozenset(tables), second)
+    )
+    (shared,) = endpoints.list_endpoints()
+    assert (shared.id, shared.tables) == (endpoint.id, frozenset(tables))
+    for stack, remaining in ((first, 1), (second, 0)):
+        reconcile_endpoints(
+            endpoints,
+            lambda stack=stack: plan_release_endpoint(endpoints.list_endpoints(), stack, needed=False),
+        )  # type: ignore[misc]
+        assert len(endpoints.list_endpoints()) == remaining
+    assert not endpoints.are_needed()
+    ec2.delete_vpc(VpcId=vpc)

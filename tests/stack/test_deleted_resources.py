@@ -1,0 +1,275 @@
+"""Test that following ``etcd-resize status`` brings back deleted resources and uploads of a stack."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from playground.client.local import Playground
+from playground.host.waiting import wait_until
+from playground.load.world import World
+from tests.support.doc_shell import DocShell
+
+pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]
+
+NewWorld = Callable[[Playground, str], World]
+
+
+def follow_advice(desk: DocShell, max_commands: int = 5) -> list[str]:
+    """Run the commands that ``status`` suggests, and return its outputs from while the cluster was not fine."""
+    statuses, printed = list[str](), ""
+    while command := re.search(
+        r"^Next: (.+)$", status := desk.run_commands(["etcd-resize status || true"]), re.MULTILINE
+    ):
+        statuses.append(status)
+        assert len(statuses) <= max_commands, printed + status
+        printed = desk.run_commands([f"{command[1]} || true"], answers=3 * f"{status.split()[0]}\n")
+    assert " is fine: " in status, printed + status
+    return [status for status in statuses if " is fine: " not in status]
+
+
+def run_etcdctl(desk: DocShell, arguments: str) -> str:
+    return desk.run_commands(['eval "$(etcd-resize connect)"', f"etcdctl {arguments}"])
+
+
+def get_physical_ids(playground: Playground, stack: str) -> dict[str, str]:
+    listed = playground.client("cloudformation").describe_stack_resources(StackName=stack)["StackResources"]
+    return {resource["LogicalResourceId"]: resource.get("PhysicalResourceId", "") for resource in listed}
+
+
+def delete_nested_stack(playground: Playground, world: World, logical: str) -> str:
+    nested = get_physical_ids(playground, world.stack)[logical]
+    playground.client("cloudformation").delete_stack(StackName=nested)
+    return playground.wait_for_stack(nested)
+
+
+@pytest.mark.ci
+def test_deleted_resources_are_recreated_and_block_deletion_until_then(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    world = new_world(playground, "tidied")
+    desk, functions = DocShell(world, tmp_path), playground.client("lambda")
+    world.resize(1)
+    run_etcdctl(desk, "put kept yes")
+    before, physical_ids = world.describe_members_by_id(), get_physical_ids(playground, "tidied")
+    watch = get_physical_ids(playground, physical_ids["Watch"])
+    names = [f"tidied-etcd-{name}" for name in ("resize", "inside", "net", "health", "upkeep", "check")]
+    for name in names:
+        functions.delete_function(FunctionName=name)
+    logs = playground.client("logs")
+    for group in ("NetworkLog", "ProviderLog"):
+        logs.delete_log_group(logGroupName=physical_ids[group])
+    playground.client("cloudwatch").delete_alarms(AlarmNames=[watch["NoLeaderAlarm"]])
+    events, iam = playground.client("events"), playground.client("iam")
+    targets = events.list_targets_by_rule(Rule=watch["UpkeepSchedule"])["Targets"]
+    events.remove_targets(Rule=watch["UpkeepSchedule"], Ids=[target["Id"] for target in targets])
+    events.delete_rule(Name=watch["UpkeepSchedule"])
+    for policy in iam.list_role_policies(RoleName=physical_ids["NetworkRole"])["PolicyNames"]:
+        iam.delete_role_policy(RoleName=physical_ids["NetworkRole"], PolicyName=policy)
+    iam.delete_role(RoleName=physical_ids["NetworkRole"])
+
+    refusal = desk.run_commands(["! etcd-resize delete --yes"])
+    assert "nothing was deleted" in refusal
+    assert "the function tidied-etcd-resize" in refusal
+    (status,) = follow_advice(desk)
+    for name in (
+        *names,
+        physical_ids["NetworkLog"],
+        physical_ids["NetworkRole"],
+        watch["NoLeaderAlarm"],
+        watch["FailedSteps"],
+        watch["UpkeepSchedule"],
+    ):
+        assert name in status
+    assert get_physical_ids(playground, "tidied").keys() == physical_ids.keys()
+    assert get_physical_ids(playground, physical_ids["Watch"]).keys() == watch.keys()
+    assert len(logs.describe_metric_filters(logGroupName=physical_ids["ProviderLog"])["metricFilters"]) == 1
+    assert "events.amazonaws.com" in functions.get_policy(FunctionName=names[0])["Policy"]
+    assert (world.describe_members_by_id(), "yes" in run_etcdctl(desk, "get kept")) == (before, True)
+
+    variables = functions.get_function_configuration(FunctionName=names[1])["Environment"]["Variables"]
+    functions.update_function_configuration(
+        FunctionName=names[1], Environment={"Variables": {**variables, "BUCKET": "no-such-bucket"}}
+    )
+    assert "nothing was deleted" in desk.run_commands(["! etcd-resize delete --yes"]), (
+        "only an attempt shows this"
+    )
+    assert world.wait_until_idle() == "UPDATE_COMPLETE"
+
+    functions.delete_function(FunctionName=names[0])
+    desk.run_commands(["etcd-resize delete --yes --without-snapshot"])
+    assert (world.machines, world.exists) == ([], False)
+    stacks = playground.client("cloudformation").describe_stacks()["Stacks"]
+    assert [stack["StackName"] for stack in stacks if stack["StackName"].startswith("tidied")] == []
+
+
+def list_member_records(playground: Playground, zone: str) -> list[dict[str, Any]]:
+    records = playground.client("route53").list_resource_record_sets(HostedZoneId=zone)["ResourceRecordSets"]
+    member_records = (record for record in records if "SetIdentifier" in record)
+    return sorted(member_records, key=lambda record: (record["Name"], record["SetIdentifier"]))
+
+
+def delete_records(playground: Playground, zone: str, records: list[dict[str, Any]]) -> None:
+    changes = [{"Action": "DELETE", "ResourceRecordSet": record} for record in records]
+    playground.client("route53").change_resource_record_sets(
+        HostedZoneId=zone, ChangeBatch={"Changes": changes}
+    )
+
+
+def delete_zone(playground: Playground, zone: str) -> None:
+    delete_records(playground, zone, list_member_records(playground, zone))
+    playground.client("route53").delete_hosted_zone(Id=zone)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("without_endpoint")
+def test_interrupted_repair_with_a_role_restores_key_dns_layers_policy_and_endpoint(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    world = new_world(playground, "swept")
+    desk, kms, iam = DocShell(world, tmp_path), playground.client("kms"), playground.client("iam")
+    had_role = playground.get_stack_status("etcd-resize-role")
+    deploy = (
+        "etcd-resize deploy --role-arn etcd-resize ClusterName=swept ClusterSize=1 CloudWatchMetrics=all …"
+    )
+    desk.deploy(["etcd-resize role", deploy])
+    run_etcdctl(desk, "put kept yes")
+    before, physical_ids = world.describe_members_by_id(), get_physical_ids(playground, "swept")
+    watch, records = (
+        get_physical_ids(playground, physical_ids["Watch"]),
+        list_member_records(playground, physical_ids["HostedZone"]),
+    )
+
+    kms.schedule_key_deletion(KeyId=physical_ids["CertificatesKey"], PendingWindowInDays=7)
+    delete_records(playground, physical_ids["HostedZone"], records[:1])
+    key, record = json.loads(desk.run_commands(["! etcd-resize status --json"]))["missing"]
+    assert f"AWS deletes the KMS key {physical_ids['CertificatesKey']} on " in key["text"]
+    assert record["text"].endswith(f"DNS records of {records[0]['Name'].rstrip('.')}")
+    assert "nothing was deleted" in desk.run_commands(["! etcd-resize delete --yes"])
+    assert len(follow_advice(desk)) == 1
+    assert list_member_records(playground, physical_ids["HostedZone"]) == records
+
+    layers = [physical for physical in physical_ids.values() if ":layer:" in physical]
+    for name, version in (layer.split(":")[-2:] for layer in layers):
+        playground.client("lambda").delete_layer_version(LayerName=name, VersionNumber=int(version))
+    for user in iam.list_entities_for_policy(PolicyArn=physical_ids["InterfacesPolicy"])["PolicyRoles"]:
+        iam.detach_role_policy(RoleName=user["RoleName"], PolicyArn=physical_ids["InterfacesPolicy"])
+    iam.delete_policy(PolicyArn=physical_ids["InterfacesPolicy"])
+    delete_zone(playground, physical_ids["HostedZone"])
+    playground.delete_s3_endpoint()
+    # It uses a layer.
+    playground.client("lambda").delete_function(FunctionName=watch["ClusterMaintenance"])
+    playground.client("cloudwatch").delete_dashboards(DashboardNames=[watch["Dashboard"]])
+    report = json.loads(desk.run_commands(["! etcd-resize status --json"]))
+    assert (report["state"], len(layers)) == ("degraded", 2)
+    for name in (
+        *layers,
+        physical_ids["InterfacesPolicy"],
+        physical_ids["HostedZone"],
+        "S3 gateway",
+        watch["Dashboard"],
+    ):
+        assert name in report["problems"][-1]
+
+    until_begun = "until grep -q 'swept-Watch.*forgets' printed || ! kill -0 $!; do sleep 0.1; done"
+    desk.run_commands(["etcd-resize repair --yes >printed 2>&1 &", until_begun, "kill $! || ! cat printed"])
+    wait_until(
+        lambda: not playground.get_stack_status(physical_ids["Watch"]).endswith("IN_PROGRESS"),
+        "the nested stack rests",
+    )
+    (status,) = follow_advice(desk)
+    assert "the hosted zone HostedZone" in status
+    after = get_physical_ids(playground, "swept")
+    assert (after.keys(), get_physical_ids(playground, physical_ids["Watch"]).keys()) == (
+        physical_ids.keys(),
+        watch.keys(),
+    )
+    assert list_member_records(playground, after["HostedZone"]) == records
+    assert playground.describe_stack("swept")["RoleARN"].endswith("role/etcd-resize")
+    desk.run_commands(["etcd-resize snapshot"])
+    assert (world.describe_members_by_id(), "yes" in run_etcdctl(desk, "get kept")) == (before, True)
+    world.delete()
+    if not had_role:
+        desk.run_commands(["etcd-resize role --delete"])
+
+
+@pytest.mark.long
+def test_deleted_user_zone_is_replaced_and_stack_without_its_bucket_can_be_deleted(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    world, vpc = new_world(playground, "bare"), {"VPCRegion": "us-east-1", "VPCId": playground.vpc_id}
+    created = playground.client("route53").create_hosted_zone(
+        Name="team.test", CallerReference="bare", VPC=vpc
+    )
+    desk, zone = DocShell(world, tmp_path), created["HostedZone"]["Id"].rpartition("/")[2]
+    parameters = f"HostedZoneId={zone} Domain=etcd.team.test"
+    desk.deploy([f"etcd-resize deploy ClusterName=bare ClusterSize=1 {parameters} …"])
+    physical_ids = get_physical_ids(playground, "bare")
+    delete_zone(playground, zone)
+    playground.client("kms").disable_key(KeyId=physical_ids["CertificatesKey"])
+    assert [status.split()[-1] for status in follow_advice(desk)] == ["repair", "HostedZoneId="]
+    assert len(list_member_records(playground, playground.get_outputs("bare")["HostedZoneId"])) == 4
+
+    s3 = playground.client("s3")
+    for version in s3.list_object_versions(Bucket=physical_ids["Snapshots"])["Versions"]:
+        s3.delete_object(Bucket=physical_ids["Snapshots"], Key=version["Key"], VersionId=version["VersionId"])
+    s3.delete_bucket(Bucket=physical_ids["Snapshots"])
+    for command in ("status", "repair --yes", "delete --yes"):
+        assert f"the bucket {physical_ids['Snapshots']} is deleted for good" in desk.run_commands(
+            [f"! etcd-resize {command}"]
+        )
+    desk.run_commands(["etcd-resize delete --yes --without-snapshot"])
+    assert (world.machines, world.exists) == ([], False)
+
+
+@pytest.mark.long
+def test_deleted_nested_stacks_are_recreated_even_after_a_failed_update(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    world = new_world(playground, "nests")
+    desk = DocShell(world, tmp_path)
+    world.resize(3)
+    run_etcdctl(desk, "put kept yes")
+    assert delete_nested_stack(playground, world, "Watch") == "DELETE_COMPLETE"
+    assert delete_nested_stack(playground, world, "Member1") == "DELETE_FAILED", "EC2 protects its instance"
+    assert world.deploy(3, LogRetentionDays="7").status == "UPDATE_ROLLBACK_FAILED"
+    assert "the nested stack Member1" in follow_advice(desk)[0]
+    assert [machine.name for machine in world.machines] == ["nests-1", "nests-2", "nests-3"]
+    assert "yes" in run_etcdctl(desk, "get kept")
+
+    playground.unprotect_instances(world.get_machine(1).instance, world.get_machine(2).instance)
+    for logical in ("Member1", "Member2"):
+        assert delete_nested_stack(playground, world, logical) == "DELETE_COMPLETE"
+    assert "no quorum" in follow_advice(desk)[0]
+    assert len(world.read_view().voters) == 3
+    assert "yes" in run_etcdctl(desk, "get kept")
+
+    world.kill(1)
+    world.kill(2)
+    assert "no last snapshot" in desk.run_commands(["etcd-resize delete --yes"])
+    assert not world.exists
+
+
+@pytest.mark.long
+def test_deleted_uploads_are_restored_even_after_a_failed_rollback(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    world = new_world(playground, "cleaned")
+    desk, s3 = DocShell(world, tmp_path), playground.client("s3")
+    desk.deploy(["etcd-resize deploy ClusterName=cleaned ClusterSize=1 …"])
+    (bucket,) = (
+        entry["Name"] for entry in s3.list_buckets()["Buckets"] if re.match(r"etcd-resize-\d", entry["Name"])
+    )
+    desk.run_commands([f"aws s3 rm --recursive s3://{bucket} --exclude '*' --include '*-member.yaml'"])
+    (status,) = follow_advice(desk)
+    assert "no longer in S3" in status
+    desk.run_commands([f"aws s3 rm --recursive s3://{bucket}"])
+    # sam uploads the code to another location.
+    failed = playground.deploy("cleaned", {"EtcdVersion": "9.9.9"})
+    assert failed.status == "UPDATE_ROLLBACK_FAILED"
+    assert [status.split()[-1] for status in follow_advice(desk)] == ["repair", "deploy"]

@@ -1,0 +1,165 @@
+"""Test that the cluster's names in the VPC's DNS always lead a client to the cluster."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+from etcd_resize.model.membership import CLIENT_PORT
+from playground.client.local import Playground
+from playground.load import client_bundle
+from playground.load.world import World
+from tests.support.dns_lookup import resolve_records as look_up
+from tests.support.doc_pages import read_command_blocks, read_commands_inline
+from tests.support.doc_shell import DocShell
+
+pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(600)]
+
+(LOOKUP_COMMANDS,) = read_command_blocks("docs/playground.md")["Network and DNS"]
+(DISCOVERY_SRV_COMMAND,) = read_commands_inline("docs/design.md", "etcdctl --discovery-srv")
+DOMAIN = "named.internal"
+DNS_NAMES = (DOMAIN, *(f"named-{number}.{DOMAIN}" for number in (1, 2, 3)))
+
+
+@pytest.fixture(autouse=True)
+def _with_a_name_server(playground: Playground) -> None:
+    if not playground.in_vpc_prefix:
+        pytest.skip("a name server needs port 53, and so root")
+
+
+class NameChecker:
+    """A checker that tests whether each DNS name leads to an etcd whose certificate has that name."""
+
+    def __init__(self, world: World, folder: Path) -> None:
+        credentials = world.client_bundle()
+        assert credentials
+        files = client_bundle.write_bundle_files(credentials, folder)
+        self._playground = world.playground
+        self._context = ssl.create_default_context(cafile=files["ETCDCTL_CACERT"])
+        self._context.load_cert_chain(files["ETCDCTL_CERT"], files["ETCDCTL_KEY"])
+        self.rounds, self.failed_names = 0, list[str]()
+
+    @contextmanager
+    def check_continuously(self) -> Iterator[None]:
+        """Check all names repeatedly during the block, and assert that each one always leads to a member."""
+        done = threading.Event()
+
+        def poll() -> None:
+            while not done.is_set():
+                self.failed_names += [name for name in DNS_NAMES if not self.leads_to_etcd(name)]
+                self.rounds += 1
+
+        thread = threading.Thread(target=poll, name="names")
+        thread.start()
+        try:
+            yield
+        finally:
+            done.set()
+            thread.join()
+        assert self.failed_names == []
+
+    def leads_to_etcd(self, name: str) -> bool:
+        """Return whether any address of the name responds. A real client also tries all addresses."""
+        return any(self._is_etcd(address, name) for address in look_up(self._playground, name))
+
+    def _is_etcd(self, address: str, name: str) -> bool:
+        try:
+            with (
+                socket.create_connection((address, CLIENT_PORT), 2) as plain,
+                closing(http.client.HTTPConnection(name)) as connection,
+            ):
+                connection.sock = self._context.wrap_socket(plain, server_hostname=name)
+                connection.request("GET", "/version")
+                return "etcdserver" in json.load(connection.getresponse())
+        except OSError:
+            return False
+
+
+@contextmanager
+def disable_dns_hostnames(playground: Playground) -> Iterator[None]:
+    """Turn off DNS hostnames, as in most VPCs that were not made for private hosted zones."""
+    ec2, vpc = playground.client("ec2"), playground.vpc_id
+    ec2.modify_vpc_attribute(VpcId=vpc, EnableDnsHostnames={"Value": False})
+    try:
+        yield
+    finally:
+        ec2.modify_vpc_attribute(VpcId=vpc, EnableDnsHostnames={"Value": True})
+
+
+def resolve_records(playground: Playground) -> Mapping[str, list[str]]:
+    """Return the current DNS records of each name."""
+    services = [f"_etcd-{kind}-ssl._tcp.{DOMAIN}" for kind in ("client", "server")]
+    return {name: look_up(playground, name) for name in DNS_NAMES} | {
+        name: [value.split(" ", 2)[2] for value in look_up(playground, name, "SRV")] for name in services
+    }
+
+
+def build_expected_records(world: World) -> Mapping[str, list[str]]:
+    """Return the records that each name should have for the existing machines."""
+    machines = {f"{machine.name}.{DOMAIN}": machine.address for machine in world.machines}
+    return {
+        DOMAIN: sorted(machines.values()),
+        **{name: [machines[name]] if name in machines else [] for name in DNS_NAMES[1:]},
+        f"_etcd-client-ssl._tcp.{DOMAIN}": [f"2379 {name}." for name in machines],
+        f"_etcd-server-ssl._tcp.{DOMAIN}": [f"2380 {name}." for name in machines],
+    }
+
+
+@pytest.mark.long
+def test_dns_names_track_the_members_and_always_resolve_during_a_replacement(
+    playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
+) -> None:
+    world = new_world(playground, "named")
+    world.resize(3)
+    outputs = playground.get_outputs("named")
+    assert outputs["Domain"] == DOMAIN
+    endpoints = outputs["ClientEndpoints"]
+    assert endpoints == ",".join(f"https://{name}:2379" for name in DNS_NAMES[1:])
+    assert resolve_records(playground) == build_expected_records(world)
+    desk = DocShell(world, tmp_path)
+    actual = desk.run_commands(
+        LOOKUP_COMMANDS, {".playground/in-vpc": playground.in_vpc_prefix[0], "etcd.internal": DOMAIN}
+    )
+    assert actual.split()[0] in {machine.address for machine in world.machines}
+    desk.run_commands([outputs["ClientBundleCommand"]])
+    bundle = "--cacert=etcd-client/ca.pem --cert=etcd-client/client.pem --key=etcd-client/client-key.pem"
+    by_srv, by_names = (
+        f"{DISCOVERY_SRV_COMMAND}={DOMAIN} {bundle}",
+        f"etcdctl --endpoints={endpoints} {bundle}",
+    )
+    desk.run_commands([f"{by_srv} put kept yes"])
+
+    before, checker = build_expected_records(world), NameChecker(world, tmp_path / "client_bundle")
+    begun = time.monotonic()
+    with checker.check_continuously():
+        world.resize(3, Members="green")
+    print(f"{checker.rounds} rounds in {time.monotonic() - begun:.0f} s")  # noqa: T201 - shown by pytest -rP
+    assert checker.rounds > 10
+    assert resolve_records(playground) == build_expected_records(world) != before
+    assert playground.get_outputs("named")["ClientEndpoints"] == endpoints
+    for etcdctl in (by_srv, by_names):
+        assert desk.run_commands([f"{etcdctl} get kept --print-value-only"]) == "yes\n"
+
+    world.resize(1)
+    assert resolve_records(playground) == build_expected_records(world)
+    assert playground.get_outputs("named")["ClientEndpoints"] == f"https://{DOMAIN}:2379"
+    with disable_dns_hostnames(playground):
+        world.resize(1, StabilizationSeconds="1")
+        assert playground.get_outputs("named")["ClientEndpoints"] == world.endpoints[0]
+    with world.inject_fault("install-fails", "named-3 E: Unable to locate package"):
+        assert not world.deploy(3).ok
+    assert resolve_records(playground) == build_expected_records(world)
+    assert checker.leads_to_etcd(DOMAIN)
+    world.resize(1, Domain="off")
+    zones = playground.client("route53").list_hosted_zones()["HostedZones"]
+    assert outputs["HostedZoneId"] not in "".join(zone["Id"] for zone in zones)
+    assert playground.get_outputs("named")["ClientEndpoints"] == world.endpoints[0]

@@ -1,0 +1,319 @@
+"""Test an operator's routine tasks: the health report, and the commands of the runbook and docs/production.md."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator, Mapping
+from fnmatch import fnmatch
+from pathlib import Path
+from typing import Any
+
+import pytest
+from botocore.client import BaseClient
+from botocore.exceptions import ClientError
+
+from etcd_resize_cli.__main__ import main
+from playground import __main__ as command
+from playground.client.account import REAL_ACCOUNT_VARIABLES
+from playground.client.local import Playground
+from playground.faults.fault_playground import FaultPlayground
+from playground.host.tools import ROOT
+from playground.host.waiting import wait_until
+from playground.load.world import World
+from playground.machines.machines import Machine
+from tests.support.addresses import COMMAND_NETWORK, find_free_port
+from tests.support.cluster_keys import put_key, read_test_keys
+from tests.support.doc_pages import read_code_samples, read_command_blocks, read_commands_inline
+from tests.support.doc_shell import DocShell
+from tests.support.etcd import require_etcd
+from tests.support.same_name_stack import SameNameWorld
+
+pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(1800)]
+
+PAGE = read_command_blocks("docs/operations.md") | read_command_blocks("docs/production.md")
+_, (*_, DEPLOY_COMMAND) = read_command_blocks("README.md")["Create a cluster in your AWS account"]
+(CREATE_STAGING_COMMAND,) = read_commands_inline("docs/production.md", "etcd-resize deploy --stack")
+LOGS_COMMANDS = read_commands_inline("docs/operations.md", "etcd-resize logs")
+LIST_SUBNETS_COMMANDS = read_commands_inline("docs/errors.md", "etcd-resize vpc --instance-type")
+SAVE_SNAPSHOT_COMMANDS = read_commands_inline("docs/operations.md", "etcdctl snapshot")
+(SINGLE_ENDPOINT_COMMAND,) = read_commands_inline(
+    "docs/operations.md", "ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*}"
+)
+STAGING_STACK = "etcd-staging"
+SETUP_SECTION, FAILED_DELETION_SECTION = "Set up etcdctl", "Deletion fails"
+UPDATE_COMPLETE_OUTPUT = "etcd: UPDATE_COMPLETE"
+EXPECTED_OUTPUT = {
+    "Runbook": "etcd is fine: 3 of 3 members are healthy.",
+    "Failed deployment": "Nothing has failed.",
+    "Dead member": UPDATE_COMPLETE_OUTPUT,
+    "Database full (NOSPACE)": "Finished defragmenting etcd member",
+    "Defragment": "etcd-3",
+    "Availability zone outage": UPDATE_COMPLETE_OUTPUT,
+    "Replace dead members automatically": UPDATE_COMPLETE_OUTPUT,
+    "Stored state": "there is nothing to repair",
+}
+"""Text that the commands of each section must print."""
+SECTIONS_TESTED_ELSEWHERE = {
+    "Lost quorum",
+    "Snapshots",
+    "Go back to a snapshot",
+    "Leases",
+    "A new stack from a snapshot",
+    "List all clusters",
+}
+"""The sections whose commands other test modules run."""
+STOP_SECTION, PARK_SECTION, CHANGES_SECTION = (
+    "Stop an instance",
+    "Park a cluster",
+    "Changes from the defaults",
+)
+VOLATILE_OUTPUT_PATTERN = re.compile(r"\d+\.\d+\.\d+(\.\d+)?|i-[0-9a-f]{17}|\d+ (MiB|days)|\d+%|leader")
+"""The parts of the output of ``status`` that differ between two clusters."""
+MEMBERS_TO_KILL = {
+    "Dead member": ("etcd-2",),
+    "Availability zone outage": ("etcd-1",),
+}
+"""The members whose machines are turned off before the commands of a section run."""
+
+
+@pytest.fixture(scope="module")
+def world(playground: Playground) -> Iterator[SameNameWorld]:
+    """Prepare a stack with the name that the page uses."""
+    created = SameNameWorld(playground, "etcd")
+    yield created
+    created.tear_down()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def desk(world: SameNameWorld, tmp_path_factory: pytest.TempPathFactory) -> DocShell:
+    """Create a cluster of three with the README's command. Each test leaves it healthy."""
+    created = DocShell(world, tmp_path_factory.mktemp("desk"))
+    # SnapshotCheck verifies the archive's SHA-256, which differs from the official one here.
+    etcd = f"EtcdVersion={world.playground.format_etcd_version(world.playground.default_etcd_version)}"
+    created.deploy([DEPLOY_COMMAND], {"ClusterSize=3": f"ClusterSize=3 {etcd}"})
+    return created
+
+
+def get_machine(world: SameNameWorld, name: str) -> Machine:
+    return next(machine for machine in world.machines if machine.name == name)
+
+
+def test_health_is_reported_as_text_and_as_json(
+    world: SameNameWorld, capsys: pytest.CaptureFixture[str]
+) -> None:
+    playground = world.playground
+    arguments = ["health", "--directory", str(playground.directory)]
+    assert command.main(arguments) == 0
+    text = capsys.readouterr().out.splitlines()
+    assert "cluster is healthy" in text
+    assert len([line for line in text if " is healthy: got healthy result from " in line]) == 3
+    playground.kill(get_machine(world, "etcd-2"))
+    assert command.main([*arguments, "--json"]) == 2
+    report = json.loads(capsys.readouterr().out)
+    assert report["state"] == "degraded"
+    assert [member["name"] for member in report["members"] if not member["healthy"]] == ["etcd-2"]
+    assert report["wanted"] == report["present"] == 3
+    playground.restart(get_machine(world, "etcd-2"))
+    world.wait_for_healthy_voters(3)
+
+
+def normalize_status(status: str) -> list[list[str]]:
+    """Return the words of each line, with those that vary between clusters masked."""
+    masked = VOLATILE_OUTPUT_PATTERN.sub(lambda match: "healthy" if match[0] == "leader" else "…", status)
+    return [line.split() for line in masked.splitlines()]
+
+
+def test_the_pages_show_what_status_prints(world: SameNameWorld, desk: DocShell) -> None:
+    ec2, second, third = world.playground.client("ec2"), world.get_machine(2), world.get_machine(3)
+    stop, start = PAGE[STOP_SECTION]
+    desk.run_commands(stop, {"i-0123456789abcdef0": second.instance, "sleep 30": "sleep 2"})
+    wait_until(
+        lambda: world.has_healthy_voters(3) is False and world.read_view().leader, "the others have a leader"
+    )
+    one_down = desk.run_commands(["! etcd-resize status"])
+    desk.run_commands(stop, {"i-0123456789abcdef0": third.instance, "sleep 30": "sleep 2"})
+    wait_until(lambda: not world.read_view().has_quorum, "the quorum is lost")
+    two_down = desk.run_commands(["! etcd-resize status"])
+    desk.run_commands(start, {"etcd-2": "etcd-2 etcd-3", "i-0123456789abcdef0": second.instance})
+    ec2.modify_instance_attribute(InstanceId=third.instance, DisableApiStop={"Value": True})
+    world.wait_for_healthy_voters(3)
+    assert world.list_protected_members() == ["etcd-1", "etcd-2", "etcd-3"]
+    # The page shortens this line.
+    two_down = re.sub(r"(?m)^(etcd-1 is not healthy:) .*", r"\1 …", two_down)
+    for page, printed in (("README.md", one_down), ("docs/operations.md", two_down)):
+        assert normalize_status(read_code_samples(page, "text")[0]) == normalize_status(
+            printed.replace("--stack etcd ", "")
+        )
+
+
+def test_the_permissions_of_the_runbook_are_enough_for_status_and_restart(
+    world: SameNameWorld, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """The playground checks no permissions, so boto3 is patched to deny all calls that the page does not list."""
+    section = (ROOT / "docs/operations.md").read_text(encoding="utf-8").partition("## Permissions on call")[2]
+    reading, restarting = (re.findall(r"`(\w+:[\w*]+)`", point) for point in section.split("\n- ")[1:3])
+    allowed, real = reading, BaseClient._make_api_call  # type: ignore[attr-defined]
+
+    def call(client: BaseClient, operation: str, arguments: dict[str, Any]) -> Any:
+        action = f"{client.meta.service_model.service_name}:{operation}"
+        action = {"lambda:Invoke": "lambda:InvokeFunction"}.get(action, action)
+        if not any(fnmatch(action, pattern) for pattern in allowed):
+            raise ClientError({"Error": {"Code": "AccessDenied", "Message": action}}, operation)
+        return real(client, operation, arguments)
+
+    for name in REAL_ACCOUNT_VARIABLES:
+        monkeypatch.delenv(name, raising=False)
+    for name, value in {**world.playground.aws_variables, "XDG_CONFIG_HOME": str(tmp_path)}.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setattr(BaseClient, "_make_api_call", call)
+    assert (main(["status"]), main(["why"]), main(["restart", "etcd-2"])) == (0, 0, 1)
+    allowed += restarting
+    assert main(["restart", "etcd-2"]) == 0
+
+
+def test_json_status_has_the_write_latency_of_each_member(desk: DocShell) -> None:
+    members = json.loads(desk.run_commands(["etcd-resize status --json"]))["members"]
+    assert [type(member["write_seconds"]) for member in members] == [float] * 3
+
+
+def test_status_prints_only_the_parameters_that_differ_from_their_defaults(desk: DocShell) -> None:
+    ((line,),) = PAGE[CHANGES_SECTION]
+    changed = dict(word.split("=", 1) for word in desk.run_commands([line]).splitlines())
+    assert {"VpcId", "TimeoutSeconds"} <= changed.keys()
+    assert not {"ClusterSize", "InstanceType", "EtcdUser"} & changed.keys()
+    assert json.loads(desk.run_commands([f"{line} --json"])) == changed
+
+
+def test_etcdctl_takes_one_endpoint_after_connect(desk: DocShell) -> None:
+    assert "Snapshot saved" in desk.run_commands([*PAGE[SETUP_SECTION][0], SINGLE_ENDPOINT_COMMAND])
+    flag = desk.run_commands([*PAGE[SETUP_SECTION][0], "! etcdctl --cacert=ca.pem member list"])
+    assert "conflicting environment variable" in flag
+
+
+def test_command_prints_logs_of_functions(desk: DocShell) -> None:
+    assert "etcd-1" in desk.run_commands(LOGS_COMMANDS)
+
+
+def test_command_prints_the_subnets_for_an_instance_type(desk: DocShell) -> None:
+    assert "SubnetIds=subnet-" in desk.run_commands(LIST_SUBNETS_COMMANDS, {"TYPE": "t4g.small"})
+
+
+def test_playground_command_runs_maintenance(
+    world: SameNameWorld, capsys: pytest.CaptureFixture[str]
+) -> None:
+    arguments = ["maintain", "defragment", "--directory", str(world.playground.directory)]
+    assert command.main(arguments) == 0
+    printed = capsys.readouterr().out
+    assert printed.startswith("Defragmented: etcd-")
+    assert printed.count(" bytes") == 3
+
+
+@pytest.fixture(scope="module")
+def staging(playground: Playground, desk: DocShell) -> Iterator[SameNameWorld]:
+    """Create a second cluster in the same VPC, with the same member names. No command may affect it."""
+    created = SameNameWorld(playground, STAGING_STACK)
+    assert f"{STAGING_STACK}: CREATE_COMPLETE" in desk.run_commands(
+        [CREATE_STAGING_COMMAND], {"ClusterSize=1": "ClusterSize=2 …"}
+    )
+    desk.run_and_keep_environment(PAGE[SETUP_SECTION][0])
+    yield created
+    created.tear_down()
+
+
+def test_each_runbook_section_with_commands_is_tested() -> None:
+    assert {*PAGE} == {
+        *EXPECTED_OUTPUT,
+        *SECTIONS_TESTED_ELSEWHERE,
+        SETUP_SECTION,
+        FAILED_DELETION_SECTION,
+        STOP_SECTION,
+        PARK_SECTION,
+        CHANGES_SECTION,
+    }
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("section", EXPECTED_OUTPUT)
+def test_runbook_section_works_and_affects_no_other_cluster(
+    section: str, world: SameNameWorld, desk: DocShell, staging: SameNameWorld
+) -> None:
+    _, second, third = world.playground.subnet_ids
+    substitutions = {"subnet-0bbbbbbbbbbbbbbbb": second, "subnet-0cccccccccccccccc": third}
+    staging_before = staging.fingerprint_machines()
+    for name in MEMBERS_TO_KILL.get(section, ()):
+        world.playground.kill(get_machine(world, name))
+    printed = "".join(
+        run_block_with_retries(desk, block, substitutions if section == "Availability zone outage" else {})
+        for block in PAGE[section]
+    )
+    assert EXPECTED_OUTPUT[section] in printed
+    assert not [
+        element
+        for element in (STAGING_STACK, *(machine.instance for machine in staging.machines))
+        if element in printed
+    ]
+    world.wait_for_healthy_voters(3)
+    assert (staging.fingerprint_machines(), staging.list_protected_members()) == (
+        staging_before,
+        ["etcd-1", "etcd-2"],
+    )
+
+
+@pytest.mark.long
+def test_a_parked_cluster_comes_back_with_its_data_and_its_parameters(
+    desk: DocShell, staging: SameNameWorld
+) -> None:
+    put_key(staging, b"kept")
+    restore = desk.run_commands(PAGE[PARK_SECTION][0], answers=f"{STAGING_STACK}\n").splitlines()[-1]
+    assert not staging.exists
+    desk.run_commands([restore])
+    again = SameNameWorld(staging.playground, STAGING_STACK)
+    again.wait_for_healthy_voters(2)
+    assert read_test_keys(again) == {b"kept"}
+
+
+@pytest.mark.long
+def test_stack_can_be_deleted_without_a_final_snapshot_if_storing_it_fails(
+    tmp_path: Path,
+) -> None:
+    with FaultPlayground(
+        tmp_path / "cloud", network=COMMAND_NETWORK, port=find_free_port(), etcd=require_etcd()
+    ) as cloud:
+        cloud.build()
+        cloud.package()
+        delete_without_a_snapshot(cloud, tmp_path)
+
+
+def delete_without_a_snapshot(playground: FaultPlayground, tmp_path: Path) -> None:
+    world = World(playground, "kept")
+    world.resize(1)
+    desk = DocShell(world, tmp_path / "desk")
+    desk.run_and_keep_environment(PAGE[SETUP_SECTION][0])
+    (playground.control_dir / "kept").mkdir(exist_ok=True)
+    refused = json.dumps({"match": "/kept/snapshots/", "do": "refuse", "seconds": 0})
+    with world.inject_fault("kept/calls", refused):
+        assert world.try_delete() == "DELETE_FAILED"
+    assert "Snapshot saved" in desk.run_commands(SAVE_SNAPSHOT_COMMANDS)
+    (without,) = PAGE[FAILED_DELETION_SECTION]
+    desk.run_commands(without, answers="kept\n")
+    assert (world.machines, world.exists) == ([], False)
+
+
+def run_block_with_retries(desk: DocShell, block: list[str], substitutions: Mapping[str, str]) -> str:
+    """Run a block of commands and return its output, retrying while etcd reports an unhealthy cluster.
+
+    etcd refuses a membership change until all members have been connected for 5 seconds.
+    """
+    printed: list[str] = []
+
+    def try_block() -> bool:
+        try:
+            printed.append(desk.run_commands(block, substitutions))
+        except AssertionError as failed:
+            if "etcdserver: unhealthy cluster" not in str(failed):
+                raise
+        return bool(printed)
+
+    wait_until(try_block, block[0])
+    return printed[0]

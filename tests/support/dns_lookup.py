@@ -1,0 +1,32 @@
+"""Query the name server of a playground's VPC."""
+
+from __future__ import annotations
+
+import dns.resolver
+
+from etcd_resize.model.membership import parse_host
+from playground.client.local import Playground
+
+
+def resolve_records(playground: Playground, name: str, record_type: str = "A") -> list[str]:
+    """Return the sorted values of a name's DNS records, or an empty list if there are none."""
+    resolver = dns.resolver.Resolver(configure=False)
+    resolver.nameservers = [f"{playground.network}.0.2"]
+    try:
+        return sorted(
+            record.to_text() for record in resolver.resolve(name, record_type, lifetime=5, search=False)
+        )
+    except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
+        return []
+
+
+def resolve_endpoint_addresses(playground: Playground, stack: str) -> set[str]:
+    """Return the addresses of a stack's ClientEndpoints, resolving their names if the VPC has a name server."""
+    hosts = map(parse_host, playground.get_outputs(stack)["ClientEndpoints"].split(","))
+    if not playground.in_vpc_prefix:
+        return {*hosts}
+    return {
+        address
+        for host in hosts
+        for address in ([host] if host[-1].isdigit() else resolve_records(playground, host))
+    }

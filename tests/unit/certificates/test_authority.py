@@ -1,0 +1,257 @@
+"""Test when the function issues and revokes certificates, who receives them, and what it refuses."""
+
+from __future__ import annotations
+
+import base64
+import gzip
+import json
+import re
+from dataclasses import replace
+from typing import Any
+from urllib.parse import unquote
+
+import pytest
+from cryptography import x509
+
+from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES, CertificateAuthority
+from etcd_resize.cloudformation.request import TlsSettings
+from etcd_resize.errors import EtcdResizeError, Missing, Refused
+from etcd_resize.instance.userdata import RENDERERS
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import CRL_ETCD_KEY
+from tests.support.fake_bucket import FakeBucket
+from tests.support.fake_clock import FakeClock
+from tests.support.fake_stack import FakeStack
+
+IDENTITY = Identity("etcd", "etcd-9", "10.0.0.9")
+
+
+class Killed(BaseException):
+    """A simulated crash of the function. No code catches it, and no response is sent."""
+
+
+def create_tls_stack(**settings: str) -> FakeStack:
+    return FakeStack(clock=FakeClock(now=1_795_000_000.0), settings={"Tls": "on", **settings})
+
+
+def read_stored_json(world: FakeStack, name: str) -> dict[str, Any]:
+    content: dict[str, Any] = json.loads(world.bucket.key_store[f"etcd/{name}"])
+    return content
+
+
+def read_member_serials(world: FakeStack) -> dict[str, str]:
+    """Return the serial number of each member's newest certificate, keyed by the member's name."""
+    state, _ = world.bucket.read_state("etcd/stacks/etcd")
+    return {member.name: member.certificates[-1][0] for member in state.members}
+
+
+@pytest.mark.parametrize("dialect", RENDERERS)
+def test_user_data_contains_ca_certificate_but_no_private_key(dialect: str) -> None:
+    world = create_tls_stack(Dialect=dialect)
+    document = world.render_user_data(IDENTITY)
+    packed = re.findall('data:;base64,([^"]+)', document)  # what Ignition merges
+    document += "".join(gzip.decompress(base64.b64decode(text)).decode() for text in packed)
+    assert "BEGIN CERTIFICATE" in unquote(document)
+    assert "PRIVATE KEY" not in document + repr(world.bucket.members) + repr(world.bucket.states)
+
+
+def test_each_member_gets_a_certificate_of_the_authority_for_its_own_key() -> None:
+    world = create_tls_stack()
+    world.create_cluster(2)
+    authority = x509.load_pem_x509_certificate(
+        read_stored_json(world, "pki/authority")["certificate"].encode()
+    )
+    for machine in world.machines.values():
+        assert machine.join_command.count("BEGIN CERTIFICATE") == 1
+        signed = x509.load_pem_x509_certificate(
+            machine.join_command[machine.join_command.index("-----BEGIN") :].encode()
+        )
+        signed.verify_directly_issued_by(authority)
+        names = signed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        assert machine.identity.name in names.get_values_for_type(x509.DNSName)
+
+
+def test_no_certificate_is_issued_for_foreign_instance() -> None:
+    """Anyone who may invoke the function could otherwise obtain a certificate for their own instance."""
+    world = create_tls_stack()
+    members = world.create_cluster(1)
+    forged = world.launch_member("etcd-2")
+    world.instances.foreign_instances.add(forged.rpartition("/")[2])
+    with pytest.raises(Refused, match=r"^etcd-2: this stack did not create that instance"):
+        world.send_cluster_event([*members, forged], "forged")
+    assert world.machines[forged.rpartition("/")[2]].join_command == ""
+    assert world.list_member_names() == ["etcd-1"]
+
+
+def test_authority_is_created_only_once() -> None:
+    world = create_tls_stack()
+    before = world.bucket.key_store["etcd/pki/authority"]
+    world.send_settings_event(StabilizationSeconds="6")
+    assert world.bucket.key_store["etcd/pki/authority"] == before
+
+
+def test_deleted_authority_is_not_replaced_by_untrusted_one() -> None:
+    world = FakeStack(settings={"Tls": "on"})
+    world.create_cluster(1)
+    before = dict(world.bucket.key_store)
+    authority = world.bucket.key_store.pop("etcd/pki/authority")
+    advice = "the bucket has no etcd/pki/authority: run etcd-resize repair, then try again"
+    with pytest.raises(Missing, match=advice):
+        world.send_settings_event(StabilizationSeconds="6")
+    world.stacks.stack = replace(world.stacks.stack, status="UPDATE_ROLLBACK_IN_PROGRESS")
+    world.send_settings_event(StabilizationSeconds="5")
+    assert "etcd/pki/authority" not in world.bucket.key_store
+    world.bucket.key_store["etcd/pki/authority"] = authority
+    world.resize(1, StabilizationSeconds="6")
+    assert world.bucket.key_store == before
+
+
+def test_function_uses_own_certificate_and_user_gets_separate_bundle() -> None:
+    world = create_tls_stack()
+    world.create_cluster(1)
+    shown = world.etcd.presented_credentials[-1]
+    assert shown
+    assert shown.authority == read_stored_json(world, "pki/authority")["certificate"]
+    assert {f"etcd/client/{name}" for name in CLIENT_BUNDLE_FILES} <= set(world.bucket.key_store)
+    assert world.bucket.key_store["etcd/client/client-key.pem"].decode() != shown.key
+
+
+def test_removed_member_is_on_published_crl() -> None:
+    world = create_tls_stack()
+    members = world.create_cluster(3)
+    had = read_member_serials(world)
+    world.send_cluster_event(members[:2], "shrink")
+    assert set(read_stored_json(world, "pki/revoked")) == {had["etcd-3"]}
+    assert parse_crl(world.etcd.published[CRL_ETCD_KEY])[1] == {had["etcd-3"]}
+
+
+def test_removed_member_is_revoked_after_crash_following_removal() -> None:
+    world = create_tls_stack()
+    members = world.create_cluster(3)
+    had = read_member_serials(world)
+
+    def crash() -> None:
+        raise Killed
+
+    world.call_after_change("remove etcd-3", crash)
+    with pytest.raises(Killed):
+        world.send_cluster_event(members[:2], "shrink")
+    assert "etcd/pki/revoked" not in world.bucket.key_store
+    world.send_cluster_event(members[:2], "shrink")
+    assert parse_crl(world.etcd.published[CRL_ETCD_KEY])[1] == {had["etcd-3"]}
+
+
+def test_rollback_revokes_certificate_of_member_that_failed_to_join() -> None:
+    world = create_tls_stack()
+    members = world.create_cluster(1)
+    new = world.launch_member("etcd-2")
+    world.call_after_change("add https://10.0.0.3:2380", lambda: world.machines.pop(new.rpartition("/")[2]))
+    with pytest.raises(EtcdResizeError):
+        world.send_cluster_event([*members, new], "grow", budget=100)
+    had = read_member_serials(world)
+    world.send_cluster_event(members, "back")
+    assert set(read_stored_json(world, "pki/revoked")) == {had["etcd-2"]}
+
+
+def parse_crl(text: str) -> tuple[int, set[str]]:
+    """Return the number of a revocation list and the serial numbers that it contains."""
+    crl = x509.load_pem_x509_crl(text.encode())
+    number = crl.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
+    return number, {f"{entry.serial_number:x}" for entry in crl}
+
+
+def test_crl_number_increases_even_if_clock_goes_back() -> None:
+    key_store, clock = FakeBucket(), FakeClock(now=1_795_000_000.0)
+    authority = CertificateAuthority(key_store, clock, "etcd", TlsSettings(""))
+    authority.ensure_authorities()
+    end = clock.now + 1000
+    key_store.key_store["etcd/pki/revoked"] = json.dumps(
+        {"a": end}
+    ).encode()  # This is the older format, which stores the expiry of the certificate itself.
+    lists = [parse_crl(authority.revoke_certificates({serial: end})) for serial in ("a", "b", "c")]
+    clock.now -= 60
+    lists.append(parse_crl(authority.revoke_certificates({"d": end})))
+    assert [serials for _, serials in lists] == [{"a"}, {"a", "b"}, {"a", "b", "c"}, {"a", "b", "c", "d"}]
+    numbers = [number for number, _ in lists]
+    assert numbers == sorted(set(numbers))
+
+
+def test_concurrent_revocations_are_both_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    key_store, clock = FakeBucket(), FakeClock(now=1_795_000_000.0)
+    first, second = (CertificateAuthority(key_store, clock, "etcd", TlsSettings("")) for _ in range(2))
+    first.ensure_authorities()
+    end, replace, concurrent = clock.now + 1000, key_store.replace_document, []
+
+    def replace_after_concurrent_revocation(cluster: str, name: str, document: bytes) -> bool:
+        monkeypatch.undo()
+        before = dict(key_store.key_store_read)
+        concurrent.append(parse_crl(second.revoke_certificates({"b": end})))
+        key_store.key_store_read = before  # each event has read the list itself
+        return replace(cluster, name, document)
+
+    monkeypatch.setattr(key_store, "replace_document", replace_after_concurrent_revocation)
+    number, serials = parse_crl(first.revoke_certificates({"a": end}))
+    assert serials == {"a", "b"}
+    assert [number > before for before, _ in concurrent] == [True]
+
+
+def test_tls_cannot_be_changed_for_existing_cluster() -> None:
+    world = create_tls_stack()
+    world.create_cluster(1)
+    with pytest.raises(Refused, match=r"^Tls cannot be changed: set Tls=on again"):
+        world.send_settings_event(Tls="off")
+
+
+def test_join_without_authority_is_refused_with_expected_location() -> None:
+    with pytest.raises(
+        Refused, match=r"^there is no certificate authority at etcd/pki/authority: set ExistingTlsBucketKey"
+    ):
+        FakeStack(existing={"m1": "10.9.0.1"}, settings={"Tls": "on"})
+    where = "theirs/etcd/authority.json"
+    joining = {"Tls": "on", "ExistingTlsBucketKey": where}
+    with pytest.raises(
+        Refused, match=rf"^there is no certificate authority at {where}: set ExistingTlsBucketKey"
+    ):
+        FakeStack(existing={"m1": "10.9.0.1"}, settings=joining)
+    with pytest.raises(
+        Refused,
+        match=rf"^the certificate authority at {where} cannot be used: it must be JSON with the texts",
+    ):
+        FakeStack(existing={"m1": "10.9.0.1"}, settings=joining, bucket=FakeBucket(key_store={where: b"{}"}))
+
+
+def test_adopted_authority_does_not_restrict_peer_common_name() -> None:
+    own = create_tls_stack()
+    assert "ETCD_PEER_CERT_ALLOWED_CN" in own.render_user_data(IDENTITY)
+    adopted = FakeStack(
+        clock=own.clock,
+        existing={"m1": "10.9.0.1"},
+        settings={"Tls": "on", "ExistingTlsBucketKey": "theirs/authority"},
+        bucket=FakeBucket(key_store={"theirs/authority": own.bucket.key_store["etcd/pki/authority"]}),
+    )
+    assert "ETCD_PEER_CERT_ALLOWED_CN" not in adopted.render_user_data(IDENTITY)
+
+
+def test_a_stack_that_has_joined_keeps_the_authority_of_the_cluster() -> None:
+    """This holds even after all foreign members have left, because no member would trust a new authority."""
+    own = create_tls_stack()
+    world = FakeStack(
+        clock=own.clock,
+        existing={"m1": "10.9.0.1"},
+        settings={"Tls": "on", "ExistingTlsBucketKey": "theirs/authority"},
+        bucket=FakeBucket(key_store={"theirs/authority": own.bucket.key_store["etcd/pki/authority"]}),
+    )
+    world.create_cluster(1)
+    objects_before = dict(world.bucket.key_store)
+    with pytest.raises(
+        Refused, match=r"authority at theirs/authority: set ExistingTlsBucketKey and Existing"
+    ):
+        world.send_settings_event(ExistingTlsBucketKey="", ExistingEndpoints="")
+    assert world.bucket.key_store == objects_before
+
+
+def test_bucket_error_for_keys_is_reported_before_instances_are_created() -> None:
+    with pytest.raises(EtcdResizeError, match="AccessDenied"):
+        FakeStack(
+            settings={"Tls": "on"}, bucket=FakeBucket(broken="cannot write etcd/pki/authority: AccessDenied")
+        )

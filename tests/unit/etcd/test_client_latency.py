@@ -1,0 +1,66 @@
+"""Test that the client reaches a member with high latency, although connecting takes several round trips."""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+import pytest
+
+from etcd_resize.errors import Retryable
+from etcd_resize.etcd.client import EtcdClient
+
+ONE_WAY_DELAY_SECONDS = 0.2
+"""The network delay in each direction."""
+
+
+@pytest.fixture
+def far_away() -> Iterator[str]:
+    """Yield the URL of a slow relay to a gRPC server that has no methods."""
+    server = grpc.server(ThreadPoolExecutor(1))
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=_accept_connections, args=(listener, port), daemon=True).start()
+        yield f"http://127.0.0.1:{listener.getsockname()[1]}"
+        listener.shutdown(socket.SHUT_RDWR)
+    server.stop(None).wait()
+
+
+def _accept_connections(listener: socket.socket, port: int) -> None:
+    while True:
+        try:
+            near, _ = listener.accept()
+        except OSError:
+            return
+        time.sleep(2 * ONE_WAY_DELAY_SECONDS)  # Simulate the TCP handshake.
+        try:
+            far = socket.create_connection(("127.0.0.1", port))
+        except OSError:
+            near.close()
+            return
+        for source, target in ((near, far), (far, near)):
+            threading.Thread(target=_forward_with_delay, args=(source, target), daemon=True).start()
+
+
+def _forward_with_delay(source: socket.socket, target: socket.socket) -> None:
+    with source, target:
+        try:
+            while data := source.recv(65536):
+                time.sleep(ONE_WAY_DELAY_SECONDS)
+                target.sendall(data)
+        except OSError:
+            return  # The thread for the other direction has closed the socket.
+
+
+def test_a_member_200_ms_away_is_reached(far_away: str) -> None:
+    gateway = EtcdClient([far_away])
+    try:
+        with pytest.raises(Retryable, match="Method not found"):  # the server has answered
+            gateway.observe_cluster()
+    finally:
+        gateway.close()

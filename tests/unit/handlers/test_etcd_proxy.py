@@ -1,0 +1,260 @@
+"""Test the proxy function, through which the other functions reach etcd. Its responses may be late or lost."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+import pytest
+
+from etcd_resize.engine.services import (
+    BUSY_TIMEOUT_SECONDS,
+    CHANGE_START_TIMEOUT_SECONDS,
+    ProxyClient,
+    Services,
+)
+from etcd_resize.errors import LockedOut, Refused, Retryable, Unanswered, Unreached
+from etcd_resize.handlers.etcd_proxy import EtcdProxy
+from etcd_resize.handlers.health import check_cluster_health
+from etcd_resize.handlers.maintenance import run_action
+from etcd_resize.model.membership import Credentials, User
+from tests.support.events import STATE_PREFIX
+from tests.support.fake_clock import FakeClock
+from tests.support.fake_etcd import FakeCluster
+from tests.support.fake_stack import FakeStack
+from tests.support.in_process_proxy import create_invoker
+
+OPERATIONS = [*("add_learner", "promote", "remove", "move_leader"), "copy", "order", "view", "ask"]
+
+
+@dataclass
+class LossyStack(FakeStack):
+    """A stack whose invocations of the proxy function can fail.
+
+    ``problems`` holds the errors of the next invocations, keyed by operation. The proxy function still runs before
+    ``Unanswered`` is raised, but not before any other error.
+    """
+
+    problems: dict[str, list[Retryable]] = field(default_factory=dict)
+
+    def create_services(self) -> Services:
+        real = super().create_services()
+
+        def invoke(event: Mapping[str, Any], seconds: float) -> Mapping[str, Any]:
+            problems = self.problems.get(event["do"], [])
+            problem = problems.pop(0) if problems else None
+            if problem and not isinstance(problem, Unanswered):
+                raise problem
+            answer = real.proxy.invoke(event, seconds)
+            if problem:
+                raise problem
+            return answer
+
+        return replace(real, proxy=ProxyClient(invoke, self.clock))
+
+    def inject_errors(self, operation: str, *problems: Retryable) -> None:
+        self.problems[operation] = [*problems]
+
+
+@pytest.mark.parametrize("operation", OPERATIONS)
+def test_lost_response_repeats_no_change(operation: str) -> None:
+    world = LossyStack()
+    world.create_cluster(1)
+    world.inject_errors(operation, Unanswered("no answer"))
+    world.resize(3)
+    world.inject_errors(operation, Unanswered("no answer"))
+    world.resize(1)
+    assert world.list_member_names() == ["etcd-1"]
+    assert world.etcd.history == [
+        *("add http://10.0.0.3:2380", "promote etcd-2", "add http://10.0.0.4:2380", "promote etcd-3"),
+        *("snapshot etcd-2", "remove etcd-2", "remove etcd-3"),
+    ]
+
+
+def test_throttled_function_is_retried() -> None:
+    world = LossyStack()
+    world.create_cluster(1)
+    for operation in ("view", "order", "add_learner", "resolves"):
+        world.inject_errors(operation, *[Unreached("TooManyRequestsException")] * 3)
+    world.resize(2)
+    assert world.list_member_names() == ["etcd-1", "etcd-2"]
+
+
+def test_unreachable_function_sends_no_false_alarm() -> None:
+    world = LossyStack()
+    world.create_cluster(3)
+    world.inject_errors("examine", *[Unreached("TooManyRequestsException")] * 3)
+    report = check_cluster_health(world.stack())
+    assert report
+    assert report.state == "healthy"
+    world.inject_errors("examine", *[Unreached("TooManyRequestsException")] * 1000)
+    with pytest.raises(Unreached):
+        check_cluster_health(world.stack())
+
+
+def test_delete_is_refused_if_function_in_vpc_is_unreachable() -> None:
+    world = LossyStack()
+    world.create_cluster(3)
+    world.inject_errors("view", *[Unreached("TooManyRequestsException")] * 1000)
+    with pytest.raises(Unreached):
+        world.delete()
+    assert world.list_protected_members() == ["etcd-1", "etcd-2", "etcd-3"]
+    world.inject_errors("view")
+    world.delete()
+    assert [name for name in world.bucket.snapshots if "/last-" in name]
+
+
+def test_snapshot_with_lost_response_is_found_in_bucket() -> None:
+    world = LossyStack()
+    world.create_cluster(3)
+    world.inject_errors("copy", Unanswered("no answer"))
+    answer = run_action(world.stack(), {"action": "snapshot"}, 600.0)
+    assert [answer["Snapshot"]] == world.bucket.snapshots
+
+
+def test_password_that_changes_during_a_resize_is_read_again() -> None:
+    world = FakeStack()
+    world.secrets.texts["etcd/root"] = "then"
+    world.settings |= {"EtcdUser": "root", "EtcdPasswordSecret": "etcd/root"}
+    world.send_settings_event("Update")
+    world.create_cluster(3)
+    world.etcd.root = User("root", "then")
+    endpoints = world.bucket.states[STATE_PREFIX][0].endpoints
+    gateway = world.stack().connect_to_endpoints(endpoints)
+    member = gateway.view().members[2]
+    world.etcd.root = User("root", "now")
+    with pytest.raises(LockedOut):
+        gateway.remove(member)
+    world.secrets.texts["etcd/root"] = "now"
+    gateway.remove(member)
+    assert len(gateway.view().members) == 2
+
+
+# --- the function itself ---
+
+
+class ProxyEnvironment:
+    """A proxy function and a healthy cluster of three members."""
+
+    def __init__(self) -> None:
+        self.clock = FakeClock()
+        self.etcd = FakeCluster.bootstrap(self.clock, [f"10.0.0.{number}" for number in (1, 2, 3)])
+        self.connection_count = 0
+        self.proxy = EtcdProxy(self.connect, None, None, self.clock)  # type: ignore[arg-type]
+        self.members = ProxyClient(create_invoker(lambda: self.proxy), self.clock)
+
+    def connect(self, *arguments: Any) -> Any:
+        self.connection_count += 1
+        return self.etcd.connect(*arguments)
+
+    def create_gateway(self, user: User | None = None) -> Any:
+        return self.members.connect([member.client_urls[0] for member in self.etcd.members], None, user)
+
+
+def test_connection_is_reused_until_idle() -> None:
+    room = ProxyEnvironment()
+    gateway = room.create_gateway()
+    for _ in range(5):
+        gateway.view()
+        room.clock.now += 20
+    assert room.connection_count == 1
+    room.clock.now += 20  # 40 s without a call: Lambda may have frozen the function
+    gateway.view()
+    assert room.connection_count == 2
+    room.create_gateway(User("root", "another")).view()
+    assert room.connection_count == 3
+
+
+def test_late_change_is_refused() -> None:
+    room = ProxyEnvironment()
+    gateway = room.create_gateway()
+    view = gateway.view()
+    real = room.members.invoke
+
+    def invoke_late(event: Mapping[str, Any], seconds: float) -> Mapping[str, Any]:
+        room.clock.now += CHANGE_START_TIMEOUT_SECONDS + 0.1
+        return real(event, seconds)
+
+    room.members.invoke = invoke_late
+    with pytest.raises(Retryable, match="it is too late to remove, so nothing was changed"):
+        gateway.remove(view.members[2])
+    assert room.etcd.history == []
+
+
+def test_removal_is_refused_if_remaining_member_hangs() -> None:
+    """etcd still considers the hanging member connected, so it would allow a removal that loses the quorum."""
+    room = ProxyEnvironment()
+    gateway = room.create_gateway()
+    view = gateway.view()
+    room.etcd.hidden = {view.members[0].id}
+    with pytest.raises(
+        Retryable,
+        match=r"cannot remove m3 .*: the cluster would have no quorum, as 1 of 2 voting members would answer",
+    ):
+        gateway.remove(view.members[2])
+    assert room.etcd.history == []
+    room.etcd.hidden = set()
+    gateway.remove(view.members[2])
+    assert room.etcd.history == ["remove m3"]
+
+
+def test_hanging_learner_is_not_promoted() -> None:
+    room = ProxyEnvironment()
+    gateway = room.create_gateway()
+    gateway.add_learner("http://10.0.0.4:2380")
+    room.etcd.start_member("10.0.0.4", "m4")
+    learner = gateway.view().learners[0]
+    room.etcd.hidden = {learner.id, room.etcd.members[0].id}
+    room.clock.now += 1
+    with pytest.raises(
+        Retryable,
+        match=r"cannot promote m4 .*: the cluster would have no quorum, as 2 of 4 voting members would answer",
+    ):
+        gateway.promote(learner)
+    room.etcd.hidden = {room.etcd.members[0].id}
+    gateway.promote(learner)
+    assert len(room.etcd.voters) == 4
+
+
+def test_clock_skew_between_functions_is_tolerated() -> None:
+    room = ProxyEnvironment()
+    ahead = FakeClock(now=room.clock.now - 7200)
+    gateway = ProxyClient(room.members.invoke, ahead).connect(
+        [room.etcd.members[0].client_urls[0]], None, None
+    )
+    gateway.remove(gateway.view().members[2])
+    assert room.etcd.history == ["remove m3"]
+
+
+def test_permanently_throttled_function_is_reported() -> None:
+    clock, requested = FakeClock(), []
+
+    def raise_throttled(event: Mapping[str, Any], _: float) -> Mapping[str, Any]:
+        requested.append(event["do"])
+        raise Unreached("cannot invoke etcd-inside: TooManyRequestsException")
+
+    with pytest.raises(Unreached, match="TooManyRequestsException"):
+        ProxyClient(raise_throttled, clock).can_resolve("etcd.internal")
+    assert clock.now - 1000 == pytest.approx(BUSY_TIMEOUT_SECONDS, abs=1)
+
+
+def test_logs_and_errors_contain_no_secrets(caplog: pytest.LogCaptureFixture) -> None:
+    room = ProxyEnvironment()
+
+    def raise_with_arguments(*arguments: Any) -> Any:
+        raise ValueError(f"{arguments}")
+
+    room.proxy.connect = raise_with_arguments
+    gateway = room.members.connect(
+        ["https://10.0.0.1:2379"], Credentials("a", "b", "hidden"), User("root", "hidden")
+    )
+    with (
+        caplog.at_level(logging.DEBUG),
+        pytest.raises(Refused, match=r"a defect of the function .* ValueError") as refusal,
+    ):
+        gateway.view()
+    assert "a defect: ValueError in " in caplog.text
+    assert "hidden" not in caplog.text + str(refusal.value)
+    assert "hidden" not in repr(gateway) + repr(room.members)

@@ -1,0 +1,330 @@
+"""Test the network function: the members' public addresses, their DNS records, and the hosted zone.
+
+Members of new stacks have no public address. Members of older stacks keep the default of their subnets.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from etcd_resize.errors import Refused
+from etcd_resize.handlers import network
+from etcd_resize.resources.settings import find_internet_dependency
+from tests.support.fake_stack import FakeStack
+
+
+class FakeEc2:
+    """A fake EC2 with one network interface, in a subnet that assigns public addresses."""
+
+    def __init__(self, *, members: bool = False) -> None:
+        self.members, self.public = members, True
+
+    def has_members(self, _: str) -> bool:
+        return self.members
+
+    def has_public_ip_on_launch(self, _: str) -> bool:
+        return True
+
+    def set_public_address(self, _: str, *, public: bool) -> None:
+        self.public = public
+
+
+class FakeCloudFormation:
+    """A fake CloudFormation with one stack and the nested stacks of its members."""
+
+    def __init__(self, *members: str, refuses: bool = False) -> None:
+        self.refuses = refuses
+        self.listed = {
+            "stack": {f"Member{number}": f"nested-{number}" for number in range(1, len(members) + 1)}
+        }
+        self.listed |= {f"nested-{number}": {element: ""} for number, element in enumerate(members, 1)}
+
+    def list_resources(self, name: str) -> dict[str, str]:
+        if self.refuses:
+            raise Refused("AccessDenied", remedy="")
+        return self.listed[name]
+
+
+def send_defaults_event(
+    monkeypatch: pytest.MonkeyPatch,
+    ec2: FakeEc2,
+    wanted: str = "",
+    markers: str = "blue",
+    physical: str = "",
+    stacks: FakeCloudFormation | None = None,
+    internet: str = "",
+    **domain: str,
+) -> network.ResourceResponse:
+    """Send a Create or Update event for the network defaults, and return the response."""
+    monkeypatch.setattr(network, "NetworkInterfaces", lambda: ec2)
+    monkeypatch.setattr(network, "Stacks", lambda: stacks or FakeCloudFormation())
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    properties = {"Provider": "arn", "PublicAddresses": wanted, "Markers": markers.split()}
+    properties |= {"Internet": internet, "SubnetIds": ["subnet-1"]}
+    properties |= {"HostedZoneId": "", "Domain": "etcd.internal", "ExistingEndpoints": "", **domain}
+    event = {"RequestType": "Update" if physical else "Create", "StackId": "stack"}
+    return network.handle_network_defaults_resource(
+        {**event, "ResourceProperties": properties, "PhysicalResourceId": physical}
+    )
+
+
+@pytest.mark.parametrize(("members", "default"), [(False, "off"), (True, "subnet")])
+def test_only_a_new_stack_gets_no_public_addresses(
+    monkeypatch: pytest.MonkeyPatch, *, members: bool, default: str
+) -> None:
+    ec2 = FakeEc2(members=members)
+    first = send_defaults_event(monkeypatch, ec2)
+    ec2.members = True
+    chosen = send_defaults_event(monkeypatch, ec2, "on", physical=first.physical_id)
+    second = send_defaults_event(monkeypatch, ec2, physical=first.physical_id)
+    assert [element.attributes["PublicAddresses"] for element in (first, chosen, second)] == [
+        default,
+        "on",
+        default,
+    ]
+    assert first.physical_id == chosen.physical_id == second.physical_id
+
+
+def test_new_stack_whose_user_data_needs_the_internet_is_refused_unless_the_user_chooses(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with pytest.raises(
+        Refused, match=r"needs the internet \(packages:\), .* set PublicAddresses=on, or set SubnetIds"
+    ):
+        send_defaults_event(monkeypatch, FakeEc2(), internet="packages:")
+    for chosen in ("on", "off"):
+        assert (
+            send_defaults_event(monkeypatch, FakeEc2(), chosen, internet="packages:").physical_id
+            == network.NEW_STACK_ID
+        )
+    monkeypatch.setattr(FakeEc2, "has_public_ip_on_launch", lambda *_: False)
+    assert (
+        send_defaults_event(monkeypatch, FakeEc2(), internet="packages:").physical_id == network.NEW_STACK_ID
+    ), "as in release 0.4"
+    monkeypatch.undo()
+    existing = send_defaults_event(monkeypatch, FakeEc2(members=True), internet="packages:")
+    assert existing.attributes["PublicAddresses"] == "subnet"
+
+
+@pytest.mark.parametrize(
+    ("document", "found"),
+    [
+        (b"#cloud-config\npackages: [htop]\n", "packages:"),
+        (b"#!/bin/sh\nset -e; apt-get -y install htop\n", "apt-get -y install"),
+        (b"#!/bin/sh\ncurl -fsSL https://get.example.com/agent | sh\n", "https://get.example.com"),
+        (
+            b'{"ignition": {"config": {"merge": [{"source": "https://example.com/a.ign"}]}}}',
+            "https://example.com",
+        ),
+        (b"#cloud-config\n# see https://example.com\nruncmd: [date]\n", ""),
+        (
+            b"#!/bin/sh\ncurl http://10.0.0.5/a http://logs.internal/b https://a.s3.eu-west-1.amazonaws.com/c\n",
+            "",
+        ),
+        (b"#cloud-config\nwrite_files:\n- content: |\n    Documentation=https://wiki.example.org/a\n", ""),
+        (b'{"contents": "[Unit]\\nDescription=see https://example.org\\n[Service]"}', ""),
+        (
+            b'{"contents": "Documentation=https://example.org\\nExecStart=curl https://example.com"}',
+            "https://example.com",
+        ),
+        (b"#cloud-config\nfinal_message: read https://wiki.example.org\n", ""),
+        (b"", ""),
+    ],
+)
+def test_document_that_needs_the_internet_is_found(document: bytes, found: str) -> None:
+    assert find_internet_dependency(document) == found
+
+
+def test_members_with_public_addresses_may_reach_what_the_function_cannot() -> None:
+    """The function has no public address, so it cannot reach etcd's image registry from a public subnet."""
+    world = FakeStack()
+    world.unreachable_url_parts = ("https://",)
+    with pytest.raises(Refused, match="new instances cannot reach https://"):
+        world.send_settings_event(Dialect="ignition", EtcdVersion="3.6.17")
+    world.send_settings_event(Dialect="ignition", EtcdVersion="3.6.17", PublicAddresses="on")
+
+
+def list_record_owners(answer: network.ResourceResponse) -> list[str]:
+    return [value for name, value in answer.attributes.items() if name.startswith("Names")]
+
+
+def test_cloudformation_manages_only_dns_records_that_it_created(monkeypatch: pytest.MonkeyPatch) -> None:
+    """All members are created concurrently, and Route 53 accepts only one change to a zone at a time."""
+    ec2 = FakeEc2(members=True)
+    first = send_defaults_event(
+        monkeypatch, ec2, markers="blue green blue", stacks=FakeCloudFormation("Names", "GreenNames")
+    )
+    assert list_record_owners(first) == ["CloudFormation", "CloudFormation", "function"], (
+        "the third member is new"
+    )
+
+    def update(markers: str, *groups: str) -> list[str]:
+        stacks = FakeCloudFormation(*groups)
+        return list_record_owners(
+            send_defaults_event(monkeypatch, ec2, markers=markers, physical=first.physical_id, stacks=stacks)
+        )
+
+    assert update("green blue green", "Names", "GreenNames", "PublishedNames") == ["function"] * 3
+    rolled_back = update("blue green blue", "Names", "GreenNames", "PublishedNames")
+    assert rolled_back == ["CloudFormation", "CloudFormation", "function"], "the groups are still there"
+    assert update("blue green blue", *["PublishedNames"] * 3) == ["function"] * 3, "replaced twice"
+
+
+def test_rollback_does_not_fail_if_cloudformation_does_not_show_the_resources(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    ec2 = FakeEc2(members=True)
+    monkeypatch.setattr(network, "RETRY_TIMEOUT_SECONDS", 0.0)
+    stacks = FakeCloudFormation(refuses=True)
+    first = send_defaults_event(monkeypatch, ec2, markers="blue green", stacks=stacks)
+    assert list_record_owners(first) == ["CloudFormation"] * 2
+    replaced = send_defaults_event(
+        monkeypatch, ec2, markers="blue blue", physical=first.physical_id, stacks=stacks
+    )
+    assert list_record_owners(replaced) == ["CloudFormation", "function"]
+
+
+def test_address_follows_the_setting_and_a_rollback_returns_to_the_subnets_default(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    ec2 = FakeEc2()
+    monkeypatch.setattr(network, "NetworkInterfaces", lambda: ec2)
+    before: dict[str, Any] = {}
+    observed = []
+    for expected in ("subnet", "off", "subnet", "off", "on"):
+        properties = {"NetworkInterface": "eni-1", "PrivateAddress": "10.0.0.5", "SubnetId": "subnet-1"}
+        properties["PublicAddresses"] = expected
+        event = {"RequestType": "Update" if before else "Create", "ResourceProperties": properties}
+        answer = network.handle_public_address_resource(event | {"OldResourceProperties": before})
+        assert answer == network.ResourceResponse("eni-1", {"PrivateAddress": "10.0.0.5"})
+        before = properties
+        observed.append(ec2.public)
+    assert observed == [True, False, True, False, True]
+
+
+def test_throttled_lookup_does_not_fail_deploy(monkeypatch: pytest.MonkeyPatch) -> None:
+    refusals = [Refused("RequestLimitExceeded", remedy="")] * 2
+
+    class ThrottledEc2(FakeEc2):
+        def has_members(self, _: str) -> bool:
+            if refusals:
+                raise refusals.pop()
+            return True
+
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    assert send_defaults_event(monkeypatch, ThrottledEc2()).attributes["PublicAddresses"] == "subnet"
+
+
+def test_dns_change_is_retried_while_route_53_is_busy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    refusals, written = [Refused("PriorRequestNotComplete", remedy="")] * 3, []
+
+    class Zone:
+        def __init__(self, _: str) -> None:
+            pass
+
+        def upsert_records(self, records: list[dict[str, Any]]) -> None:
+            if refusals:
+                raise refusals.pop()
+            written.extend(records)
+
+        delete_records = upsert_records
+
+    monkeypatch.setattr(network, "HostedZone", Zone)
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    properties = {"HostedZoneId": "Z1", "Domain": "etcd.internal", "Name": "etcd-1", "Address": "10.0.0.5"}
+    event = {"RequestType": "Create", "ResourceProperties": {**properties, "Marker": "blue", "Tls": "on"}}
+    assert network.handle_names_resource(event).physical_id == "Z1/etcd.internal/etcd-1-blue"
+    assert [(element["Name"], element["ResourceRecords"][0]["Value"]) for element in written] == [
+        ("etcd-1.etcd.internal", "10.0.0.5"),
+        ("etcd.internal", "10.0.0.5"),
+        ("_etcd-client-ssl._tcp.etcd.internal", "0 1 2379 etcd-1.etcd.internal"),
+        ("_etcd-server-ssl._tcp.etcd.internal", "0 1 2380 etcd-1.etcd.internal"),
+    ]
+
+
+def test_hosted_zone_is_deleted_only_after_member_records_are_removed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    names, checked = ["etcd-1.etcd.internal", "etcd-2.etcd.internal"], []
+
+    class Zone:
+        def __init__(self, identity: str) -> None:
+            checked.append(identity)
+
+        def check_empty(self) -> None:
+            if names:
+                raise Refused(f"still has {names.pop()}", remedy="")
+
+    monkeypatch.setattr(network, "HostedZone", Zone)
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    properties = {"ResourceProperties": {"HostedZoneId": "Znew"}, "PhysicalResourceId": "Zold"}
+    assert network.handle_zone_resource({"RequestType": "Update", **properties}).physical_id == "Znew"
+    assert checked == []
+    assert network.handle_zone_resource({"RequestType": "Delete", **properties}).physical_id == "Zold"
+    assert (names, checked) == ([], ["Zold"])
+
+
+def test_unreadable_hosted_zone_does_not_block_stack_deletion(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The permissions boundary of an older service role may deny the read, or the zone may have been deleted."""
+
+    def refuse(_: object) -> None:
+        raise Refused("cannot read the names in the hosted zone Z1: AccessDenied", remedy="")
+
+    monkeypatch.setattr(network.HostedZone, "check_empty", refuse)
+    monkeypatch.setattr(network, "RETRY_TIMEOUT_SECONDS", 0.0)
+    event = {"RequestType": "Delete", "ResourceProperties": {}, "PhysicalResourceId": "Z1"}
+    assert network.handle_zone_resource(event).physical_id == "Z1"
+
+
+def test_domain_used_only_by_another_cluster_is_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    class Zone:
+        def __init__(self, _: str) -> None:
+            pass
+
+        def list_members(self, _: str) -> dict[str, str]:
+            return {"10.0.0.5": "etcd-1"}
+
+    monkeypatch.setattr(network, "HostedZone", Zone)
+    monkeypatch.setattr(FakeEc2, "providers", lambda *_: {"other"}, raising=False)
+    with pytest.raises(Refused, match=r"etcd.internal has the members of another cluster \(etcd-1\)"):
+        send_defaults_event(monkeypatch, FakeEc2(), HostedZoneId="Z1")
+    with pytest.raises(Refused, match="set another Domain"):
+        send_defaults_event(
+            monkeypatch, FakeEc2(members=True), HostedZoneId="Z1", physical=network.NEW_STACK_ID
+        )
+    assert send_defaults_event(
+        monkeypatch, FakeEc2(), HostedZoneId="Z1", ExistingEndpoints="http://10.0.0.5:2379"
+    )
+    assert send_defaults_event(monkeypatch, FakeEc2()), "a zone of its own is new"
+    for harmless in ({"other", "arn"}, set[str]()):  # a rollback, and members that are terminated
+        monkeypatch.setattr(FakeEc2, "providers", lambda *_, providers=harmless: providers)
+        assert send_defaults_event(monkeypatch, FakeEc2(), HostedZoneId="Z1")
+
+
+@pytest.mark.parametrize(
+    ("created_with", "members", "memory"),
+    [
+        ({"NewSnapshotCheckMemory": "512"}, False, "512"),
+        ({"NewSnapshotCheckMemory": "512"}, True, "3008"),
+        ({}, False, "3008"),
+    ],
+    ids=["new stack", "stack of 0.4", "stack of 0.6"],
+)
+def test_only_a_new_stack_gets_less_memory_for_the_snapshot_check(
+    monkeypatch: pytest.MonkeyPatch, *, created_with: dict[str, Any], members: bool, memory: str
+) -> None:
+    created = send_defaults_event(monkeypatch, FakeEc2(members=members), **created_with)
+    ec2, physical = FakeEc2(members=True), created.physical_id
+    updated = send_defaults_event(monkeypatch, ec2, physical=physical, NewSnapshotCheckMemory="512")
+    rolled_back = send_defaults_event(monkeypatch, ec2, physical=physical)
+    for answer in (created, updated, rolled_back):
+        assert (answer.physical_id, answer.attributes["SnapshotCheckMemory"]) == (physical, memory)
+        assert answer.attributes["PublicAddresses"] == ("subnet" if members else "off")

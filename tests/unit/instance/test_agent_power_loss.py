@@ -1,0 +1,89 @@
+"""Test a power loss at every step of an agent command. The agent's scripts run with stubs for system commands."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from etcd_resize.instance import on_instance
+from etcd_resize.instance.agent import OWN_DATA_SOURCE, build_join_command
+
+INITIAL_CLUSTER = "etcd-1=http://127.0.0.1:2380"
+POWER_LOSS_STUB = """#!/bin/sh
+/bin/{name} "$@"
+echo >>steps
+[ $(wc -l <steps) != {step} ] || kill -KILL 0
+"""
+ETCDUTL_STUB = """#!/bin/sh
+case "$*" in
+    *--help*) echo "--bump-revision int" ;;
+    snapshot*) mkdir -p data/draft/new/member/wal && { cat "$3" && echo "$*"; } >data/draft/new/member/written ;;
+esac
+"""
+"""A stub for etcdutl whose restored data contains the old data."""
+
+
+class FakeInstance:
+    """A directory with the agent's scripts. The power fails after the file operation with the number ``cut``."""
+
+    def __init__(self, top: Path, cut: int, **files: str) -> None:
+        self.root = top
+        (top / "bin").mkdir()
+        (top / "data/member/wal").mkdir(parents=True)
+        (top / "data/member/snap").mkdir()
+        (top / "data/member/snap/db").write_text("old\n")
+        stubs = {name: POWER_LOSS_STUB.format(name=name, step=cut) for name in ("rm", "mv", "sync")}
+        for name, text in {**stubs, "systemctl": "#!/bin/sh\n", "etcdutl": ETCDUTL_STUB}.items():
+            (top / "bin" / name).write_text(text)
+            (top / "bin" / name).chmod(0o755)
+        for name in ("talk.sh", "restore.sh", "data.sh"):
+            (top / name).write_text((Path(on_instance.__file__).parent / name).read_text())
+        settings = f"UNIT=etcd\nDATA={top}/data\n"
+        for name, text in {**files, "settings": settings, "state": "ready 3.6.17\n"}.items():
+            (top / name).write_text(text)
+
+    def run(self, *command: str, order: str = "") -> int:
+        return subprocess.run(
+            ["sh", *command],
+            cwd=self.root,
+            env={"PATH": f"{self.root}/bin:{os.environ['PATH']}"},
+            input=order.encode(),
+            check=False,
+            start_new_session=True,
+        ).returncode
+
+    def count_file_operations(self) -> int:
+        return len((self.root / "steps").read_text())
+
+    def read_effective_command(self) -> str:
+        """Return the join command with which etcd would start now, or an empty string if etcd would not start."""
+        join = self.root / "join"
+        return "" if self.run("./data.sh", "check") or not join.exists() else join.read_text()
+
+
+@pytest.mark.parametrize("step", range(1, 9))
+def test_power_loss_during_join_never_bootstraps_empty_cluster(step: int, tmp_path: Path) -> None:
+    """The cluster's first member was removed and rejoins. Its previous command says that the cluster is new."""
+    instance = FakeInstance(tmp_path, step, joined="0\n", join=build_join_command(INITIAL_CLUSTER, "new"))
+    instance.run("./talk.sh", order=build_join_command(INITIAL_CLUSTER, "existing"))
+    assert instance.count_file_operations() == step
+    assert "=new" not in instance.read_effective_command() or (tmp_path / "data/member/wal").exists()
+
+
+@pytest.mark.parametrize("step", range(1, 17))
+def test_recovery_command_can_be_repeated_after_power_loss(step: int, tmp_path: Path) -> None:
+    instance = FakeInstance(tmp_path, step, joined="0\n", revision="7\n")
+    order = build_join_command(INITIAL_CLUSTER, "new", restore=f"{OWN_DATA_SOURCE} 1000", token="etcd-1")
+    instance.run("./talk.sh", order=order)
+    assert instance.count_file_operations() == step
+    written = tmp_path / "data/member/written"
+    assert not instance.read_effective_command() or written.exists(), "etcd would start with its old data"
+    for _ in range(2):
+        instance.run("./talk.sh", order=order)
+        assert "TOKEN=etcd-1" in instance.read_effective_command()
+        assert written.read_text().startswith("old\nsnapshot restore")
+        assert (tmp_path / "data.left/snap/db").read_text() == "old\n"
+    assert {path.name for path in (tmp_path / "data").iterdir()} == {"member"}

@@ -1,0 +1,208 @@
+"""Test the copies in another region: their contents, and the behaviour when their bucket fails."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from botocore.stub import Stubber
+
+from etcd_resize.aws import copy_bucket
+from etcd_resize.aws.copy_bucket import CopyBucket
+from etcd_resize.errors import Refused, Retryable
+from etcd_resize.handlers.health import check_cluster_health
+from etcd_resize.handlers.maintenance import run_action
+from etcd_resize.maintenance.renewal import renew_all_stacks
+from etcd_resize.maintenance.report import build_metrics
+from etcd_resize.model.specs import RestoreSnapshot
+from tests.support.events import STATE_PREFIX
+from tests.support.failure_scenarios import format_problems
+from tests.support.fake_bucket import FakeBucket
+from tests.support.fake_clock import FakeClock
+from tests.support.fake_stack import FakeStack
+
+COPY_PREFIX = "000000000000/eu-west-1/etcd/"
+HOUR_SECONDS = 3600.0
+
+
+def create_stack_with_copy_bucket(**settings: str) -> FakeStack:
+    clock = FakeClock(now=1_795_000_000.0)
+    return FakeStack(clock=clock, settings={"Tls": "on", "SnapshotCopyBucket": "copies", **settings})
+
+
+def run_snapshot_action(world: FakeStack) -> dict[str, str]:
+    world.bucket.stored_at = world.clock.now
+    return run_action(world.stack(), {"action": "snapshot"}, 60.0)
+
+
+def collect_warnings(world: FakeStack) -> tuple[str, ...]:
+    report = check_cluster_health(world.stack(), 2 * HOUR_SECONDS)
+    assert report
+    return format_problems(report.warnings)
+
+
+def test_restored_cluster_keeps_authority_and_revokes_lost_members() -> None:
+    lost = create_stack_with_copy_bucket()
+    lost.create_cluster(2)
+    first, second = lost.bucket.read_state(STATE_PREFIX)[0].members
+    renew_all_stacks(lost.create_services())
+    authority = lost.copy_bucket.documents[f"{COPY_PREFIX}authority.json"]
+    copy = "copies/authority.json"
+    restored = FakeStack(
+        clock=lost.clock,
+        settings={"Tls": "on", "ExistingTlsBucketKey": copy, "RestoreFrom": "s3://copies/a.db"},
+        bucket=FakeBucket(
+            key_store={copy: authority},
+            restorations={"s3://copies/a.db": RestoreSnapshot("s3://copies/a.db", "00", 1, "3.5.0", ())},
+        ),
+    )
+    same = [json.loads(world.bucket.key_store["etcd/pki/authority"]) for world in (lost, restored)]
+    assert same[0] == same[1]
+    revoked = json.loads(restored.bucket.key_store["etcd/pki/revoked"])
+    assert {first.certificates[0][0], second.certificates[0][0]} <= revoked.keys()
+    restored.create_cluster(1)  # a member joins with this authority
+    restored.send_settings_event(ExistingTlsBucketKey="")  # The stack now has its own copy of the authority.
+    assert json.loads(restored.bucket.key_store["etcd/pki/authority"]) == same[0]
+
+
+def test_a_new_cluster_refuses_an_authority_that_cannot_sign() -> None:
+    settings = {"Tls": "on", "ExistingTlsBucketKey": "copies/a.json", "RestoreFrom": "s3://copies/a.db"}
+    with pytest.raises(Refused, match=r"no certificate authority at copies/a\.json"):
+        FakeStack(settings=settings)
+    with pytest.raises(Refused, match=r"authority at copies/a\.json cannot be used"):
+        FakeStack(settings=settings, bucket=FakeBucket(key_store={"copies/a.json": b"{}"}))
+
+
+def test_a_snapshot_is_copied_with_the_parameters_of_its_stack() -> None:
+    world = create_stack_with_copy_bucket(Domain="db.internal", EtcdVersion="3.5.36")
+    world.create_cluster(1)
+    world.send_settings_event(EtcdVersion="")
+    taken = run_snapshot_action(world)["Snapshot"]
+    assert world.copy_bucket.copied == {f"{COPY_PREFIX}snapshots/{taken.rpartition('/')[2]}": taken}
+    renew_all_stacks(world.create_services())
+    parameters = json.loads(world.copy_bucket.documents[f"{COPY_PREFIX}parameters.json"])
+    assert parameters["Domain"] == "db.internal"
+    assert parameters["EtcdVersion"].startswith("3.5."), (
+        "a new cluster may get a version that cannot read the data"
+    )
+    world.clock.now += HOUR_SECONDS
+    report = check_cluster_health(world.stack(), 2 * HOUR_SECONDS)
+    assert report
+    assert report.observed.copy_age == pytest.approx(HOUR_SECONDS, abs=60)
+
+
+def test_failed_copy_is_warning_and_does_not_fail_snapshot() -> None:
+    world = create_stack_with_copy_bucket()
+    world.create_cluster(1)
+    run_snapshot_action(world)
+    world.copy_bucket.broken = "cannot copy: AccessDenied"
+    world.clock.now += 3 * HOUR_SECONDS
+    assert run_snapshot_action(world)["Snapshot"]
+    assert collect_warnings(world) == ("the newest snapshot was not copied: cannot copy: AccessDenied",)
+    report = check_cluster_health(world.stack(), 2 * HOUR_SECONDS)
+    assert report
+    (used,) = (metric.value for metric in build_metrics(report) if metric.name == "SnapshotAgeUsed")
+    assert used > 100  # raises the alarm
+    world.copy_bucket.broken = ""
+    run_snapshot_action(world)
+    assert collect_warnings(world) == ()
+
+
+def test_failing_copy_bucket_blocks_only_deploy_that_configures_it() -> None:
+    world = create_stack_with_copy_bucket()
+    world.create_cluster(1)
+    world.copy_bucket.broken = "the other region is down"
+    world.send_settings_event(ClusterSize="2")
+    with pytest.raises(Refused, match="the other region is down"):
+        renew_all_stacks(world.create_services())
+    with pytest.raises(Refused, match="the other region is down"):
+        world.send_settings_event(SnapshotCopyBucket="other")
+
+
+# --- S3 ---
+
+
+@pytest.fixture
+def bucket(monkeypatch: pytest.MonkeyPatch) -> CopyBucket:
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        monkeypatch.setenv(name, "x")
+    monkeypatch.setenv("AWS_DEFAULT_REGION", "eu-west-1")
+    monkeypatch.delenv("AWS_ENDPOINT_URL", raising=False)
+    return CopyBucket("copies")
+
+
+@pytest.fixture
+def s3(bucket: CopyBucket) -> Iterator[Stubber]:
+    with Stubber(bucket._s3) as stubbed:
+        yield stubbed
+        stubbed.assert_no_pending_responses()
+
+
+def stub_object_lock(s3: Stubber, **rule: Any) -> None:
+    configuration = {"ObjectLockEnabled": "Enabled", **rule}
+    s3.add_response("get_object_lock_configuration", {"ObjectLockConfiguration": configuration})
+
+
+DEFAULT_RETENTION = {"Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 14}}}
+
+
+def stub_bucket_region(s3: Stubber, region: str) -> None:
+    s3.add_response("head_bucket", {"ResponseMetadata": {"HTTPHeaders": {"x-amz-bucket-region": region}}})
+
+
+def test_copy_bucket_without_object_lock_retention_is_refused(bucket: CopyBucket, s3: Stubber) -> None:
+    s3.add_client_error("get_object_lock_configuration", "ObjectLockConfigurationNotFoundError")
+    with pytest.raises(Refused, match="copies has no Object Lock with a default retention"):
+        bucket.check_durability("1")
+    stub_object_lock(s3)
+    with pytest.raises(Refused, match="copies has no Object Lock with a default retention"):
+        bucket.check_durability("1")
+    s3.add_client_error("get_object_lock_configuration", "NoSuchBucket", "It does not exist")
+    with pytest.raises(Refused, match="cannot use SnapshotCopyBucket copies: NoSuchBucket"):
+        bucket.check_durability("1")
+    s3.add_client_error("get_object_lock_configuration", "AccessDenied")
+    with pytest.raises(Retryable, match="AccessDenied"):
+        bucket.check_durability("1")
+
+
+def test_a_bucket_in_the_same_region_must_be_of_another_account(bucket: CopyBucket, s3: Stubber) -> None:
+    stub_object_lock(s3, **DEFAULT_RETENTION)
+    stub_bucket_region(s3, "us-east-1")
+    bucket.check_durability("1")
+    stub_object_lock(s3, **DEFAULT_RETENTION)
+    stub_bucket_region(s3, "eu-west-1")
+    s3.add_client_error(
+        "get_object_lock_configuration", "AccessDenied"
+    )  # The request fails its condition that account 1 owns the bucket.
+    bucket.check_durability("1")
+    stub_object_lock(s3, **DEFAULT_RETENTION)
+    stub_bucket_region(s3, "eu-west-1")
+    stub_object_lock(s3, **DEFAULT_RETENTION)
+    with pytest.raises(Refused, match="in the region and the account of the stack"):
+        bucket.check_durability("1")
+
+
+def test_a_large_snapshot_is_copied_in_parts_with_its_metadata(
+    bucket: CopyBucket, s3: Stubber, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(copy_bucket, "COPY_PART_BYTES", 10)
+    monkeypatch.setattr(copy_bucket, "MAX_PARALLEL_PARTS", 1)
+    s3.add_response("head_object", {"ContentLength": 25, "Metadata": {"version": "3.6.17"}})
+    to = {"Bucket": "copies", "Key": "k"}
+    begun = {**to, "Metadata": {"version": "3.6.17"}, "ServerSideEncryption": "AES256"}
+    s3.add_response("create_multipart_upload", {"UploadId": "u"}, begun)
+    for number, part in enumerate(("0-9", "10-19", "20-24"), 1):
+        expected = {
+            "CopySource": {"Bucket": "b", "Key": "a"},
+            "CopySourceRange": f"bytes={part}",
+            "PartNumber": number,
+        }
+        answer = {"CopyPartResult": {"ETag": str(number)}}
+        s3.add_response("upload_part_copy", answer, {**to, **expected, "UploadId": "u"})
+    parts = [{"PartNumber": number, "ETag": str(number)} for number in (1, 2, 3)]
+    s3.add_response(
+        "complete_multipart_upload", {}, {**to, "UploadId": "u", "MultipartUpload": {"Parts": parts}}
+    )
+    bucket.copy_object("s3://b/a", "k")

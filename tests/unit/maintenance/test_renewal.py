@@ -1,0 +1,306 @@
+"""Test the renewal of the certificates of running members, including crashes and concurrent resizes."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+
+from etcd_resize.certificates import pki
+from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES
+from etcd_resize.errors import EtcdResizeError, Refused, Retryable
+from etcd_resize.maintenance.renewal import renew_all_stacks
+from etcd_resize.model.membership import Identity
+from tests.support.events import STATE_PREFIX
+from tests.support.fake_clock import FakeClock
+from tests.support.fake_stack import FakeMachine
+from tests.support.tls import Issuer
+from tests.unit.resources.test_cluster_crashes import CrashableStack, CrashInjector, Killed
+
+DAY_SECONDS = 86400
+YEAR_SECONDS = 366 * DAY_SECONDS
+
+
+class TlsCluster(CrashableStack):
+    """A new cluster with TLS."""
+
+    def __init__(self, size: int = 3) -> None:
+        super().__init__(clock=FakeClock(now=1_795_000_000.0), settings={"Tls": "on"})
+        self.stack_members = self.create_cluster(size)
+
+    def advance_and_renew(self, seconds: float) -> None:
+        """Advance the clock, then renew certificates as the hourly schedule does."""
+        self.clock.now += seconds
+        renew_all_stacks(self.create_services())
+
+    def find_instance(self, number: int) -> FakeMachine:
+        return next(
+            machine for machine in self.machines.values() if machine.identity.name == f"etcd-{number}"
+        )
+
+    def read_certificates(self) -> dict[str, x509.Certificate]:
+        """Return the current certificate of each member, keyed by the member's name."""
+        return {
+            machine.identity.name: parse_certificate(machine.certificate)
+            for machine in self.machines.values()
+        }
+
+    def read_stored_json(self, name: str) -> dict[str, Any]:
+        content: dict[str, Any] = json.loads(self.bucket.key_store[f"etcd/{name}"])
+        return content
+
+
+def parse_certificate(text: str) -> x509.Certificate:
+    return x509.load_pem_x509_certificate(text.encode())
+
+
+def get_alternative_names(certificate: x509.Certificate) -> x509.SubjectAlternativeName:
+    return certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+
+
+def test_certificates_are_renewed_after_a_year() -> None:
+    world = TlsCluster()
+    before, objects_before = world.read_certificates(), dict(world.bucket.key_store)
+    world.advance_and_renew(360 * DAY_SECONDS)
+    assert (world.read_certificates(), world.bucket.key_store) == (before, objects_before)
+    history = list(world.etcd.history)
+    world.advance_and_renew(6 * DAY_SECONDS)
+    for name, new in world.read_certificates().items():
+        old = before[name]
+        assert (new.public_key(), get_alternative_names(new)) == (
+            old.public_key(),
+            get_alternative_names(old),
+        )
+        assert (new.not_valid_after_utc - old.not_valid_after_utc).days == 366
+        assert new.serial_number != old.serial_number
+    for name in (*(f"etcd/client/{file}" for file in CLIENT_BUNDLE_FILES[1:]), "etcd/pki/function"):
+        assert world.bucket.key_store[name] != objects_before[name], name
+    assert world.bucket.key_store["etcd/client/ca.pem"] == objects_before["etcd/client/ca.pem"]
+    assert world.etcd.history == history, "nobody has left, and no leader was moved"
+
+
+def test_client_bundle_with_common_name_is_replaced_hourly() -> None:
+    """etcd's JSON gateway rejects the client bundle of release 0.4 as soon as authentication is enabled."""
+
+    def read_bundle(world: TlsCluster) -> tuple[x509.Certificate, str]:
+        certificate, key = (
+            world.bucket.key_store[f"etcd/client/{file}"].decode() for file in CLIENT_BUNDLE_FILES[1:]
+        )
+        return parse_certificate(certificate), key
+
+    def renew_with_crash(survived_changes: int) -> int:
+        world = TlsCluster(1)
+        authority = pki.CaKeyPair(
+            **{name: world.read_stored_json("pki/authority")[name] for name in ("certificate", "key")}
+        )
+        old = pki.issue_client_certificate(
+            authority, x509.Name.from_rfc4514_string("CN=client"), world.clock.now
+        )
+        for file, text in zip(CLIENT_BUNDLE_FILES[1:], (old.certificate, old.key), strict=True):
+            world.bucket.key_store[f"etcd/client/{file}"] = text.encode()
+        function, world.crash_injector = (
+            world.read_stored_json("pki/function"),
+            CrashInjector(survived_changes),
+        )
+        with suppress(Killed):
+            world.advance_and_renew(60)
+        changes_made = world.crash_injector.changes_made
+        world.advance_and_renew(3600)
+        certificate, key = read_bundle(world)
+        private = serialization.load_pem_private_key(key.encode(), None)
+        assert certificate.subject.rfc4514_string() == "O=client"
+        assert certificate.public_key() == private.public_key()
+        assert world.read_stored_json("pki/function") == function, (
+            "the function's user is the common name of its certificate"
+        )
+        world.advance_and_renew(3600)
+        assert read_bundle(world) == (certificate, key)
+        return changes_made
+
+    changes = renew_with_crash(-1)
+    assert changes >= len(CLIENT_BUNDLE_FILES)
+    for survived_changes in range(1, changes + 1):
+        renew_with_crash(survived_changes)
+
+
+def test_expired_member_certificate_is_renewed() -> None:
+    world = TlsCluster()
+    (instance,) = [name for name, machine in world.machines.items() if machine.identity.name == "etcd-2"]
+    away = world.machines.pop(instance)
+    world.advance_and_renew(YEAR_SECONDS)
+    world.advance_and_renew(3 * YEAR_SECONDS)
+    world.machines[instance] = away
+    assert parse_certificate(away.certificate).not_valid_after_utc.timestamp() < world.clock.now
+    world.advance_and_renew(3600)
+    assert (
+        parse_certificate(away.certificate).not_valid_after_utc.timestamp()
+        > world.clock.now + 2 * YEAR_SECONDS
+    )
+
+
+def test_removal_revokes_all_certificates_of_member() -> None:
+    world = TlsCluster()
+    had = {world.read_certificates()["etcd-3"].serial_number}
+    for _ in range(2):
+        world.advance_and_renew(YEAR_SECONDS)
+        had.add(world.read_certificates()["etcd-3"].serial_number)
+    assert len(had) == 3
+    world.send_cluster_event(world.stack_members[:2], "shrink")
+    assert set(world.read_stored_json("pki/revoked")) == {f"{serial:x}" for serial in had}
+    for number in (1, 2):
+        listed = x509.load_pem_x509_crl(world.find_instance(number).revoked.encode())
+        assert {entry.serial_number for entry in listed} == had
+
+
+def test_renewal_completes_after_crash_at_any_change() -> None:
+    def renew_with_crash(survived_changes: int) -> int:
+        world = TlsCluster(2)
+        serials = {world.read_certificates()["etcd-2"].serial_number}
+        world.crash_injector = CrashInjector(survived_changes)
+        try:
+            world.advance_and_renew(YEAR_SECONDS)
+        except Killed:
+            serials.add(world.read_certificates()["etcd-2"].serial_number)
+            world.advance_and_renew(60)
+        assert all(
+            certificate.not_valid_after_utc.timestamp() > world.clock.now + 2 * YEAR_SECONDS
+            for certificate in world.read_certificates().values()
+        )
+        serials.add(world.read_certificates()["etcd-2"].serial_number)
+        changes_made = world.crash_injector.changes_made
+        world.send_cluster_event(world.stack_members[:1], "shrink")
+        assert {f"{serial:x}" for serial in serials} <= set(world.read_stored_json("pki/revoked"))
+        return changes_made
+
+    changes = renew_with_crash(-1)
+    assert changes > 5
+    for survived_changes in range(1, changes + 1):
+        renew_with_crash(survived_changes)
+
+
+def test_no_renewal_during_resize() -> None:
+    world = TlsCluster()
+    before = world.read_certificates()
+    world.clock.now += YEAR_SECONDS
+    state, version = world.bucket.states[STATE_PREFIX]
+    changing = replace(state, settled=False, lock=replace(state.lock, started_at=world.clock.now))
+    world.bucket.states[STATE_PREFIX] = changing, version
+    world.advance_and_renew(60)
+    assert world.read_certificates() == before
+    world.advance_and_renew(3600)
+    assert world.read_certificates() != before
+
+
+def test_resize_during_renewal_knows_all_certificates(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = TlsCluster()
+    before, replaced = world.read_certificates(), world.bucket.replace_document
+
+    def replace_after_resize(cluster: str, name: str, document: bytes) -> bool:
+        monkeypatch.undo()
+        world.send_cluster_event(world.stack_members[:2], "shrink")
+        world.bucket.read_document(cluster, name)
+        return replaced(cluster, name, document)
+
+    monkeypatch.setattr(world.bucket, "replace_document", replace_after_resize)
+    world.advance_and_renew(YEAR_SECONDS)
+    assert world.read_certificates() == before
+
+
+@pytest.mark.parametrize(
+    ("shown", "reason"),
+    [
+        (lambda _, stranger: stranger, "shows a certificate that no authority of its cluster has signed"),
+        (lambda world, _: world.instance(1).certificate, "shows the certificate of another member"),
+        (
+            lambda *_: "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
+            "shows no certificate of a member",
+        ),
+    ],
+    ids=["a stranger's", "another member's", "none"],
+)
+def test_renewal_needs_own_certificate(
+    shown: Callable[[TlsCluster, str], str], reason: str, caplog: pytest.LogCaptureFixture, tmp_path: Any
+) -> None:
+    world, stranger = TlsCluster(2), Issuer("etcd", tmp_path)
+    identity = Identity("etcd", "etcd-2", world.find_instance(2).identity.address)
+    signed = pki.issue_member_certificate(
+        stranger.authority, identity, world.get_statuses([identity])[identity].public_key, world.clock.now
+    )
+    forged = world.find_instance(2).certificate = shown(world, signed.certificate)
+    world.advance_and_renew(YEAR_SECONDS)
+    assert world.find_instance(2).certificate == forged
+    assert (
+        parse_certificate(world.find_instance(1).certificate).not_valid_after_utc.timestamp()
+        > world.clock.now + 2 * YEAR_SECONDS
+    )
+    assert f"etcd-2 {reason}" in caplog.text
+
+
+def test_instance_that_rejects_certificate_does_not_block_renewal(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    world = TlsCluster()
+    before, order = world.read_certificates(), world.send_command
+
+    def time_out_for_first_member(identity: Identity, text: str) -> None:
+        if identity.name == "etcd-1":
+            raise Retryable("cannot configure etcd-1: no answer in time")
+        order(identity, text)
+
+    monkeypatch.setattr(world, "send_command", time_out_for_first_member)
+    world.advance_and_renew(YEAR_SECONDS)
+    assert {
+        name for name, certificate in world.read_certificates().items() if certificate != before[name]
+    } == {
+        "etcd-2",
+        "etcd-3",
+    }
+    assert "cannot configure etcd-1: no answer in time; the next try is within the hour" in caplog.text
+    monkeypatch.undo()
+    world.advance_and_renew(3600)
+    assert world.read_certificates()["etcd-1"] != before["etcd-1"]
+
+
+def test_failed_renewal_of_one_stack_does_not_block_others() -> None:
+    """One function renews the certificates of several stacks."""
+    world = TlsCluster()
+    before = world.read_certificates()
+    state, version = world.bucket.states.pop(STATE_PREFIX)
+    world.bucket.states = {"etcd/stacks/broken": (state, version), STATE_PREFIX: (state, version)}
+    with pytest.raises(Refused, match=r"the bucket has no etcd/stacks/broken/settings\.json"):
+        world.advance_and_renew(YEAR_SECONDS)
+    assert world.read_certificates() != before
+
+
+def test_expiring_authority_does_not_renew_hourly() -> None:
+    world = TlsCluster(1)
+    world.advance_and_renew(19 * YEAR_SECONDS)
+    before = world.read_certificates()
+    assert (
+        before["etcd-1"].not_valid_after_utc
+        == parse_certificate(world.read_stored_json("pki/authority")["certificate"]).not_valid_after_utc
+    )
+    world.advance_and_renew(100 * DAY_SECONDS)
+    assert world.read_certificates() == before
+
+
+def test_no_renewal_without_tls() -> None:
+    world = CrashableStack()
+    world.create_cluster(1)
+    renew_all_stacks(world.create_services())
+    assert world.bucket.key_store == {}
+
+
+def test_unreadable_bucket_fails_invocation() -> None:
+    world = TlsCluster(1)
+    world.bucket.broken = "AccessDenied"
+    with pytest.raises(EtcdResizeError, match="AccessDenied"):
+        world.advance_and_renew(YEAR_SECONDS)

@@ -1,0 +1,218 @@
+"""Test that stacks share the S3 gateway endpoint of their VPC, because a route table can have only one."""
+
+from __future__ import annotations
+
+import itertools
+from dataclasses import dataclass, field, replace
+
+import pytest
+
+from etcd_resize.planning.vpc import (
+    ROUTE_TABLES_TAG,
+    STACK_TAG_PREFIX,
+    CreateEndpoint,
+    DeleteEndpoint,
+    EndpointStep,
+    GatewayEndpoint,
+    MoveRouteTables,
+    TagEndpoint,
+    UntagEndpoint,
+    plan_acquire_endpoint,
+    plan_release_endpoint,
+)
+
+STACK_ARN_PREFIX = "arn:aws:cloudformation:eu-west-1:123456789012:stack"
+STACK_A, STACK_B = f"{STACK_ARN_PREFIX}/etcd/a1", f"{STACK_ARN_PREFIX}/orders/b1"
+FIRST_TABLE, SECOND_TABLE = frozenset({"rtb-1"}), frozenset({"rtb-2"})
+
+
+@dataclass
+class FakeVpc:
+    """A fake VPC that enforces EC2's constraints. ``members`` holds the stacks that have instances."""
+
+    endpoints: dict[str, GatewayEndpoint] = field(default_factory=dict)
+    members: set[str] = field(default_factory=set)
+    policies: dict[str, str] = field(default_factory=dict)
+    _numbers: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
+
+    def deploy(self, stack: str, tables: frozenset[str] = FIRST_TABLE) -> None:
+        self._run_plan(lambda: plan_acquire_endpoint(list(self.endpoints.values()), tables, stack))
+        self.members.add(stack)
+        assert all(self.has_s3_route(table) for table in tables)
+
+    def release(self, stack: str) -> None:
+        """Handle the Delete event, which is also sent when an update is rolled back."""
+        needed = bool(self.members)
+        self._run_plan(lambda: plan_release_endpoint(list(self.endpoints.values()), stack, needed=needed))
+
+    def delete(self, stack: str) -> None:
+        self.members.discard(stack)
+        self.release(stack)
+
+    def has_s3_route(self, table: str) -> bool:
+        return any(table in endpoint.tables for endpoint in self.endpoints.values())
+
+    def create_endpoint(self, tables: frozenset[str] = FIRST_TABLE, stack: str = "", **tags: str) -> str:
+        """Create an endpoint. If ``stack`` is given, tag it as a resource of that stack of release 0.4."""
+        name = f"vpce-{next(self._numbers)}"
+        if stack:
+            tags |= {
+                "aws:cloudformation:logical-id": "S3Endpoint",
+                "aws:cloudformation:stack-name": stack.split("/")[1],
+                "aws:cloudformation:stack-id": stack,
+            }
+        assert not any(table for table in tables if self.has_s3_route(table)), "RouteAlreadyExists"
+        self.endpoints[name] = GatewayEndpoint(name, tables, tags)
+        return name
+
+    def _run_plan(self, plan: object) -> None:
+        for _ in range(20):
+            step = plan()  # type: ignore[operator]
+            if step is None:
+                return
+            self._apply_step(step)
+        pytest.fail("the plan has no end")
+
+    def _apply_step(self, step: EndpointStep) -> None:
+        match step:
+            case CreateEndpoint(tables, tags, like):
+                name = self.create_endpoint(tables, **tags)
+                self.policies[name] = self.policies.get(like, "")
+            case MoveRouteTables(tables, source, target):
+                if source:
+                    self._update_endpoint(source, tables=self.endpoints[source].tables - tables)
+                if target:
+                    assert not any(self.has_s3_route(table) for table in tables), "RouteAlreadyExists"
+                    self._update_endpoint(target, tables=self.endpoints[target].tables | tables)
+            case TagEndpoint(endpoint, tags):
+                self._update_endpoint(endpoint, tags={**self.endpoints[endpoint].tags, **tags})
+            case UntagEndpoint(endpoint, keys):
+                remaining = {
+                    key: value for key, value in self.endpoints[endpoint].tags.items() if key not in keys
+                }
+                self._update_endpoint(endpoint, tags=remaining)
+            case DeleteEndpoint(endpoint):
+                del self.endpoints[endpoint]
+
+    def _update_endpoint(self, endpoint: str, **changed: object) -> None:
+        self.endpoints[endpoint] = replace(self.endpoints[endpoint], **changed)  # type: ignore[arg-type]
+
+
+def test_stack_can_be_created_again_with_the_same_route_tables() -> None:
+    vpc = FakeVpc()
+    for _ in range(2):
+        vpc.deploy(STACK_A)
+        vpc.delete(STACK_A)
+        assert not vpc.endpoints, "or nobody could delete the VPC"
+
+
+@pytest.mark.parametrize("order", [(STACK_A, STACK_B), (STACK_B, STACK_A)])
+def test_two_stacks_share_the_endpoint_until_the_last_one_is_deleted(order: tuple[str, str]) -> None:
+    vpc = FakeVpc()
+    vpc.deploy(STACK_A)
+    vpc.deploy(STACK_B, FIRST_TABLE | SECOND_TABLE)
+    assert len(vpc.endpoints) == 1
+    first, last = order
+    vpc.delete(first)
+    assert vpc.has_s3_route("rtb-1")
+    assert vpc.has_s3_route("rtb-2")
+    vpc.delete(last)
+    assert not vpc.endpoints
+
+
+def test_stack_that_is_being_created_keeps_the_endpoint_before_it_has_members() -> None:
+    vpc = FakeVpc()
+    vpc.deploy(STACK_A)
+    vpc.deploy(STACK_B)
+    vpc.members.clear()
+    vpc.delete(STACK_A)
+    assert vpc.has_s3_route("rtb-1")
+
+
+def test_endpoint_stays_for_the_members_of_a_stack_without_route_table_ids() -> None:
+    """In release 0.4, ``etcd-resize vpc`` printed no route table IDs for a second stack."""
+    vpc = FakeVpc(members={STACK_B})
+    vpc.deploy(STACK_A)
+    vpc.delete(STACK_A)
+    assert vpc.has_s3_route("rtb-1")
+    vpc.deploy(STACK_A)
+    vpc.members.clear()
+    vpc.delete(STACK_A)
+    assert not vpc.endpoints
+
+
+def test_foreign_endpoint_is_used_but_never_changed() -> None:
+    vpc = FakeVpc()
+    vpc.create_endpoint(Name="mine")
+    before = dict(vpc.endpoints)
+    vpc.deploy(STACK_A)
+    assert vpc.endpoints == before
+    vpc.delete(STACK_A)
+    assert vpc.endpoints == before
+
+
+def test_manually_added_route_table_keeps_its_endpoint() -> None:
+    vpc = FakeVpc()
+    vpc.deploy(STACK_A)
+    (name,) = vpc.endpoints
+    vpc.endpoints[name] = replace(vpc.endpoints[name], tables=FIRST_TABLE | SECOND_TABLE)
+    vpc.delete(STACK_A)
+    assert vpc.endpoints == {name: GatewayEndpoint(name, SECOND_TABLE)}
+
+
+def test_endpoint_that_release_0_4_left_is_adopted_by_the_next_stack_of_that_name() -> None:
+    vpc = FakeVpc()
+    name = vpc.create_endpoint(stack=f"{STACK_ARN_PREFIX}/etcd/earlier")
+    vpc.deploy(STACK_A)
+    assert [*vpc.endpoints] == [name]
+    vpc.delete(STACK_A)
+    assert not vpc.endpoints
+
+
+def test_endpoint_of_another_existing_stack_is_not_adopted() -> None:
+    vpc = FakeVpc()
+    name = vpc.create_endpoint(stack=STACK_B)
+    vpc.deploy(STACK_A)
+    vpc.delete(STACK_A)
+    assert [*vpc.endpoints] == [name]
+
+
+@pytest.mark.parametrize("retained", [False, True])
+def test_update_from_an_earlier_release_replaces_the_endpoint_that_cloudformation_may_delete(
+    *, retained: bool
+) -> None:
+    vpc = FakeVpc(members={STACK_A})
+    old = vpc.create_endpoint(FIRST_TABLE | SECOND_TABLE, stack=STACK_A)
+    vpc.policies[old] = "only our buckets"
+    vpc.deploy(STACK_A)
+    if not retained:  # releases 0.2 and 0.3 have no DeletionPolicy
+        del vpc.endpoints[old]
+    assert vpc.has_s3_route("rtb-1")
+    assert vpc.has_s3_route("rtb-2"), "which somebody has added by hand"
+    assert vpc.policies["vpce-2"] == "only our buckets"
+    vpc.endpoints["vpce-2"] = replace(vpc.endpoints["vpce-2"], tables=FIRST_TABLE)
+    vpc.delete(STACK_A)
+    assert not vpc.endpoints
+
+
+def test_rollback_to_an_earlier_release_gives_its_endpoint_the_route_tables_back() -> None:
+    vpc = FakeVpc(members={STACK_A})
+    old = vpc.create_endpoint(stack=STACK_A)
+    before = dict(vpc.endpoints)
+    vpc.deploy(STACK_A)
+    vpc.release(STACK_A)
+    assert vpc.endpoints == before
+    vpc.deploy(STACK_A)
+    assert vpc.endpoints[old].tables == frozenset()
+
+
+def test_route_tables_beyond_tag_length_limit_are_still_attached() -> None:
+    """The endpoint then outlives the stack, as if the remaining route tables had been added manually."""
+    vpc = FakeVpc()
+    tables = frozenset(f"rtb-{number:017x}" for number in range(20))
+    vpc.deploy(STACK_A, tables)
+    (endpoint,) = vpc.endpoints.values()
+    assert len(endpoint.tags[ROUTE_TABLES_TAG]) <= 256
+    assert STACK_TAG_PREFIX + "etcd" in endpoint.tags
+    vpc.delete(STACK_A)
+    assert len(vpc.endpoints) == 1

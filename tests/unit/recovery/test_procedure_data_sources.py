@@ -1,0 +1,353 @@
+"""Test which data a repair starts from, what the previews show, and that a refusal changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from etcd_resize.model.membership import Identity, Member, User
+from etcd_resize.model.records import State
+from etcd_resize.model.recovery_preview import LeaseSummary, PrefixLeaseCount, RecoveryPreview
+from etcd_resize.model.serialization import from_dict
+from etcd_resize.planning.leases import plan_lease_revocation
+from etcd_resize.planning.recovery import parse_snapshot_time
+from etcd_resize.recovery import procedure
+from etcd_resize_cli.repair import confirmation
+from tests.support import events
+from tests.support.fake_stack import FakeStack
+from tests.support.recovery_stacks import (
+    SNAPSHOT_URI,
+    add_readable_snapshot,
+    create_damaged_stack,
+    get_member_machine,
+    request_recovery,
+    take_fake_snapshot,
+    terminate_members,
+)
+
+LOCK_LEASES = LeaseSummary(
+    2,
+    1,
+    (PrefixLeaseCount("/service/orders/", 2, 0), PrefixLeaseCount("/flannel/", 0, 1)),
+    ("/service/orders/",),
+)
+
+
+def fetch_preview(world: FakeStack, **options: Any) -> RecoveryPreview:
+    """Request the preview of a recovery, and assert that the request changes nothing."""
+    before, history = world.bucket.states[events.STATE_PREFIX], [*world.etcd.history]
+    answer = request_recovery(world, "check", check=True, **options)
+    assert (world.bucket.states[events.STATE_PREFIX], world.etcd.history) == (before, history)
+    return from_dict(RecoveryPreview, answer["Outlook"])
+
+
+def format_repair_prompt(world: FakeStack) -> str:
+    return "\n".join(confirmation.describe_repair(fetch_preview(world), "auto"))
+
+
+def get_state(world: FakeStack) -> State:
+    return world.bucket.states[events.STATE_PREFIX][0]
+
+
+def get_bootstrap_source(world: FakeStack) -> str:
+    """Return the source of the latest bootstrap: ``data`` for a member's own data, or a snapshot URL."""
+    return next(line for line in reversed(world.etcd.history) if line.startswith("begin ")).split()[2]
+
+
+def get_file_name(uri: str) -> str:
+    return uri.rpartition("/")[2]
+
+
+def test_newer_snapshot_wins_over_a_stale_member() -> None:
+    world = create_damaged_stack(3, gone=(1, 2))
+    older, newer = take_fake_snapshot(world, 90), take_fake_snapshot(world, 105)
+    first, rival, *_ = fetch_preview(world).sources
+    assert (first.uri, first.complete_until) == (newer, parse_snapshot_time(newer))
+    assert (rival.member, rival.revision, rival.complete_until) == ("etcd-3", 100, parse_snapshot_time(older))
+    assert f"goes on:\n  the snapshot {newer}, revision 105" in format_repair_prompt(world)
+    assert "\n  not the member etcd-3, revision 100" in format_repair_prompt(world)
+    assert request_recovery(world, least=105) == {"Replace": "etcd-1, etcd-2"}
+    assert get_file_name(newer) in get_bootstrap_source(world)
+
+
+def test_snapshot_name_with_invalid_date_does_not_block_repair() -> None:
+    world = create_damaged_stack(3, gone=(1, 2))
+    newer = take_fake_snapshot(world, 105)
+    world.bucket.snapshots.append("s3://bucket/etcd/snapshots/20261345T000000Z-r999-mine.db")
+    request_recovery(world, least=105)
+    assert get_file_name(newer) in get_bootstrap_source(world)
+
+
+def test_member_wins_at_equal_revision_and_last_health_check_bounds_data_loss() -> None:
+    world = create_damaged_stack(3, gone=(1, 2))
+    assert "Writes of any age may be lost." in format_repair_prompt(world)
+    snapshot = take_fake_snapshot(world, 100)
+    get_member_machine(world, 3).survey = LeaseSummary(last_report_time=2_000_000_000)
+    assert f"not the snapshot {snapshot}" in format_repair_prompt(world)
+    assert "Writes after 2033-05-18 03:33:20 UTC may be lost." in format_repair_prompt(world)
+    request_recovery(world, least=100)
+    assert get_bootstrap_source(world) == "data"
+
+
+def test_unrestorable_snapshot_is_skipped_and_reported() -> None:
+    world = create_damaged_stack(3, gone=(1, 2))
+    good, unfit, unreadable = (
+        take_fake_snapshot(world, 105),
+        take_fake_snapshot(world, 110, version="3.9.0"),
+        take_fake_snapshot(world, 120),
+    )
+    del world.bucket.restorations[unreadable]
+    assert all(f"not the snapshot {uri}" in format_repair_prompt(world) for uri in (unfit, unreadable))
+    request_recovery(world, least=105)
+    assert get_file_name(good) in get_bootstrap_source(world)
+
+
+@pytest.mark.parametrize("stored_by", ["0.6", "0.5", "0.5 after a refusal"])
+def test_repair_never_undoes_a_restore(stored_by: str) -> None:
+    """With etcd 3.4, a restore does not bump the revision, so the discarded data has the highest revision."""
+    world = create_damaged_stack(3)
+    wanted = take_fake_snapshot(world, 50)
+    take_fake_snapshot(world, 100)
+    request_recovery(world, snapshot=wanted)
+    add_readable_snapshot(world, world.bucket.snapshots[-1], revision=100)
+    if stored_by != "0.6":
+        now, version = world.bucket.states[events.STATE_PREFIX]
+        seen = 0.0 if "refusal" in stored_by else now.recovery.last_heartbeat
+        earlier = replace(now.recovery, started_at=0.0, snapshot_uri="", last_heartbeat=seen)
+        world.bucket.states[events.STATE_PREFIX] = (replace(now, recovery=earlier), version)
+    terminate_members(world, 1, 2)
+    get_member_machine(world, 3).revision = 55
+    assert [source.member or source.uri for source in fetch_preview(world).sources] == ["etcd-3", wanted]
+    terminate_members(world, 3)
+    assert request_recovery(world, "run-2", least=50) == {"Replace": "all"}
+    assert get_state(world).recovery.snapshot.uri == wanted
+
+
+def test_member_that_missed_a_restore_does_not_bring_the_discarded_data_back() -> None:
+    world = create_damaged_stack(3)
+    instance, absent = [*world.machines.items()][2]
+    terminate_members(world, 3)
+    assert request_recovery(world, snapshot=take_fake_snapshot(world, 50)) == {"Replace": "etcd-3"}
+    terminate_members(world, 1)
+    get_member_machine(world, 2).revision = 55
+    world.machines[instance] = absent
+    assert [source.member for source in fetch_preview(world).sources if source.member] == ["etcd-2"]
+    absent.stopped = True  # the fake has no second cluster
+    request_recovery(world, "run-2", least=55)
+    assert "begin etcd-2 data" in world.etcd.history
+    assert (world.list_member_names(), get_state(world).recovery.stale_addresses) == (
+        ["etcd-2", "etcd-3"],
+        (),
+    )
+
+
+def test_interrupted_repair_resumes_with_same_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = create_damaged_stack(3, gone=(1, 2))
+    newer = take_fake_snapshot(world, 105)
+    interrupt_recovery(world, monkeypatch, "RESTORE=", least=105)
+    request_recovery(world, "run-2", least=105)
+    assert get_file_name(newer) in get_bootstrap_source(world)
+
+
+def interrupt_recovery(
+    world: FakeStack, monkeypatch: pytest.MonkeyPatch, fragment: str, **options: Any
+) -> None:
+    """Start a recovery, and crash the function before it sends the command that contains ``fragment``."""
+    order = FakeStack.send_command
+
+    def send_or_crash(self: FakeStack, identity: Identity, text: str) -> None:
+        if fragment in text:
+            raise KeyboardInterrupt
+        order(self, identity, text)
+
+    monkeypatch.setattr(FakeStack, "send_command", send_or_crash)
+    with pytest.raises(KeyboardInterrupt):
+        request_recovery(world, **options)
+    monkeypatch.undo()
+    world.clock.sleep(procedure.HEARTBEAT_TIMEOUT_SECONDS)
+
+
+def test_repair_restarts_cluster_stopped_by_interrupted_restore(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_damaged_stack(3)
+    cluster_id = world.etcd.cluster_id
+    interrupt_recovery(world, monkeypatch, "SEND=", snapshot=take_fake_snapshot(world, 50))
+    assert fetch_preview(world).has_quorum
+    assert request_recovery(world, "run-2", lossless=True) == {"Replace": ""}
+    assert (world.etcd.cluster_id, get_state(world).recovery.unfinished) == (cluster_id, False)
+
+
+@pytest.mark.parametrize(("leases", "revokes"), [("auto", True), ("keep", False)])
+@pytest.mark.parametrize("source", ["restore", "snapshot", "member"])
+def test_recovery_revokes_leases_unless_told_to_keep_them(source: str, leases: str, *, revokes: bool) -> None:
+    world = create_damaged_stack(3, gone=() if source == "restore" else (1, 2))
+    snapshot = take_fake_snapshot(world, 50 if source == "member" else 105)
+    world.bucket.surveys[snapshot] = get_member_machine(world, 3).survey = LOCK_LEASES
+    asked = {"snapshot": snapshot} if source == "restore" else {"least": 100}
+    assert (fetch_preview(world, leases=leases, **asked).lease_summary == LOCK_LEASES) == revokes
+    assert "Refused" not in request_recovery(world, leases=leases, **asked)
+    assert ("/restore/revoked/" in get_bootstrap_source(world)) == revokes
+
+
+@pytest.mark.parametrize("patroni", [LOCK_LEASES.patroni_prefixes, ()])
+def test_restore_waits_for_patroni_primaries_to_be_demoted(patroni: tuple[str, ...]) -> None:
+    world = create_damaged_stack(1)
+    snapshot = take_fake_snapshot(world, 50)
+    world.bucket.surveys[snapshot] = replace(LOCK_LEASES, patroni_prefixes=patroni)
+    begin = world.clock.monotonic()
+    assert request_recovery(world, snapshot=snapshot) == {"Replace": ""}
+    assert (world.clock.monotonic() - begin >= 45) == bool(patroni)
+
+
+@pytest.mark.parametrize(("leases", "revokes"), [({}, True), ({"RestoreLeases": "keep"}, False)])
+def test_new_stack_revokes_leases_of_its_snapshot(leases: dict[str, str], *, revokes: bool) -> None:
+    old = create_damaged_stack(1)
+    add_readable_snapshot(old)
+    bucket = type(old.bucket)(restorations=old.bucket.restorations, surveys={SNAPSHOT_URI: LOCK_LEASES})
+    world = FakeStack(settings={"RestoreFrom": SNAPSHOT_URI, **leases}, bucket=bucket)
+    world.create_cluster(1)
+    assert ("/restore/revoked/" in get_bootstrap_source(world)) == revokes
+
+
+def test_recovery_works_on_release_0_5_instances_and_reports_limitations() -> None:
+    world = create_damaged_stack(3)
+    for etcd in world.machines.values():
+        etcd.upload = None
+    snapshot = take_fake_snapshot(world, 50)
+    world.bucket.surveys[snapshot] = LOCK_LEASES
+    text = "\n".join(confirmation.describe_restore(fetch_preview(world, snapshot=snapshot), "", "auto"))
+    assert "has made etcd-1, etcd-2, etcd-3, so the last snapshot is taken while clients still write" in text
+    assert request_recovery(world, snapshot=snapshot) == {"Replace": ""}
+    assert world.etcd.history[0].startswith("snapshot ")
+    assert "/restore/revoked/" in get_bootstrap_source(world)
+    terminate_members(world, 1, 2)
+    assert (
+        "If etcd-3 goes on, no lease can be revoked, because an earlier release has made it"
+        in format_repair_prompt(world)
+    )
+    assert request_recovery(world, "run-2", least=50) == {"Replace": "etcd-1, etcd-2"}
+    assert get_bootstrap_source(world) == "data"
+
+
+def test_failed_upload_is_reported_and_repair_can_use_local_data() -> None:
+    world = create_damaged_stack(3, gone=(1, 2))
+    get_member_machine(world, 3).unsendable = True
+    assert "no lease can be revoked, because its data cannot be read" in format_repair_prompt(world)
+    assert request_recovery(world, least=100, own_data="etcd-3") == {"Replace": "etcd-1, etcd-2"}
+
+
+@pytest.mark.parametrize("uploads", [True, False])
+def test_restore_without_quorum_warns_and_succeeds(*, uploads: bool) -> None:
+    world = create_damaged_stack(3, gone=(1, 2))
+    get_member_machine(world, 3).unsendable, snapshot = not uploads, take_fake_snapshot(world, 50)
+    assert "has no quorum" in "".join(
+        confirmation.describe_restore(fetch_preview(world, snapshot=snapshot), "", "auto")
+    )
+    assert request_recovery(world, snapshot=snapshot) == {"Replace": "etcd-1, etcd-2"}
+    assert ("last-" in world.bucket.snapshots[-1]) == uploads
+
+
+def test_preview_promises_no_last_snapshot_if_instance_must_be_stopped() -> None:
+    world = create_damaged_stack(1)
+    snapshot = take_fake_snapshot(world, 50)
+    world.machines.clear()  # its etcd serves, and its agent does not answer
+    assert not fetch_preview(world, snapshot=snapshot).has_quorum
+
+
+def set_on_all_instances(attribute: str) -> Callable[[FakeStack], None]:
+    """Return a function that sets this attribute to True on every fake instance."""
+
+    def change(world: FakeStack) -> None:
+        for etcd in world.machines.values():
+            setattr(etcd, attribute, True)
+
+    return change
+
+
+def mark_members_as_release_0_4(world: FakeStack) -> None:
+    now, version = world.bucket.states[events.STATE_PREFIX]
+    members = tuple(replace(managed, settings=(("Release", "0.4.0"),)) for managed in now.members)
+    world.bucket.states[events.STATE_PREFIX] = (replace(now, members=members), version)
+
+
+FOREIGN_MEMBER = Member(1, "more-1", ("http://10.9.9.1:2380",), ("http://10.9.9.1:2379",))
+REFUSALS: dict[str, tuple[bool, Callable[[FakeStack], object]]] = {
+    "run etcd-resize replace --all first": (True, mark_members_as_release_0_4),
+    "cannot read": (True, lambda world: world.bucket.restorations.clear()),
+    "is of another cluster": (
+        True,
+        lambda world: add_readable_snapshot(world, members=("other-1@10.9.9.9",)),
+    ),
+    "too new": (True, lambda world: add_readable_snapshot(world, version="3.9.0")),
+    "QuotaBackendBytes": (True, lambda world: add_readable_snapshot(world, size=10**10)),
+    "asks for a user": (True, lambda world: setattr(world.etcd, "root", User("root", "other"))),
+    "needs the role root": (True, lambda world: setattr(world.etcd, "forbidden", "needs the role root")),
+    "others have members": (True, lambda world: world.etcd.members.append(FOREIGN_MEMBER)),
+    "unchanged: cannot take the last snapshot": (False, set_on_all_instances("unsendable")),
+    "unchanged: etcd-3 cannot restore": (False, set_on_all_instances("unrestorable")),
+}
+"""For each message fragment: whether the preview detects the problem, and a function that causes it."""
+
+
+@pytest.mark.parametrize("message", REFUSALS)
+def test_refused_restore_changes_nothing(message: str) -> None:
+    world, (is_known, cause) = create_damaged_stack(3), REFUSALS[message]
+    add_readable_snapshot(world)
+    cause(world)
+    before, cluster_id = get_state(world), world.etcd.cluster_id
+    assert (
+        message in request_recovery(world, snapshot=SNAPSHOT_URI, check=True).get("Refused", "")
+    ) == is_known
+    assert message in request_recovery(world, snapshot=SNAPSHOT_URI)["Refused"]
+    assert get_state(world) == replace(before, lock=before.lock if is_known else get_state(world).lock)
+    assert (world.etcd.cluster_id, world.etcd.down) == (cluster_id, set())
+    world.etcd.root, world.etcd.forbidden = None, ""
+    world.etcd.members = [member for member in world.etcd.members if member != FOREIGN_MEMBER]
+    world.send_cluster_event([*world.member_entries, world.launch_member("etcd-4")], "grow")
+    assert len(world.list_member_names()) == 4
+
+
+@pytest.mark.parametrize(
+    ("message", "asked", "cause"),
+    [
+        ("of an older release", {}, mark_members_as_release_0_4),
+        ("revision 105 is no longer there", {"least": 105}, lambda _: None),
+        ("has just lost its quorum", {"lossless": True}, lambda _: None),
+        ("cannot upload its data", {"least": 100}, set_on_all_instances("unsendable")),
+        ("cannot restore", {"least": 100}, set_on_all_instances("unrestorable")),
+    ],
+)
+def test_refused_repair_changes_nothing(
+    message: str, asked: dict[str, Any], cause: Callable[..., None]
+) -> None:
+    """If a lost member comes back, the cluster has its quorum again."""
+    world = create_damaged_stack(3)
+    away = dict(world.machines)
+    terminate_members(world, 1, 2)
+    cause(world)
+    before = get_state(world)
+    assert message in request_recovery(world, **asked)["Refused"]
+    assert get_state(world) == replace(before, lock=get_state(world).lock)
+    world.machines |= away
+    world.instances.terminated.clear()
+    world.restart(1)
+    world.restart(2)
+    world.send_cluster_event([*world.member_entries, world.launch_member("etcd-4")], "grow")
+    assert len(world.list_member_names()) == 4
+
+
+def test_preview_escapes_control_characters_and_truncates_long_lists() -> None:
+    changes = [(b"/a\x1b[2J\xff/%d/lock" % number, b"", number) for number in range(1, 31)]
+    changes += [
+        (b"/db/%d/%s" % (number, end), b"1", 0) for number in range(25) for end in (b"config", b"initialize")
+    ]
+    survey = plan_lease_revocation(dict.fromkeys(range(1, 31), 30), changes, "auto").summary
+    text = "\n".join(confirmation.describe_leases(survey, "auto"))
+    assert "Leases: 30 are revoked with their keys, 0 stay." in text
+    assert "1          0  /a\\x1b[2J\\xff/1/\n" in text
+    assert "10          0  10 more prefixes" in text
+    assert " and 5 more.\nAn outdated PostgreSQL" in text

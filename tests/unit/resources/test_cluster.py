@@ -1,0 +1,147 @@
+"""Test that the function adds and removes members until the cluster has the stack's desired members."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from etcd_resize.engine.executor import INTERRUPTED_CHANGE_SECONDS, ControlLoop
+from etcd_resize.engine.services import ProxyClient
+from etcd_resize.errors import Overtaken, Refused, Unanswered
+from etcd_resize.model.membership import Member
+from etcd_resize.model.plan import Plan, Wait
+from tests.support.fake_clock import FakeClock
+from tests.support.fake_etcd import FakeGateway
+from tests.support.fake_stack import STABILIZATION_SECONDS, FakeStack
+
+
+def test_growth_to_seven_members_boots_instances_in_parallel() -> None:
+    world = FakeStack()
+    begin = world.clock.now
+    members = world.create_cluster(7)
+    assert world.list_member_names() == [f"etcd-{number}" for number in range(1, 8)]
+    assert world.clock.now - begin <= world.boot_seconds + 6 * len(members) + STABILIZATION_SECONDS
+    assert world.longest_unstarted <= 5
+    assert len(world.instances.protected) == 7
+
+
+def test_polling_backs_off_during_long_data_transfer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("etcd_resize.engine.executor.POLL_SECONDS", 0.1)
+    clock, poll_times = FakeClock(), list[float]()
+    arrived = clock.now + 120
+    wait = Wait("data", "it receives its data", soon=True)
+    ControlLoop({}, clock, arrived + 60).run(
+        lambda: poll_times.append(clock.now),
+        lambda _sight, _progress: Plan("join", (wait,) if clock.now < arrived else ()),
+    )
+    assert len(poll_times) < 300
+    assert poll_times[-1] < arrived + 2
+
+
+def test_shrink_takes_one_snapshot_and_moves_leader_once() -> None:
+    world = FakeStack()
+    members = world.create_cluster(5)
+    world.etcd.leader = world.etcd.voters[-1].id
+    world.etcd.history.clear()
+    world.send_cluster_event(members[:2], "shrink")
+    assert world.list_member_names() == ["etcd-1", "etcd-2"]
+    assert [line.split()[0] for line in world.etcd.history] == [
+        "snapshot",
+        "lead",
+        "remove",
+        "remove",
+        "remove",
+    ]
+    assert len(world.instances.protected) == 2
+
+
+def test_failed_removal_rolls_back_and_removed_members_rejoin() -> None:
+    world = FakeStack()
+    members = world.create_cluster(4)
+    two = world.etcd.voters[1].id
+    world.call_after_change("remove etcd-3", lambda: world.etcd.down.add(two))
+    with pytest.raises(Refused, match=r"etcd-2 .* is not healthy"):
+        world.send_cluster_event(members[:2], "shrink")
+    assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-4"]
+    world.etcd.down.clear()
+    world.send_cluster_event(members, "back")
+    assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3", "etcd-4"]
+
+
+@pytest.mark.parametrize("lost", [False, True])
+def test_rollback_waits_only_after_lost_response(*, lost: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    world = FakeStack()
+    members = world.create_cluster(4)
+    two, request = world.etcd.voters[1].id, ProxyClient.send_request
+
+    def request_and_lose_response(self: ProxyClient, do: str, *arguments: Any, **more: Any) -> object:
+        answer = request(self, do, *arguments, **more)
+        if lost and do == "remove":
+            raise Unanswered("the answer was lost")
+        return answer
+
+    monkeypatch.setattr(ProxyClient, "send_request", request_and_lose_response)
+    world.call_after_change("remove etcd-3", lambda: world.etcd.down.add(two))
+    with pytest.raises(Refused):
+        world.send_cluster_event(members[:2], "shrink")
+    monkeypatch.undo()
+    world.etcd.down.clear()
+    begin = world.clock.now
+    world.etcd.history.clear()
+    world.call_after_change(
+        "add http://10.0.0.4:2380", lambda: world.etcd.history.append(f"{world.clock.now - begin:.0f}")
+    )
+    world.send_cluster_event(members, "back")
+    assert (float(world.etcd.history[1]) >= INTERRUPTED_CHANGE_SECONDS) == lost
+
+
+def test_delete_takes_last_snapshot_and_unprotects_instances() -> None:
+    world = FakeStack()
+    members = world.create_cluster(3)
+    world.etcd.history.clear()
+    world.send_cluster_event(members, "delete", "Delete")
+    assert [line.split()[0] for line in world.etcd.history] == ["snapshot"]
+    assert world.bucket.snapshots[-1].startswith("etcd/last-")
+    assert world.instances.protected == set()
+
+
+@pytest.mark.parametrize(("dead", "seconds"), [(3, 10), (2, 40)], ids=["nobody answers", "no quorum"])
+def test_stack_of_dead_cluster_can_be_deleted(dead: int, seconds: float) -> None:
+    world = FakeStack()
+    members = world.create_cluster(3)
+    world.etcd.down.update(member.id for member in world.etcd.voters[:dead])
+    begin = world.clock.now
+    world.send_cluster_event(members, "delete", "Delete")
+    assert world.clock.now - begin < seconds
+    assert world.instances.protected == set()
+
+
+def test_overtaken_event_changes_nothing() -> None:
+    world = FakeStack()
+    members = world.create_cluster(1)
+    more = [world.launch_member("etcd-2")]
+    world.call_after_change("add http://10.0.0.3:2380", lambda: world.send_cluster_event(members, "back"))
+    with pytest.raises(Overtaken):
+        world.send_cluster_event([*members, *more], "grow")
+    assert world.list_member_names() == ["etcd-1"]
+    assert world.etcd.members == world.etcd.voters
+    with pytest.raises(Overtaken):
+        world.send_cluster_event([*members, *more], "grow")
+
+
+def test_removed_learner_rejoins_without_old_data(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The function must not rely on the status that the instance reported before it joined."""
+    world, promote, removed = FakeStack(), FakeGateway.promote, list[Member]()
+    members = world.create_cluster(1)
+
+    def promote_after_removal(gateway: FakeGateway, member: Member) -> None:
+        if not removed:
+            removed.append(member)
+            gateway.cluster.members = [listed for listed in gateway.cluster.members if listed.id != member.id]
+        promote(gateway, member)
+
+    monkeypatch.setattr(FakeGateway, "promote", promote_after_removal)
+    world.reconcile([*members, world.launch_member("etcd-2")])
+    assert world.list_member_names() == ["etcd-1", "etcd-2"]
+    assert removed[0].id not in {member.id for member in world.etcd.voters}

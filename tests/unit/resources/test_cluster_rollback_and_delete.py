@@ -1,0 +1,421 @@
+"""Test rollbacks and deletions of the cluster resource when members fail or the cluster or stack is gone."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+
+from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
+from etcd_resize.engine.services import Gateway
+from etcd_resize.errors import Missing, Overtaken, Refused, Retryable, Unfinished
+from etcd_resize.handlers import health
+from etcd_resize.model.membership import TLS_PROBLEM_PREFIX, Identity, select_newest_member_list
+from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, StackDescription
+from tests.support import events
+from tests.support.events import build_event
+from tests.support.fake_cloudformation import get_entry_identity
+from tests.support.fake_stack import FakeStack
+
+
+def fail_all_members(world: FakeStack) -> None:
+    """Make all members fail at the same time."""
+    world.etcd.down.update(member.id for member in world.etcd.members)
+
+
+def test_update_and_rollback_fail_fast_if_all_members_die() -> None:
+    world = FakeStack()
+    members = world.create_cluster(1)
+    new = world.launch_member("etcd-2")
+    world.call_after_change("add http://10.0.0.3:2380", lambda: fail_all_members(world))
+    begin = world.clock.now
+    with pytest.raises(Refused, match="no endpoint answers"):
+        world.send_cluster_event([*members, new], "grow")
+    world.send_cluster_event(members, "back")
+    assert world.clock.now - begin <= world.boot_seconds + 90
+
+
+def test_voter_that_dies_during_promotion_keeps_its_instance() -> None:
+    """Regression test from ``make faults``: the rollback terminated the voter, and the quorum was lost for good."""
+    world = FakeStack(boot_seconds=5)
+    members = world.create_cluster(1)
+    new = world.launch_member("etcd-2")
+    world.call_after_change("promote etcd-2", lambda: world.etcd.down.add(world.etcd.voters[-1].id))
+    with pytest.raises(Refused):
+        world.send_cluster_event([*members, new], "grow")
+    world.send_cluster_event(members, "back")
+    world.terminate(new)
+    assert new.rpartition("/")[2] in world.machines
+    world.etcd.down.clear()
+    world.send_cluster_event(members, "again")
+    assert world.list_member_names() == ["etcd-1"]
+
+
+@pytest.mark.parametrize("allowed", [True, False])
+def test_rollback_that_would_lose_quorum_protects_the_new_voter_or_fails(
+    monkeypatch: pytest.MonkeyPatch, *, allowed: bool
+) -> None:
+    """CloudFormation would terminate the new voter next, which has the only data if the old voter is lost."""
+    world = FakeStack(boot_seconds=5, settings={"ProtectMachines": "false"})
+    members = world.create_cluster(1)
+    new = world.launch_member("etcd-2")
+    world.call_after_change("promote etcd-2", lambda: world.etcd.down.add(world.etcd.voters[0].id))
+    with pytest.raises(Refused):
+        world.send_cluster_event([*members, new], "grow")
+    if allowed:
+        world.send_cluster_event(members, "back")
+        world.terminate(new)
+        assert world.list_member_names() == ["etcd-1", "etcd-2"]
+    else:
+        monkeypatch.setattr(world.instances, "protect", Mock(side_effect=Refused("EC2 is away", remedy="")))
+        with pytest.raises(Refused, match=r"etcd-2 may still vote: fix this, then run etcd-resize repair$"):
+            world.send_cluster_event(members, "back")
+    world.etcd.down.clear()
+    world.send_cluster_event(members, "next")
+    world.terminate(new)
+    assert world.list_member_names() == ["etcd-1"]
+    assert not world.instances.protected
+
+
+SMALL_QUOTA_BYTES, LARGE_QUOTA_BYTES = 10**8, 2 * 10**8
+
+
+def raise_quota_and_roll_back(size: int, cancel_after: str = "") -> tuple[FakeStack, list[str]]:
+    """Replace all members of a full cluster with members that have a larger quota, then roll back.
+
+    ``size`` is the database size in bytes. ``cancel_after`` is the change after which the update is cancelled; by
+    default, all changes are made. Return the stack and its desired members from before the update.
+    """
+    world = FakeStack()
+    world.resize(3, QuotaBackendBytes=str(SMALL_QUOTA_BYTES))
+    world.etcd.size, world.etcd.alarms = size, ("NOSPACE on etcd-1",)
+    before, settings = world.member_entries, world.settings
+    world.send_settings_event(QuotaBackendBytes=str(LARGE_QUOTA_BYTES))
+    new = [world.create_member(number, before) for number in (1, 2, 3)]
+    world.call_after_change(cancel_after, Mock(side_effect=KeyboardInterrupt))
+    with suppress(KeyboardInterrupt):
+        world.reconcile(new)
+    world.etcd.history = []
+    world.roll_back_settings(settings)
+    world.reconcile(before)
+    world.delete_obsolete_members(new)
+    return world, before
+
+
+def test_rollback_restores_members_removed_from_full_cluster() -> None:
+    """Regression test: the NOSPACE alarm kept them out, so the stack did not know most members of its cluster."""
+    world, before = raise_quota_and_roll_back(SMALL_QUOTA_BYTES - 1, "remove etcd-2")
+    assert {member.peer_urls[0] for member in world.etcd.members} == {
+        get_entry_identity(entry).peer_url for entry in before
+    }
+
+
+def test_members_that_a_rollback_could_not_bring_back_join_in_the_next_update() -> None:
+    world = FakeStack()
+    world.resize(3)
+    before = world.member_entries
+    new = [world.create_member(number, before) for number in (1, 2, 3)]
+    world.reconcile(new)
+    world.etcd.alarms = ("CORRUPT on etcd-1",)
+    world.reconcile(before)
+    world.etcd.alarms = ()
+    world.reconcile(before)
+    assert {member.peer_urls[0] for member in world.etcd.members} == {
+        get_entry_identity(entry).peer_url for entry in before
+    }
+
+
+def test_members_with_small_quota_do_not_rejoin_larger_database() -> None:
+    """Regression test: the update after the rollback brought the old members back, and etcd refused all writes."""
+    world, _ = raise_quota_and_roll_back(SMALL_QUOTA_BYTES + 1)
+    members = [*world.etcd.members]
+    report = health.check_cluster_health(world.stack())
+    assert report
+    assert len(report.unexpected_members) == 3
+    refused = world.deploy(4)
+    assert "increase it for all members" in refused.reason
+    assert "start 4" not in world.event_summaries
+    refused = world.deploy(4, QuotaBackendBytes=str(LARGE_QUOTA_BYTES))
+    assert f"QuotaBackendBytes is {SMALL_QUOTA_BYTES}, so etcd would stop all writes" in refused.reason
+    assert world.etcd.members == members
+    world.resize(
+        3, QuotaBackendBytes=str(LARGE_QUOTA_BYTES), Replace1="green", Replace2="green", Replace3="green"
+    )
+    assert not {member.id for member in members} & {member.id for member in world.etcd.members}
+
+
+def test_foreign_cluster_at_same_addresses_is_not_changed() -> None:
+    world = FakeStack()
+    members = world.create_cluster(1)
+    world.etcd.cluster_id = 0xABC
+    with pytest.raises(Refused, match=r"^the endpoints belong to the cluster abc, but etcd is "):
+        world.send_cluster_event([*members, world.launch_member("etcd-2")], "grow")
+    assert len(world.etcd.members) == 1
+
+
+@pytest.mark.parametrize("url", ["http://10.0.0.2:2379", "http://etcd-1.example.org:2379"])
+def test_member_with_changed_peer_port_keeps_its_data(url: str) -> None:
+    """Regression test: after ``etcdctl member update``, a resize treated the member as new and moved its data away."""
+    world = FakeStack()
+    members = world.create_cluster(1)
+    (member,) = world.etcd.members
+    world.etcd.members = [replace(member, peer_urls=(url,))]
+    machine = world.machines[members[0].partition("/")[2]]
+    order = machine.join_command
+    update = f"etcdctl member update {member.id:x} --peer-urls=http://10.0.0.2:2380$"
+    with pytest.raises(Refused, match=update):
+        world.send_cluster_event([*members, world.launch_member("etcd-2")], "grow")
+    assert machine.join_command == order
+    world.send_cluster_event(members, "back")
+    world.settings["ClusterSize"] = "2"
+    with pytest.raises(Refused, match=update):
+        world.send_settings_event("Update")
+    world.etcd.members = [member]
+    world.settings["ClusterSize"] = "1"
+    world.resize(2)
+
+
+def test_only_one_instance_bootstraps_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first instance received the bootstrap command, and the function cannot tell whether it has data."""
+    world = FakeStack(boot_seconds=5)
+    first, other = world.launch_member("etcd-1"), world.launch_member("etcd-1")
+    machine = world.machines[first.rpartition("/")[2]]
+
+    def lose_instance_and_time_out(identity: Identity, _: str) -> None:
+        del world.machines[first.rpartition("/")[2]]
+        raise Retryable(f"cannot configure {identity.name}: no answer in time")
+
+    monkeypatch.setattr(world, "send_command", lose_instance_and_time_out)
+    with pytest.raises(Refused, match=r"^etcd-1 does not answer yet"):
+        world.send_cluster_event([first], "create", "Create")
+    monkeypatch.undo()
+    with pytest.raises(Refused, match=rf"^{first} may have started this cluster already"):
+        world.send_cluster_event([other], "again")
+    world.machines[first.rpartition("/")[2]] = machine
+    world.send_cluster_event([first], "back")
+    assert world.list_member_names() == ["etcd-1"]
+
+
+def test_update_fails_fast_if_quorum_is_lost_during_data_transfer() -> None:
+    """Regression test: the update failed only after an hour, and the cluster could not be repaired until then."""
+    world = FakeStack(boot_seconds=5)
+    members = world.create_cluster(3)
+    world.data_seconds = 10_000
+    world.call_after_change("add http://10.0.0.5:2380", lambda: (world.kill(1), world.kill(2)))
+    begin = world.clock.now
+    with pytest.raises(Refused, match="the cluster has no quorum: 1 of 3 voting members answer"):
+        world.send_cluster_event([*members, world.launch_member("etcd-4")], "grow")
+    world.send_cluster_event(members, "back")
+    assert world.clock.now - begin < 120
+
+
+def test_slow_data_transfer_is_awaited_without_second_join() -> None:
+    """The transfer may outlast the function's timeout, in which case Lambda retries the event."""
+    world = FakeStack(boot_seconds=5, data_seconds=1000)
+    members = world.create_cluster(1)
+    grown = [*members, world.launch_member("etcd-2")]
+    with pytest.raises(Unfinished, match="etcd-2 has joined, and is receiving its data"):
+        world.send_cluster_event(grown, "grow")
+    world.clock.sleep(60)
+    world.send_cluster_event(grown, "grow")
+    assert world.list_member_names() == ["etcd-1", "etcd-2"]
+    assert [line.split()[0] for line in world.etcd.history] == ["add", "promote"]
+
+
+def test_rejected_join_command_fails_update_with_its_reason(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = FakeStack()
+    members = world.create_cluster(1)
+
+    def refuse(identity: Identity, _: str) -> None:
+        raise Retryable(f"cannot configure {identity.name}: refused: the old data cannot be moved away")
+
+    monkeypatch.setattr(world, "send_command", refuse)
+    begin = world.clock.now
+    with pytest.raises(
+        Refused,
+        match=r"^cannot configure etcd-2: refused: the old data cannot be moved away",
+    ):
+        world.send_cluster_event([*members, world.launch_member("etcd-2")], "grow")
+    assert world.clock.now - begin <= world.boot_seconds + 40
+    assert world.etcd.members == world.etcd.voters
+
+
+def test_flapping_members_are_awaited() -> None:
+    world = FakeStack(boot_seconds=5, settings={"StabilizationSeconds": "40"})
+    members = world.create_cluster(2)
+    away = world.etcd.voters[0].id
+    begin = world.clock.now
+
+    def tick() -> None:
+        seconds = world.clock.now - begin
+        world.etcd.down = {away} if seconds < 100 and seconds % 35 < 1 else set()
+
+    world.clock.ticks.append(tick)
+    world.send_cluster_event([*members, world.launch_member("etcd-3")], "grow")
+    assert world.list_member_names() == ["etcd-1", "etcd-2", "etcd-3"]
+
+
+def test_removals_are_spaced_by_stabilization_time() -> None:
+    world = FakeStack(settings={"StabilizationSeconds": "5"})
+    members = world.create_cluster(4)
+    since = dict[int, float]()
+    world.clock.ticks.append(lambda: since.setdefault(len(world.etcd.voters), world.clock.now))
+    world.send_cluster_event(members[:1], "shrink")
+    assert since[2] - since[3] >= 5
+    assert world.clock.now - since[2] < 10, "nobody waits after the last removal"
+
+
+def test_missing_state_refuses_changes() -> None:
+    world = FakeStack()
+    world.create_cluster(2)
+    lost = world.bucket.states.pop(events.STATE_PREFIX)
+    advice = "the bucket has no etcd/stacks/etcd/state.json: run etcd-resize repair"
+    with pytest.raises(Refused, match=advice):
+        world.send_cluster_event([*world.member_entries, world.launch_member("etcd-3")], "grow")
+    assert world.bucket.states == {}
+    world.bucket.states[events.STATE_PREFIX] = lost
+    world.resize(3)
+
+
+def test_delete_without_state_takes_last_snapshot() -> None:
+    """Regression test: the function treated the cluster as empty and reported success."""
+    world = FakeStack()
+    members = world.create_cluster(3)
+    del world.bucket.states[events.STATE_PREFIX]
+    world.send_cluster_event(members, "delete", "Delete")
+    assert world.bucket.snapshots[-1].startswith("etcd/last-")
+    assert world.instances.protected == set()
+
+
+def test_delete_without_last_snapshot_keeps_instances_protected() -> None:
+    world = FakeStack(settings={"ProtectMachines": "false"})
+    members = world.create_cluster(3)
+    assert world.instances.protected == set()
+    world.bucket.states.clear()
+    world.bucket.kept_settings.clear()
+    with pytest.raises(
+        Missing, match=r"^the bucket has no etcd/stacks/etcd/settings\.json: run etcd-resize repair"
+    ):
+        world.send_cluster_event(members, "delete", "Delete")
+    assert len(world.instances.protected) == 3
+
+
+def test_update_to_foreign_template_keeps_cluster() -> None:
+    """CloudFormation sends the Delete during the update's cleanup, and would terminate all members next."""
+    world = FakeStack()
+    members = world.create_cluster(3)
+    protected = set(world.instances.protected)
+    world.stacks.stack = replace(world.stacks.stack, status=UPDATE_CLEANUP_STATUS)
+    for number in (1, 2, 3):  # CloudFormation attempts the deletion three times.
+        with pytest.raises(Refused, match=r"create a new stack with RestoreFrom=etcd/last-"):
+            world.send_cluster_event(members, f"clean-up {number}", "Delete")
+    assert world.instances.protected == protected
+    world.stacks.stack = replace(world.stacks.stack, status="DELETE_IN_PROGRESS")
+    world.send_cluster_event(members, "delete", "Delete")
+    assert world.instances.protected == set()
+
+
+def test_delete_works_if_cloudformation_denies_access(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = FakeStack()
+    members = world.create_cluster(1)
+
+    def refuse(name: str) -> StackDescription:
+        raise Refused(f"cannot look up the stack {name}: AccessDenied", remedy="")
+
+    monkeypatch.setattr(world.stacks, "describe", refuse)
+    world.send_cluster_event(members, "delete", "Delete")
+    assert world.instances.protected == set()
+
+
+def test_delete_needs_snapshot_if_only_certificate_is_rejected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = FakeStack()
+    members = world.create_cluster(3)
+    problem = f"{TLS_PROBLEM_PREFIX}the member does not accept the function's certificate"
+
+    def reject(*_: object) -> None:
+        select_newest_member_list({"https://10.0.0.2:2379": problem})
+
+    with monkeypatch.context() as rejecting:
+        rejecting.setattr(Gateway, "view", reject)
+        with pytest.raises(
+            Refused, match=r"^cannot take the last snapshot: .* accept the function's certificate: check "
+        ):
+            world.send_cluster_event(members, "delete", "Delete")
+    assert len(world.instances.protected) == 3
+    world.send_cluster_event(members, "again", "Delete")
+    assert world.bucket.snapshots[-1].startswith("etcd/last-")
+
+
+@pytest.mark.parametrize("answering", [1, 0])
+def test_delete_needs_snapshot_while_instances_are_stopped(answering: int) -> None:
+    """An operator stopped the instances overnight, and the hourly snapshot lacks the latest writes."""
+    world = FakeStack()
+    members = world.create_cluster(3)
+    stopped = [member.partition("/")[2] for member in members[answering:]]
+    world.instances.stopped.update(stopped)
+    world.etcd.down.update(member.id for member in world.etcd.members[answering:])
+    with pytest.raises(Refused, match=f"instances are stopped: start {', '.join(stopped)}$"):
+        world.send_cluster_event(members, "delete", "Delete")
+    assert len(world.instances.protected) == 3
+    world.instances.stopped.clear()
+    world.etcd.down.clear()
+    world.send_cluster_event(members, "again", "Delete")
+    assert world.bucket.snapshots[-1].startswith("etcd/last-")
+
+
+def test_delete_removes_members_from_existing_cluster() -> None:
+    world = FakeStack(existing={"m1": "10.9.0.1", "m2": "10.9.0.2"})
+    members = world.create_cluster(2)
+    assert len(world.list_member_names()) == 4
+    world.send_cluster_event(members, "delete", "Delete")
+    assert world.list_member_names() == ["m1", "m2"]
+    assert world.instances.protected == set()
+
+
+def test_delete_is_refused_if_existing_cluster_is_unreachable() -> None:
+    """The deletion terminates this stack's members, without which the other members might lose their quorum."""
+    world = FakeStack(existing={"m1": "10.9.0.1", "m2": "10.9.0.2"})
+    members = world.create_cluster(1)
+    fail_all_members(world)
+    with pytest.raises(Refused, match="no endpoint answers"):
+        world.send_cluster_event(members, "delete", "Delete")
+    assert world.instances.protected
+    world.etcd.down.clear()
+    world.send_cluster_event(members, "again", "Delete")
+    assert world.list_member_names() == ["m1", "m2"]
+
+
+def test_repeated_delete_does_not_affect_new_stack_with_same_name() -> None:
+    """Lambda may run an event twice."""
+    world = FakeStack()
+    members = world.create_cluster(1)
+    world.send_cluster_event(members, "delete", "Delete")
+    later = events.STACK_ID.replace("4f2f7e10", "5f2f7e10")
+    request = build_event(
+        "Create",
+        CLUSTER_RESOURCE_TYPE,
+        events.build_cluster_properties(members),
+        physical_id="etcd/cluster",
+        stack_id=later,
+    )
+    world.dispatch_event(request)
+    state = world.bucket.states[events.STATE_PREFIX]
+    with pytest.raises(Overtaken):
+        world.send_cluster_event(members, "delete", "Delete")
+    assert world.bucket.states[events.STATE_PREFIX] == state
+
+
+@pytest.mark.parametrize("made_up", ["stack-Cluster-1RXMQ5GKK8CDT", "etcd/cluster"])
+def test_delete_of_never_created_cluster_succeeds(made_up: str) -> None:
+    sent = build_event(
+        "Delete", CLUSTER_RESOURCE_TYPE, {"ClusterName": "etcd", "Endpoints": "of 0.1"}, physical_id=made_up
+    )
+    assert FakeStack().dispatch_event(sent) == {}

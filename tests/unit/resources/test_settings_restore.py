@@ -1,0 +1,184 @@
+"""Test ``RestoreFrom``: a new cluster starts from a snapshot that is validated before any instance is created."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import re
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from botocore.exceptions import ClientError
+from botocore.response import StreamingBody
+
+from etcd_resize.aws.restore_folder import RestoreFolder
+from etcd_resize.errors import Refused
+from etcd_resize.instance.userdata import RENDERERS
+from etcd_resize.model.specs import RestoreSnapshot
+from tests.support.fake_bucket import FakeBucket
+from tests.support.fake_stack import FakeStack
+from tests.support.snapshots import build_snapshot
+
+SNAPSHOT_URI = "s3://earlier/etcd/snapshots/20260101T000000Z-r7-etcd-2.db"
+CHECKSUM = "ab" * 32
+
+
+class BucketWithSnapshot(FakeBucket):
+    """A fake bucket with one snapshot. If ``data`` is given, the production code validates those bytes."""
+
+    def __init__(self, data: bytes = b"") -> None:
+        super().__init__(restorations={SNAPSHOT_URI: RestoreSnapshot(SNAPSHOT_URI, CHECKSUM, 4096)})
+        self.data = data
+
+    def describe_snapshot(self, uri: str) -> RestoreSnapshot:
+        return inspect_snapshot_bytes(self.data) if self.data else super().describe_snapshot(uri)
+
+
+def test_only_first_instance_receives_snapshot_url_and_checksum() -> None:
+    world = FakeStack(settings={"RestoreFrom": SNAPSHOT_URI}, bucket=BucketWithSnapshot())
+    world.create_cluster(3)
+    orders = [machine.join_command for machine in world.machines.values()]
+    assert re.search(rf"^RESTORE=https://archive/\S+ {CHECKSUM}\b", orders[0], re.MULTILINE)
+    assert not any("RESTORE" in order for order in orders[1:])
+
+
+def test_nothing_is_restored_without_restore_from() -> None:
+    world = FakeStack()
+    world.create_cluster(1)
+    assert not any("RESTORE" in machine.join_command for machine in world.machines.values())
+
+
+def test_existing_cluster_is_not_restored_again_and_needs_no_snapshot() -> None:
+    world = FakeStack(settings={"RestoreFrom": SNAPSHOT_URI}, bucket=BucketWithSnapshot())
+    members = world.create_cluster(1)
+    world.bucket.restorations.clear()
+    world.send_settings_event(StabilizationSeconds="6")
+    world.send_cluster_event([*members, world.launch_member("etcd-2")], "grow")
+    assert world.list_member_names() == ["etcd-1", "etcd-2"]
+
+
+def test_restore_from_of_existing_cluster_can_be_kept_or_cleared_but_not_changed() -> None:
+    world = FakeStack(settings={"RestoreFrom": SNAPSHOT_URI}, bucket=BucketWithSnapshot())
+    world.create_cluster(1)
+    with pytest.raises(Refused, match="RestoreFrom is only for a new cluster, and this stack has one"):
+        world.send_settings_event(RestoreFrom="s3://earlier/other.db")
+    world.send_settings_event(RestoreFrom=SNAPSHOT_URI, TimeoutSeconds="60")
+    world.send_settings_event(RestoreFrom="")
+
+
+def test_missing_snapshot_is_refused_before_resources_are_created() -> None:
+    with pytest.raises(Refused, match="cannot read s3://earlier/other"):
+        FakeStack(settings={"RestoreFrom": "s3://earlier/other.db"}, bucket=BucketWithSnapshot())
+
+
+def test_snapshot_larger_than_quota_is_refused_before_resources_are_created() -> None:
+    bucket = BucketWithSnapshot()
+    bucket.restorations[SNAPSHOT_URI] = RestoreSnapshot(SNAPSHOT_URI, CHECKSUM, 3 * 1024**3)
+    with pytest.raises(Refused, match="QuotaBackendBytes is 2147483648, so etcd would stop all writes"):
+        FakeStack(settings={"RestoreFrom": SNAPSHOT_URI}, bucket=bucket)
+    assert bucket.kept_settings == {}
+
+
+class FakeS3Client:
+    """A fake boto3 S3 client with one object. It implements only the calls that a restore needs."""
+
+    def __init__(self, data: bytes, region: str = "eu-west-1") -> None:
+        self._data, self._region = data, region
+        self.meta = SimpleNamespace(region_name="eu-west-1")
+
+    def head_bucket(self, **_: str) -> None:
+        """Deny the call but reveal the region, as S3 does if the function may read only the object."""
+        headers = {"HTTPHeaders": {"x-amz-bucket-region": self._region}}
+        raise ClientError({"Error": {"Code": "403"}, "ResponseMetadata": headers}, "HeadBucket")
+
+    def get_object(self, Bucket: str, Key: str, Range: str = "bytes=0-") -> dict[str, Any]:  # noqa: N803 - boto3's
+        assert f"s3://{Bucket}/{Key}" == SNAPSHOT_URI
+        first, last = Range.removeprefix("bytes=").split("-")
+        part = self._data[int(first) : int(last) + 1 if last else None]
+        body = StreamingBody(io.BytesIO(part), len(part))
+        return {"Body": body, "ContentRange": f"bytes {first}-{last}/{len(self._data)}"}
+
+    def generate_presigned_url(self, *_: object, **__: object) -> str:
+        return "https://archive/signed"
+
+
+def inspect_snapshot_bytes(data: bytes, region: str = "eu-west-1") -> RestoreSnapshot:
+    """Return what the production code finds out about a snapshot object with these bytes."""
+    bucket = RestoreFolder("journal")
+    bucket.__dict__["_s3"] = FakeS3Client(data, region)
+    bucket.describe_snapshot(SNAPSHOT_URI)
+    return bucket.prepare_snapshot("etcd", [SNAPSHOT_URI], "auto", summarize=True)[0]
+
+
+VALID_SNAPSHOT = build_snapshot()
+
+
+@pytest.mark.parametrize(
+    ("data", "sentence"),
+    [
+        (VALID_SNAPSHOT[:9000] + b"\1" + VALID_SNAPSHOT[9001:], f"the snapshot {SNAPSHOT_URI} is damaged"),
+        (VALID_SNAPSHOT[:-1] + bytes([VALID_SNAPSHOT[-1] ^ 1]), f"the snapshot {SNAPSHOT_URI} is damaged"),
+        (VALID_SNAPSHOT[: len(VALID_SNAPSHOT) // 2], f"cannot restore {SNAPSHOT_URI}: it is incomplete"),
+        (VALID_SNAPSHOT[: 2 * 4096 + 32], f"cannot restore {SNAPSHOT_URI}: it is incomplete"),
+        (
+            build_snapshot((b"users", b"orders")),
+            f"cannot restore {SNAPSHOT_URI}: it is a database of another program",
+        ),
+        (b"SQLite format 3".ljust(16_384 + 32), f"cannot restore {SNAPSHOT_URI}: .*not a snapshot of etcd"),
+    ],
+    ids=[
+        "damaged inside",
+        "another sha256",
+        "half",
+        "two pages",
+        "another program's bolt file",
+        "no bolt file",
+    ],
+)
+def test_damaged_or_foreign_file_is_refused_before_resources_are_created(data: bytes, sentence: str) -> None:
+    bucket = BucketWithSnapshot(data)
+    with pytest.raises(Refused, match=sentence):
+        FakeStack(settings={"RestoreFrom": SNAPSHOT_URI}, bucket=bucket)
+    assert bucket.kept_settings == {}
+
+
+def test_valid_snapshot_is_restored_with_checksum_of_entire_file() -> None:
+    restoration = inspect_snapshot_bytes(VALID_SNAPSHOT)
+    assert restoration == RestoreSnapshot(
+        SNAPSHOT_URI, hashlib.sha256(VALID_SNAPSHOT).hexdigest(), len(VALID_SNAPSHOT)
+    )
+    world = FakeStack(settings={"RestoreFrom": SNAPSHOT_URI}, bucket=BucketWithSnapshot(VALID_SNAPSHOT))
+    world.create_cluster(1)
+    assert restoration.sha256 in next(iter(world.machines.values())).join_command
+
+
+def test_snapshot_in_another_region_is_refused_before_resources_are_created() -> None:
+    """boto3 follows S3's redirect to the other region. An instance does not, and would give up after ten minutes."""
+    with pytest.raises(Refused, match=r"it is in us-east-1, and instances can read it only in eu-west-1"):
+        inspect_snapshot_bytes(VALID_SNAPSHOT, "us-east-1")
+
+
+@pytest.mark.parametrize(
+    ("mirror", "advice"),
+    [
+        ("", "set EtcdVersion to 3.7.4"),
+        (
+            f"https://mirror.example/etcd-v3.6.17-linux-arm64.tar.gz#sha256={CHECKSUM}",
+            "set EtcdRelease to 3.7.4",
+        ),
+    ],
+)
+def test_data_of_newer_etcd_is_refused_before_resources_are_created(mirror: str, advice: str) -> None:
+    with pytest.raises(Refused, match=f"its data is from etcd 3.7.0, too new for 3.6.17: {advice}"):
+        FakeStack(
+            settings={"RestoreFrom": SNAPSHOT_URI, "EtcdVersion": "", "EtcdRelease": mirror},
+            bucket=BucketWithSnapshot(build_snapshot(version=b"3.7.0")),
+        )
+
+
+@pytest.mark.parametrize("dialect", RENDERERS)
+def test_a_snapshot_can_be_restored_in_each_dialect(dialect: str) -> None:
+    world = FakeStack(settings={"RestoreFrom": SNAPSHOT_URI, "Dialect": dialect}, bucket=BucketWithSnapshot())
+    world.create_cluster(1)
+    assert CHECKSUM in next(iter(world.machines.values())).join_command

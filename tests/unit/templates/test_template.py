@@ -1,0 +1,686 @@
+"""Test the invariants of the templates, such as that the function outlives its last Delete event."""
+
+from __future__ import annotations
+
+import json
+import re
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from etcd_resize.cloudformation.request import (
+    CLUSTER_RESOURCE_TYPE,
+    MAX_CLUSTER_SIZE,
+    MEMBER_RESOURCE_TYPE,
+    SETTINGS_RESOURCE_TYPE,
+    parse_request,
+)
+from etcd_resize.engine.executor import MAX_ATTEMPTS
+from etcd_resize.errors import InvalidRequest
+from etcd_resize.instance.instance_files import AGENT_PORT
+from etcd_resize.maintenance.report import (
+    ALWAYS_SENT_METRIC,
+    LOWER_ALARM_THRESHOLDS,
+    UPPER_ALARM_THRESHOLDS,
+    Observations,
+    build_metrics,
+    build_report,
+)
+from etcd_resize.model.membership import METRICS_PORT, PEER_PORT, ClusterView, Health, Member, VoterCheck
+from etcd_resize.model.records import State
+from etcd_resize.model.specs import STACK_MANAGED_VARIABLES
+from etcd_resize.planning.check_memory import NEW_STACK_MB
+from etcd_resize_cli.templates import TemplateLoader
+from playground.host.tools import ROOT
+from tests.support import events
+from tests.support.events import DEFAULT_TUNING_VARIABLES, build_event
+from tests.support.permissions import Call, Grant
+
+PROVIDER_DEPENDENCIES = {
+    "Provider": "the function itself",
+    "ProviderRole": "what it may do",
+    "ProviderLog": "where it says what it did",
+    "ProviderSecurityGroup": "how it reaches members and AWS",
+    "SharedEndpoint": "the way from the VPC to the bucket, for the last snapshot",
+    "Snapshots": "the journal",
+    "MemberSecurityGroup": "the rule that lets it in to the members",
+    "MembersReachMembers": "the rule that keeps the quorum together while members leave",
+}
+
+
+def load_template(path: Path) -> dict[str, Any]:
+    document: dict[str, Any] = yaml.load(path.read_text(), TemplateLoader)  # noqa: S506 - a safe one
+    return document
+
+
+TEMPLATE = load_template(ROOT / "template.yaml")
+MEMBER_TEMPLATE = load_template(ROOT / "member.yaml")
+WATCH_TEMPLATE = load_template(ROOT / "watch.yaml")
+ALL_TEMPLATES = (TEMPLATE, MEMBER_TEMPLATE, WATCH_TEMPLATE)
+RESOURCES: dict[str, Any] = {
+    name: resource for template in ALL_TEMPLATES for name, resource in template["Resources"].items()
+}
+"""The resources of all templates, by logical ID."""
+
+
+def find_references(value: Any, names: set[str]) -> Iterator[str]:
+    """Yield the resources that a value refers to, in the way that CloudFormation detects them."""
+    if isinstance(value, list):
+        for child in value:
+            yield from find_references(child, names)
+    if not isinstance(value, dict):
+        return
+    for key, child in value.items():
+        if key == "Ref" and child in names:
+            yield child
+        elif key == "Fn::GetAtt":
+            yield child.partition(".")[0]
+        elif key == "Fn::Sub":
+            text = child if isinstance(child, str) else child[0]
+            yield from (name for name in names if f"${{{name}}}" in text or f"${{{name}." in text)
+        yield from find_references(child, names)
+
+
+def find_dependencies(template: dict[str, Any], name: str) -> set[str]:
+    """Return all resources that CloudFormation creates before the named resource and deletes after it."""
+    resources = template["Resources"]
+    names, pending = set(resources), [name]
+    dependencies: set[str] = set()
+    while pending:
+        resource = resources[pending.pop()]
+        explicit = resource.get("DependsOn", [])
+        direct = {*find_references(resource.get("Properties", {}), names)}
+        direct |= {explicit} if isinstance(explicit, str) else set(explicit)
+        pending += direct - dependencies
+        dependencies |= direct
+    return dependencies
+
+
+MEMBER_LOGICAL_IDS = [f"Member{number}" for number in range(1, MAX_CLUSTER_SIZE + 1)]
+
+
+@pytest.mark.parametrize("resource", [*MEMBER_LOGICAL_IDS, "Cluster"])
+def test_provider_dependencies_outlive_last_delete_event(resource: str) -> None:
+    assert set(PROVIDER_DEPENDENCIES) <= find_dependencies(TEMPLATE, resource)
+
+
+def test_role_outlives_network_interfaces_of_functions() -> None:
+    """Otherwise, EC2 refuses to delete the functions' security group because it has a dependent object."""
+    assert {"ProviderRole", "InterfacesPolicy"} <= find_dependencies(TEMPLATE, "ProviderSecurityGroup")
+    assert "ProviderSecurityGroup" not in find_dependencies(TEMPLATE, "ProviderSecurityGroup")
+
+
+def test_kms_key_is_created_after_role_has_propagated() -> None:
+    """KMS may need time to see a new role: https://docs.aws.amazon.com/kms/latest/APIReference/API_CreateKey.html."""
+    assert "Inside" in find_dependencies(TEMPLATE, "CertificatesKey")
+    assert {"Inside", "CertificatesKey"} <= find_dependencies(TEMPLATE, "Provider"), "so nothing takes longer"
+
+
+def test_no_policy_of_the_function_is_deleted_before_it() -> None:
+    kinds = {name: resource["Type"] for name, resource in TEMPLATE["Resources"].items()}
+    assert not set(kinds.values()) & {"AWS::IAM::Policy", "AWS::IAM::RolePolicy"}
+    managed = {name for name, kind in kinds.items() if kind == "AWS::IAM::ManagedPolicy"}
+    assert managed <= find_dependencies(TEMPLATE, "Provider")
+
+
+def test_all_instances_boot_at_the_same_time_and_after_the_settings_were_checked() -> None:
+    for member in MEMBER_LOGICAL_IDS:
+        before = find_dependencies(TEMPLATE, member)
+        assert "Settings" in before
+        assert not before & {*MEMBER_LOGICAL_IDS, "Cluster"}
+
+
+def test_cluster_resource_depends_on_all_members_and_has_no_dependents() -> None:
+    assert set(MEMBER_LOGICAL_IDS) <= find_dependencies(TEMPLATE, "Cluster")
+    assert not [name for name in TEMPLATE["Resources"] if "Cluster" in find_dependencies(TEMPLATE, name)]
+
+
+def test_an_instance_is_deleted_before_its_address() -> None:
+    interfaces = {"NetworkInterface", "GreenInterface"}
+    assert find_dependencies(MEMBER_TEMPLATE, "Instance") == {
+        "Member",
+        "UserData1",
+        "UserData2",
+        "PublicAddress",
+        *interfaces,
+    }
+    assert find_dependencies(MEMBER_TEMPLATE, "Member") == {"PublicAddress", *interfaces}, (
+        "set before the launch"
+    )
+
+
+def test_member_interfaces_are_alike_and_blue_one_is_that_of_older_releases() -> None:
+    blue, green = (MEMBER_TEMPLATE["Resources"][name] for name in ("NetworkInterface", "GreenInterface"))
+    assert (blue.pop("Condition"), green.pop("Condition")) == ("Blue", "Green")
+    assert blue == green
+    assert MEMBER_TEMPLATE["Parameters"]["Colour"]["Default"] == "blue"
+
+
+def test_blue_and_green_dns_records_differ_only_enough_to_coexist() -> None:
+    blue, green = (json.dumps(MEMBER_TEMPLATE["Resources"][name]) for name in ("Names", "GreenNames"))
+    for name, other in (
+        ("BlueNames", "GreenNames"),
+        ("-blue", "-green"),
+        ('"NetworkInterface', '"GreenInterface'),
+        ("0 1 23", "0 2 23"),
+    ):
+        assert name in blue
+        blue = blue.replace(name, other)
+    assert blue == green
+
+
+def test_dns_records_depend_on_instance_and_hosted_zone() -> None:
+    assert {"Instance", "NetworkInterface"} <= find_dependencies(MEMBER_TEMPLATE, "Names")
+    assert "Instance" in find_dependencies(MEMBER_TEMPLATE, "GreenNames")
+    assert all("HostedZone" in find_dependencies(TEMPLATE, member) for member in MEMBER_LOGICAL_IDS)
+
+
+def test_instance_uses_no_parameter_that_resize_could_change() -> None:
+    machine = MEMBER_TEMPLATE["Resources"]["Instance"]["Properties"]
+    assert machine["ImageId"] == {"Fn::GetAtt": "Member.ImageId"}
+    assert machine["InstanceType"] == {"Fn::GetAtt": "Member.InstanceType"}
+    parts = [{"Fn::GetAtt": f"{name}.UserData"} for name in ("Member", "UserData1", "UserData2")]
+    assert machine["UserData"] == {"Fn::Join": ["", parts]}
+    parameters = set(MEMBER_TEMPLATE["Parameters"])
+    used = {
+        name: parameters.intersection(find_references(value, parameters)) for name, value in machine.items()
+    }
+    # CloudFormation updates these two properties without interrupting the instance.
+    assert {name: refers for name, refers in used.items() if refers} == {
+        "Tags": {"Provider"},
+        "IamInstanceProfile": {"MachineInstanceProfile"},
+    }
+
+
+def test_an_instance_has_encrypted_volumes_imdsv2_only_and_no_way_in_for_ssh() -> None:
+    machine = MEMBER_TEMPLATE["Resources"]["Instance"]["Properties"]
+    assert machine["MetadataOptions"]["HttpTokens"] == {"Fn::GetAtt": "Member.HttpTokens"}
+    assert all(volume["Ebs"]["Encrypted"] is True for volume in machine["BlockDeviceMappings"])
+    assert "KeyName" not in machine
+    opened = [
+        rule.get("Fn::If", [None, rule])[1]
+        for rule in TEMPLATE["Resources"]["MemberSecurityGroup"]["Properties"]["SecurityGroupIngress"]
+    ]
+    opened.append(TEMPLATE["Resources"]["MembersReachMembers"]["Properties"])
+    assert all(rule["Description"] for rule in opened)
+    talking = [rule for rule in opened if rule["FromPort"] == AGENT_PORT]
+    assert [rule["SourceSecurityGroupId"] for rule in talking] == [{"Ref": "ProviderSecurityGroup"}]
+    (metrics,) = [rule for rule in opened if rule["ToPort"] > PEER_PORT]
+    assert metrics["FromPort"] == metrics["ToPort"] == METRICS_PORT
+    assert_source_group(metrics, "PrometheusSecurityGroupId")
+    assert all(AGENT_PORT <= rule["FromPort"] <= rule["ToPort"] for rule in opened)
+    beyond_clients = [rule for rule in opened if rule["ToPort"] == PEER_PORT]
+    existing, own = beyond_clients
+    assert_source_group(existing, "ExistingSecurityGroupId")
+    assert own["SourceSecurityGroupId"] == {"Ref": "MemberSecurityGroup"}
+
+
+def assert_source_group(rule: dict[str, Any], parameter: str) -> None:
+    """Assert that the rule allows only the security group in this parameter, with spaces stripped from its ID."""
+    assert rule["SourceSecurityGroupId"] == {"Fn::Join": ["", {"Fn::Split": [" ", {"Ref": parameter}]}]}
+
+
+def test_bucket_is_encrypted_versioned_private_and_retained() -> None:
+    bucket = TEMPLATE["Resources"]["Snapshots"]
+    assert bucket["DeletionPolicy"] == bucket["UpdateReplacePolicy"] == "Retain"
+    assert bucket["Properties"]["VersioningConfiguration"] == {"Status": "Enabled"}
+    assert bucket["Properties"]["BucketEncryption"]
+    assert set(bucket["Properties"]["PublicAccessBlockConfiguration"].values()) == {True}
+
+
+def test_snapshots_expire_after_retention_except_last_snapshot() -> None:
+    rules = TEMPLATE["Resources"]["Snapshots"]["Properties"]["LifecycleConfiguration"]["Rules"]
+    expiring = [rule for rule in rules if "ExpirationInDays" in rule]
+    (rule,) = [rule for rule in expiring if "snapshots" in rule["Prefix"]["Fn::Sub"]]
+    assert rule["Prefix"] == {
+        "Fn::Sub": "${ClusterName}/snapshots/2"
+    }  # the name of the last snapshot begins with "last"
+    assert rule["ExpirationInDays"] == {"Ref": "SnapshotRetentionDays"}
+    assert rule["NoncurrentVersionExpiration"]
+
+
+DIGEST = "5e" * 32
+
+
+def is_accepted(parameter: str, value: str) -> bool:
+    """Return whether CloudFormation accepts the value of a parameter. A pattern must match the whole value."""
+    declared = TEMPLATE["Parameters"][parameter]
+    allowed = declared.get("AllowedValues")
+    return value in allowed if allowed else bool(re.fullmatch(declared["AllowedPattern"], value))
+
+
+@pytest.mark.parametrize(
+    ("parameter", "typed", "meant"),
+    [
+        ("ExistingEndpoints", "http://10.1.0.4:2379 , http://10.1.0.5:2379", "http://10.1.0.4:2379,http://10.1.0.5:2379"),
+        ("ExistingEndpoints", "http://10.1.0.4:2379/,\nhttp://db-5:2379/\n", "http://10.1.0.4:2379,http://db-5:2379"),
+        ("EtcdVersion", "v3.5.21", "3.5.21"),
+        ("EtcdVersion", f" 3.5.21#sha256={DIGEST.upper()}\n", f"3.5.21#sha256={DIGEST}"),
+        ("EtcdRelease", f"https://a.example/etcd.tgz#sha256={DIGEST.upper()}", f"https://a.example/etcd.tgz#sha256={DIGEST}"),
+        ("EtcdImage", f"a.example:5000/etcd:v3@sha256:{DIGEST.upper()} ", f"a.example:5000/etcd:v3@sha256:{DIGEST}"),
+        ("EtcdImage", f" docker://a.example/etcd@sha256:{DIGEST}", f"a.example/etcd@sha256:{DIGEST}"),
+        ("Domain", "Shop.Internal.", "shop.internal"),
+        ("TlsAuthorities", "1, 2", "1,2"),
+        ("BaseUserData", "I2Nsb3VkL\nWNvbm Zp\r\nZwo=\n", "I2Nsb3VkLWNvbmZpZwo="),
+        ("InstanceType", "m7g.large ", "m7g.large"),
+        ("AutoCompactionRetention", " 30m", "30m"),
+        ("ProtectMachines", "False", "false"),
+    ],
+)  # fmt: skip
+def test_unambiguous_values_are_accepted(parameter: str, typed: str, meant: str) -> None:
+    assert is_accepted(parameter, typed)
+    assert is_accepted(parameter, meant)
+    read, expected = (
+        parse_request(
+            build_event("Create", SETTINGS_RESOURCE_TYPE, events.SETTINGS | {parameter: value})
+        ).properties
+        for value in (typed, meant)
+    )
+    assert read == expected
+
+
+@pytest.mark.parametrize(
+    ("parameter", "typed"),
+    [
+        ("ExistingEndpoints", "http://10.1.0.4"),
+        ("ExistingEndpoints", "http://10.1.0.4:2379,"),  # sam drops what follows a space
+        ("EtcdVersion", "3.5"),
+        ("EtcdVersion", "latest"),
+        ("RestoreFrom", "https://a.s3.amazonaws.com/b.db"),
+        ("MachineInstanceProfile", "arn:aws:iam::123456789012:instance-profile/shop"),
+        ("ClientCidr", " "),
+        ("ClientCidr", "10.1.0.0 /16"),
+        ("ClientCidr", "10.1.0.0/16,10.2.0.0/16"),
+        # the template uses these directly, so the function cannot correct them
+        ("Domain", "shop.internal "),
+        ("EtcdPasswordSecret", "shop/etcd "),
+        ("ExistingTlsBucketKey", "s3://a-bucket/key"),
+        ("HostedZoneId", "Z0123456789ABC "),
+        ("Members", "blue, blue, blue, blue, blue, blue, blue"),
+        ("Members", "green,blue"),
+        ("Members", ",".join(["green"] * 8)),
+        ("AutomaticReplacement", "green"),
+        ("RestoreFrom", "s3://a-bucket/b.db "),
+        ("SnapshotRate", "rate(1 hour) "),
+    ],
+)
+def test_ambiguous_or_harmful_values_are_refused_by_template(parameter: str, typed: str) -> None:
+    assert not is_accepted(parameter, typed)
+
+
+def test_constraint_descriptions_have_valid_example() -> None:
+    patterns = {
+        name: parameter for name, parameter in TEMPLATE["Parameters"].items() if "AllowedPattern" in parameter
+    }
+    assert len(patterns) > 20
+    for name, parameter in patterns.items():
+        description = parameter["ConstraintDescription"]
+        assert description.startswith("must be "), name
+        examples = re.findall(r"\blike ((?:rate\()?[^ ]+(?: hour\))?)", description)
+        examples = [example.rstrip(",.").replace("<64", DIGEST) for example in examples]
+        assert examples, name
+        assert all(is_accepted(name, example) for example in examples), (name, examples)
+
+
+@pytest.mark.parametrize(
+    "rate",
+    ["", "off", "rate(5 minutes)", "rate(1 day)", "cron(0 3 * * ? *)", "cron(0/15 8-17 ? * MON-FRI *)"],
+)
+def test_valid_schedule_is_accepted(rate: str) -> None:
+    assert is_accepted("SnapshotRate", rate)
+
+
+@pytest.mark.parametrize(
+    "rate",
+    [
+        *("hourly", "rate(0 hours)", "rate(1 hours)", "rate(5 hour)", "cron()"),
+        *("cron(0 3 * * * *)", "cron(0 3 ? * ? *)", "cron(0 3 * * ?)"),
+    ],
+)
+def test_invalid_schedule_is_refused_by_template(rate: str) -> None:
+    """EventBridge would also refuse the schedule, but only after the whole cluster has been created."""
+    assert not is_accepted("SnapshotRate", rate)
+
+
+def collect_roles() -> dict[str, Any]:
+    """Return the properties of every IAM role in the templates, keyed by logical ID."""
+    return {
+        name: resource["Properties"]
+        for name, resource in RESOURCES.items()
+        if resource["Type"] == "AWS::IAM::Role"
+    }
+
+
+def test_each_function_has_own_role_and_instances_have_none_by_default() -> None:
+    functions = [
+        resource["Properties"]
+        for resource in RESOURCES.values()
+        if resource["Type"] == "AWS::Serverless::Function"
+    ]
+    attached = [function["Role"]["Fn::GetAtt"].partition(".")[0] for function in functions]
+    assert sorted([*attached, "PassOnRole"]) == sorted(collect_roles())
+    assert MEMBER_TEMPLATE["Resources"]["Instance"]["Properties"]["IamInstanceProfile"] == {
+        "Fn::If": ["HasInstanceProfile", {"Ref": "MachineInstanceProfile"}, {"Ref": "AWS::NoValue"}]
+    }
+    for template in (TEMPLATE, MEMBER_TEMPLATE):
+        assert template["Parameters"]["MachineInstanceProfile"]["Default"] == ""
+
+
+def test_the_password_is_in_no_template_and_only_the_functions_may_read_it() -> None:
+    for template in ALL_TEMPLATES:
+        assert "resolve:" not in str(template)
+    assert "Password" not in str(MEMBER_TEMPLATE)
+    (statement,) = TEMPLATE["Resources"]["EtcdPasswordPolicy"]["Properties"]["PolicyDocument"]["Statement"]
+    assert statement["Action"] == "secretsmanager:GetSecretValue"
+    assert "EtcdPasswordSecret" in str(statement["Resource"])
+    assert all("secretsmanager" not in str(role["Policies"]) for role in collect_roles().values())
+
+
+def test_functions_cannot_read_secret_with_same_prefix() -> None:
+    (statement,) = TEMPLATE["Resources"]["EtcdPasswordPolicy"]["Properties"]["PolicyDocument"]["Statement"]
+    by_name, _ = statement["Resource"]["Fn::If"][2]["Fn::Sub"]
+    grant = Grant(statement["Action"], by_name.replace("${Name}", "etcd"))
+    secrets = grant.resource.rpartition(":")[0]
+    read = {
+        name: grant.covers(Call(grant.action, f"{secrets}:{name}-a1B2c3", {}))
+        for name in ("etcd", "etcd-prod")
+    }
+    assert read == {"etcd": True, "etcd-prod": False}
+
+
+def test_secret_name_is_valid_in_secrets_manager() -> None:
+    pattern = TEMPLATE["Parameters"]["EtcdPasswordSecret"]["AllowedPattern"]
+    for name in ("", "etcd/root", "etcd/root:SecretString:password", "etcd:SecretString:password:AWSCURRENT",
+                 "arn:aws:secretsmanager:eu-west-1:000000000000:secret:etcd/root-a1B2c3:SecretString:key"):  # fmt: skip
+        assert re.fullmatch(pattern, name), name
+    for name in ("a}}{{resolve:ssm:b", "a}", "{a", "a b", "${a}", "a\n"):
+        assert not re.fullmatch(pattern, name), name
+
+
+SHARED_POLICIES = [
+    {"Ref": "InterfacesPolicy"},
+    {"Fn::If": ["HasEtcdPassword", {"Ref": "EtcdPasswordPolicy"}, {"Ref": "AWS::NoValue"}]},
+]
+
+
+def test_each_role_has_boundary_and_shared_policies() -> None:
+    for name, role in collect_roles().items():
+        assert role["PermissionsBoundary"] == {
+            "Fn::If": ["HasPermissionsBoundary", {"Ref": "PermissionsBoundary"}, {"Ref": "AWS::NoValue"}]
+        }
+        # SnapshotCheck never ran in the VPC, and the proxy function receives the password from its callers.
+        exceptions = {"CheckRole": SHARED_POLICIES[1:], "InsideRole": SHARED_POLICIES[:1]}
+        exceptions |= {"NetworkRole": [], "PassOnRole": []}
+        assert role.get("ManagedPolicyArns", []) == exceptions.get(name, SHARED_POLICIES)
+
+
+def test_function_code_cannot_change_network_interfaces() -> None:
+    policy = RESOURCES["InterfacesPolicy"]["Properties"]["PolicyDocument"]["Statement"]
+    allowed = [
+        action for statement in policy if statement["Effect"] == "Allow" for action in statement["Action"]
+    ]
+    (denial,) = [statement for statement in policy if statement["Effect"] == "Deny"]
+    assert sorted(allowed) == sorted(denial["Action"])
+    (sources,) = denial["Condition"]["ArnEquals"].values()
+    functions = [
+        resource["Properties"]
+        for resource in RESOURCES.values()
+        if resource["Type"] == "AWS::Serverless::Function" and "VpcConfig" in resource["Properties"]
+    ]
+    assert sorted(source["Fn::Sub"].rpartition("}")[2] for source in sources) == sorted(
+        function["FunctionName"]["Fn::Sub"].rpartition("}")[2] for function in functions
+    )
+
+
+def test_every_suppressed_check_has_its_reason() -> None:
+    common = dict(re.findall(r"^# (CKV_\w+): (.*)", (ROOT / "template.yaml").read_text(), re.MULTILINE))
+    for resource in [
+        definition for template in ALL_TEMPLATES for definition in template["Resources"].values()
+    ]:
+        for skipped in resource.get("Metadata", {}).get("checkov", {}).get("skip", []):
+            assert len((skipped.get("comment") or common[skipped["id"]]).split()) > 5, skipped["id"]
+
+
+def test_every_parameter_is_described_and_grouped() -> None:
+    for template in ALL_TEMPLATES:
+        assert all(parameter.get("Description") for parameter in template["Parameters"].values())
+    groups = TEMPLATE["Metadata"]["AWS::CloudFormation::Interface"]["ParameterGroups"]
+    grouped = [name for group in groups for name in group["Parameters"]]
+    assert sorted(grouped) == sorted(TEMPLATE["Parameters"])
+
+
+def test_each_parameter_has_effect_except_legacy_one() -> None:
+    parameters = set(TEMPLATE["Parameters"])
+    used = {*find_references([TEMPLATE[part] for part in ("Conditions", "Resources", "Outputs")], parameters)}
+    assert parameters - used == {"TlsGeneration", "ManagedBy"}, "the command reads the latter"
+
+
+def test_nested_stacks_get_all_required_and_no_unknown_parameters() -> None:
+    watched = TEMPLATE["Resources"]["Watch"]["Properties"]["Parameters"]
+    assert watched.keys() == WATCH_TEMPLATE["Parameters"].keys()
+    required = {
+        name for name, parameter in MEMBER_TEMPLATE["Parameters"].items() if "Default" not in parameter
+    }
+    for name in MEMBER_LOGICAL_IDS:
+        passed = set(TEMPLATE["Resources"][name]["Properties"]["Parameters"])
+        assert required <= passed <= set(MEMBER_TEMPLATE["Parameters"])
+
+
+def test_the_custom_resources_have_exactly_the_properties_that_are_validated() -> None:
+    for template, kinds in (
+        (MEMBER_TEMPLATE, [MEMBER_RESOURCE_TYPE]),
+        (TEMPLATE, [SETTINGS_RESOURCE_TYPE, CLUSTER_RESOURCE_TYPE]),
+    ):
+        for kind in kinds:
+            resource = next(
+                resource for resource in template["Resources"].values() if resource["Type"] == kind
+            )
+            with pytest.raises(InvalidRequest) as caught:
+                parse_request(build_event("Create", kind, dict.fromkeys(resource["Properties"], "\0")))
+            assert "missing" not in str(caught.value)
+            assert "unknown" not in str(caught.value)
+
+
+def test_function_accepts_defaults_and_bounds_of_etcd_parameters() -> None:
+    bounds = {name: TEMPLATE["Parameters"][name] for name in STACK_MANAGED_VARIABLES}
+    assert {
+        STACK_MANAGED_VARIABLES[name]: str(parameter["Default"]) for name, parameter in bounds.items()
+    } == dict(DEFAULT_TUNING_VARIABLES)
+    heartbeat, election = bounds["HeartbeatMilliseconds"], bounds["ElectionMilliseconds"]
+    for least in ("MinValue", "MaxValue"):
+        values = {
+            "HeartbeatMilliseconds": str(heartbeat[least]),
+            "ElectionMilliseconds": str(election[least]),
+            "QuotaBackendBytes": str(bounds["QuotaBackendBytes"][least]),
+        }
+        parse_request(build_event("Create", SETTINGS_RESOURCE_TYPE, events.SETTINGS | values))
+    pattern = bounds["AutoCompactionRetention"]["AllowedPattern"]
+    assert all(re.fullmatch(pattern, value) for value in ("0", "1h", "30m", "10000"))
+    assert not any(re.fullmatch(pattern, value) for value in ("", "1d", "1.5h", "-1", "01h"))
+
+
+def test_function_times_out_before_cloudformation_does() -> None:
+    timeout, network = (
+        TEMPLATE["Resources"][name]["Properties"]["Timeout"] for name in ("Provider", "NetworkProvider")
+    )
+    for template in (TEMPLATE, MEMBER_TEMPLATE):
+        for resource in template["Resources"].values():
+            # Lambda retries after one minute, and again after two more.
+            if resource["Type"] == CLUSTER_RESOURCE_TYPE:
+                total_seconds = MAX_ATTEMPTS * timeout + 60 + 120
+                assert total_seconds < resource["Properties"]["ServiceTimeout"] <= 3600
+            elif resource["Type"].startswith("Custom::"):
+                function_timeout = (
+                    network if "NetworkProvider" in str(resource["Properties"]["ServiceToken"]) else timeout
+                )
+                assert function_timeout < resource["Properties"]["ServiceTimeout"] <= function_timeout + 60
+    invocation = TEMPLATE["Resources"]["Provider"]["Properties"]["EventInvokeConfig"]
+    assert invocation["MaximumRetryAttempts"] == MAX_ATTEMPTS - 1
+
+
+def collect_alarms() -> dict[str, Any]:
+    """Return the properties of every alarm, keyed by logical ID."""
+    return {
+        name: resource["Properties"]
+        for name, resource in RESOURCES.items()
+        if resource["Type"] == "AWS::CloudWatch::Alarm"
+    }
+
+
+def collect_metric_names() -> tuple[set[str], set[str]]:
+    """Return the names of all metrics that a report can contain: those of the cluster, and those of a member."""
+    healthy = Health(serving=True, reachable=True, leader=1, read_seconds=0.001)
+    member = Member(1, "m1", ("https://10.0.0.1:2380",), ("https://10.0.0.1:2379",), health=healthy)
+    view = ClusterView(1, (member,), has_quorum=True)
+    observed = Observations(
+        "c",
+        100.0,
+        State(reconciled_member_lists=(("m1@10.0.0.1/i-1",),)),
+        view,
+        voter_tests={1: VoterCheck(1, 0.001)},
+        snapshot_at=1.0,
+        max_snapshot_age=2.0,
+        certificate_expiry=200.0,
+    )
+    metrics = build_metrics(build_report(observed))
+    cluster = {metric.name for metric in metrics if not metric.member}
+    return cluster, {metric.name for metric in metrics if metric.member}
+
+
+def test_every_alarm_watches_existing_metric() -> None:
+    filtered = RESOURCES["FailedSteps"]["Properties"]["MetricTransformations"][0]
+    for name, alarm in collect_alarms().items():
+        if alarm["Namespace"] == "AWS/Lambda":
+            assert alarm["MetricName"] in {"Errors", "AsyncEventsDropped"}, name
+        elif isinstance(alarm["MetricName"], dict):
+            assert alarm["MetricName"] == filtered["MetricName"], name
+            assert "Dimensions" not in alarm, name
+        else:
+            assert alarm["MetricName"] in collect_metric_names()[0], name
+            assert alarm["Dimensions"] == [{"Name": "Stack", "Value": {"Ref": "Stack"}}], name
+
+
+def test_metric_thresholds_match_alarms_and_missing_data_is_not_breaching() -> None:
+    thresholds: dict[str, dict[str, Any]] = {
+        "GreaterThanThreshold": {**UPPER_ALARM_THRESHOLDS},
+        "LessThanThreshold": {**LOWER_ALARM_THRESHOLDS},
+    }
+    watched = [alarm for alarm in collect_alarms().values() if "Stack" in str(alarm.get("Dimensions"))]
+    for alarm in watched:
+        if alarm["MetricName"] != ALWAYS_SENT_METRIC:
+            assert thresholds[alarm["ComparisonOperator"]][alarm["MetricName"]] == alarm["Threshold"]
+            assert alarm["TreatMissingData"] == "notBreaching"
+    assert {alarm["MetricName"] for alarm in watched} == {
+        ALWAYS_SENT_METRIC,
+        *UPPER_ALARM_THRESHOLDS,
+        *LOWER_ALARM_THRESHOLDS,
+    }
+
+
+def test_every_function_s_errors_have_an_alarm() -> None:
+    watched = {
+        dimension["Value"]["Ref"]
+        for alarm in collect_alarms().values()
+        if alarm["Namespace"] == "AWS/Lambda"
+        for dimension in alarm["Dimensions"]
+    }
+    functions = {
+        name for name, resource in RESOURCES.items() if resource["Type"] == "AWS::Serverless::Function"
+    }
+    # The health report warns if SnapshotCheck fails or does not finish. A failure of the proxy function also fails
+    # its caller. The stack's events show the failures of NetworkProvider.
+    assert watched == functions - {"Inside", "NetworkProvider", "SnapshotCheck"}
+
+
+def test_every_alarm_notifies_topic_and_is_documented() -> None:
+    topic = {"Fn::If": ["HasAlarmTopic", [{"Ref": "AlarmTopicArn"}], {"Ref": "AWS::NoValue"}]}
+    page = (ROOT / "docs/operations.md").read_text()
+    for name, alarm in collect_alarms().items():
+        assert alarm["AlarmActions"] == alarm["OKActions"] == topic
+        assert f"\n| `{name}` |" in page
+
+
+def test_dashboard_shows_only_existing_metrics() -> None:
+    body = RESOURCES["Dashboard"]["Properties"]["DashboardBody"]["Fn::Sub"]
+    cluster, member = collect_metric_names()
+    for widget in json.loads(body)["widgets"]:
+        for metric in widget["properties"]["metrics"]:
+            if isinstance(metric[0], str):
+                assert metric[1] in cluster
+            else:
+                (shown,) = re.findall(r'MetricName="(\w+)"', metric[0]["expression"])
+                assert shown in member
+
+
+def test_application_repository_metadata_is_valid() -> None:
+    application = TEMPLATE["Metadata"]["AWS::ServerlessRepo::Application"]
+    assert re.fullmatch(r"[a-zA-Z0-9-]{1,140}", application["Name"])
+    assert 0 < len(application["Description"]) <= 256
+    assert re.fullmatch(r"[a-z0-9](([a-z0-9]|-(?!-))*[a-z0-9])?", application["Author"])
+    assert all(re.fullmatch(r"[a-zA-Z0-9+\-_:/@]{1,127}", label) for label in application["Labels"])
+    assert all((ROOT / application[name]).is_file() for name in ("LicenseUrl", "ReadmeUrl"))
+    assert application["SpdxLicenseId"] == "Apache-2.0"
+    assert "Apache License" in (ROOT / application["LicenseUrl"]).read_text()
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    assert application["SemanticVersion"] == project["version"]
+    assert f"\n## [{application['SemanticVersion']}]" in (ROOT / "CHANGELOG.md").read_text()
+
+
+def test_the_example_of_one_more_member_names_all_settings_and_this_release() -> None:
+    example = load_template(ROOT / "examples/one-more-member.yaml")["Resources"]["Settings"]["Properties"]
+    properties = TEMPLATE["Resources"]["Settings"]["Properties"]
+    assert example.keys() == properties.keys() - {
+        "Replacements",
+        "AutomaticReplacement",
+    }  # it has no members of its own
+    assert example["Release"] == properties["Release"]
+
+
+def test_export_prevents_deleting_stack_whose_function_is_shared() -> None:
+    """The deletion would remove the function even if the cluster refuses, and neither stack could then be deleted."""
+    output, function = TEMPLATE["Outputs"]["Provider"], TEMPLATE["Resources"]["Provider"]["Properties"]
+    assert output["Export"]["Name"] == function["FunctionName"], "the example takes the name from the ARN"
+    example = load_template(ROOT / "examples/one-more-member.yaml")["Resources"]["Cluster"]["Properties"]
+    name = {"Fn::Select": [6, {"Fn::Split": [":", {"Ref": "Provider"}]}]}
+    assert example["ServiceToken"] == {"Fn::ImportValue": name}
+
+
+def test_every_function_of_a_new_stack_fits_the_memory_limit_of_a_new_account() -> None:
+    default = RESOURCES["NetworkDefaults"]["Properties"]["NewSnapshotCheckMemory"]
+    assert default == NEW_STACK_MB == 512
+    for path in (*ROOT.glob("*.yaml"), *ROOT.glob("examples/*.yaml")):
+        for name, resource in load_template(path)["Resources"].items():
+            if resource["Type"].endswith("::Function"):
+                memory = resource["Properties"]["MemorySize"]
+                assert memory == {"Ref": "CheckMemory"} or memory <= default, f"{name} in {path.name}"
+                assert "ReservedConcurrentExecutions" not in resource["Properties"]
+
+
+def test_snapshot_check_memory_accepts_exactly_the_sizes_from_512_to_lambda_s_limit() -> None:
+    pattern = re.compile(TEMPLATE["Parameters"]["SnapshotCheckMemory"]["AllowedPattern"])
+    assert [size for size in range(20000) if pattern.fullmatch(str(size))] == [*range(512, 10241)]
+
+
+@pytest.mark.parametrize("name", ["ProviderSecurityGroup", "MemberSecurityGroup", "SharedEndpoint", "Inside"])
+def test_another_vpc_is_refused_before_anything_moves_there(name: str) -> None:
+    assert "VpcGuard" in find_dependencies(TEMPLATE, name)
+
+
+@pytest.mark.parametrize(
+    ("line", "matches"),
+    [
+        ("REPORT RequestId: 1\tDuration: 900000.00 ms\tStatus: timeout", True),
+        ("REPORT RequestId: 1\tDuration: 9.00 ms\tStatus: error\tError Type: Runtime.OutOfMemory", True),
+        ("2026-01-01T00:00:00.000Z 1 Task timed out after 900.10 seconds", True),
+        ("RequestId: 1 Error: Runtime exited with error: signal: killed", True),
+        ("REPORT RequestId: 1\tDuration: 9.00 ms\tMax Memory Used: 90 MB", False),
+    ],
+)
+def test_the_alarm_counts_invocations_that_lambda_has_ended(line: str, *, matches: bool) -> None:
+    pattern = load_template(ROOT / "watch.yaml")["Resources"]["FailedSteps"]["Properties"]["FilterPattern"]
+    terms = re.findall(r'\?"([^"]+)"', pattern)
+    assert any(term in line for term in terms) == matches

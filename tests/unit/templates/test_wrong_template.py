@@ -1,0 +1,64 @@
+"""Test that an update with the wrong template is either refused by CloudFormation or keeps the cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from playground.host.tools import ROOT
+from scripts.interface import files
+from tests.unit.templates.test_template import load_template
+
+NESTED_STACK_TYPE = "AWS::CloudFormation::Stack"
+
+
+def collect_resource_types(template: Mapping[str, Any]) -> dict[str, str]:
+    """Return the type of each unconditional resource of a template, keyed by logical ID."""
+    return {
+        name: resource["Type"]
+        for name, resource in template["Resources"].items()
+        if "Condition" not in resource
+    }
+
+
+EARLIER_RELEASES = {
+    path.name: collect_resource_types(files.load_template(files.read_archive_files(path), "template.yaml"))
+    for path in files.list_release_archives()
+}
+EXAMPLES = {
+    path.stem: collect_resource_types(load_template(path))
+    for path in sorted((ROOT / "examples").glob("*.yaml"))
+}
+PROJECT = {
+    name: collect_resource_types(load_template(ROOT / f"{name}.yaml")) for name in ("template", "network")
+}
+STACKS = EARLIER_RELEASES | EXAMPLES | PROJECT
+TEMPLATE_PAIRS = [
+    *((old, new) for old in STACKS for new in EXAMPLES if old != new),
+    *((old, "template") for old in [*EXAMPLES, "network"]),
+    *((old, "network") for old in STACKS if old != "network"),
+]
+
+
+@pytest.mark.parametrize(("old", "new"), TEMPLATE_PAIRS)
+def test_no_template_deletes_the_cluster_of_another_one(old: str, new: str) -> None:
+    before, after = STACKS[old], STACKS[new]
+    changed = [name for name in before.keys() & after.keys() if before[name] != after[name]]
+    same_cluster = before.get("Etcd") == after.get("Etcd") == NESTED_STACK_TYPE
+    assert changed or same_cluster, "CloudFormation refuses only to change the type of a resource"
+
+
+@pytest.mark.parametrize(
+    "template", [ROOT / "template.yaml", *(ROOT / "examples").glob("*.yaml")], ids=lambda path: path.stem
+)
+def test_sam_delete_finds_no_file_that_another_stack_uses(template: Path) -> None:
+    """``sam delete`` looks for files in the bucket of the first resource that names a bucket.
+
+    The playground's tests of sam demonstrate this behaviour.
+    """
+    name, first = next(iter(load_template(template)["Resources"].items()))
+    bucket = first["Properties"]["BodyS3Location"]["Bucket"]
+    assert (name, first["Condition"], bucket) == ("Uploads", "Never", "amzn-s3-demo-none")
