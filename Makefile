@@ -248,7 +248,7 @@ faults: tools ## cause every fault of the table during resizes, and see what hol
 
 .PHONY: promises
 promises: .venv/stamp ## make faults on the newest etcd, and write its figures into docs/promises.md; about an hour
-	@ETCD_VERSION=$$($(PY) -c 'from playground.host import tools; print(tools.SUPPORTED[-1])') $(MAKE) faults
+	@ETCD_VERSION=$$($(PY) -c 'from playground.host import tools; print(tools.SUPPORTED_ETCD_VERSIONS[-1])') $(MAKE) faults
 	@$(PY) -m playground.faults.promises build/faults/result.json
 
 .PHONY: bench

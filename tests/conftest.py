@@ -26,14 +26,23 @@ settings.register_profile("many", deadline=None)
 """``make test`` draws few examples, the same each time. ``make test-long`` draws many. There is no deadline, because a
 busy machine is not a failure."""
 
-FOLDERS_SLOWEST_FIRST = ("stack", "faults", "playground", "load", "demo", "artifact")
+FOLDERS_SLOWEST_FIRST = (
+    "stack",
+    "playground/faults",
+    "playground",
+    "playground/load",
+    "playground/demo",
+    "artifact",
+)
 """The test folders that run first, in order of decreasing duration."""
 SINGLE_WORKER_FOLDERS = ("playground", "artifact")
 """The folders whose tests share something that is slow to build. Each of these folders runs on one worker."""
 
 
 def _get_test_folder(node_id: str) -> str:
-    return node_id.split("/")[1] if node_id.count("/") > 1 else ""
+    """Return the innermost folder of ``FOLDERS_SLOWEST_FIRST`` that contains a test, or an empty string."""
+    folders = [folder for folder in FOLDERS_SLOWEST_FIRST if node_id.startswith(f"tests/{folder}/")]
+    return max(folders, key=len, default="")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -188,7 +188,7 @@ class StoredState:
     def _write_json(self, key: str, document: Mapping[str, Any]) -> None:
         body = json.dumps(document, indent=1, sort_keys=True).encode()
         self._s3.put_object(Bucket=self._bucket, Key=key, Body=body, ContentType="application/json")
-        self.__dict__.pop("_histories", None)  # The cached histories lack the new version.
+        self.__dict__.pop("_object_histories", None)  # The cached histories lack the new version.
 
     def _undelete_objects(self, deleted: Iterable[ObjectHistory]) -> None:
         self._delete_versions(

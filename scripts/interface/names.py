@@ -29,6 +29,15 @@ KINDS_BY_TYPE_SUFFIX = {
 functions."""
 COMMAND_SOURCE_FOLDERS = {"etcd-resize": "etcd_resize_cli/", "playground": "playground/"}
 """The source folder of each command whose options are part of the interface."""
+PROMISED_RECORD_NAMES = {
+    "ClientRegistry": "Clients",
+    "KeyspaceSummary": "Contents",
+    "RefreshRecord": "Refresh",
+    "SnapshotCheckResult": "Checked",
+    "SnapshotCopyRecord": "Copied",
+    "StoredSettings": "KeptSettings",
+}
+"""The names under which promised.txt lists the stored records whose classes have been renamed."""
 
 InterfaceNames: TypeAlias = Iterator[tuple[str, frozenset[str]]]
 """Interface lines, each with the conditions under which a stack has that name."""
@@ -120,25 +129,40 @@ def _expand_condition(content: Mapping[str, Any], definition: Mapping[str, Any])
 def _extract_function_names(files: FileContents) -> InterfaceNames:
     """Return the lines for the metrics, report keys, S3 objects and stored fields of the Lambda functions.
 
-    The lines contain no file names, so that a definition may move to another module.
+    The lines contain no file names, so that a definition may move to another module. The patterns also have the
+    function names of release 0.6 and earlier, because those releases are read in the same way.
     """
     modules = {path: text for path, text in files.items() if re.fullmatch(r"functions/.*\.py", path)}
     source = "\n".join(modules.values())
-    records = dict(re.findall(r"(?ms)^class (\w+)(.*?)(?=^\S|\Z)", source))
+    records = _find_class_bodies(source)
     lines = [f"metric functions {name}" for name in re.findall(r'\bMetric\(\s*"(\w+)"', source)]
     lines += [f"object bucket {name}" for name in re.findall(r'\bf"\{\w+\}/(\w+(?:/|\.json))', source)]
     for path, text in modules.items():
-        if "\ndef as_data(" in text:
+        if re.search(r"\ndef (serialize_report|as_data)\(", text):
             lines += [f"health functions {key}" for key in re.findall(r'(?m)^ {8}"(\w+)": ', text)]
         if "/aws/" in path:
-            for record in re.findall(r"\b(?:restored|from_dict|_record)\(([A-Z]\w+),", text):
-                lines += _extract_stored_fields(f"{record} ", record, records)
+            for record in re.findall(r"\b(?:from_dict|_read_record|restored|_record)\(([A-Z]\w+),", text):
+                lines += _extract_stored_fields(
+                    f"{PROMISED_RECORD_NAMES.get(record, record)} ", record, records
+                )
     return ((line, NO_CONDITIONS) for line in lines)
+
+
+def _find_class_bodies(source: str) -> dict[str, str]:
+    """Return the source of each class by its name, with the JSON keys of ``json_keys`` in place of field names."""
+    bodies = {}
+    pattern = r"(?ms)^(@json_keys\([^)]*\)\n@[^\n]*\n)?class (\w+)(.*?)(?=^\S|\Z)"
+    for decorators, name, body in re.findall(pattern, source):
+        bodies[name] = body
+        for field, key in re.findall(r'(\w+)="(\w+)"', decorators):
+            bodies[name] = bodies[name].replace(f"\n    {field}: ", f"\n    {key}: ")
+    return bodies
 
 
 def _extract_stored_fields(path: str, record: str, records: Mapping[str, str]) -> Iterator[str]:
     """Yield the lines for the fields of a stored dataclass and its nested dataclasses, whose class names may change."""
-    for name, type_, default in re.findall(r"(?m)^ {4}(\w+): ([^=\n]+?)( = .*)?$", records[record]):
+    body = records[record].replace(": ArchiveChecksums", ": Archives")  # promised.txt has the earlier name of this alias.
+    for name, type_, default in re.findall(r"(?m)^ {4}(\w+): ([^=\n]+?)( = .*)?$", body):
         nested_records = [type_name for type_name in re.findall(r"\w+", type_) if type_name in records]
         yield f"stored {path}{name}: {re.sub('|'.join(nested_records) or '$^', '…', type_)}"
         if not default:

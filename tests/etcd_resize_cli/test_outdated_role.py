@@ -12,8 +12,9 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.aws import format_tags
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, plain
+from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.recovery_preview import RecoveryPreview
+from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger

@@ -61,6 +61,7 @@ NARROWED_PARAMETERS = {"EtcdImage": "0:@sha256:…", "SnapshotRate": "cron(00)"}
         ('/state.json"', '/now.json"', {"object bucket state.json"}),
         ("    cluster_id: int = 0\n", "    cluster: int = 0\n", {"stored State cluster_id: int"}),
         ('    stack_id: str = ""\n', '    stack_id: str = ""\n    more: int\n', {"required State more"}),
+        ('ca_rotation_pending="between"', 'ca_rotation_pending="rotating"', {"stored State between: bool"}),
         ("\nup:", "\nstart:", {"make target up"}),
         ("DEMO", "SHOWN", {"make variable DEMO"}),
         ('add_parser(\n        "maintain"', 'add_parser(\n        "care"', {"option playground maintain"}),

@@ -33,7 +33,7 @@ def world(
     if request.param == "playground":
         yield request.getfixturevalue("new_world")(request.getfixturevalue("playground"), "contract")
         return
-    monkeypatch.setattr("etcd_resize.planning.rules.HEALTH_PATIENCE", 1.0)
+    monkeypatch.setattr("etcd_resize.planning.rules.HEALTH_TIMEOUT_SECONDS", 1.0)
     if request.param == "fake":
         yield FakeStack()
         return

@@ -34,7 +34,7 @@ class SynchronousExecutor(Executor):
 def _quick() -> Iterator[None]:
     """Lengthen the poll interval, cache the rendered UserData, and run the proxy function without threads."""
     with (
-        patch("etcd_resize.engine.executor.POLL_SECONDS", 2.0),
+        patch("etcd_resize.engine.executor.POLL_INTERVAL_SECONDS", 2.0),
         patch("etcd_resize.instance.userdata.render", _cached_render),
         patch("etcd_resize.handlers.etcd_proxy.ThreadPoolExecutor", SynchronousExecutor),
     ):

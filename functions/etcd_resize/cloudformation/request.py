@@ -361,7 +361,7 @@ def _summarize_launch_settings(values: Mapping[str, Any]) -> tuple[tuple[str, st
         ("Dialect", values["Dialect"]),
         ("BaseUserData", hashlib.sha256(base_user_data).hexdigest()[:16] if base_user_data else ""),
         *((("EtcdVersion", version),) if version else ()),
-        ("EtcdRelease", f"{release.url}#sha256={release.sums[0]}" if release else ""),
+        ("EtcdRelease", f"{release.url}#sha256={release.checksums[0]}" if release else ""),
         ("EtcdImage", values["EtcdImage"]),
         *((name, str(values[name])) for name in _INSTANCE_PARSERS),
         *((("Domain", values["Domain"]),) if values["Domain"] and values["Tls"] else ()),

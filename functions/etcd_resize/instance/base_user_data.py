@@ -148,7 +148,7 @@ def build_multipart(*parts: bytes) -> bytes:
 
 
 Document: TypeAlias = dict[str, Any]
-Schema: TypeAlias = "str | list[Form] | dict[str, Form]"
+Schema: TypeAlias = "str | list[Schema] | dict[str, Schema]"
 """The expected type of a value: one of the three scalar types below, a list of a schema, or an object with these
 keys."""
 Finding: TypeAlias = tuple[str, str, str, str]

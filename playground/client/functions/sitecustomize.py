@@ -88,7 +88,9 @@ class ArchiveChecksumPatcher(MetaPathFinder):
 
         def load_and_patch(module: ModuleType) -> None:
             load(module)
-            module.ARCHIVES[self._version] = dict.fromkeys(("amd64", "arm64"), self._digest)
+            # The playground also runs release 0.6 and earlier, in which the table has the name ARCHIVES.
+            checksums = module.ARCHIVES if hasattr(module, "ARCHIVES") else module.ARCHIVE_CHECKSUMS
+            checksums[self._version] = dict.fromkeys(("amd64", "arm64"), self._digest)
 
         spec.loader.exec_module = load_and_patch  # type: ignore[method-assign]
         return spec

@@ -49,17 +49,17 @@ POLL_INTERVAL_SECONDS = 0.05
 HEALTH_TIMEOUT_SECONDS = 12.0
 """How long the function waits for unhealthy members in a fault run. On AWS, it waits 30 seconds."""
 POINT_NAMES_BY_STEP = {
-    "Order": "order",
+    "JoinCommand": "order",
     "AddLearner": "add",
     "StartEtcd": "start",
-    "Protect": "protect",
+    "ProtectInstance": "protect",
     "Promote": "promote",
-    "Snapshot": "snapshot",
+    "TakeSnapshot": "snapshot",
     "MoveLeader": "move-leader",
-    "Remove": "remove",
-    "Disarm": "disarm",
-    "Unprotect": "unprotect",
-    "Restart": "restart",
+    "RemoveMember": "remove",
+    "DisarmAlarm": "disarm",
+    "UnprotectInstance": "unprotect",
+    "RestartMember": "restart",
 }
 """The name of each step's injection points, by the class name of the step."""
 
@@ -136,13 +136,15 @@ def add_point_before(owner: Any, method: str, name: str) -> None:
 
 def patch_health_timeout(module: ModuleType) -> None:
     """Shorten the wait for unhealthy members to HEALTH_TIMEOUT_SECONDS."""
-    module.HEALTH_PATIENCE = HEALTH_TIMEOUT_SECONDS  # type: ignore[attr-defined]
+    module.HEALTH_TIMEOUT_SECONDS = HEALTH_TIMEOUT_SECONDS  # type: ignore[attr-defined]
 
 
 def patch_executor(module: ModuleType) -> None:
     """Add injection points before and after each step of a plan."""
     add_points_around(
-        module.Loop, "_take", lambda _self, step: POINT_NAMES_BY_STEP.get(type(step).__name__, "")
+        module.ControlLoop,
+        "_apply_step",
+        lambda _self, step: POINT_NAMES_BY_STEP.get(type(step).__name__, ""),
     )
 
 
@@ -162,19 +164,21 @@ def patch_services(module: ModuleType) -> None:
         add_point_before(module.Gateway, method, name)
     # A command that begins with a certificate delivers a renewed certificate.
     add_points_around(
-        module.Members, "order", lambda _self, _identity, text: "hand-out" * text.startswith("-----")
+        module.ProxyClient,
+        "send_command",
+        lambda _self, _identity, text: "hand-out" * text.startswith("-----"),
     )
 
 
 def patch_cluster_resource(module: ModuleType) -> None:
     """Add injection points where the function records that the cluster has the desired members."""
-    add_points_around(module.ClusterEvent, "_accept", lambda *_: "accept")
+    add_points_around(module.ClusterReconciler, "_record_reconciliation", lambda *_: "accept")
 
 
 def patch_bucket(module: ModuleType) -> None:
     """Add injection points where the resources Settings and Member write to the bucket."""
     add_points_around(module.Bucket, "write_settings", lambda *_: "settings")
-    add_points_around(module.Bucket, "add_member", lambda *_: "userdata")
+    add_points_around(module.Bucket, "write_member_record", lambda *_: "userdata")
 
 
 def patch_certificate_lifetime(module: ModuleType) -> None:
@@ -182,26 +186,26 @@ def patch_certificate_lifetime(module: ModuleType) -> None:
 
     The client bundle keeps its normal lifetime, because the writer does not reload it.
     """
-    is_due, sign, days = module.is_due, module._sign, module.CERTIFICATE_DAYS  # noqa: SLF001
+    is_due, sign, days = module.needs_renewal, module._sign_certificate, module.CERTIFICATE_VALIDITY_DAYS  # noqa: SLF001
 
     def set_lifetime(seconds: Sequence[str]) -> None:
-        module.CERTIFICATE_DAYS = float(seconds[0]) / 86400 if seconds else days  # type: ignore[attr-defined]
+        module.CERTIFICATE_VALIDITY_DAYS = float(seconds[0]) / 86400 if seconds else days  # type: ignore[attr-defined]
 
     def sign_with_lifetime(authority: Any, subject: Any, *arguments: Any) -> Any:
-        set_lifetime([] if subject == module.CLIENT else read_control_file("lives"))
+        set_lifetime([] if subject == module.CLIENT_SUBJECT else read_control_file("lives"))
         return sign(authority, subject, *arguments)
 
     def is_renewal_due(*arguments: Any) -> bool:
         set_lifetime([])
         return bool(read_control_file("lives")) or bool(is_due(*arguments))
 
-    module.is_due = is_renewal_due  # type: ignore[attr-defined]
-    module._sign = sign_with_lifetime  # type: ignore[attr-defined]  # noqa: SLF001
+    module.needs_renewal = is_renewal_due  # type: ignore[attr-defined]
+    module._sign_certificate = sign_with_lifetime  # type: ignore[attr-defined]  # noqa: SLF001
 
 
 def patch_response_sender(module: ModuleType) -> None:
     """Drop or duplicate responses to CloudFormation, and add injection points around sending them."""
-    put = module._put  # noqa: SLF001 - one try on the network is what must be broken
+    put = module._put_response  # noqa: SLF001 - one try on the network is what must be broken
 
     def put_with_faults(*arguments: Any) -> int:
         for rule in read_control_file("answers") if b'"LogicalResourceId": "Cluster"' in arguments[1] else ():
@@ -212,9 +216,11 @@ def patch_response_sender(module: ModuleType) -> None:
             break
         return int(put(*arguments))
 
-    module._put = put_with_faults  # type: ignore[attr-defined]  # noqa: SLF001
+    module._put_response = put_with_faults  # type: ignore[attr-defined]  # noqa: SLF001
     add_points_around(
-        module, "send", lambda _url, response, *_: "answer" * (response["LogicalResourceId"] == "Cluster")
+        module,
+        "send_response",
+        lambda _url, response, *_: "answer" * (response["LogicalResourceId"] == "Cluster"),
     )
 
 

@@ -197,7 +197,7 @@ def handle_event(
 ) -> tuple[dict[str, str] | EtcdResizeError, FakeBucket, FakeInstances]:
     """Handle an event as the function does, and return its response or error, the bucket and the instances."""
     for module in (rules, resize, executor, cluster):
-        module.HEALTH_PATIENCE = health_timeout  # type: ignore[attr-defined]
+        module.HEALTH_TIMEOUT_SECONDS = health_timeout  # type: ignore[attr-defined]
     response: dict[str, str] | EtcdResizeError
     try:
         response = provider.dispatch_request(

@@ -522,8 +522,8 @@ def test_an_instance_is_started_and_restarted(instances: Instances, ec2: Stubber
 @pytest.fixture
 def images(monkeypatch: pytest.MonkeyPatch) -> Images:
     """Return the image lookup with empty caches, as after a cold start."""
-    monkeypatch.setattr("etcd_resize.aws.ec2._newest", {})
-    monkeypatch.setattr("etcd_resize.aws.ec2._created", {})
+    monkeypatch.setattr("etcd_resize.aws.ec2._newest_image_cache", {})
+    monkeypatch.setattr("etcd_resize.aws.ec2._creation_time_cache", {})
     return Images()
 
 
@@ -683,7 +683,7 @@ def test_only_errors_after_which_the_function_may_have_run_count_as_unanswered(
 ) -> None:
     """After ``Unanswered``, a change is not retried, and the rollback waits until the change can no longer happen."""
     client = boto3.client("lambda")
-    monkeypatch.setattr("etcd_resize.aws.apis._client", lambda _: client)
+    monkeypatch.setattr("etcd_resize.aws.apis._get_lambda_client", lambda _: client)
     with Stubber(client) as stubber:
         stubber.add_client_error("invoke", code, http_status_code=status)
         with pytest.raises(kind) as refusal:

@@ -201,7 +201,9 @@ def test_handler_does_not_answer_foreign_event_or_log_signature(
         invoked_function_arn = FUNCTION_ARN
 
     sent_answers: list[object] = []
-    monkeypatch.setattr("etcd_resize.cloudformation.response.send", lambda *args: sent_answers.append(args))
+    monkeypatch.setattr(
+        "etcd_resize.cloudformation.response.send_response", lambda *args: sent_answers.append(args)
+    )
     caplog.set_level(logging.DEBUG)
     with pytest.raises(InvalidRequest):
         provider.handler(build_member_event(ResponseURL=f"https://evil.example/answer?{SECRET}"), Context())

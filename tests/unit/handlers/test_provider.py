@@ -51,7 +51,7 @@ class FakeLambda:
 def aws(monkeypatch: pytest.MonkeyPatch) -> FakeLambda:
     running = FakeLambda(FakeStack())
     monkeypatch.setenv("ANSWERS_ON_LOOPBACK", "1")
-    monkeypatch.setattr("etcd_resize.cloudformation.response.send", running.send)
+    monkeypatch.setattr("etcd_resize.cloudformation.response.send_response", running.send)
     monkeypatch.setattr(provider, "create_services", running.world.create_services)
     return running
 
@@ -155,7 +155,7 @@ def test_lambda_timeout_sends_response_unless_event_is_retried(
         return {}
 
     answered: list[list[str]] = []
-    monkeypatch.setattr("etcd_resize.handlers.provider.dispatch", hang_until_timer_fires)
+    monkeypatch.setattr("etcd_resize.handlers.provider.dispatch_request", hang_until_timer_fires)
     aws.remaining_seconds = 0.6
     properties = (
         build_member_properties(IDENTITY)
@@ -170,7 +170,7 @@ def test_unexpected_error_response_has_no_details(aws: FakeLambda, monkeypatch: 
     def raise_key_error(*_: object) -> dict[str, str]:
         raise KeyError("password")
 
-    monkeypatch.setattr("etcd_resize.handlers.provider.dispatch", raise_key_error)
+    monkeypatch.setattr("etcd_resize.handlers.provider.dispatch_request", raise_key_error)
     aws.run(build_event("Create", MEMBER_RESOURCE_TYPE, build_member_properties(IDENTITY)))
     assert aws.responses[0]["Reason"].endswith(
         "the function has a bug (KeyError): please report this with the output of etcd-resize logs"
@@ -186,7 +186,7 @@ def test_long_reason_reaches_cloudformation_with_its_beginning_and_its_remedy(
     def raise_refusal(*_: object) -> dict[str, str]:
         raise refusal
 
-    monkeypatch.setattr("etcd_resize.handlers.provider.dispatch", raise_refusal)
+    monkeypatch.setattr("etcd_resize.handlers.provider.dispatch_request", raise_refusal)
     aws.run(build_event("Create", MEMBER_RESOURCE_TYPE, build_member_properties(IDENTITY)))
     assert len(str(refusal)) > 256, "crhelper would cut it"
     assert aws.responses[0]["Reason"] == str(refusal)

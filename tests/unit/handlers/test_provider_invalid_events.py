@@ -119,7 +119,7 @@ def answers(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
         sent.append(body)
         return True
 
-    monkeypatch.setattr("etcd_resize.cloudformation.response.send", send)
+    monkeypatch.setattr("etcd_resize.cloudformation.response.send_response", send)
     return sent
 
 

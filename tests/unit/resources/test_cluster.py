@@ -27,7 +27,7 @@ def test_growth_to_seven_members_boots_instances_in_parallel() -> None:
 
 
 def test_polling_backs_off_during_long_data_transfer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("etcd_resize.engine.executor.POLL_SECONDS", 0.1)
+    monkeypatch.setattr("etcd_resize.engine.executor.POLL_INTERVAL_SECONDS", 0.1)
     clock, poll_times = FakeClock(), list[float]()
     arrived = clock.now + 120
     wait = Wait("data", "it receives its data", soon=True)
