@@ -72,7 +72,7 @@ def ensure_rootfs(release: str = DEFAULT_RELEASE) -> Path:
     """
     if release not in RELEASE_TITLES:
         raise RootfsError(f"There is no tree of {release}, only of {', '.join(RELEASE_TITLES)}.")
-    rootfs_dir = get_cache_dir() / recipe.identity(release, _query_architecture())
+    rootfs_dir = get_cache_dir() / recipe.compute_rootfs_name(release, _query_architecture())
     if not rootfs_dir.exists():
         if problem := describe_missing_requirement():
             raise RootfsError(problem)
@@ -115,7 +115,7 @@ def _build_rootfs(rootfs_dir: Path, release: str) -> None:
 
     log.unlink(missing_ok=True)
     report_progress(f"building {rootfs_dir}, once")
-    recipe.build(temporary_dir, release, _query_architecture(), run_logged, report_progress)
+    recipe.build_rootfs(temporary_dir, release, _query_architecture(), run_logged, report_progress)
     temporary_dir.rename(rootfs_dir)
     report_progress("done")
 

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]  # It downloads all 
 README_SCRIPT = f"""
 apt-get update
 {INSTALL_COMMAND.replace("sudo apt", "apt-get --yes")}
-apt-get --yes --autoremove purge {" ".join(recipe.INSTALLED)}
+apt-get --yes --autoremove purge {" ".join(recipe.INSTALLED_PACKAGES)}
 useradd --create-home ada
 chown --recursive ada /srv/etcd-resize
 exec su ada --command 'cd && git clone /srv/etcd-resize && cd etcd-resize && make demo'

@@ -28,10 +28,14 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def build_stub_rootfs(
-    draft: Path, release: str, _architecture: str, _run: recipe.Run, say: recipe.Say
+    draft: Path,
+    release: str,
+    _architecture: str,
+    _run: recipe.CommandRunner,
+    report_progress: recipe.ProgressReporter,
 ) -> None:
     """Build a root file system that has only one file."""
-    say("planting")
+    report_progress("planting")
     draft.mkdir()
     (draft / "release").write_text(release)
 
@@ -40,7 +44,7 @@ def build_stub_rootfs(
 def test_rootfs_is_built_only_once(
     folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(recipe, "build", build_stub_rootfs)
+    monkeypatch.setattr(recipe, "build_rootfs", build_stub_rootfs)
     paths: list[Path] = []
     threads = [
         threading.Thread(target=lambda: paths.append(rootfs.ensure_rootfs("trixie"))) for _ in range(2)
@@ -60,28 +64,34 @@ def test_rootfs_is_built_only_once(
 def test_failed_build_leaves_no_rootfs_and_names_its_log(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def fail(draft: Path, release: str, architecture: str, run: recipe.Run, say: recipe.Say) -> None:
-        build_stub_rootfs(draft, release, architecture, run, say)
+    def fail(
+        draft: Path,
+        release: str,
+        architecture: str,
+        run: recipe.CommandRunner,
+        report_progress: recipe.ProgressReporter,
+    ) -> None:
+        build_stub_rootfs(draft, release, architecture, run, report_progress)
         run(["sh", "-c", "echo no mirror; exit 7"], {})
 
-    monkeypatch.setattr(recipe, "build", fail)
+    monkeypatch.setattr(recipe, "build_rootfs", fail)
     with pytest.raises(
         rootfs.RootfsError, match=rf"trixie could not be built, see {folder}/trixie.log: no mirror"
     ):
         rootfs.ensure_rootfs("trixie")
     # The unfinished build does not affect the next one.
-    monkeypatch.setattr(recipe, "build", build_stub_rootfs)
+    monkeypatch.setattr(recipe, "build_rootfs", build_stub_rootfs)
     assert [path.name for path in rootfs.ensure_rootfs("trixie").iterdir()] == ["release"]
     assert list(folder.glob(".*")) == []
 
 
 def test_rootfs_name_depends_on_recipe_release_and_architecture(monkeypatch: pytest.MonkeyPatch) -> None:
-    names = {recipe.identity(release, "amd64") for release in rootfs.RELEASE_TITLES}
-    names.add(recipe.identity("trixie", "arm64"))
-    names.add(recipe.identity("trixie", "amd64"))
+    names = {recipe.compute_rootfs_name(release, "amd64") for release in rootfs.RELEASE_TITLES}
+    names.add(recipe.compute_rootfs_name("trixie", "arm64"))
+    names.add(recipe.compute_rootfs_name("trixie", "amd64"))
     assert len(names) == 3
     monkeypatch.setattr(Path, "read_bytes", lambda _: b"another text")
-    assert recipe.identity("trixie", "amd64") not in names
+    assert recipe.compute_rootfs_name("trixie", "amd64") not in names
 
 
 def test_an_unknown_release_is_refused() -> None:
