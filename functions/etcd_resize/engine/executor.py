@@ -116,9 +116,9 @@ class ControlLoop:
             except Retryable as step_error:
                 wait = Wait("retry", step_error.problem.text, remedy=step_error.problem.remedy)
                 if isinstance(step, JoinCommand | StopEtcd):  # The instance has reported what is wrong.
-                    self._wait_once(replace(wait, patience=HEALTH_TIMEOUT_SECONDS))
+                    self._wait_once(replace(wait, timeout=HEALTH_TIMEOUT_SECONDS))
                 else:  # etcd may need a long time, but a temporary refusal of etcd ends within seconds.
-                    self._wait_once(replace(wait, soon=True))
+                    self._wait_once(replace(wait, poll_quickly=True))
 
     def apply_steps(self, steps: Iterable[Step]) -> None:
         """Apply the steps in order, without observing the cluster between them."""
@@ -136,7 +136,7 @@ class ControlLoop:
             self._wait_for_stabilization()
             return
         self.handlers[type(step)](step)
-        if not (isinstance(step, JoinCommand) and step.meanwhile):
+        if not (isinstance(step, JoinCommand) and step.sent_early):
             self._wait_cause = ""
         self.progress = _advance_progress(step, self.progress)
         if not self.progress.healthy_for:
@@ -161,7 +161,7 @@ class ControlLoop:
         if wait.cause != self._wait_cause:
             self._wait_cause, self._waiting_since = wait.cause, now
         self.progress = replace(self.progress, waited_for=wait.cause, waited=now - self._waiting_since)
-        if now - self._waiting_since >= wait.patience:
+        if now - self._waiting_since >= wait.timeout:
             raise GaveUp(
                 f"{wait.reason} (waited {now - self._waiting_since:.0f} s)",
                 wait.remedy or CHECK_STATUS_REMEDY,
@@ -170,7 +170,7 @@ class ControlLoop:
             self._wait_logged_at = now
             logger.info("waiting: %s", wait.reason)
         seconds = POLL_INTERVAL_SECONDS
-        if wait.soon:
+        if wait.poll_quickly:
             seconds = min(
                 max(POLL_INTERVAL_SECONDS / 5, BACKOFF_FRACTION * (now - self._waiting_since)),
                 MAX_BACKOFF_SECONDS,
@@ -204,7 +204,10 @@ def _advance_progress(step: Step, progress: Progress) -> Progress:  # noqa: C901
     """Return the progress after ``step`` has been applied."""
     match step:
         case JoinCommand():
-            changes = {"ordered": progress.ordered | {step}, "joined": progress.joined or step.state == "new"}
+            changes = {
+                "accepted_commands": progress.accepted_commands | {step},
+                "joined": progress.joined or step.state == "new",
+            }
             changes |= {"waited_for": "", "waited": 0.0}
         case StartEtcd():
             changes = {"started": progress.started | {step}}
@@ -216,7 +219,7 @@ def _advance_progress(step: Step, progress: Progress) -> Progress:  # noqa: C901
                 "left": True,
                 "healthy_for": 0.0,
                 "disarmed": False,
-                "ordered": frozenset(),
+                "accepted_commands": frozenset(),
                 "started": frozenset(),
                 "waited_for": "",
                 "waited": 0.0,
@@ -233,7 +236,7 @@ def _advance_progress(step: Step, progress: Progress) -> Progress:  # noqa: C901
         case ProtectInstance():
             changes = {"protected": progress.protected | {step.instance}}
         case UnprotectInstance():
-            changes = {"released": progress.released | {step.instance}}
+            changes = {"unprotected": progress.unprotected | {step.instance}}
         case _:
             changes = {}
     return replace(progress, **changes)  # type: ignore[arg-type]
@@ -404,7 +407,7 @@ class StepExecutor:
 
     def _send_join_command(self, step: JoinCommand) -> None:
         """Record the new member in the stored state, then tell its instance which cluster to join."""
-        desired, state = step.listed, self.stack.state
+        desired, state = step.desired, self.stack.state
         if step.state == "new" and state.bootstrap_member not in {"", str(desired)}:
             raise Refused(
                 f"{state.bootstrap_member} may have started this cluster already, and have its data",
@@ -463,10 +466,10 @@ class StepExecutor:
         """Tell an instance to stop its etcd."""
         state = self.stack.state
         managed, pem = self._issue_certificate(
-            next(managed for managed in state.members if managed.desired == step.listed)
+            next(managed for managed in state.members if managed.desired == step.desired)
         )
         self.stack.lock.write_state(state.with_member(managed))
-        self.stack.services.proxy.send_command(step.listed.identity, build_stop_command(pem))
+        self.stack.services.proxy.send_command(step.desired.identity, build_stop_command(pem))
 
     def _add_learner(self, gateway: Gateway, step: AddLearner) -> None:
         """Add the learner, and remove it again if a later event has taken the lock in the meantime."""
@@ -506,7 +509,7 @@ class StepExecutor:
         This only saves time. An instance that misses the command starts etcd by itself, so a failure is only
         logged.
         """
-        identity = step.listed.identity
+        identity = step.desired.identity
         try:
             self.stack.services.proxy.send_command(
                 identity, build_start_command(self._sent_pems.get(identity, ""))

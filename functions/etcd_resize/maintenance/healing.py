@@ -85,7 +85,7 @@ def heal_dead_member(
         plan = plan_healing(healing, replace_after)
         step = plan.steps[0] if plan.steps else None
         if isinstance(step, StartInstance | RebootInstance):
-            revived = step.listed.instance
+            revived = step.desired.instance
             members = tuple(
                 replace(outage, restart_attempted=outage.restart_attempted or outage.instance == revived)
                 for outage in current.members
@@ -114,11 +114,11 @@ def heal_dead_member(
 
 def _start_healing_step(stack: Stack, step: Step, healing: HealingState) -> None:
     if isinstance(step, StartInstance):
-        stack.services.instances.start(step.listed.instance)
+        stack.services.instances.start(step.desired.instance)
     elif isinstance(step, RebootInstance):
-        stack.services.instances.reboot(step.listed.instance)
+        stack.services.instances.reboot(step.desired.instance)
     elif isinstance(step, ReplaceMember):
-        name = step.listed.name
+        name = step.desired.name
         changed = build_replacement_parameters(stack, healing.stack, int(name.rpartition("-")[2]))
         stack.services.stacks.update_parameters(stack.name, changed, f"heal-{name}-{healing.now:.0f}")
 

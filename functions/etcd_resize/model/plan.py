@@ -42,9 +42,9 @@ class Wait(Step):
     cause: str
     """The key that identifies what is being waited for. The timeout restarts when the cause changes."""
     reason: str
-    patience: float = float("inf")
+    timeout: float = float("inf")
     """The number of seconds to wait for the same ``cause`` before the change is refused."""
-    soon: bool = False
+    poll_quickly: bool = False
     """Whether the wait is usually short, so that the cluster should be polled again almost immediately."""
     remedy: str = ""
     """What the user should do after a timeout. If it is empty, ``CHECK_STATUS_REMEDY`` is used."""
@@ -70,25 +70,25 @@ class JoinCommand(Step):
     ensures that a learner never waits for a function that has crashed.
     """
 
-    listed: DesiredMember
+    desired: DesiredMember
     initial_cluster: str
     """The members in etcd's format, ``name=url,name=url``."""
     state: str = "existing"
     """etcd's initial cluster state, either ``new`` or ``existing``."""
-    meanwhile: bool = field(default=False, compare=False)
+    sent_early: bool = field(default=False, compare=False)
     """Whether the command is sent while the plan still waits for other instances. If so, it does not reset their
     timeout."""
 
     def __str__(self) -> str:
-        return f"tell {self.listed.name} to {'start' if self.state == 'new' else 'join'} the cluster"
+        return f"tell {self.desired.name} to {'start' if self.state == 'new' else 'join'} the cluster"
 
 
 @dataclass(frozen=True)
 class StopEtcd(Step):
     """Tell an instance to stop its etcd and keep the data, until it receives another command."""
 
-    listed: DesiredMember
-    text = "stop the etcd of {listed.name}"
+    desired: DesiredMember
+    text = "stop the etcd of {desired.name}"
 
 
 @dataclass(frozen=True)
@@ -103,8 +103,8 @@ class AddLearner(Step):
 class StartEtcd(Step):
     """Tell an instance to start etcd as soon as its member is added, instead of waiting a second for systemd."""
 
-    listed: DesiredMember
-    text = "start the etcd of {listed.name}"
+    desired: DesiredMember
+    text = "start the etcd of {desired.name}"
 
 
 @dataclass(frozen=True)
@@ -212,24 +212,24 @@ class RestartMember(Step):
 class StartInstance(Step):
     """Start a stopped instance, whose member still has its data."""
 
-    listed: DesiredMember
-    text = "start {listed.instance}, the instance of {listed.name}"
+    desired: DesiredMember
+    text = "start {desired.instance}, the instance of {desired.name}"
 
 
 @dataclass(frozen=True)
 class RebootInstance(Step):
     """Reboot an instance whose etcd does not respond, but whose member still has its data."""
 
-    listed: DesiredMember
-    text = "restart {listed.instance}, the instance of {listed.name}"
+    desired: DesiredMember
+    text = "restart {desired.instance}, the instance of {desired.name}"
 
 
 @dataclass(frozen=True)
 class ReplaceMember(Step):
     """Start a stack update that replaces one member."""
 
-    listed: DesiredMember
-    text = "replace {listed.name}"
+    desired: DesiredMember
+    text = "replace {desired.name}"
 
 
 @dataclass(frozen=True)

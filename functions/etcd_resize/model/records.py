@@ -316,6 +316,7 @@ class State:
         return replace(self, members=(*other_members, member))
 
 
+@json_keys(compact_revision="compacted")
 @dataclass(frozen=True)
 class KeyspaceSummary:
     """A summary of a member's keys at one revision. Any later snapshot has the same keys at that revision."""
@@ -325,7 +326,7 @@ class KeyspaceSummary:
     """The number of keys."""
     hash: int
     """etcd's own hash of everything that was written up to ``revision`` and has not been compacted."""
-    compacted: int
+    compact_revision: int
     """The revision up to which the history has been compacted."""
 
 

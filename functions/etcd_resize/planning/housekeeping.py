@@ -200,7 +200,7 @@ def describe_snapshot_mismatch(expected: KeyspaceSummary, actual: KeyspaceSummar
         return f"it ends at revision {actual.revision}, and its member had reached {expected.revision}"
     if actual.keys != expected.keys:
         return f"it has {actual.keys} keys at revision {actual.revision}, and its member had {expected.keys}"
-    if actual.compacted == expected.compacted and actual.hash != expected.hash:
+    if actual.compact_revision == expected.compact_revision and actual.hash != expected.hash:
         return (
             f"its keys differ from those of its member at revision {actual.revision}: their hash is another"
         )
@@ -244,7 +244,7 @@ def _wait_for_drained_member(view: ClusterView, progress: Progress) -> Wait | No
     wait_step = wait_if_unhealthy(
         [voter for voter in view.voters if voter.id in progress.drained - progress.defragmented]
     )
-    return wait_step and replace(wait_step, cause="restart", patience=RESTART_TIMEOUT_SECONDS)
+    return wait_step and replace(wait_step, cause="restart", timeout=RESTART_TIMEOUT_SECONDS)
 
 
 def _plan_leadership_transfer(view: ClusterView, member: Member) -> list[Step]:

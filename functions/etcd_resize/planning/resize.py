@@ -89,7 +89,7 @@ class DesiredState:
     """The members that this stack has added, including those that must leave."""
     previous_size: int = 0
     """The previous number of desired members."""
-    patience: float = float("inf")
+    ready_timeout: float = float("inf")
     """The remaining number of seconds for new instances to become ready."""
     stabilization_seconds: float = 0.0
     """How long all members must stay healthy after a join or a removal, before another member leaves."""
@@ -261,7 +261,7 @@ def _wait_for_instances(
     remedy = "increase TimeoutSeconds. A program of BaseUserData that keeps running must be a systemd unit"
     if any(status.state == UNREACHABLE for _, status in statuses):
         remedy = "check that the image boots and fits Dialect, and that no network ACL blocks port 2378"
-    return (Wait("instances", "; ".join(reasons), target.patience, remedy=remedy),) if reasons else ()
+    return (Wait("instances", "; ".join(reasons), target.ready_timeout, remedy=remedy),) if reasons else ()
 
 
 def _plan_early_join_commands(
@@ -284,24 +284,24 @@ def _plan_early_join_commands(
     if len(ready) == len(new_members):
         return ()
     commands = (
-        JoinCommand(desired, _build_initial_cluster(target, view, desired), meanwhile=True)
+        JoinCommand(desired, _build_initial_cluster(target, view, desired), sent_early=True)
         for desired in ready[:2]
     )
-    return tuple(command for command in commands if command not in progress.ordered)
+    return tuple(command for command in commands if command not in progress.accepted_commands)
 
 
 def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Progress) -> tuple[Step, ...]:
     """Plan the bootstrap of a new cluster by the first desired member. Its instance refuses if it already has data."""
     first = target.members[0]
     command = JoinCommand(first, f"{first.identity.name}={first.identity.peer_url}", "new")
-    if command in progress.ordered:
+    if command in progress.accepted_commands:
         status = observed.get_instance_status(first)
         if status.last_message.startswith(RESTORE_FAILED_PREFIX):
             return (
                 Refuse(f"{first.identity.name} {status.last_message}", "check VolumeSize and the snapshot"),
             )
         reason = f"{first.identity.name} has not started etcd yet: {status.last_message or 'it has logged nothing'}"
-        return (Wait("start", reason, target.patience, remedy=_CHECK_OPTIONS_REMEDY),)
+        return (Wait("start", reason, target.ready_timeout, remedy=_CHECK_OPTIONS_REMEDY),)
     return (command,)
 
 
@@ -360,11 +360,11 @@ def _plan_add_learner(
         for new_member in new_members[:2]
     )
     unsent_commands = [
-        later_command for later_command in later_commands if later_command not in progress.ordered
+        later_command for later_command in later_commands if later_command not in progress.accepted_commands
     ]
     protection = (ProtectInstance(desired.instance),) if _needs_protection(target, progress, desired) else ()
     add_steps = (AddLearner(desired.identity), StartEtcd(desired), *protection)
-    if command not in progress.ordered:
+    if command not in progress.accepted_commands:
         return (command, *unsent_commands, *add_steps)
     if status.is_waiting_to_be_added:
         return (*add_steps, *unsent_commands)
@@ -378,7 +378,7 @@ def _plan_add_learner(
     remedy = (
         f"if its connections fail, open port 2380 between all members. Otherwise, {_CHECK_OPTIONS_REMEDY}"
     )
-    return (Wait("unreachable", reason, HEALTH_TIMEOUT_SECONDS, soon=True, remedy=remedy),)
+    return (Wait("unreachable", reason, HEALTH_TIMEOUT_SECONDS, poll_quickly=True, remedy=remedy),)
 
 
 def _plan_promotion(
@@ -433,7 +433,7 @@ def _plan_learner_catch_up(
     problem = learner.health.problem or "no answer"
     # Transferring a large database takes a long time, so there is no timeout while the instance responds.
     timeout = HEALTH_TIMEOUT_SECONDS if status.state == UNREACHABLE else float("inf")
-    return Wait("not serving", f"{learner.label} is not healthy yet: {problem}", timeout, soon=True)
+    return Wait("not serving", f"{learner.label} is not healthy yet: {problem}", timeout, poll_quickly=True)
 
 
 def _plan_learner_start(
@@ -442,7 +442,9 @@ def _plan_learner_start(
     """Return the next step for a learner that has been added, but whose etcd has not started yet."""
     if status.joined:
         reason = f"{desired.name} has joined, and is receiving its data"
-        return Wait("data", reason, soon=True, remedy="defragment the cluster, or use a faster InstanceType")
+        return Wait(
+            "data", reason, poll_quickly=True, remedy="defragment the cluster, or use a faster InstanceType"
+        )
     if StartEtcd(desired) not in progress.started:
         return StartEtcd(desired)
     if progress.waited_for == "unstarted" and progress.waited >= LEARNER_START_TIMEOUT_SECONDS:
@@ -450,7 +452,7 @@ def _plan_learner_start(
     return Wait(
         "unstarted",
         f"{desired.name} was added, but has not started etcd yet",
-        soon=True,
+        poll_quickly=True,
         remedy=_CHECK_OPTIONS_REMEDY,
     )
 
@@ -512,7 +514,7 @@ def plan_instance_protection(target: DesiredState, progress: Progress) -> tuple[
             for desired in target.members
             if _needs_protection(target, progress, desired)
         )
-    protected = (target.protected | progress.protected) - progress.released
+    protected = (target.protected | progress.protected) - progress.unprotected
     return tuple(
         UnprotectInstance(desired.instance) for desired in target.members if desired.instance in protected
     )
@@ -618,7 +620,7 @@ def _plan_unprotect_removed(target: DesiredState, view: ClusterView, progress: P
     removed_instances = (
         {desired.instance for desired in target.managed_members if desired not in present}
         - desired_instances
-        - progress.released
+        - progress.unprotected
         - {""}
     )
     return tuple(
@@ -635,5 +637,5 @@ def plan_final_snapshot(view: ClusterView, progress: Progress) -> Plan:
         return Plan(goal)
     blocked = wait_if_no_quorum(view)
     if blocked and can_elect_leader(view):
-        blocked = replace(blocked, patience=float("inf"))
+        blocked = replace(blocked, timeout=float("inf"))
     return Plan(goal, (blocked or TakeSnapshot(choose_snapshot_source(view), last=True),))

@@ -32,7 +32,7 @@ from etcd_resize.planning.advertised_urls import refuse_if_unreachable_urls
 class Progress:
     """The progress of one event. It is not stored, so each event starts without any progress."""
 
-    ordered: frozenset[JoinCommand] = frozenset()
+    accepted_commands: frozenset[JoinCommand] = frozenset()
     """The join commands that instances have accepted."""
     started: frozenset[StartEtcd] = frozenset()
     """The commands to start etcd immediately that have been sent."""
@@ -43,7 +43,7 @@ class Progress:
     snapshot_taken: bool = False
     protected: frozenset[str] = frozenset()
     """The IDs of the instances that this event has protected."""
-    released: frozenset[str] = frozenset()
+    unprotected: frozenset[str] = frozenset()
     """The IDs of the instances that this event has unprotected."""
     unstarted: tuple[str, ...] = ()
     """The peer URL of each learner that was removed because it did not start. A URL appears once for each attempt."""

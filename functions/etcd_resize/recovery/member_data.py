@@ -70,7 +70,10 @@ class MemberDataClient:
             if upload is None:
                 return Plan(goal, (Wait("silent", f"{member_name} does not answer", HEALTH_TIMEOUT_SECONDS),))
             wait = Wait(
-                "upload", f"{member_name} has not uploaded its data yet", SNAPSHOT_TIMEOUT_SECONDS, soon=True
+                "upload",
+                f"{member_name} has not uploaded its data yet",
+                SNAPSHOT_TIMEOUT_SECONDS,
+                poll_quickly=True,
             )
             return Plan(goal, () if upload.name == name else (wait,))
 

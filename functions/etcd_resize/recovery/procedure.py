@@ -639,9 +639,9 @@ class _RecoveryProcedure:
         confirmed_instances = set[str]()
 
         def stop_member(step: StopEtcd) -> None:
-            self._stopped_instances.add(step.listed.instance)  # Record it even if the response is lost.
+            self._stopped_instances.add(step.desired.instance)  # Record it even if the response is lost.
             self._executor.stop_etcd(step)
-            confirmed_instances.add(step.listed.instance)
+            confirmed_instances.add(step.desired.instance)
 
         loop = self._executor.create_loop(None, {StopEtcd: stop_member})
         return self._executor.run_loop(

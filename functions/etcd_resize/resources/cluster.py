@@ -386,7 +386,7 @@ class ClusterReconciler:
         if observed.view:  # The view is None if there is no cluster.
             revoke_removed_members(self._stack, gateway, observed.view)
             self._record_reconciliation(observed.view)
-        self.executor.wait_until_unprotected(loop.progress.released)
+        self.executor.wait_until_unprotected(loop.progress.unprotected)
 
     def _build_desired_state(self, timeout: float) -> DesiredState:
         """Build the planner's description of the goal from the desired members, the settings and the stored state."""
@@ -397,7 +397,7 @@ class ClusterReconciler:
             self._desired_members,
             managed_members=tuple(managed.desired for managed in state.members),
             previous_size=len(state.reconciled_member_lists[0]) if state.reconciled_member_lists else 0,
-            patience=timeout,
+            ready_timeout=timeout,
             stabilization_seconds=self._settings.stabilization_seconds,
             protect=self._settings.protect,
             protected=frozenset(

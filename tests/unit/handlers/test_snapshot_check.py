@@ -27,7 +27,7 @@ from tests.support.failure_scenarios import format_problems
 from tests.support.fake_etcd import SERVING
 from tests.support.fake_stack import FakeStack
 
-MEMBER_CONTENTS = KeyspaceSummary(revision=100, keys=7, hash=1234, compacted=50)
+MEMBER_CONTENTS = KeyspaceSummary(revision=100, keys=7, hash=1234, compact_revision=50)
 MAX_CHECK_AGE_SECONDS = MAX_CHECK_AGE_HOURS * 3600.0
 USER_CHECKSUM = "ab" * 32
 
@@ -37,7 +37,7 @@ USER_CHECKSUM = "ab" * 32
     [
         ({}, ""),
         ({"hash": 1}, "its keys differ from those of its member at revision 100"),
-        ({"hash": 1, "compacted": 60}, ""),
+        ({"hash": 1, "compact_revision": 60}, ""),
         ({"keys": 6}, "it has 6 keys at revision 100, and its member had 7"),
         ({"revision": 99, "keys": 6}, "it ends at revision 99, and its member had reached 100"),
     ],

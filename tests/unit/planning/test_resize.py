@@ -99,7 +99,7 @@ def test_quorum_is_a_majority() -> None:
 
 
 def test_cluster_is_unchanged_until_all_instances_are_ready_and_failed_instance_aborts() -> None:
-    goal = build_goal(1, 2, 3, added=1, patience=600)
+    goal = build_goal(1, 2, 3, added=1, ready_timeout=600)
     two, three = (entry.identity for entry in goal.members[1:])
 
     def plan_single_step(*statuses: InstanceStatus, progress: Progress = NO_PROGRESS) -> object:
@@ -110,7 +110,7 @@ def test_cluster_is_unchanged_until_all_instances_are_ready_and_failed_instance_
     order = plan_single_step(READY_STATUS, InstanceStatus(INSTALLING))
     assert isinstance(order, JoinCommand)
     assert str(order) == "tell m2 to join the cluster", "so it has reached the others when m3 is ready"
-    ordered = Progress(ordered=frozenset({order}))
+    ordered = Progress(accepted_commands=frozenset({order}))
     assert plan_single_step(READY_STATUS, InstanceStatus(INSTALLING), progress=ordered) == Wait(
         "instances", "m3 is still installing etcd", 600, remedy=ANY
     )
@@ -133,7 +133,9 @@ def test_cluster_is_unchanged_until_all_instances_are_ready_and_failed_instance_
 def test_first_desired_member_gets_bootstrap_command_once() -> None:
     goal = build_goal(1, 2)
     assert plan_steps(goal, None) == ["tell m1 to start the cluster"]
-    progress = Progress(ordered=frozenset({JoinCommand(goal.members[0], "m1=http://10.0.0.1:2380", "new")}))
+    progress = Progress(
+        accepted_commands=frozenset({JoinCommand(goal.members[0], "m1=http://10.0.0.1:2380", "new")})
+    )
     assert plan_steps(goal, None, progress) == ["wait: m1 has not started etcd yet: it has logged nothing"]
 
 
@@ -168,7 +170,7 @@ def test_learner_is_added_only_after_its_etcd_reaches_cluster() -> None:
     ).steps
     assert order == JoinCommand(goal.members[1], "m1=http://10.0.0.1:2380,m9=http://10.0.0.9:2380")
     assert isinstance(add, AddLearner)
-    progress = Progress(ordered=frozenset({order}))
+    progress = Progress(accepted_commands=frozenset({order}))
     assert plan_steps(goal, build_healthy_view(1), progress) == [
         "wait: m9 cannot reach the other members: its etcd has logged nothing"
     ]
@@ -233,7 +235,7 @@ def test_join_waits_for_unhealthy_members_until_timeout(view: ClusterView, reaso
         goal, ObservedState(view, {goal.members[-1].identity: READY_STATUS}), NO_PROGRESS
     ).steps[0]
     assert isinstance(step, Wait)
-    assert step.patience == HEALTH_TIMEOUT_SECONDS
+    assert step.timeout == HEALTH_TIMEOUT_SECONDS
     assert reason in step.reason
     assert len(step.reason) <= MAX_REASON_LENGTH
 
@@ -323,13 +325,13 @@ def test_member_with_quota_below_database_size_is_refused() -> None:
 
 def test_foreign_learner_is_awaited_without_timeout_once_started() -> None:
     goal = build_goal(1, 9, added=1)
-    for started, patience in ((True, float("inf")), (False, HEALTH_TIMEOUT_SECONDS)):
+    for started, timeout in ((True, float("inf")), (False, HEALTH_TIMEOUT_SECONDS)):
         view = build_view(build_member(1), build_member(5, learner=True, started=started))
         (step,) = plan_reconciliation(
             goal, ObservedState(view, {goal.members[1].identity: READY_STATUS}), NO_PROGRESS
         ).steps
         assert isinstance(step, Wait)
-        assert (step.cause, step.patience) == ("learner", patience)
+        assert (step.cause, step.timeout) == ("learner", timeout)
 
 
 # --- promotion ---
@@ -361,17 +363,17 @@ def test_a_learner_that_does_not_serve_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize(
-    ("status", "patience"), [(READY_STATUS, float("inf")), (InstanceStatus(), HEALTH_TIMEOUT_SECONDS)]
+    ("status", "timeout"), [(READY_STATUS, float("inf")), (InstanceStatus(), HEALTH_TIMEOUT_SECONDS)]
 )
 def test_data_transfer_has_no_timeout_unless_instance_is_unreachable(
-    status: InstanceStatus, patience: float
+    status: InstanceStatus, timeout: float
 ) -> None:
     view = build_view(build_member(1), build_member(2, learner=True, up=False))
     goal = build_goal(1, 2, added=2)
     observed = ObservedState(view, {goal.members[1].identity: status})
     (wait,) = plan_reconciliation(goal, observed, NO_PROGRESS).steps
     assert isinstance(wait, Wait)
-    assert wait.patience == patience
+    assert wait.timeout == timeout
 
 
 def test_learner_that_never_starts_is_removed_for_retry() -> None:
@@ -397,12 +399,12 @@ def test_next_join_command_is_sent_early_and_lists_preceding_members() -> None:
     assert [*plan_reconciliation(goal, observed, NO_PROGRESS).steps] == [first, second, *let_in]
     steps = plan_reconciliation(replace(goal, protect=True), observed, NO_PROGRESS).steps
     assert [*steps] == [first, second, *let_in, ProtectInstance("i-2")]
-    progress = Progress(ordered=frozenset({first}))
+    progress = Progress(accepted_commands=frozenset({first}))
     observed = ObservedState(
         build_healthy_view(1), {entry.identity: AWAITING_ADD_STATUS for entry in goal.members}
     )
     assert [*plan_reconciliation(goal, observed, progress).steps] == [*let_in, second]
-    progress = Progress(ordered=frozenset({first, second}))
+    progress = Progress(accepted_commands=frozenset({first, second}))
     assert plan_steps(
         replace(goal, managed_members=goal.members), build_healthy_view(2), progress, AWAITING_ADD_STATUS
     ) == [
@@ -601,7 +603,7 @@ def test_the_last_voter_is_never_removed() -> None:
 def test_instances_of_removed_members_are_unprotected() -> None:
     goal = build_goal(1, added=2, protected=frozenset({"i-1", "i-2"}), protect=True)
     assert plan_steps(goal, build_healthy_view(1)) == ["lift the protection of the instance i-2"]
-    assert plan_steps(goal, build_healthy_view(1), Progress(released=frozenset({"i-2"}))) == []
+    assert plan_steps(goal, build_healthy_view(1), Progress(unprotected=frozenset({"i-2"}))) == []
 
 
 def test_no_instance_is_unprotected_without_quorum() -> None:
@@ -630,10 +632,10 @@ def test_the_last_snapshot_is_waited_for_while_a_leader_can_be_elected() -> None
     assert str(plan_final_snapshot(build_healthy_view(3), SNAPSHOT_TAKEN)) == "take the last snapshot: done"
     electing = replace(build_healthy_view(3), has_quorum=False)
     broken = build_view(build_member(1), build_member(2, up=False))
-    for view, patience in ((electing, float("inf")), (broken, HEALTH_TIMEOUT_SECONDS)):
+    for view, timeout in ((electing, float("inf")), (broken, HEALTH_TIMEOUT_SECONDS)):
         (step,) = plan_final_snapshot(view, NO_PROGRESS).steps
         assert isinstance(step, Wait)
-        assert step.patience == patience
+        assert step.timeout == timeout
 
 
 def test_externally_removed_new_member_gets_join_command_again() -> None:
@@ -643,7 +645,7 @@ def test_externally_removed_new_member_gets_join_command_again() -> None:
     order, *_ = plan_reconciliation(goal, observed, NO_PROGRESS).steps
     assert isinstance(order, JoinCommand)
     waiting = Progress(
-        ordered=frozenset({order}), waited_for="unreachable", waited=LEARNER_START_TIMEOUT_SECONDS
+        accepted_commands=frozenset({order}), waited_for="unreachable", waited=LEARNER_START_TIMEOUT_SECONDS
     )
     assert plan_reconciliation(goal, observed, waiting).steps == (order,)
 

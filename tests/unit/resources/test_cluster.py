@@ -30,7 +30,7 @@ def test_polling_backs_off_during_long_data_transfer(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr("etcd_resize.engine.executor.POLL_INTERVAL_SECONDS", 0.1)
     clock, poll_times = FakeClock(), list[float]()
     arrived = clock.now + 120
-    wait = Wait("data", "it receives its data", soon=True)
+    wait = Wait("data", "it receives its data", poll_quickly=True)
     ControlLoop({}, clock, arrived + 60).run(
         lambda: poll_times.append(clock.now),
         lambda _sight, _progress: Plan("join", (wait,) if clock.now < arrived else ()),
