@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from typing import Any
 
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.serialization import json_keys
@@ -429,8 +430,9 @@ class StoredSettings:
     """The raw properties of ``Custom::EtcdSettings``, stored so that the other resources can read them."""
 
     stack_id: str
-    properties: tuple[tuple[str, str], ...]
-    previous_properties: tuple[tuple[str, str], ...] = ()
+    properties: tuple[tuple[str, Any], ...]
+    """The properties as CloudFormation sent them. ``cloudformation.request`` validates the values when they are used."""
+    previous_properties: tuple[tuple[str, Any], ...] = ()
     """The previous value of ``properties``, which a rollback restores."""
     version: str = ""
     """The etcd version of the cluster, or empty before the cluster has started."""

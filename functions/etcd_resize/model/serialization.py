@@ -135,6 +135,8 @@ def _build_field_decoders(record_type: type[Any]) -> list[tuple[str, str, _Decod
 def _build_decoder(annotation: Any) -> _Decoder:
     """Build the function that checks and converts a JSON value for an annotation."""
     origin, arguments = get_origin(annotation), get_args(annotation)
+    if annotation is Any:
+        return lambda value: value
     if is_dataclass(annotation):
         return partial(_decode_dataclass, annotation)
     if origin in {Union, UnionType} and arguments[1:] == (NoneType,):

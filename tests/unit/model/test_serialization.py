@@ -94,6 +94,12 @@ def test_damaged_state_is_not_mistaken_for_a_new_cluster(body: bytes) -> None:
         bucket.read_state("etcd/stacks/etcd")
 
 
+def test_stored_properties_may_have_any_type_that_cloudformation_sends() -> None:
+    """No release validates ``ServiceTimeout`` before it stores the properties."""
+    stored = {"stack_id": "id", "properties": [["ServiceTimeout", 930]]}
+    assert from_dict(records.StoredSettings, stored).properties == (("ServiceTimeout", 930),)
+
+
 SERIALIZED_TYPES = {
     records.State: "model/records.py:State",
     records.StoredSettings: "model/records.py:KeptSettings",
@@ -130,7 +136,7 @@ def build_example(annotation: Any) -> Any:
         return arguments[0]
     if arguments:
         return build_example(arguments[0])
-    return {bool: True, int: 2**63, float: 1.5, str: "text"}[annotation]
+    return {bool: True, int: 2**63, float: 1.5, str: "text", Any: "text"}[annotation]
 
 
 @cache
