@@ -11,28 +11,33 @@ import gzip
 import json
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any, cast
 from urllib.parse import unquote
 
 import yaml
 
+from etcd_resize.cloudformation.member_spec import build_member_spec
 from etcd_resize.cloudformation.request import parse_stored_settings
-from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import base_user_data, userdata
 from etcd_resize.model.membership import Identity
-from etcd_resize.resources.member import build_member_spec
 from etcd_resize_cli import release_files
 from etcd_resize_cli.deployment import parameters
 from etcd_resize_cli.templates import TemplateEvaluator
 
 PLACEHOLDER_IMAGE_ID, PLACEHOLDER_ADDRESS = "ami-00000000", "10.0.0.11"
-PLACEHOLDER_CA = SimpleNamespace(
-    certificate=lambda: "(the certificate of the stack's authority)\n", peers=lambda: ""
-)
 DATA_URL_PREFIX = "data:,"
 """The prefix of a URL that contains the text of a file inline, in an Ignition document."""
+
+
+class _PlaceholderAuthority:
+    """A stand-in for the stack's certificate authority, which does not exist before the first deployment."""
+
+    def get_ca_bundle(self) -> str:
+        return "(the certificate of the stack's authority)\n"
+
+    def get_peer_common_name(self) -> str:
+        return ""
 
 
 def preview_user_data(file: Path | None, assignments: Sequence[str] = ()) -> str:
@@ -50,14 +55,11 @@ def preview_user_data(file: Path | None, assignments: Sequence[str] = ()) -> str
     settings = parse_stored_settings(
         _evaluate_settings_properties(assignments) | {"BaseUserData": base64.b64encode(base).decode()}
     )
-    stack = cast(
-        "Stack",
-        SimpleNamespace(settings=settings, authority=PLACEHOLDER_CA if settings.tls_settings else None),
-    )
+    authority = _PlaceholderAuthority() if settings.tls_settings else None
     identity = Identity(
         settings.cluster, f"{settings.cluster}-1", PLACEHOLDER_ADDRESS, settings.tls_settings is not None
     )
-    spec = build_member_spec(stack, identity, settings.cluster, "")
+    spec = build_member_spec(settings, authority, identity, settings.cluster, "")
     generated = extract_generated_user_data(userdata.render(settings.dialect, spec, settings.base_user_data))
     if settings.dialect == "ignition":
         generated = _dump_yaml(_decode_data_urls(json.loads(generated))).encode()

@@ -7,10 +7,10 @@ this list call those below them:
     recovery/          etcd-resize repair and restore, and the data from which a cluster starts
     resources/         one module for each custom resource of the function Provider
     maintenance/       health reports, healing, defragmentation, certificate renewal
-    engine/            the loop that executes a plan, the stack with its lock, and the external services
     compatibility/     the takeover of a cluster that release 0.2 created
-    aws/               the calls to AWS
+    engine/            the loop that executes a plan, the stack with its lock, and the external services
     certificates/      the certificate authority
+    aws/               the calls to AWS
     planning/          the decisions, which do no I/O
     cloudformation/    CloudFormation's events and responses
     etcd/              etcd's releases, API and file formats

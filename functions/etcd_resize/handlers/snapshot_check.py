@@ -27,6 +27,7 @@ from http.client import HTTPException
 from pathlib import Path
 from typing import Any, BinaryIO, TypeVar
 
+from etcd_resize.engine.etcd_archive import read_etcd_archive
 from etcd_resize.engine.services import Attributes, Services, create_services, get_time_budget
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, Problem, Refused
@@ -43,7 +44,6 @@ from etcd_resize.planning.users import (
     compute_usage_by_prefix,
     select_snapshots_to_compare,
 )
-from etcd_resize.resources import member
 
 SNAPSHOT_COPIES_ON_DISK, RESERVE_BYTES = 2, 400 * 10**6
 """During the restore, the disk holds two copies of the snapshot, and also etcd's programs and its log."""
@@ -330,9 +330,7 @@ def _verify_and_count_keys(stack: Stack, stored: StoredSnapshot, limits: Limits)
     with tempfile.TemporaryDirectory(prefix="snapshot-") as folder:
         work_dir = Path(folder)
         check_disk_space(work_dir, stored.size)
-        install_etcd(
-            member.read_etcd_archive(services, settings.cluster, release, os.uname().machine), work_dir
-        )
+        install_etcd(read_etcd_archive(services, settings.cluster, release, os.uname().machine), work_dir)
         snapshot = work_dir / "snapshot.db"
         services.snapshots.download_snapshot(stored, str(snapshot))
         with run_etcd_on_snapshot(snapshot, work_dir, limits) as etcd:

@@ -9,6 +9,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import replace
 
+from etcd_resize.cloudformation.member_spec import choose_etcd_source
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import InvalidRequest, Problem, Refused
 from etcd_resize.maintenance.report import AutomationStatus, HealthReport
@@ -29,7 +30,6 @@ from etcd_resize.planning.replacement import (
     track_outages,
     wait_if_stack_busy,
 )
-from etcd_resize.resources.member import choose_etcd_source
 
 logger = logging.getLogger(__name__)
 HANDLED_BY_ANOTHER_RUN = Wait("another", "another report has just looked after this")

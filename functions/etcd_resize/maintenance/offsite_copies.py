@@ -11,11 +11,11 @@ import json
 import logging
 from dataclasses import replace
 
+from etcd_resize.cloudformation.member_spec import choose_etcd_source
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import releases
 from etcd_resize.model.records import SnapshotCopyRecord, State, parse_stack_name
-from etcd_resize.resources.member import choose_etcd_source
 
 SNAPSHOTS_PREFIX, PARAMETERS_FILE, AUTHORITY_EXPORT_FILE = "snapshots/", "parameters.json", "authority.json"
 """The contents of a stack's folder: its snapshots, its parameters, and with TLS its certificate authority."""

@@ -1,7 +1,4 @@
-"""Handle ``Custom::EtcdMember``, which generates the UserData of a new instance and never changes the cluster.
-
-Instances download etcd's archive from the stack's bucket, so they need no internet access.
-"""
+"""Handle ``Custom::EtcdMember``, which generates the UserData of a new instance and never changes the cluster."""
 
 from __future__ import annotations
 
@@ -11,60 +8,18 @@ from dataclasses import replace
 
 from etcd_resize.aws.bucket import get_member_record_key
 from etcd_resize.cloudformation import response, user_data_parts
+from etcd_resize.cloudformation.member_spec import build_member_spec
 from etcd_resize.cloudformation.request import MemberProperties, Request, Settings, UserDataPartProperties
+from etcd_resize.engine.etcd_archive import mirror_etcd_archive
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPORT_BUG_REMEDY, RETRY_LATER_REMEDY, Missing, Refused
 from etcd_resize.etcd import releases
-from etcd_resize.etcd.releases import resolve_archive_url
-from etcd_resize.etcd.tuning import build_client_settings, build_raft_log_settings
 from etcd_resize.instance import userdata
-from etcd_resize.model.membership import Identity, build_metrics_url
 from etcd_resize.model.records import MemberRecord, build_cluster_token
-from etcd_resize.model.specs import AGENT_VERSION, DEFAULT_ROOT_DEVICE, EtcdSource, MemberSpec, ReleaseArchive
+from etcd_resize.model.specs import AGENT_VERSION, DEFAULT_ROOT_DEVICE, MemberSpec
 
 logger = logging.getLogger(__name__)
-
-
-def mirror_etcd_archive(
-    services: Services, cluster: str, release: ReleaseArchive, architecture: str
-) -> ReleaseArchive:
-    """Copy etcd's archive into the bucket, and return the release with a presigned URL that is valid for an hour.
-
-    The archive is downloaded only once for each cluster. ``architecture`` is EC2's name of the CPU architecture.
-    Raises Refused if the download fails.
-    """
-    url, name = _get_archive_url_and_name(release, architecture)
-    uri = services.snapshots.find_etcd_archive(cluster, name)
-    if not uri:
-        uri = services.snapshots.upload_etcd_archive(cluster, name, _download_archive(services, url, release))
-        logger.info("new instances get etcd from %s", uri)
-    return replace(release, url=services.snapshots.presign_get(uri))
-
-
-def read_etcd_archive(services: Services, cluster: str, release: ReleaseArchive, architecture: str) -> bytes:
-    """Return etcd's archive from the bucket, or from the internet if the bucket does not have it."""
-    url, name = _get_archive_url_and_name(release, architecture)
-    uri = services.snapshots.find_etcd_archive(cluster, name)
-    return _download_archive(services, services.snapshots.presign_get(uri) if uri else url, release)
-
-
-def _get_archive_url_and_name(release: ReleaseArchive, architecture: str) -> tuple[str, str]:
-    """Return the download URL of the archive, and its name in the bucket, which includes part of its checksums."""
-    url = resolve_archive_url(release.url, architecture)
-    return url, f"{'-'.join(checksum[:8] for checksum in release.checksums)}/{url.rpartition('/')[2]}"
-
-
-def _download_archive(services: Services, url: str, release: ReleaseArchive) -> bytes:
-    """Download the archive and verify its checksum. Raises Refused if either step fails."""
-    try:
-        return services.download(url, release.checksums)
-    except (OSError, ValueError) as error:
-        url_without_query = url.partition("?")[0]
-        raise Refused(
-            f"cannot download etcd from {url_without_query} ({error})",
-            "deploy again, or set EtcdRelease to a mirror",
-        ) from error
 
 
 def handle_member_resource(services: Services, request: Request) -> Attributes:
@@ -148,7 +103,7 @@ def _create_member_record(stack: Stack, request: Request, properties: MemberProp
     identity = replace(properties.identity, cluster=stack.cluster, tls=settings.tls_settings is not None)
     token = build_cluster_token(settings.cluster, stored.stack_id)
     version = state.version or stored.version
-    spec = build_member_spec(stack, identity, token, version)
+    spec = build_member_spec(stack.settings, stack.authority, identity, token, version)
     upload_url_prefix = services.restore_folder.get_upload_url_prefix(settings.cluster)
     spec = replace(spec, already_validated=True, lenient=stored.lenient, upload_url_prefix=upload_url_prefix)
     if spec.release and not settings.release:
@@ -183,54 +138,6 @@ def _create_member_record(stack: Stack, request: Request, properties: MemberProp
     if existing_record is None or existing_record.request_id != request.request_id:
         raise Refused(f"another event has written the record of {identity.name}", RETRY_LATER_REMEDY)
     return dict(existing_record.response)
-
-
-def build_member_spec(stack: Stack, identity: Identity, token: str, version: str) -> MemberSpec:
-    """Build the specification from which the UserData of a new instance is rendered.
-
-    ``version`` is the etcd version of the cluster, or empty for a new cluster.
-    """
-    settings, authority = stack.settings, stack.authority
-    user_configuration = userdata.extract_configuration_text(settings.base_user_data)
-    etcd = choose_etcd_source(settings, version or None)
-    metrics = (
-        (("ETCD_LISTEN_METRICS_URLS", build_metrics_url(identity.address)),) if settings.prometheus else ()
-    )
-    return MemberSpec(
-        identity,
-        token,
-        settings=(
-            *settings.tuning,
-            *metrics,
-            *releases.build_corruption_check_settings(etcd.version, user_configuration),
-            *build_raft_log_settings(
-                etcd.version, dict(settings.instance_attributes)["InstanceType"], user_configuration
-            ),
-            *build_client_settings(etcd.version, user_configuration),
-        ),
-        release=etcd.release,
-        image=etcd.image,
-        version=etcd.version,
-        ca_certificate=authority.get_ca_bundle() if authority else "",
-        peer_common_name=authority.get_peer_common_name() if authority else "",
-    )
-
-
-def choose_etcd_source(settings: Settings, version: str | None) -> EtcdSource:
-    """Return the etcd that a new instance installs: from the user's mirror, or else a version that fits the cluster.
-
-    ``version`` is the etcd version of the cluster, or None if the instance starts a new cluster.
-    """
-    if settings.release or settings.image:
-        mirror_version = releases.extract_version_from_url(
-            settings.release.url if settings.release else settings.image
-        )
-        return EtcdSource(mirror_version, settings.release, settings.image)
-    user_configuration = userdata.extract_configuration_text(settings.base_user_data)
-    install_method = userdata.RENDERERS[settings.dialect].install_method
-    return releases.choose_etcd_source(
-        settings.version, install_method, user_configuration, None if version is None else [version]
-    )
 
 
 def _build_user_data(services: Services, settings: Settings, spec: MemberSpec, available_bytes: int) -> str:

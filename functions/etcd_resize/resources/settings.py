@@ -18,9 +18,11 @@ from functools import cache
 from typing import TypeVar
 
 from etcd_resize.aws import Forbidden, call_with_retries
+from etcd_resize.cloudformation.member_spec import build_member_spec, choose_etcd_source
 from etcd_resize.cloudformation.request import Request, Settings, parse_stored_settings
 from etcd_resize.cloudformation.validators import parse_replacements
 from etcd_resize.compatibility import takeover
+from etcd_resize.engine.etcd_archive import mirror_etcd_archive
 from etcd_resize.engine.executor import ControlLoop
 from etcd_resize.engine.restore_sources import RestoreSources
 from etcd_resize.engine.services import Attributes, Services
@@ -65,8 +67,6 @@ from etcd_resize.planning.rules import (
     find_volume_size_warning,
     preflight_check,
 )
-from etcd_resize.resources import member
-from etcd_resize.resources.member import build_member_spec
 
 PERMISSION_TIMEOUT_SECONDS, PERMISSION_RETRY_INTERVAL_SECONDS = 20.0, 4.0
 """A permission that the same update has granted to the function takes effect only after a while."""
@@ -437,7 +437,8 @@ def _validate_settings(
     stack.settings = with_published_releases(settings, record.published_releases)
     # Release 0.2 accepted the document, but did not store it.
     spec = replace(
-        build_member_spec(stack, longest_identity, "", version), already_validated=bool(legacy_records)
+        build_member_spec(stack.settings, stack.authority, longest_identity, "", version),
+        already_validated=bool(legacy_records),
     )
     _check_base_user_data(stack, spec, version)
     services.proxy.check_urls_reachable(_iter_etcd_download_urls(services, settings, spec, image))
@@ -467,7 +468,7 @@ def _check_v2_api(
     )
     if not v2_api.is_supported_by(view.version) or not (changes_members or selects_other_etcd):
         return ""
-    new_version = member.choose_etcd_source(
+    new_version = choose_etcd_source(
         with_published_releases(settings, record.published_releases), view.version
     ).version
     loses_v2_api = v2_api.is_removed_by_upgrade(view.version, new_version) and (
@@ -510,9 +511,9 @@ def _find_published_releases(
         return record.published_releases
     published = {**record.published_releases, **services.find_published_releases(version)}
     try:
-        etcd = member.choose_etcd_source(with_published_releases(settings, published), version)
+        etcd = choose_etcd_source(with_published_releases(settings, published), version)
         if etcd.version in published and etcd.release:
-            member.mirror_etcd_archive(services, settings.cluster, etcd.release, record.architecture)
+            mirror_etcd_archive(services, settings.cluster, etcd.release, record.architecture)
     except (InvalidRequest, Refused) as reason:
         logger.warning("%s", reason)
         return record.published_releases
@@ -545,7 +546,8 @@ def _find_previous_user_data_problems(stack: Stack, member: Identity, version: s
         previous_settings = parse_stored_settings(
             dict(stack.stored_settings.previous_properties), stack.stored_settings.documents
         )
-        spec = build_member_spec(Stack(stack.services, stack.prefix, previous_settings), member, "", version)
+        previous_stack = Stack(stack.services, stack.prefix, previous_settings)
+        spec = build_member_spec(previous_stack.settings, previous_stack.authority, member, "", version)
         userdata.render(previous_settings.dialect, spec, previous_settings.base_user_data)
     except InvalidRequest as error:
         return error.problems
@@ -590,7 +592,7 @@ def _iter_etcd_download_urls(
     """
     user_data = settings.base_user_data + b"\n" + userdata.extract_configuration_text(settings.base_user_data)
     if spec.release and not settings.release:
-        yield member.mirror_etcd_archive(services, settings.cluster, spec.release, image.architecture).url
+        yield mirror_etcd_archive(services, settings.cluster, spec.release, image.architecture).url
     elif settings.public_addresses or _PROXY_PATTERN.search(user_data):
         # The proxy function has no public address and no HTTP proxy, so it cannot test the URL.
         return

@@ -1,0 +1,75 @@
+"""Derive the specification of a new member from the properties of ``Custom::EtcdSettings``.
+
+This module does no I/O, so the command can use it to preview the UserData without a stack.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from etcd_resize.cloudformation.request import Settings
+from etcd_resize.etcd import releases
+from etcd_resize.etcd.tuning import build_client_settings, build_raft_log_settings
+from etcd_resize.instance import userdata
+from etcd_resize.model.membership import Identity, build_metrics_url
+from etcd_resize.model.specs import EtcdSource, MemberSpec
+
+
+class TrustSource(Protocol):
+    """The part of a certificate authority that tells a new member which certificates to trust."""
+
+    def get_ca_bundle(self) -> str:
+        """Return the trusted CA certificates in PEM."""
+
+    def get_peer_common_name(self) -> str:
+        """Return the common name that a peer's certificate must have, or an empty string to accept any."""
+
+
+def build_member_spec(
+    settings: Settings, authority: TrustSource | None, identity: Identity, token: str, version: str
+) -> MemberSpec:
+    """Build the specification from which the UserData of a new instance is rendered.
+
+    ``authority`` is None for a cluster without TLS. ``version`` is the etcd version of the cluster, or empty for a
+    new cluster.
+    """
+    user_configuration = userdata.extract_configuration_text(settings.base_user_data)
+    etcd = choose_etcd_source(settings, version or None)
+    metrics = (
+        (("ETCD_LISTEN_METRICS_URLS", build_metrics_url(identity.address)),) if settings.prometheus else ()
+    )
+    return MemberSpec(
+        identity,
+        token,
+        settings=(
+            *settings.tuning,
+            *metrics,
+            *releases.build_corruption_check_settings(etcd.version, user_configuration),
+            *build_raft_log_settings(
+                etcd.version, dict(settings.instance_attributes)["InstanceType"], user_configuration
+            ),
+            *build_client_settings(etcd.version, user_configuration),
+        ),
+        release=etcd.release,
+        image=etcd.image,
+        version=etcd.version,
+        ca_certificate=authority.get_ca_bundle() if authority else "",
+        peer_common_name=authority.get_peer_common_name() if authority else "",
+    )
+
+
+def choose_etcd_source(settings: Settings, version: str | None) -> EtcdSource:
+    """Return the etcd that a new instance installs: from the user's mirror, or else a version that fits the cluster.
+
+    ``version`` is the etcd version of the cluster, or None if the instance starts a new cluster.
+    """
+    if settings.release or settings.image:
+        mirror_version = releases.extract_version_from_url(
+            settings.release.url if settings.release else settings.image
+        )
+        return EtcdSource(mirror_version, settings.release, settings.image)
+    user_configuration = userdata.extract_configuration_text(settings.base_user_data)
+    install_method = userdata.RENDERERS[settings.dialect].install_method
+    return releases.choose_etcd_source(
+        settings.version, install_method, user_configuration, None if version is None else [version]
+    )

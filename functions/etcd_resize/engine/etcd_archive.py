@@ -1,0 +1,57 @@
+"""Download etcd's release archive, and keep a copy in the stack's bucket.
+
+Instances download the archive from the bucket, so they need no internet access.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+
+from etcd_resize.engine.services import Services
+from etcd_resize.errors import Refused
+from etcd_resize.etcd.releases import resolve_archive_url
+from etcd_resize.model.specs import ReleaseArchive
+
+logger = logging.getLogger(__name__)
+
+
+def mirror_etcd_archive(
+    services: Services, cluster: str, release: ReleaseArchive, architecture: str
+) -> ReleaseArchive:
+    """Copy etcd's archive into the bucket, and return the release with a presigned URL that is valid for an hour.
+
+    The archive is downloaded only once for each cluster. ``architecture`` is EC2's name of the CPU architecture.
+    Raises Refused if the download fails.
+    """
+    url, name = _get_archive_url_and_name(release, architecture)
+    uri = services.snapshots.find_etcd_archive(cluster, name)
+    if not uri:
+        uri = services.snapshots.upload_etcd_archive(cluster, name, _download_archive(services, url, release))
+        logger.info("new instances get etcd from %s", uri)
+    return replace(release, url=services.snapshots.presign_get(uri))
+
+
+def read_etcd_archive(services: Services, cluster: str, release: ReleaseArchive, architecture: str) -> bytes:
+    """Return etcd's archive from the bucket, or from the internet if the bucket does not have it."""
+    url, name = _get_archive_url_and_name(release, architecture)
+    uri = services.snapshots.find_etcd_archive(cluster, name)
+    return _download_archive(services, services.snapshots.presign_get(uri) if uri else url, release)
+
+
+def _get_archive_url_and_name(release: ReleaseArchive, architecture: str) -> tuple[str, str]:
+    """Return the download URL of the archive, and its name in the bucket, which includes part of its checksums."""
+    url = resolve_archive_url(release.url, architecture)
+    return url, f"{'-'.join(checksum[:8] for checksum in release.checksums)}/{url.rpartition('/')[2]}"
+
+
+def _download_archive(services: Services, url: str, release: ReleaseArchive) -> bytes:
+    """Download the archive and verify its checksum. Raises Refused if either step fails."""
+    try:
+        return services.download(url, release.checksums)
+    except (OSError, ValueError) as error:
+        url_without_query = url.partition("?")[0]
+        raise Refused(
+            f"cannot download etcd from {url_without_query} ({error})",
+            "deploy again, or set EtcdRelease to a mirror",
+        ) from error
