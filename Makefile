@@ -163,7 +163,7 @@ test: tools ## run the tests that need no root and no judges, with real etcd and
 .PHONY: test-system
 test-system: .tools/system/stamp ## import all tests with /usr/bin/python3, and run those that open archives
 	@.tools/system/bin/python -m pytest -rfEs -m "not ci and not long" \
-		-k "test_archives or test_build or test_debian or test_etcd or test_interface or test_other_templates"
+		-k "test_archives or test_build or test_debian or test_etcd or test_interface or test_wrong_template"
 
 .PHONY: test-ci
 test-ci: tools ## run one test of each kind that needs root or judges or takes longer

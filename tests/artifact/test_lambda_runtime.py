@@ -32,11 +32,12 @@ from tests.support.events import FUNCTION_ARN
 from tests.support.process_stack import ProcessStack
 from tests.support.sam_build import BuildOutput
 
+# The root file system may have to be built first.
 pytestmark = [
     pytest.mark.ci,
     pytest.mark.artifact,
     pytest.mark.timeout(600),
-]  # The root file system may have to be built first.
+]
 
 LAYERS_BY_ARCHITECTURE = {
     "x86_64": ("PackagesX8664", "CertificatesX8664"),

@@ -48,9 +48,8 @@ def test_all_members_get_a_newer_image_automatically(
     world = new_world(playground, "patched")
     world.resize(3)
     begin, desk = time.time(), DocShell(world, tmp_path)
-    with world.inject_fault(
-        "cold", "patched-etcd-health"
-    ):  # A warm function caches image information for an hour.
+    # A warm function caches image information for an hour.
+    with world.inject_fault("cold", "patched-etcd-health"):
         candidate = fetch_health_report(world)["members"][0]
         assert (candidate["image"], candidate["newer_image"], candidate["image_days"] > 30) == (
             OLD_IMAGE,

@@ -13,13 +13,14 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
 from types import SimpleNamespace
-from typing import Any
+from typing import cast
 
 import pytest
 
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.aws.ec2 import Instances, S3Endpoints
 from etcd_resize.aws.restore_folder import RestoreFolder
+from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Overtaken, Refused, Retryable
 from etcd_resize.handlers.network import reconcile_endpoints
@@ -62,7 +63,7 @@ def aws(playground: Playground, monkeypatch: pytest.MonkeyPatch) -> Playground:
 
 
 @pytest.fixture(params=["fake", "real"])
-def bucket(request: pytest.FixtureRequest, aws: Playground) -> Any:
+def bucket(request: pytest.FixtureRequest, aws: Playground) -> Bucket | FakeBucket:
     if request.param == "fake":
         return FakeBucket()
     name = f"journal-{os.getpid()}-{abs(hash(request.node.name)) % 10**6}"
@@ -70,13 +71,13 @@ def bucket(request: pytest.FixtureRequest, aws: Playground) -> Any:
     return Bucket(name)
 
 
-def test_member_record_round_trips(bucket: Any) -> None:
+def test_member_record_round_trips(bucket: Bucket | FakeBucket) -> None:
     assert bucket.read_member_record(IDENTITY) is None
     bucket.overwrite_member_record(IDENTITY, MEMBER_RECORD)
     assert bucket.read_member_record(IDENTITY) == MEMBER_RECORD
 
 
-def test_state_is_written_only_if_unchanged_since_it_was_read(bucket: Any) -> None:
+def test_state_is_written_only_if_unchanged_since_it_was_read(bucket: Bucket | FakeBucket) -> None:
     assert bucket.read_state(PREFIX) == (State(), "")
     first = bucket.write_state(PREFIX, STATE, "")
     assert bucket.read_state(PREFIX) == (STATE, first)
@@ -89,7 +90,7 @@ def test_state_is_written_only_if_unchanged_since_it_was_read(bucket: Any) -> No
     assert bucket.read_state(PREFIX) == (replace(STATE, settled=True), second)
 
 
-def test_settings_round_trip_with_their_restore_source(bucket: Any) -> None:
+def test_settings_round_trip_with_their_restore_source(bucket: Bucket | FakeBucket) -> None:
     assert bucket.read_settings(PREFIX) is None
     stored = StoredSettings(
         "arn", (("Tls", "on"),), (("Tls", "off"),), "3.6.17", RestoreSnapshot("s3://a/b", "5c", 9)
@@ -98,7 +99,7 @@ def test_settings_round_trip_with_their_restore_source(bucket: Any) -> None:
     assert bucket.read_settings(PREFIX) == stored
 
 
-def test_object_is_replaced_only_if_unchanged_since_it_was_read(bucket: Any) -> None:
+def test_object_is_replaced_only_if_unchanged_since_it_was_read(bucket: Bucket | FakeBucket) -> None:
     assert bucket.read_document("etcd", "pki/revoked") is None
     assert bucket.replace_document("etcd", "pki/revoked", b"1")
     assert not bucket.replace_document("etcd", "pki/revoked", b"2")  # The last read found no value.
@@ -109,7 +110,7 @@ def test_object_is_replaced_only_if_unchanged_since_it_was_read(bucket: Any) -> 
     assert bucket.replace_document("etcd", "pki/revoked", b"4")
 
 
-def test_restart_lock_expiry_round_trips(bucket: Any) -> None:
+def test_restart_lock_expiry_round_trips(bucket: Bucket | FakeBucket) -> None:
     assert bucket.read_restart_lock(PREFIX) == 0
     for until in (1.5, 0.0):
         assert bucket.write_restart_lock(PREFIX, until)
@@ -122,7 +123,8 @@ def test_restart_lock_stays_exclusive_after_a_holder_times_out(aws: Playground) 
     first, second = Bucket(name), Bucket(name)
 
     def acquire_restart_lock(bucket: Bucket) -> AbstractContextManager[None]:
-        return Stack(SimpleNamespace(state_store=bucket, clock=clock), PREFIX).hold_restart_lock(60)
+        services = cast("Services", SimpleNamespace(state_store=bucket, clock=clock))
+        return Stack(services, PREFIX).hold_restart_lock(60)
 
     with ExitStack() as later:
         with acquire_restart_lock(first):
@@ -186,7 +188,7 @@ def test_invalid_or_missing_snapshot_is_not_restored(aws: Playground) -> None:
 
 
 def test_document_is_stored_unchanged_and_its_url_needs_no_credentials(
-    bucket: Any, aws: Playground, monkeypatch: pytest.MonkeyPatch
+    bucket: Bucket | FakeBucket, aws: Playground, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     document = bytes(range(256)) * 300
     monkeypatch.setattr("boto3.DEFAULT_SESSION", None)  # The session caches the first credentials.
@@ -263,8 +265,8 @@ def test_stacks_of_a_vpc_share_its_s3_endpoint_and_the_last_one_deletes_it(aws: 
     for stack, remaining in ((first, 1), (second, 0)):
         reconcile_endpoints(
             endpoints,
-            lambda stack=stack: plan_release_endpoint(endpoints.list_endpoints(), stack, needed=False),
-        )  # type: ignore[misc]
+            lambda stack=stack: plan_release_endpoint(endpoints.list_endpoints(), stack, needed=False),  # type: ignore[misc]
+        )
         assert len(endpoints.list_endpoints()) == remaining
     assert not endpoints.are_needed()
     ec2.delete_vpc(VpcId=vpc)

@@ -180,7 +180,7 @@ def test_interrupted_repair_with_a_role_restores_key_dns_layers_policy_and_endpo
     desk.run_commands(["etcd-resize repair --yes >printed 2>&1 &", until_begun, "kill $! || ! cat printed"])
     wait_until(
         lambda: not playground.get_stack_status(physical_ids["Watch"]).endswith("IN_PROGRESS"),
-        "the nested stack rests",
+        "the nested stack is idle",
     )
     (status,) = follow_advice(desk)
     assert "the hosted zone HostedZone" in status
@@ -190,7 +190,7 @@ def test_interrupted_repair_with_a_role_restores_key_dns_layers_policy_and_endpo
         watch.keys(),
     )
     assert list_member_records(playground, after["HostedZone"]) == records
-    assert playground.describe_stack("swept")["RoleARN"].endswith("role/etcd-resize")
+    assert (playground.describe_stack("swept") or {})["RoleARN"].endswith("role/etcd-resize")
     desk.run_commands(["etcd-resize snapshot"])
     assert (world.describe_members_by_id(), "yes" in run_etcdctl(desk, "get kept")) == (before, True)
     world.delete()

@@ -18,7 +18,7 @@ from etcd_resize.model.membership import CLIENT_PORT
 from playground.client.local import Playground
 from playground.load import client_bundle
 from playground.load.world import World
-from tests.support.dns_lookup import resolve_records as look_up
+from tests.support.dns_lookup import resolve_records
 from tests.support.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.doc_shell import DocShell
 
@@ -69,7 +69,7 @@ class NameChecker:
 
     def leads_to_etcd(self, name: str) -> bool:
         """Return whether any address of the name responds. A real client also tries all addresses."""
-        return any(self._is_etcd(address, name) for address in look_up(self._playground, name))
+        return any(self._is_etcd(address, name) for address in resolve_records(self._playground, name))
 
     def _is_etcd(self, address: str, name: str) -> bool:
         try:
@@ -95,11 +95,12 @@ def disable_dns_hostnames(playground: Playground) -> Iterator[None]:
         ec2.modify_vpc_attribute(VpcId=vpc, EnableDnsHostnames={"Value": True})
 
 
-def resolve_records(playground: Playground) -> Mapping[str, list[str]]:
+def resolve_all_names(playground: Playground) -> Mapping[str, list[str]]:
     """Return the current DNS records of each name."""
     services = [f"_etcd-{kind}-ssl._tcp.{DOMAIN}" for kind in ("client", "server")]
-    return {name: look_up(playground, name) for name in DNS_NAMES} | {
-        name: [value.split(" ", 2)[2] for value in look_up(playground, name, "SRV")] for name in services
+    return {name: resolve_records(playground, name) for name in DNS_NAMES} | {
+        name: [value.split(" ", 2)[2] for value in resolve_records(playground, name, "SRV")]
+        for name in services
     }
 
 
@@ -124,7 +125,7 @@ def test_dns_names_track_the_members_and_always_resolve_during_a_replacement(
     assert outputs["Domain"] == DOMAIN
     endpoints = outputs["ClientEndpoints"]
     assert endpoints == ",".join(f"https://{name}:2379" for name in DNS_NAMES[1:])
-    assert resolve_records(playground) == build_expected_records(world)
+    assert resolve_all_names(playground) == build_expected_records(world)
     desk = DocShell(world, tmp_path)
     actual = desk.run_commands(
         LOOKUP_COMMANDS, {".playground/in-vpc": playground.in_vpc_prefix[0], "etcd.internal": DOMAIN}
@@ -144,20 +145,20 @@ def test_dns_names_track_the_members_and_always_resolve_during_a_replacement(
         world.resize(3, Members="green")
     print(f"{checker.rounds} rounds in {time.monotonic() - begun:.0f} s")  # noqa: T201 - shown by pytest -rP
     assert checker.rounds > 10
-    assert resolve_records(playground) == build_expected_records(world) != before
+    assert resolve_all_names(playground) == build_expected_records(world) != before
     assert playground.get_outputs("named")["ClientEndpoints"] == endpoints
     for etcdctl in (by_srv, by_names):
         assert desk.run_commands([f"{etcdctl} get kept --print-value-only"]) == "yes\n"
 
     world.resize(1)
-    assert resolve_records(playground) == build_expected_records(world)
+    assert resolve_all_names(playground) == build_expected_records(world)
     assert playground.get_outputs("named")["ClientEndpoints"] == f"https://{DOMAIN}:2379"
     with disable_dns_hostnames(playground):
         world.resize(1, StabilizationSeconds="1")
         assert playground.get_outputs("named")["ClientEndpoints"] == world.endpoints[0]
     with world.inject_fault("install-fails", "named-3 E: Unable to locate package"):
         assert not world.deploy(3).ok
-    assert resolve_records(playground) == build_expected_records(world)
+    assert resolve_all_names(playground) == build_expected_records(world)
     assert checker.leads_to_etcd(DOMAIN)
     world.resize(1, Domain="off")
     zones = playground.client("route53").list_hosted_zones()["HostedZones"]

@@ -111,9 +111,8 @@ def test_second_stack_joins_and_leaves_a_plain_cluster_but_cannot_reuse_a_name(
     run_etcdctl(desk, world, "put kept yes")
     before = world.fingerprint_machines()
     with pytest.raises(AssertionError, match="type is not permitted"):
-        desk.run_commands(
-            ["sam build", *RELEASE_0_2_DEPLOY_COMMANDS]
-        )  # This builds the project's own template.
+        # This builds the project's own template.
+        desk.run_commands(["sam build", *RELEASE_0_2_DEPLOY_COMMANDS])
     assert world.fingerprint_machines() == before
     outputs = playground.get_outputs("plain")
     all_members = f"{playground.network}.0.0/16"

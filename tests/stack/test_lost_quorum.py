@@ -80,9 +80,8 @@ def force_new_cluster_without_systemd(world: World, machine: Machine) -> None:
     pairs = (process / "environ").read_text().rstrip("\0").split("\0")
     environment = dict(pair.split("=", 1) for pair in pairs)
     machines.write_run_request(machine.folder, running=False)
-    machines.send_signal(
-        machine, signal.SIGTERM
-    )  # Use SIGTERM as systemd does. After SIGKILL, etcd could forget which entries are committed.
+    # Use SIGTERM as systemd does. After SIGKILL, etcd could forget which entries are committed.
+    machines.send_signal(machine, signal.SIGTERM)
     wait_until(lambda: not process.exists(), "its etcd ends")
     url = environment["ETCD_ADVERTISE_CLIENT_URLS"]
     with (machine.folder / "alone.log").open("wb") as log:

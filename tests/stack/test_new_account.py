@@ -1,4 +1,4 @@
-"""A cluster works within the quotas of a new AWS account."""
+"""Test that a cluster works within the quotas of a new AWS account."""
 
 from __future__ import annotations
 

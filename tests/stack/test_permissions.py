@@ -73,9 +73,8 @@ def test_each_role_allows_exactly_the_calls_of_a_full_run(
     before, requests = read_aws_calls(playground, begin), {}
     for name, actions in {"Health": [""], "Maintenance": ["snapshot", "defragment"]}.items():
         since = time.time()
-        with world.inject_fault(
-            "cold", "may-etcd-health"
-        ):  # A warm function caches image information for an hour.
+        # A warm function caches image information for an hour.
+        with world.inject_fault("cold", "may-etcd-health"):
             for action in actions:
                 playground.invoke_function("may", f"Watch/Cluster{name}", {"action": action})
         requests[name] = read_aws_calls(playground, since)

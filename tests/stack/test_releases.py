@@ -65,12 +65,16 @@ class BuiltRelease:
 )
 def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> BuiltRelease:
     number = files.get_archive_version(request.param)
-    playground = request.getfixturevalue("playground_containers" if number == FIRST_RELEASE else "playground")
+    playground: Playground = request.getfixturevalue(
+        "playground_containers" if number == FIRST_RELEASE else "playground"
+    )
     folder = tmp_path_factory.mktemp("release")
-    # Python 3.11.2 of Debian 12 does not know the argument `filter` of extractall, which Python 3.12 asks for
+    # Use tar, because Python 3.12 wants the argument `filter` for extractall, and Debian 12's Python 3.11.2 lacks it.
     subprocess.run(["tar", "-xf", request.param, "-C", folder], check=True)
     template, build = str(folder / "template.yaml"), folder / "build"
-    playground.run("sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300)
+    playground.run_command(
+        "sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300
+    )
     return BuiltRelease(number, folder, build / "template.yaml", playground)
 
 
@@ -142,9 +146,8 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
         assert (failed.status, "did not receive" in failed.reason) == ("UPDATE_ROLLBACK_COMPLETE", True), (
             failed
         )
-        healed = (
-            {} if release.number == FIRST_RELEASE else {"Replace1": "green"}
-        )  # Release 0.2.0 does not replace dead members.
+        # Release 0.2.0 does not replace dead members.
+        healed = {} if release.number == FIRST_RELEASE else {"Replace1": "green"}
         world.resize(2, **healed)  # This uses the old release's template and function.
         machines, members = (
             {**world.fingerprint_machines(), **extra_stack.fingerprint_machines()},
@@ -211,7 +214,8 @@ def test_restore_with_older_instances_works_or_is_refused_without_changes(
             ["! etcd-resize client add orders"]
         )
     assert playground.deploy(world.stack, {"ClusterSize": "1"}).ok
-    if release.number != FIRST_RELEASE:  # before 0.6, its instance takes no revocation list from the function
+    if release.number != FIRST_RELEASE:
+        # Before 0.6, an instance does not accept a revocation list from the function.
         desk.run_commands(["etcd-resize client add orders", "etcd-resize client revoke orders"])
         assert try_credentials_on_each_member(read_issued_credentials(desk, "orders"), world) == [False]
     if release.number < "0.5":

@@ -110,9 +110,8 @@ def test_upgrade_passes_through_each_minor_version(
     world = new_world(playground, "upgraded")
     world.resize(1, EtcdVersion=playground.format_etcd_version(first))
     with world.write_in_background():
-        parameters = " ".join(
-            map(playground.format_etcd_version, (between, last))
-        )  # The versions include the SHA-256 of the local builds.
+        # The versions include the SHA-256 of the local builds.
+        parameters = " ".join(map(playground.format_etcd_version, (between, last)))
         DocShell(world, tmp_path).deploy(UPGRADE_COMMANDS, {last: parameters})
     assert playground.get_outputs("upgraded")["EtcdVersion"] == last
 

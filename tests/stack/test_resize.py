@@ -45,12 +45,12 @@ def test_cluster_grows_to_three_shrinks_to_one_and_is_deleted(
     """The newest etcd runs on machines that boot, if this computer supports them. All others run as processes."""
     require_etcd(version)
     boots = version == tools.SUPPORTED_ETCD_VERSIONS[-1] and not rootfs.describe_missing_requirement()
-    playground = request.getfixturevalue("playground_containers" if boots else "playground")
+    playground: Playground = request.getfixturevalue("playground_containers" if boots else "playground")
     world = new_world(playground, "main")
     desk = DocShell(world, tmp_path)
-    (playground.control / "images.json").unlink(missing_ok=True)
-    playground.remove_endpoint()  # As in a new account, the stack must create the endpoint.
-    world.resize(1, EtcdVersion=playground.etcd_version(version))
+    (playground.control_dir / "images.json").unlink(missing_ok=True)
+    playground.delete_s3_endpoint()  # As in a new account, the stack must create the endpoint.
+    world.resize(1, EtcdVersion=playground.format_etcd_version(version))
     assert world.event_summaries == ["Create Settings", "Create Member1", "start 1", "Create Cluster"]
     first = world.fingerprint_machines()
     with world.write_in_background() as writer:

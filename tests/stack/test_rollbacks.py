@@ -69,12 +69,14 @@ def test_shrink_with_a_lost_response_rolls_back_with_all_members_and_data(
     assert [machine.protected for machine in world.machines] == [True] * 3
 
     playground.kill(world.machines[1])
-    story = len(world.event_summaries)
+    event_count = len(world.event_summaries)
     with world.write_in_background():
         refused = world.deploy(2)
     assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
     assert "lost-answer-2" in refused.reason
-    assert not [event for event in world.event_summaries[story:] if event.startswith(("stop", "Delete"))]
+    assert not [
+        event for event in world.event_summaries[event_count:] if event.startswith(("stop", "Delete"))
+    ]
     playground.restart(world.machines[1])
     world.wait_for_healthy_voters(3)
     world.resize(2)
@@ -124,8 +126,9 @@ def test_invalid_parameters_are_refused_before_an_instance_is_created(
     try:
         first_cluster.wait_until_healthy()
         second_cluster.wait_until_healthy()
+        unreachable = f"http://{TESTS_NETWORK}.250.250:2379"
         invalid = {
-            f"http://{TESTS_NETWORK}.250.250:2379": f"no endpoint answers: http://{TESTS_NETWORK}.250.250:2379: cannot be reached",
+            unreachable: f"no endpoint answers: {unreachable}: cannot be reached",
             ",".join(
                 first_cluster.endpoints + second_cluster.endpoints
             ): "the endpoints belong to different clusters: ",

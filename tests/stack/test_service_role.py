@@ -59,7 +59,7 @@ def test_stack_of_release_0_4_adopts_the_role_and_keeps_its_dns_records(
     assert before.items() <= world.fingerprint_machines().items()
     assert find_dns_record_owners(playground) == {"1": {"Names"}, "2": {"Names"}, "3": {"PublishedNames"}}
 
-    create_old_role(playground)  # as after a sam deploy without etcd-resize role
+    create_old_role(playground)  # This happens after `sam deploy` without `etcd-resize role`.
     assert "Next: etcd-resize role" in desk.run_commands(["etcd-resize status"])
     printed = desk.run_commands(["! etcd-resize restore s3://bucket/missing.db --yes"])
     assert "Warning: the service role" in printed

@@ -63,7 +63,7 @@ def test_members_with_public_addresses_need_no_nat_gateway_to_get_etcd_from_the_
 def test_update_from_an_earlier_release_keeps_s3_and_internet_access(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
-    """Release 0.3 would delete its S3 endpoint during the update."""
+    """In release 0.4, the S3 endpoint is a resource of the stack, and the subnet decides on public addresses."""
     subprocess.run(["tar", "-xf", ROOT / "tests/releases/0.4.0.tar.gz", "-C", tmp_path], check=True)
     template, build = str(tmp_path / "template.yaml"), tmp_path / "build"
     playground.run_command(
@@ -71,7 +71,7 @@ def test_update_from_an_earlier_release_keeps_s3_and_internet_access(
     )
     playground.delete_s3_endpoint()
     world = new_world(playground, "third")
-    subnet, *_ = playground.nat_subnet_ids  # Release 0.3 calls AWS from this subnet.
+    subnet, *_ = playground.nat_subnet_ids  # Release 0.4 calls AWS from this subnet.
     playground.client("ec2").modify_subnet_attribute(SubnetId=subnet, MapPublicIpOnLaunch={"Value": True})
     parameters = {"ClusterName": "third", "ClusterSize": "1", "SubnetIds": subnet, "TimeoutSeconds": "120"}
     parameters["RouteTableIds"] = playground.route_table_id

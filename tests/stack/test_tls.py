@@ -27,8 +27,7 @@ from playground.load import client_bundle
 from playground.load.connections import Connections
 from playground.load.world import World
 from tests.support.addresses import TESTS_NETWORK
-from tests.support.clients import DOCUMENTED_BUNDLE_FOLDER as BUNDLE_FOLDER
-from tests.support.clients import DocumentedClients
+from tests.support.clients import DOCUMENTED_BUNDLE_FOLDER, DocumentedClients
 from tests.support.containers import provide_host_addresses
 from tests.support.doc_pages import read_command_blocks
 from tests.support.doc_shell import DocShell
@@ -155,7 +154,7 @@ def rotate_ca(world: World, desk: DocShell) -> None:
     download = [outputs["ClientBundleCommand"]]
 
     def fill_placeholders(text: str) -> str:
-        text = text.replace(BUNDLE_FOLDER, str(desk.folder / "etcd-client"))
+        text = text.replace(DOCUMENTED_BUNDLE_FOLDER, str(desk.folder / "etcd-client"))
         names = rf"{world.stack}-\g<1>.{outputs['Domain']}"
         return re.sub(r"etcd-(\d|\{number\})\.etcd\.internal", names, text)
 

@@ -47,7 +47,7 @@ def test_clusters_with_the_same_name_are_monitored_healed_and_deleted_independen
     shared = set(resources_of_both[0].values()) & set(resources_of_both[1].values())
     custom_resources = {
         resources_of_both[0][name]
-        for name in ("Cluster", "SharedEndpoint", "NetworkDefaults")
+        for name in ("Cluster", "SharedEndpoint", "NetworkDefaults", "VpcGuard")
         if name in resources_of_both[0]
     }
     assert shared == custom_resources, "only custom resources"

@@ -39,9 +39,8 @@ def test_large_user_data_is_fetched_from_the_bucket_and_archive_checksum_is_veri
     world = new_world(playground_containers, "large")
     packed = (gzip.compress(f"{BASE_USER_DATA}{'#' * number}".encode(), mtime=0) for number in range(99))
     encoded = (base64.b64encode(document).decode() for document in packed)
-    base = next(
-        text for text in encoded if text.endswith("=")
-    )  # sam must not mistake the trailing "=" for another parameter.
+    # sam must not mistake the trailing "=" for another parameter.
+    base = next(text for text in encoded if text.endswith("="))
     assert len(base) < PARAMETER_LIMIT_BYTES
     world.resize(1, BaseUserData=base)
     (machine,) = world.machines

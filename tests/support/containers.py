@@ -40,7 +40,10 @@ def render_default_single_member_user_data(address: str, name: str = "lonely") -
 
 def render_single_member_user_data(spec: MemberSpec, base: bytes = b"") -> bytes:
     """Render UserData with which the given member starts a new cluster alone. ``base`` is the user's UserData."""
-    join_variables = f"ETCD_INITIAL_CLUSTER={spec.identity.name}={spec.identity.peer_url}\nETCD_INITIAL_CLUSTER_STATE=new\n"
+    join_variables = (
+        f"ETCD_INITIAL_CLUSTER={spec.identity.name}={spec.identity.peer_url}\n"
+        "ETCD_INITIAL_CLUSTER_STATE=new\n"
+    )
     # In a real cluster, the function sends this file.
     write_join_file = f"\nput {JOIN_FILE} 644 <<'end'\n{join_variables}end\nsync "
     return render("cloud-init", spec, base).replace(b"\nsync ", write_join_file.encode(), 1)

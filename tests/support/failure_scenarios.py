@@ -226,4 +226,4 @@ def build_scenario_report(scenario: str) -> dict[str, Any]:
 
 
 if __name__ == "__main__":
-    json.dump({trouble: build_scenario_report(trouble) for trouble in FAILURE_SCENARIOS}, sys.stdout)
+    json.dump({scenario: build_scenario_report(scenario) for scenario in FAILURE_SCENARIOS}, sys.stdout)

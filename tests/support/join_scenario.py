@@ -50,7 +50,7 @@ from tests.support.membership_changes import (
 from tests.support.tls import Issuer, convert_crl_to_der
 
 TIMEOUT_SECONDS = 60.0
-RECOVERY_TOKEN = "token-2"
+RECOVERY_TOKEN = "token-2"  # noqa: S105 - a cluster token is not a secret
 """The token of the cluster that the machine starts in the final recovery."""
 INTERFERING_ENVIRONMENT = "Environment=HTTPS_PROXY=http://127.0.0.1:9 ETCD_LOG_LEVEL=warn"
 """A nonexistent proxy on the machine's own loopback, and a log level that hides the lines that scripts wait for."""
@@ -129,7 +129,7 @@ class HostCluster:
                 return True
             return False
 
-        wait_until(try_send, "it takes the order", TIMEOUT_SECONDS)
+        wait_until(try_send, "the instance accepts the command", TIMEOUT_SECONDS)
 
     @contextmanager
     def connect(self) -> Iterator[EtcdClient]:
@@ -263,9 +263,9 @@ def check_recovery_from_own_data(cluster: HostCluster, machine: Container, unit:
         client.measure_write(member, "key", "value")
         revision = client.read_revision(member)
     cluster.send_command(build_stop_command(pem))
-    cluster.wait_for_status(lambda status: status.stopped, "it rests")
+    cluster.wait_for_status(lambda status: status.stopped, "etcd is stopped")
     machine.reboot()
-    cluster.wait_for_status(lambda status: status.stopped, "it still rests after a reboot")
+    cluster.wait_for_status(lambda status: status.stopped, "etcd is still stopped after a reboot")
     machine.run("systemctl", "restart", unit)
     assert machine.run("systemctl", "is-active", unit, check=False) == "inactive\n"
     assert cluster.read_status().revision == revision
@@ -315,6 +315,6 @@ def check_certificate_renewal(cluster: HostCluster, machine: Container, unit: st
     output += pki.issue_ca_voucher(managed, pair, time.time()).replace("CERTIFICATE", "VOUCHER")
     with suppress(Retryable):  # etcd can take longer to restart than the function waits.
         AgentClient().send_command(cluster.identity, signed.certificate + cluster.issuer.build_crl() + output)
-    cluster.wait_for_status(lambda output: output.authorities == pair, "it trusts another authority as well")
+    cluster.wait_for_status(lambda status: status.authorities == pair, "it trusts another authority as well")
     cluster.wait_for_healthy_voters()
     assert machine.run("systemctl", "show", "--property=MainPID", "--value", unit) != main_pid

@@ -43,9 +43,8 @@ class ProcessStack(FakeCloudFormation):
     def start_instance(self, identity: Identity, attributes: Attributes) -> str:
         desired = DesiredMember(identity, f"i-{next(self._numbers):017x}")
         user_data = base64.b64decode(attributes["UserData"])
-        download = userdata.parse_download_reference(
-            user_data
-        )  # UserData that was too large for the response refers to a download.
+        # UserData that was too large for the response refers to a download.
+        download = userdata.parse_download_reference(user_data)
         # The fake S3 has no server to download from.
         if download and download[0] in self.bucket.documents:
             user_data = self.bucket.documents[download[0]]

@@ -74,12 +74,12 @@ class RecoveryMember:
                 return True
             return False
 
-        wait_until(try_send, "it takes the order", TIMEOUT_SECONDS)
+        wait_until(try_send, "the instance accepts the command", TIMEOUT_SECONDS)
 
     def stop_etcd(self) -> int:
         """Tell the instance to stop etcd, wait until it has, and return the revision of its data."""
         self.send_command(build_stop_command())
-        return self.wait_for_status(lambda status: status.stopped, "it rests").revision
+        return self.wait_for_status(lambda status: status.stopped, "etcd is stopped").revision
 
     def start_recovery(self, restore: str, token: str = "token-1") -> None:
         """Tell the instance to restore the given data and start a new cluster as its only member."""

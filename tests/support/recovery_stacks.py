@@ -9,7 +9,7 @@ from typing import Any
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.recovery import procedure
 from tests.support import events
-from tests.support.fake_stack import FakeStack
+from tests.support.fake_stack import FakeMachine, FakeStack
 
 SNAPSHOT_URI = "s3://bucket/etcd/snapshots/20261221T000000Z-r50-etcd-1.db"
 
@@ -39,15 +39,15 @@ def create_damaged_stack(
 
 def terminate_members(world: FakeStack, *numbers: int) -> None:
     """Terminate the instances of these members."""
-    for instance, etcd in [*world.machines.items()]:
-        if (number := int(etcd.identity.name[-1])) in numbers:
+    for instance, machine in [*world.machines.items()]:
+        if (number := int(machine.identity.name[-1])) in numbers:
             world.kill(number)
             del world.machines[instance]
             world.instances.terminated.add(instance)
 
 
-def get_member_machine(world: FakeStack, number: int) -> Any:
-    return next(etcd for etcd in world.machines.values() if etcd.identity.name == f"etcd-{number}")
+def get_member_machine(world: FakeStack, number: int) -> FakeMachine:
+    return next(machine for machine in world.machines.values() if machine.identity.name == f"etcd-{number}")
 
 
 def add_readable_snapshot(world: FakeStack, uri: str = SNAPSHOT_URI, **changes: Any) -> None:

@@ -16,7 +16,6 @@ from etcd3 import etcdrpc
 
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.etcd.client import EtcdClient as Contract
 from etcd_resize.model.membership import (
     UNKNOWN_MEMBER_LABEL,
     ClusterView,
@@ -57,7 +56,7 @@ class FakeBackend:
     def __init__(self, addresses: list[str]) -> None:
         self.addresses, self.clock = addresses, FakeClock()
 
-    def start_cluster(self, size: int) -> Contract:
+    def start_cluster(self, size: int) -> EtcdClient:
         """Start a healthy cluster, and return a client for it."""
         self.etcd = FakeCluster.bootstrap(self.clock, self.addresses[:size])
         return self.etcd.connect([build_client_url(address) for address in self.addresses])
@@ -90,7 +89,7 @@ class RealBackend:
         self.addresses, self._etcd, self._folder = addresses, etcd, folder
         self._new_members: list[EtcdProcess] = []
 
-    def start_cluster(self, size: int) -> Contract:
+    def start_cluster(self, size: int) -> EtcdClient:
         names = {f"m{number}": self.addresses[number - 1] for number in range(1, size + 1)}
         self.hand_made = UnmanagedCluster(self._etcd, self._folder, names)
         self.hand_made.wait_until_healthy()
@@ -135,7 +134,7 @@ def world(request: pytest.FixtureRequest, tmp_path: Path, addresses: list[str]) 
     cluster.stop()
 
 
-def get_member(gateway: Contract, name: str) -> Member:
+def get_member(gateway: EtcdClient, name: str) -> Member:
     member = gateway.observe_cluster().find_member_by_name(name)
     assert member, f"{name} is not listed"
     return member
@@ -188,7 +187,7 @@ def test_next_member_must_wait_after_a_promotion(world: Backend) -> None:
     assert refusals >= 5  # etcd waits until every voter has been connected for 5 seconds.
 
 
-def is_serving(gateway: Contract, name: str) -> bool:
+def is_serving(gateway: EtcdClient, name: str) -> bool:
     try:
         member = gateway.observe_cluster().find_member_by_name(name)
     except Retryable:
@@ -275,9 +274,8 @@ def test_snapshot_is_streamed_in_chunks(world: Backend) -> None:
 def test_member_cannot_be_removed_twice(world: Backend) -> None:
     gateway = world.start_cluster(3)
     view = gateway.observe_cluster()
-    gone = next(
-        member for member in view.voters if member != view.leader
-    )  # Removing the leader would cause an election.
+    # Removing the leader would cause an election.
+    gone = next(member for member in view.voters if member != view.leader)
     remove_with_retries(gateway, gone, world.wait_briefly)
     with pytest.raises(Retryable, match="member not found"):
         gateway.remove(gone)

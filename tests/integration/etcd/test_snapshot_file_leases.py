@@ -182,7 +182,6 @@ def test_member_uploads_in_parts_only_to_its_bucket_and_resumes_unchanged(
     member.stop_etcd()
     member.start_recovery(f"data - {REVISION_BUMP}")
     member.wait_until_healthy()
-    member.send_command(
-        build_resume_command()
-    )  # The previous cluster no longer exists, so this does nothing.
+    # The previous cluster no longer exists, so this does nothing.
+    member.send_command(build_resume_command())
     assert member.put("anew") == written + REVISION_BUMP + 2

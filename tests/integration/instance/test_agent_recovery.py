@@ -15,8 +15,7 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.instance.agent import OWN_DATA_SOURCE as OWN_DATA
-from etcd_resize.instance.agent import REVISION_BUMP, build_join_command, build_stop_command
+from etcd_resize.instance.agent import OWN_DATA_SOURCE, REVISION_BUMP, build_join_command, build_stop_command
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR
 from playground.host.waiting import wait_until
 from playground.machines import machines
@@ -26,7 +25,7 @@ from tests.support.recovery_member import TIMEOUT_SECONDS, RecoveryMember, serve
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
 
-OWN_DATA_SOURCE = f"{OWN_DATA} {REVISION_BUMP}"
+RESTORE_OWN_DATA = f"{OWN_DATA_SOURCE} {REVISION_BUMP}"
 
 DELAYED_COMMIT_SETTING = "ETCD_BACKEND_BATCH_INTERVAL=1h"
 
@@ -66,7 +65,7 @@ def test_cluster_without_a_quorum_recovers_from_the_data_of_one_member(make: Sta
     assert first.machine.run("systemctl", "is-active", "etcd") == (3, "inactive\n")
     assert first.read_status().revision == written
 
-    first.start_recovery(OWN_DATA_SOURCE)
+    first.start_recovery(RESTORE_OWN_DATA)
     first.wait_until_healthy()
     status = first.wait_for_status(
         lambda status: status.joined and not status.stopped, "it does not rest any more"
@@ -75,7 +74,7 @@ def test_cluster_without_a_quorum_recovers_from_the_data_of_one_member(make: Sta
     assert first.put("next") == written + REVISION_BUMP + 1
     assert (first.previous_data / "snap/db").exists()
     pid = first.machine.run("systemctl", "show", "-p", "MainPID", "etcd")
-    first.start_recovery(OWN_DATA_SOURCE)
+    first.start_recovery(RESTORE_OWN_DATA)
     assert first.machine.run("systemctl", "show", "-p", "MainPID", "etcd") == pid
     assert (status.exit_count, first.read_status().exit_count) == (0, 0)
 
@@ -155,10 +154,10 @@ def test_repeated_command_resumes_a_recovery_after_a_power_failure(make: StartCl
         member.put(f"key-{number}")
         member.stop_etcd()
         steps = (member.root / "etc/etcd-resize/beginning", member.data / "draft/new", member.previous_data)
-        member.start_recovery(OWN_DATA_SOURCE, f"token-{number}")
+        member.start_recovery(RESTORE_OWN_DATA, f"token-{number}")
         wait_until(steps[number].exists, "it has begun", TIMEOUT_SECONDS)
         member.power_cycle()
-        member.start_recovery(OWN_DATA_SOURCE, f"token-{number}")
+        member.start_recovery(RESTORE_OWN_DATA, f"token-{number}")
         member.wait_until_healthy()
         assert member.get(f"key-{number}") == "value"
 
@@ -184,12 +183,12 @@ def test_recovery_on_a_full_volume_keeps_the_data_and_succeeds_once_there_is_spa
         written = member.put("key")
         member.stop_etcd()
         resize_volume(shutil.disk_usage(member.data).used // 1024**2 + 8)
-        member.start_recovery(OWN_DATA_SOURCE)
+        member.start_recovery(RESTORE_OWN_DATA)
         assert member.wait_for_restore_error().endswith("no space left on device")
         assert (member.read_status().stopped, member.read_status().revision) == (True, written)
         assert [path.name for path in member.data.iterdir()] == ["member"]
         resize_volume(400)
-        member.start_recovery(OWN_DATA_SOURCE)
+        member.start_recovery(RESTORE_OWN_DATA)
         member.wait_until_healthy()
         assert member.get("key") == "value"
         assert {path.name for path in member.data.iterdir()} == {"member", "left"}

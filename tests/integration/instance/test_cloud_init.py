@@ -51,9 +51,8 @@ DEBIAN_RELEASES = (
     pytest.param("bookworm", marks=pytest.mark.long),
     pytest.param("trixie", marks=pytest.mark.ci),
 )
-LOGIN_COMMANDS, _ = read_command_blocks("docs/lost-quorum.md")[
-    "Log in to an instance"
-]  # test_lost_quorum.py covers EC2.
+# test_lost_quorum.py covers EC2.
+LOGIN_COMMANDS, _ = read_command_blocks("docs/lost-quorum.md")["Log in to an instance"]
 DPKG_STATUS_PATH = "var/lib/dpkg/status"
 HEALTH_COMMAND = ("sh", "-lc", "etcdctl endpoint health")
 """The health check runs in a login shell, as it does for users, because the shell's profile sets the endpoint."""
@@ -262,7 +261,8 @@ def add_package_repository(root: Path) -> None:
     subprocess.run(["dpkg-deb", "--build", str(package), str(built)], check=True, capture_output=True)
     content = built.read_bytes()
     (repository / "Packages").write_text(
-        f"{USER_PACKAGE_CONTROL}Filename: ./{built.name}\nSize: {len(content)}\nSHA256: {hashlib.sha256(content).hexdigest()}\n"
+        f"{USER_PACKAGE_CONTROL}Filename: ./{built.name}\nSize: {len(content)}\n"
+        f"SHA256: {hashlib.sha256(content).hexdigest()}\n"
     )
     (root / "etc/apt/sources.list.d/own.list").write_text("deb [trusted=yes] file:/srv/own ./\n")
 
@@ -313,7 +313,7 @@ def test_etcd_is_installed_before_user_scripts_and_starts_after_them(
         wait_until(lambda: fetch_status(machine).state == READY, "it is ready", 60)
         observed = machine.run("cat", "/root/seen")
         assert (observed.count("etcdctl version"), observed.count("enabled")) == (3, 6)
-        wait_until(lambda: try_join_command(member.identity), "it takes the order", 60)
+        wait_until(lambda: try_join_command(member.identity), "the instance accepts the command", 60)
         machine.run_until_success(*HEALTH_COMMAND)
         assert "tmpfs" in machine.run("findmnt", "--target", "/var/lib/etcd/default/member/wal")
         for path in (*clocks, "etc/systemd/timesyncd.conf"):

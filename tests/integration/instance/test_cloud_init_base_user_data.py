@@ -137,9 +137,10 @@ def test_stack_changes_only_the_files_of_etcd(release: str) -> None:
     )
     spec = MemberSpec(Identity("etcd", "etcd-1", "10.0.0.1"), "")
     without_stack = set(run_in_container(release, LIST_CHANGES_SCRIPT, document))
+    # Notepad saves files with this byte order mark.
     with_stack = set(
         run_in_container(release, LIST_CHANGES_SCRIPT, render("cloud-init", spec, b"\xef\xbb\xbf" + document))
-    )  # Notepad saves files with this byte order mark.
+    )
     assert any(line.startswith("/srv/later -rw-r--r-- anna:adm ") for line in without_stack)
     assert "order bootcmd x-shellscript-per-boot x-shellscript runcmd" in without_stack
     assert without_stack - with_stack == set()

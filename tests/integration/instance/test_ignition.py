@@ -30,9 +30,9 @@ from tests.support.ignition import (
     FLATCAR_SPEC,
     FLATCAR_UNIT,
     IgnitionMachine,
+    require_ignition_program,
     require_podman_program,
 )
-from tests.support.ignition import require_ignition_program as judge
 
 pytestmark = [pytest.mark.ci, pytest.mark.integration]
 
@@ -57,7 +57,10 @@ def machines(tmp_path: Path) -> Callable[[], IgnitionMachine]:
 def run_ignition_validate(document: bytes) -> str:
     """Return the output of ``ignition-validate``, which is empty if it accepts the document without a warning."""
     process = subprocess.run(
-        [judge("usr/bin/ignition-validate"), "-"], input=document, capture_output=True, check=False
+        [require_ignition_program("usr/bin/ignition-validate"), "-"],
+        input=document,
+        capture_output=True,
+        check=False,
     )
     output = (process.stdout + process.stderr).decode().strip()
     assert bool(process.returncode) == ("error at" in output or "error:" in output), output

@@ -61,7 +61,12 @@ exec /usr/libexec/podman/podman "$@"
 """
 ETCD_UNIT = "etcd-member.service"
 FAKE_SUDO = '#!/bin/sh\nexec "$@"\n'
-STORAGE_CONF = '[storage]\ndriver = "vfs"\nrunroot = "/run/containers/storage"\ngraphroot = "/var/lib/containers/storage"\n'
+STORAGE_CONF = """\
+[storage]
+driver = "vfs"
+runroot = "/run/containers/storage"
+graphroot = "/var/lib/containers/storage"
+"""
 CONTAINERS_CONF = "[containers]\nkeyring = false\n"
 """systemd-nspawn does not allow a keyring in a container."""
 BUILD_IMAGE_SCRIPT = """\
@@ -105,9 +110,8 @@ def boot_as_flatcar(machine: Container, spec: MemberSpec) -> None:
         "group": f"etcd:x:{ETCD_UID}:\n",
     }.items():
         install_file(root / "etc" / name, (rootfs.ensure_rootfs() / "etc" / name).read_text() + line, 0o644)
-    unit = FLATCAR_UNIT.replace(
-        "[Install]", "User=etcd\nExecStopPost=/bin/echo etcd-member\n[Install]"
-    )  # A user's own unit may contain the first line. The second line imitates the output of docker rm.
+    # A user's own unit may contain the first line. The second line imitates the output of docker rm.
+    unit = FLATCAR_UNIT.replace("[Install]", "User=etcd\nExecStopPost=/bin/echo etcd-member\n[Install]")
     install_file(root / "usr/lib/systemd/system/etcd-member.service", unit, 0o644)
     apply_ignition_and_boot(
         machine, replace(spec, image=FEDORA_SPEC.image, version=tools.query_etcd_version(require_etcd()))

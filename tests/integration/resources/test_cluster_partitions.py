@@ -19,11 +19,11 @@ import pytest
 
 from etcd_resize.cloudformation.request import parse_request
 from etcd_resize.engine import executor
-from etcd_resize.engine.stack import Stack as ClusterOfStack
+from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize.handlers import provider
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.maintenance import healing as replacing
+from etcd_resize.maintenance.healing import heal_dead_member
 from etcd_resize.model.membership import ClusterView
 from etcd_resize.planning import resize, rules
 from etcd_resize.resources import cluster
@@ -197,6 +197,7 @@ def handle_event(
 ) -> tuple[dict[str, str] | EtcdResizeError, FakeBucket, FakeInstances]:
     """Handle an event as the function does, and return its response or error, the bucket and the instances."""
     for module in (rules, resize, executor, cluster):
+        assert hasattr(module, "HEALTH_TIMEOUT_SECONDS"), module
         module.HEALTH_TIMEOUT_SECONDS = health_timeout  # type: ignore[attr-defined]
     response: dict[str, str] | EtcdResizeError
     try:
@@ -213,11 +214,9 @@ def simulate_healing(bucket: FakeBucket, instances: FakeInstances, minutes: int)
     services, healing = create_services_with_fake_aws(bucket, instances, clock), ""
     for _ in range(minutes):
         clock.now += 60
-        report = check_cluster_health(ClusterOfStack(services, events.STATE_PREFIX))
+        report = check_cluster_health(Stack(services, events.STATE_PREFIX))
         assert report
-        healing = replacing.heal_dead_member(
-            ClusterOfStack(services, events.STATE_PREFIX), report, 3600.0
-        ).step_text
+        healing = heal_dead_member(Stack(services, events.STATE_PREFIX), report, 3600.0).step_text
     return healing, instances.power_actions
 
 
