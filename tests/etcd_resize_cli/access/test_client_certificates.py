@@ -34,7 +34,7 @@ def events(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
     monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: STACK)
     monkeypatch.setattr(connection, "download_shared_bundle_file", lambda *_: b"key")
     for module in (client_certificates, etcd_users):
-        monkeypatch.setattr(module, "invoke_new", invoke)
+        monkeypatch.setattr(module, "invoke_function_or_require_upgrade", invoke)
     return requests
 
 

@@ -44,7 +44,7 @@ def manager(monkeypatch: pytest.MonkeyPatch) -> FakeSecretsManager:
     created = FakeSecretsManager()
     monkeypatch.setenv("AWS_REGION", "eu-west-1")
     monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: STACK)
-    monkeypatch.setattr("etcd_resize_cli.cloud.account.Account._client", lambda *_: created)
+    monkeypatch.setattr("etcd_resize_cli.cloud.account.Account._create_client", lambda *_: created)
     return created
 
 

@@ -184,7 +184,7 @@ def test_a_dry_run_deletes_only_a_stack_without_other_change_sets(
     others: list[dict[str, str]], status: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cloud = FakeCloudFormation("REVIEW_IN_PROGRESS")
-    monkeypatch.setattr("etcd_resize_cli.deployment.change_sets.failed_creation", lambda *_: None)
+    monkeypatch.setattr("etcd_resize_cli.deployment.change_sets.find_deleted_failed_stack", lambda *_: None)
     monkeypatch.setattr(
         cloud, "get_paginator", lambda _: SimpleNamespace(paginate=lambda **_: [{"Changes": []}])
     )
@@ -250,7 +250,7 @@ def test_restore_reports_completion_except_in_dry_run(
     options: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(
-        commands, "Recovery", lambda *_, **__: SimpleNamespace(to_snapshot=lambda *_, **__: "")
+        commands, "Recovery", lambda *_, **__: SimpleNamespace(restore_snapshot=lambda *_, **__: "")
     )
     monkeypatch.setattr(commands, "_repair_stack", lambda *_: None)
     arguments = build_parser().parse_args(["restore", "s3://bucket/last.db", *options])
@@ -272,7 +272,7 @@ def test_a_dry_run_of_an_upgrade_shows_the_first_step(
     stack = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", {}, {"EtcdVersion": "3.5.36"})
     updates = list[tuple[dict[str, str], str]]()
     changer = SimpleNamespace(
-        say=lambda _: None, update=lambda _, parameters, plan: updates.append((parameters, plan))
+        echo=lambda _: None, update=lambda _, parameters, plan: updates.append((parameters, plan))
     )
     monkeypatch.setattr(commands.upgrade_checks, "fetch_health_report", lambda *_: {})
     monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: stack)

@@ -43,7 +43,7 @@ def run_upgrade(
 
     monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: stack)
     monkeypatch.setattr(
-        commands, "_build_changer_with_role", lambda *_: SimpleNamespace(say=messages.append, update=update)
+        commands, "_build_changer_with_role", lambda *_: SimpleNamespace(echo=messages.append, update=update)
     )
     monkeypatch.setattr(commands.members, "build_replacement_parameters", lambda *_: {"Members": "green"})
     assert (

@@ -211,7 +211,7 @@ def test_delete_prints_restore_command_for_newest_snapshot(
     monkeypatch.setattr(last_snapshot, "fetch_health_report", lambda *_: {"state": "healthy", "members": []})
     monkeypatch.setattr(commands.members, "list_snapshots", lambda *_: snapshots)
     monkeypatch.setattr(commands.service_roles, "get_deletion_role_option", lambda *_: {})
-    watcher = SimpleNamespace(until_rest=lambda: "DELETE_COMPLETE")
+    watcher = SimpleNamespace(wait_for_completion=lambda: "DELETE_COMPLETE")
     monkeypatch.setattr(commands, "StackWatcher", lambda *_: watcher)
     account = SimpleNamespace(client=lambda _: SimpleNamespace(delete_stack=lambda **_: None))
     arguments = build_parser().parse_args(["delete", "--yes", *options])

@@ -94,4 +94,4 @@ def test_repair_waits_for_the_replacement_that_the_parameter_has_held_up(
     monkeypatch.setattr(cluster_repair, "StackWatcher", lambda *_: watcher)
     monkeypatch.setattr(cluster_repair, "get_stack", lambda *_: replace(stack, status=status))
     cluster_repair.resume_healing(account, stack, Console())
-    assert watcher.until_rest.call_count == waits
+    assert watcher.wait_for_completion.call_count == waits

@@ -107,10 +107,10 @@ def uploads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
         service_roles, "apply_service_role", lambda changer, requested=None: (changer, requested)
     )
     for module, name in (
-        (change_sets, "find"),
-        (change_sets, "failed_creation"),
-        (commands, "find"),
-        (preflight, "find"),
+        (change_sets, "find_stack"),
+        (change_sets, "find_deleted_failed_stack"),
+        (commands, "find_stack"),
+        (preflight, "find_stack"),
     ):
         monkeypatch.setattr(module, name, lambda *_: None)
     monkeypatch.setattr(commands.release_files, "get_release_folder", lambda: None)
