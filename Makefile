@@ -141,6 +141,10 @@ licences: .venv/stamp ## write docs/licences.md: the licences of what ships in t
 parameters: .venv/stamp ## write docs/parameters.md: what template.yaml says of its parameters
 	@$(PY) -m scripts.pages.parameters
 
+.PHONY: errors
+errors: .venv/stamp ## write docs/errors.md: the advice for error messages of AWS
+	@$(PY) -m scripts.pages.errors
+
 .PHONY: role
 role: .venv/stamp ## write role.yaml: the permissions that CloudFormation and the functions need
 	@PYTHONPATH=functions $(PY) -m scripts.service_role

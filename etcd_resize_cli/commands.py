@@ -107,11 +107,7 @@ def status(account: Account, name: str, arguments: Namespace) -> int:
     if change := summary.format_stack_status(stack.status):
         print(change)
     if summary.is_failed_status(stack.status):
-        print(
-            failure_report.format_failures(failures, release_files.read_errors_page()).removesuffix(
-                f": {CHECK_STATUS_REMEDY}"
-            )
-        )
+        print(failure_report.format_failures(failures).removesuffix(f": {CHECK_STATUS_REMEDY}"))
     if stack.has_cluster:
         print("", *summary.format_member_table(situation.report, situation.instances), sep="\n")
         notes = (
@@ -284,7 +280,7 @@ def why(account: Account, name: str, _: Namespace) -> int:
         and has_later_operation(client, name, failures)
     ):
         print("A later change has succeeded, so this is over:")
-    print(failure_report.format_failures(failures, release_files.read_errors_page()) or "Nothing has failed.")
+    print(failure_report.format_failures(failures) or "Nothing has failed.")
     if not stack.was_created and (
         bucket_notice := failure_report.describe_retained_bucket(account, stack.id)
     ):

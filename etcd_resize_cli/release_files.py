@@ -1,6 +1,6 @@
-"""Locate the files that are installed with the command: the release that it deploys, and the page of errors.
+"""Locate the release that is installed with the command, and that the command deploys.
 
-The package build generates both. In a checkout, the release is assembled from the sources on demand.
+The package build generates the release. In a checkout, the release is assembled from the sources on demand.
 """
 
 from __future__ import annotations
@@ -71,9 +71,3 @@ def get_build_checksum() -> str:
     from scripts import release  # noqa: PLC0415 - a checkout alone has this
 
     return release.compute_source_checksum(CHECKOUT_DIR)
-
-
-def read_errors_page() -> str:
-    """Return the Markdown page that lists the error messages and their remedies."""
-    page = PACKAGE_DIR / "errors.md"
-    return (page if page.exists() else CHECKOUT_DIR / "docs/errors.md").read_text(encoding="utf-8")

@@ -46,7 +46,6 @@ SOURCE_GLOBS = (
     "functions/**/*.py",
     "functions/**/*.sh",
     "layers/*.txt",
-    "docs/errors.md",
 )
 """The source files of the command and the stack, apart from the templates."""
 CHANGELOG_SECTION_PATTERN = re.compile(

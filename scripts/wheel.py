@@ -37,7 +37,6 @@ class ReleaseHook(BuildHookInterface):  # type: ignore[misc]
         build_data["force_include"] |= {
             str(checksum): release.WHEEL_CHECKSUM_FILE,
             str(release_folder): release.WHEEL_RELEASE_FOLDER,
-            str(Path(self.root, "docs/errors.md")): "etcd_resize_cli/errors.md",
         }
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:  # noqa: ARG002 - hatchling's

@@ -9,7 +9,6 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import paginate
 from etcd_resize.aws.apis import list_stack_events
-from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import is_operation_start
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
@@ -19,10 +18,7 @@ from etcd_resize_cli.diagnosis.advice import look_up_remedy
 def explain_last_failure(account: Account, stack: str) -> str:
     """Return a text that says why the stack's last failed operation failed, and what to do about it."""
     failures = find_last_failures(account.client("cloudformation"), stack)
-    explanation = (
-        format_failures(failures, release_files.read_errors_page())
-        or f"nothing has failed in the stack {stack}"
-    )
+    explanation = format_failures(failures) or f"nothing has failed in the stack {stack}"
     return "\n".join(filter(None, (explanation, describe_retained_bucket(account, stack))))
 
 
@@ -52,14 +48,14 @@ def describe_retained_bucket(account: Account, stack: str) -> str:
     return ""
 
 
-def format_failures(failures: list[StackFailure], errors_page: str) -> str:
-    """Format each failure with its time, stack and resource, and add the remedy from ``errors_page`` if it has one."""
+def format_failures(failures: list[StackFailure]) -> str:
+    """Format each failure with its time, stack and resource, and add the remedy if one is known."""
     lines = []
     for failure in failures:
         lines += [
             f"{failure.at.astimezone():%Y-%m-%d %H:%M:%S}  {failure.stack} {failure.resource}".rstrip(),
             failure.message,
         ]
-        if hint := look_up_remedy(failure.message, errors_page).remedy:
+        if hint := look_up_remedy(failure.message).remedy:
             lines.append(f"What to do: {hint}")
     return "\n".join(lines)

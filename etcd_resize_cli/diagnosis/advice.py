@@ -1,38 +1,41 @@
-"""Look up the remedy for an AWS error message in the table of docs/errors.md. This module does no I/O."""
+"""Look up the remedy for an AWS error message. This module does no I/O."""
 
 from __future__ import annotations
 
 import posixpath
 import re
+from collections.abc import Iterable
 
 from etcd_resize.errors import Problem
+from etcd_resize_cli.diagnosis.aws_errors import AWS_ERROR_ADVICE, Advice
 
-_TABLE_ROW_PATTERN = re.compile(r"^\| (`.+?`) \| (.+) \|$", re.MULTILINE)
 _MARKDOWN_LINK_PATTERN = re.compile(r"\[([^]]+)\]\(([^)#]*)(?:#[^)]*)?\)")
-_BOLD_COMMAND_PATTERN = re.compile(r"\*\*`([^`]+)`\*\*")
-"""A command in bold type, which ``etcd-resize status`` suggests before any other command."""
 
 
-def look_up_remedy(message: str, errors_page: str) -> Problem:
-    """Return an error message as a problem, with the remedy from the table row whose matching text is longest.
+def look_up_remedy(message: str, table: Iterable[Advice] = AWS_ERROR_ADVICE) -> Problem:
+    """Return an error message as a problem, with the advice whose matching pattern is longest.
 
-    In a row, … matches any text. The remedy is empty if no row matches.
+    The remedy is plain text for the terminal. It is empty if no pattern matches.
     """
     line = " ".join(message.split())
-    matches = (
-        (pattern, remedy)
-        for messages, remedy in _TABLE_ROW_PATTERN.findall(errors_page)
-        for pattern in re.findall(r"`([^`]+)`", messages)
-        if re.search(".*".join(re.escape(part.strip()) for part in pattern.split("…")), line)
-    )
-    _, remedy = max(matches, key=lambda match: len(match[0]), default=("", ""))
+    matches = [
+        (pattern, advice)
+        for advice in table
+        for pattern in advice.patterns
+        if _contains_pattern(line, pattern)
+    ]
+    if not matches:
+        return Problem("stack", message)
+    _, advice = max(matches, key=lambda match: len(match[0]))
     plain_remedy = (
-        _MARKDOWN_LINK_PATTERN.sub(_format_link_as_text, remedy)
-        .replace("**", "")
-        .replace("`", "")
-        .replace(r"\|", "|")
+        _MARKDOWN_LINK_PATTERN.sub(_format_link_as_text, advice.remedy).replace("**", "").replace("`", "")
     )
-    return Problem("stack", message, plain_remedy, "".join(_BOLD_COMMAND_PATTERN.findall(remedy)[:1]))
+    return Problem("stack", message, plain_remedy, advice.command)
+
+
+def _contains_pattern(line: str, pattern: str) -> bool:
+    """Return whether the pattern occurs in the line. In the pattern, … matches any text."""
+    return bool(re.search(".*".join(re.escape(part.strip()) for part in pattern.split("…")), line))
 
 
 def _format_link_as_text(link: re.Match[str]) -> str:

@@ -7,7 +7,6 @@ from dataclasses import replace
 
 from etcd_resize import errors
 from etcd_resize.model.serialization import to_dict
-from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
 from etcd_resize_cli.cloud.stack_watcher import poll_until
@@ -39,12 +38,8 @@ def observe_stack(
         return observe(), []
     with ThreadPoolExecutor() as pool:
         failures_future = pool.submit(find_last_failures, account.client("cloudformation"), stack.id)
-        situation, last_failures, errors_page = (
-            observe(),
-            [*failures_future.result()],
-            release_files.read_errors_page(),
-        )
-    commands = (look_up_remedy(failure.message, errors_page).command for failure in last_failures)
+        situation, last_failures = observe(), failures_future.result()
+    commands = (look_up_remedy(failure.message).command for failure in last_failures)
     return replace(situation, prerequisite_command=next(filter(None, commands), "")), last_failures
 
 

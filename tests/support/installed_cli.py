@@ -21,7 +21,6 @@ def install_cli(playground: Playground) -> Path:
     program, package = folder / "etcd-resize", folder / "etcd_resize_cli"
     if not program.exists():
         shutil.copytree(ROOT / package.name, package, ignore=shutil.ignore_patterns("__pycache__"))
-        shutil.copy(ROOT / "docs/errors.md", package)
         (folder / release.WHEEL_CHECKSUM_FILE).write_text(release.compute_source_checksum(), encoding="utf-8")
         release.write_artifacts(playground.directory / "build", package / "release")
         program.write_text(LAUNCHER_TEMPLATE.format(folder=folder, python=sys.executable), encoding="utf-8")

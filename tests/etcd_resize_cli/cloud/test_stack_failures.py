@@ -131,14 +131,16 @@ def test_failure_is_resolved_when_a_later_change_has_succeeded() -> None:
         assert has_later_operation(cloud, ROOT_STACK_ID, find_last_failures(cloud, ROOT_STACK_ID)) == resolved
 
 
-def test_failure_report_includes_advice_from_errors_page() -> None:
-    page = "| error message | what to do |\n|---|---|\n| `… could not install etcd: …` | Use [another](x.md) image. |\n"
+def test_failure_report_includes_advice_for_known_aws_errors() -> None:
     failed = find_last_failures(
         FakeCloudFormation(root=FAILED_UPDATE_EVENTS, child=CHILD_STACK_EVENTS), ROOT_STACK_ID
     )
-    assert format_failures(failed, page).splitlines()[1:] == [
-        ERROR_MESSAGE,
-        "What to do: Use another (docs/x.md) image.",
+    assert format_failures(failed).splitlines()[1:] == [ERROR_MESSAGE]
+    known = StackFailure(failed[0].at, "etcd", "Instance", "Invalid BASE64 encoding of user data")
+    assert format_failures([known]).splitlines()[1:] == [
+        known.message,
+        "What to do: Your own template uses only the start of a member's UserData. Add the other parts"
+        " (docs/custom-resources.md).",
     ]
 
 

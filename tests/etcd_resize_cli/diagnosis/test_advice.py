@@ -1,6 +1,6 @@
 """Test the advice for error messages.
 
-The messages of the functions contain their own remedy. For the messages of AWS, the remedy is in docs/errors.md.
+The messages of the functions contain their own remedy. For the messages of AWS, the command has a table of remedies.
 """
 
 from __future__ import annotations
@@ -9,17 +9,17 @@ import pytest
 
 from etcd_resize.errors import EtcdResizeError
 from etcd_resize_cli.diagnosis.advice import look_up_remedy
-from playground.host.tools import ROOT
+from etcd_resize_cli.diagnosis.aws_errors import Advice
 from tests.support.fake_stack import FakeStack
 
-ERRORS_PAGE = (ROOT / "docs/errors.md").read_text(encoding="utf-8")
-SAMPLE_ERRORS_PAGE = r"""
-| error message | what to do |
-|---|---|
-| `is not healthy` | Wait. |
-| `… is not healthy, and leads`, `has no leader` | See [what to do](operations.md#no-leader), then **type** `a \| b`. |
-| `cannot read …: no such key` | Ask [AWS](https://aws.amazon.com/), or [look above](#errors). |
-"""
+SAMPLE_TABLE = (
+    Advice(("is not healthy",), "Wait."),
+    Advice(
+        ("… is not healthy, and leads", "has no leader"),
+        "See [what to do](operations.md#no-leader), then **type** `a | b`.",
+    ),
+    Advice(("cannot read …: no such key",), "Ask [AWS](https://aws.amazon.com/), or [look above](#errors)."),
+)
 
 
 def provoke_refusal(world: FakeStack, **settings: str) -> str:
@@ -40,7 +40,7 @@ def test_refusal_without_quorum_recommends_repair() -> None:
 def test_function_error_contains_its_remedy_and_matches_no_table_row(setting: dict[str, str]) -> None:
     message = provoke_refusal(FakeStack(), **setting)
     assert f": set {next(iter(setting))}" in message
-    assert look_up_remedy(message, ERRORS_PAGE).remedy == ""
+    assert look_up_remedy(message).remedy == ""
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_function_error_contains_its_remedy_and_matches_no_table_row(setting: di
     ],
 )
 def test_longest_matching_row_is_returned_as_plain_text(message: str, expected: str) -> None:
-    assert look_up_remedy(message, SAMPLE_ERRORS_PAGE).remedy == expected
+    assert look_up_remedy(message, SAMPLE_TABLE).remedy == expected
 
 
 @pytest.mark.parametrize(
@@ -85,21 +85,19 @@ def test_longest_matching_row_is_returned_as_plain_text(message: str, expected: 
     ],
 )
 def test_aws_error_messages_have_advice(message: str, expected: str) -> None:
-    assert expected in look_up_remedy(message, ERRORS_PAGE).remedy
+    assert expected in look_up_remedy(message).remedy
 
 
 def test_expired_credentials_and_missing_role_permissions_have_advice() -> None:
     expired_message = "The security token included in the request is expired (Service: Ec2, Status Code: 403)"
-    assert (
-        "run etcd-resize role, and repeat the change" in look_up_remedy(expired_message, ERRORS_PAGE).remedy
-    )
+    assert "run etcd-resize role, and repeat the change" in look_up_remedy(expired_message).remedy
     denied_message = (
         "User: arn:aws:sts::1:assumed-role/etcd-resize/AWSCloudFormation is not authorized to perform: s3:X"
     )
-    assert look_up_remedy(denied_message, ERRORS_PAGE).remedy.startswith(
+    assert look_up_remedy(denied_message).remedy.startswith(
         "The service role lacks a permission. Run etcd-resize role, and"
     )
-    assert look_up_remedy(denied_message, ERRORS_PAGE).command == "etcd-resize role"
+    assert look_up_remedy(denied_message).command == "etcd-resize role"
 
 
 @pytest.mark.parametrize(
@@ -124,4 +122,4 @@ def test_expired_credentials_and_missing_role_permissions_have_advice() -> None:
     ],
 )
 def test_errors_from_new_accounts_and_deleted_resources_have_advice(message: str, expected: str) -> None:
-    assert expected in look_up_remedy(message, ERRORS_PAGE).remedy
+    assert expected in look_up_remedy(message).remedy

@@ -1,0 +1,214 @@
+"""List the error messages of AWS for which the command has advice.
+
+docs/errors.md is generated from this table. Run ``make errors`` after changing it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Advice:
+    """The remedy for one cause of failure, and the error messages that reveal this cause."""
+
+    patterns: tuple[str, ...]
+    """The texts to search for in an error message. In a pattern, … matches any text."""
+    remedy: str
+    """What the user should do. It may contain Markdown code spans, bold text, and links that are relative to ``docs/``."""
+    command: str = ""
+    """The command that must run before any other change can succeed. ``etcd-resize status`` suggests it first."""
+
+
+AWS_ERROR_ADVICE = (
+    Advice(
+        ("already has a route with destination-prefix-list-id",),
+        "These route tables already have an S3 gateway endpoint, perhaps from an earlier stack. Deploy again with"
+        " `'RouteTableIds=\"\"'`.",
+    ),
+    Advice(
+        ("ConflictingDomainExists",),
+        "Another stack in this VPC has the same `Domain`. Deploy with `Domain=` and another name.",
+    ),
+    Advice(
+        ("conflicts with another subnet",),
+        "The subnets of `network.yaml` cannot move to other zones. Set `Zones` to its earlier value, or create a"
+        " new stack.",
+    ),
+    Advice(
+        ("for parameter name",),
+        "This region has no such VPC or subnet. In lists, write no spaces: `sam` drops what follows a space.",
+    ),
+    Advice(
+        ("has already been associated with the hosted zone",),
+        "The VPC has a zone of this name. Choose another `Domain`, or delete the zone if no stack uses it.",
+    ),
+    Advice(
+        ("has a dependent object",),
+        "Run `etcd-resize delete`, which also deletes what a rollback has left. If that fails, too, AWS has not"
+        " deleted the functions' network interfaces yet. Wait half an hour, and repeat it. After that, delete the"
+        " interfaces of this security group in the EC2 console.",
+    ),
+    Advice(
+        ("Fn::Select cannot select nonexistent value",),
+        "`network.yaml` needs two availability zones with default subnets. Run `aws ec2 create-default-subnet`,"
+        " or use another region.",
+    ),
+    Advice(
+        ("HostedZoneNotEmpty", "non-required resource record sets"),
+        "The stack's hosted zone still has DNS records. If another stack has set `HostedZoneId` to this zone,"
+        " delete that stack first. Otherwise, delete all records except `NS` and `SOA` in the Route 53 console."
+        " Then delete the stack again.",
+    ),
+    Advice(
+        ("is invalid or cannot be assumed",),
+        "The stack's service role was deleted. `etcd-resize role` creates the role `etcd-resize` again. Create"
+        " any other role again with the same name.",
+        command="etcd-resize role",
+    ),
+    Advice(
+        ("kms:UpdateKeyDescription",),
+        "Release 0.3 did not allow another `ClusterName`. Run `aws cloudformation continue-update-rollback"
+        " --stack-name etcd --resources-to-skip CertificatesKey`, and leave `ClusterName` as it was.",
+    ),
+    Advice(
+        ("Member must have length less than or equal to 64",),
+        "The name of the stack can have 52 characters, or 33 if [your own template](../examples/README.md) nests"
+        " this stack. Delete the stack, and choose a shorter name.",
+    ),
+    Advice(
+        ("role/etcd-resize/",),
+        "The service role lacks a permission. Run `etcd-resize role`, and repeat the change. If the role was up"
+        " to date, allow it the action that the message names, in its policies and in your service control"
+        " policies, and please report the message.",
+        command="etcd-resize role",
+    ),
+    Advice(
+        ("security token included in the request is expired",),
+        "Your credentials expired before CloudFormation had finished. Sign in again, run `etcd-resize role`, and"
+        " repeat the change: CloudFormation renews the credentials of [this role](security.md#the-service-role)."
+        " If a rollback has failed, continue it first.",
+    ),
+    Advice(
+        ("No changes to deploy",),
+        "The parameters have these values already, or a name is misspelled: `sam` ignores unknown names."
+        " `etcd-resize deploy` reports them.",
+    ),
+    Advice(
+        ("Rate exceeded", "PriorRequestNotComplete", "still processing a prior request"),
+        "AWS limits the rate of changes. Deploy again. If you replaced all members of a stack that release 0.4 or"
+        " earlier created, replace one at a time instead, as with `etcd-resize replace etcd-1`.",
+    ),
+    Advice(
+        ("not supported in your requested Availability Zone",),
+        "Choose other `SubnetIds`: `etcd-resize vpc --instance-type TYPE` prints those that have this type. For a"
+        " new VPC of `network.yaml`, add `$(etcd-resize vpc --zones)` to the parameters.",
+    ),
+    Advice(
+        ("does not match the architecture",),
+        "`ImageId` and `InstanceType` need the same processor architecture.",
+    ),
+    Advice(
+        ("not eligible for Free Tier",),
+        "Choose an `InstanceType` that is, or leave the free plan of your AWS account.",
+    ),
+    Advice(
+        ("subnets contain availability zone Lambda doesn't support",),
+        "Choose `SubnetIds` in other availability zones. For a new VPC of `network.yaml`, add `$(etcd-resize vpc"
+        " --zones)` to the parameters.",
+    ),
+    Advice(
+        ("sufficient … capacity in the Availability Zone",),
+        "AWS has no capacity for this instance type in that zone at the moment. Deploy again later, or choose"
+        " another `InstanceType`.",
+    ),
+    Advice(
+        ("TemplateURL must reference a valid S3 object",),
+        "A file that was uploaded for the stack was deleted. Deploy this stack again.",
+    ),
+    Advice(
+        (
+            "Function not found",
+            "Layer version … does not exist",
+            "does not exist or is not attachable",
+            "is in DELETE_… state and can not be updated",
+        ),
+        "Somebody has deleted [a part of the stack](operations.md#deleted-parts). Run `etcd-resize repair`.",
+    ),
+    Advice(
+        ("KMS.DisabledException", "KMS.KMSInvalidStateException"),
+        "A KMS key is disabled, or about to be deleted. If it is the stack's key, run `etcd-resize repair`.",
+    ),
+    Advice(
+        ("NoSuchHostedZone",),
+        "`HostedZoneId` is wrong, or somebody has deleted the zone. Run `etcd-resize status`.",
+    ),
+    Advice(
+        ("S3 Error Code: NoSuchKey",),
+        "The uploaded code of a function was deleted. If the rollback has failed, run `etcd-resize repair`. Then"
+        " deploy again.",
+    ),
+    Advice(
+        ("'MemorySize' value failed to satisfy constraint",),
+        "Your account limits the memory of Lambda functions to the number in the message. Deploy again with"
+        " `SnapshotCheckMemory=512`, or with that number. If your snapshots need more, ask AWS Support to raise"
+        " the limit, which Service Quotas does not show.",
+    ),
+    Advice(
+        ("TooManyRequestsException",),
+        "The account's limit of concurrent Lambda executions is too low. In the Service Quotas console, choose"
+        " AWS Lambda and **Concurrent executions**.",
+    ),
+    Advice(
+        ("is smaller than snapshot",),
+        "The image needs a larger volume. Deploy with the `VolumeSize` that the message names.",
+    ),
+    Advice(
+        ("Client error on launch",),
+        "EC2 cannot encrypt the volume. If your account's default key for EBS is a KMS key of your own, enable"
+        " it, and let the stack's service role use it. The same holds for the key of an encrypted image.",
+    ),
+    Advice(
+        ("Unable to fetch parameters",),
+        "`ImageId` must be the name of an SSM parameter in this region. If you have deleted it, `etcd-resize"
+        " repair` creates it again. Or deploy with another `ImageId`.",
+    ),
+    Advice(
+        ("is in ROLLBACK_COMPLETE state and can not be updated",),
+        "The first deploy has failed, and `etcd-resize why` says why. Correct that. Then run `etcd-resize"
+        " deploy`, which deletes the rest first, or `etcd-resize delete` and `sam deploy`.",
+    ),
+    Advice(
+        ("PendingVerification", "request for accessing resources in this region is being validated"),
+        "AWS verifies a new account before its first instance in a region. Wait for AWS's e-mail, which can take"
+        " hours, and deploy again.",
+    ),
+    Advice(
+        ("explicit deny in a service control policy",),
+        "Your organization forbids this call. If it demands tags, add `--tag NAME=VALUE` to `etcd-resize role`"
+        " and `etcd-resize deploy`. Otherwise, show the message to its administrator.",
+    ),
+    Advice(
+        ("Invalid BASE64 encoding of user data",),
+        "Your own template uses only the start of a member's UserData. [Add the other"
+        " parts](custom-resources.md#long-userdata).",
+    ),
+    Advice(
+        ("Update of resource type is not permitted",),
+        "You deployed another template over a stack. For a stack of an [example](../examples/README.md), build"
+        " that example, then add `--config-env example` to `sam deploy`. For any other stack, run `make build`,"
+        " then `sam deploy` without this option.",
+    ),
+    Advice(
+        ("Validation failed with", "AWS::EarlyValidation"),
+        "CloudFormation refused the template. If `etcd-resize why` has no reason, update the AWS CLI.",
+    ),
+    Advice(
+        ("VcpuLimitExceeded", "more vCPU capacity than your current vCPU limit"),
+        "A `t4g.small` has two vCPUs, a new account can have five, and a replacement needs them for the old and"
+        " the new instance. If the first deploy failed, run `etcd-resize deploy InstanceType=c6g.medium`, which"
+        " has one vCPU, or `c7a.medium` with an amd64 image. If a replacement failed, replace one member at a"
+        " time. Or request twice the cluster's vCPUs: in the Service Quotas console, choose Amazon EC2 and **Running"
+        " On-Demand Standard instances**.",
+    ),
+)
