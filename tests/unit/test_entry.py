@@ -24,12 +24,13 @@ BARE_PYTHON_COMMAND = [sys.executable, "-I", "-S", "-c"]
 """The command that runs Python with only its standard library."""
 PROGRAM = """
 import json, sys
+from unittest.mock import patch
 sys.path.insert(0, sys.argv[1])
 from etcd_resize import entry
 from etcd_resize.cloudformation import response
 class Context:
     invoked_function_arn = sys.argv[3]
-response.send = lambda url, answer, remaining: print(json.dumps({**answer, "url": url}))
+patch.object(response, "send_response", lambda url, body, _: print(json.dumps({**body, "url": url}))).start()
 getattr(entry, sys.argv[2])(json.loads(sys.argv[4]), Context)
 """
 EXPECTED_MESSAGE = "without its packages (No module named 'crhelper'): run make build, then sam deploy"

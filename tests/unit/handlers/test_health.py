@@ -501,7 +501,7 @@ def test_status_command_changes_nothing(
     monkeypatch.setattr(stacks, "require_cluster_stack", lambda *_: None)
     monkeypatch.setattr(stacks, "invoke_function", lambda *call: health.handler(call[-1], context))
     monkeypatch.setattr(resource_inventory, "take_inventory", lambda *_: resource_inventory.Inventory())
-    for name in ("instances", "alarms", "idle_schedules"):
+    for name in ("list_instances", "list_firing_alarms", "list_disabled_schedules"):
         monkeypatch.setattr(members, name, lambda *_, **__: [])
     written = dict(world.etcd.written)
     with monkeypatch.context() as forbidden:

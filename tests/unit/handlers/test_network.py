@@ -293,7 +293,7 @@ def test_domain_used_only_by_another_cluster_is_refused(
             return {"10.0.0.5": "etcd-1"}
 
     monkeypatch.setattr(network, "HostedZone", Zone)
-    monkeypatch.setattr(FakeEc2, "providers", lambda *_: {"other"}, raising=False)
+    monkeypatch.setattr(FakeEc2, "find_providers", lambda *_: {"other"}, raising=False)
     with pytest.raises(Refused, match=r"etcd.internal has the members of another cluster \(etcd-1\)"):
         send_defaults_event(monkeypatch, FakeEc2(), HostedZoneId="Z1")
     with pytest.raises(Refused, match="set another Domain"):
@@ -305,7 +305,7 @@ def test_domain_used_only_by_another_cluster_is_refused(
     )
     assert send_defaults_event(monkeypatch, FakeEc2()), "a zone of its own is new"
     for harmless in ({"other", "arn"}, set[str]()):  # a rollback, and members that are terminated
-        monkeypatch.setattr(FakeEc2, "providers", lambda *_, providers=harmless: providers)
+        monkeypatch.setattr(FakeEc2, "find_providers", lambda *_, providers=harmless: providers)
         assert send_defaults_event(monkeypatch, FakeEc2(), HostedZoneId="Z1")
 
 

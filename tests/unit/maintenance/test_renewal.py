@@ -218,7 +218,7 @@ def test_resize_during_renewal_knows_all_certificates(
     ("shown", "reason"),
     [
         (lambda _, stranger: stranger, "shows a certificate that no authority of its cluster has signed"),
-        (lambda world, _: world.instance(1).certificate, "shows the certificate of another member"),
+        (lambda world, _: world.find_instance(1).certificate, "shows the certificate of another member"),
         (
             lambda *_: "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
             "shows no certificate of a member",

@@ -8,14 +8,34 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.engine.services import Services
+from etcd_resize.aws.bucket import KeyStore, SnapshotStore, StateStore
+from etcd_resize.aws.ec2 import Instances
+from etcd_resize.engine.services import Gateway, ProxyClient, Services
 from tests.support.fake_stack import FakeStack
 
 MUTATING_CALLS = {
-    *("write_state", "copy", "archive", "write", "replace", "order", "protect", "unprotect"),
-    *("add_learner", "promote", "remove", "move_leader", "publish", "write_clients"),
+    method.__name__
+    for method in (
+        StateStore.write_state,
+        StateStore.write_clients,
+        SnapshotStore.upload_etcd_archive,
+        KeyStore.write_document,
+        KeyStore.replace_document,
+        Instances.protect,
+        Instances.unprotect,
+        ProxyClient.send_command,
+        Gateway.copy,
+        Gateway.add_learner,
+        Gateway.promote,
+        Gateway.remove,
+        Gateway.move_leader,
+        Gateway.publish,
+    )
 }
-"""The names of all calls with which the function changes external state."""
+"""The names of the calls with which the function changes external state.
+
+The names are taken from the methods, so that a renamed method cannot silently drop out of the crash tests.
+"""
 
 
 class Killed(BaseException):

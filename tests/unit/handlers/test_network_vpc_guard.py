@@ -1,4 +1,4 @@
-"""A stack refuses to move to another VPC, and never refuses the rollback of that attempt."""
+"""Test that a stack refuses to move to another VPC, and never refuses the rollback of that attempt."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def build_request(action: str, vpc: str) -> dict[str, Any]:
 
 def fake_account(monkeypatch: pytest.MonkeyPatch, vpcs: set[str], resources: Collection[str]) -> None:
     monkeypatch.setattr(network, "NetworkInterfaces", lambda: Mock(find_member_vpcs=lambda _: vpcs))
-    monkeypatch.setattr(network, "Stacks", lambda: Mock(resources=lambda _: resources))
+    monkeypatch.setattr(network, "Stacks", lambda: Mock(list_resources=lambda _: resources))
 
 
 def test_another_vpc_is_refused_and_the_rollback_is_accepted() -> None:
