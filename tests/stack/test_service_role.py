@@ -60,11 +60,12 @@ def test_stack_of_release_0_4_adopts_the_role_and_keeps_its_dns_records(
     assert find_dns_record_owners(playground) == {"1": {"Names"}, "2": {"Names"}, "3": {"PublishedNames"}}
 
     create_old_role(playground)  # This happens after `sam deploy` without `etcd-resize role`.
-    assert "Next: etcd-resize role" in desk.run_commands(["etcd-resize status"])
+    advice = f"Next: etcd-resize --stack {STACK_NAME} role"
+    assert advice in desk.run_commands(["etcd-resize status"])
     printed = desk.run_commands(["! etcd-resize restore s3://bucket/missing.db --yes"])
     assert "Warning: the service role" in printed
     assert "cannot read the snapshot" in printed, "the revision alone does not stop a restore"
-    assert "Next: etcd-resize role" not in desk.run_commands(["etcd-resize role", "etcd-resize status"])
+    assert advice not in desk.run_commands(["etcd-resize role", "etcd-resize status"])
 
     all_members = f"{STACK_NAME}-1, {STACK_NAME}-2, {STACK_NAME}-3"
     assert_dry_run_only_previews(desk, world, "etcd-resize replace --all", f"replaced: {all_members}")
