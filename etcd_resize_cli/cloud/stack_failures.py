@@ -13,7 +13,7 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws.apis import list_stack_events
+from etcd_resize.aws.queries import list_stack_events
 from etcd_resize_cli.cloud.events import (
     STACK_RESOURCE_TYPE,
     StackEvent,

@@ -12,7 +12,7 @@ from typing import TypeVar
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize.aws.apis import list_stack_events
+from etcd_resize.aws.queries import list_stack_events
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, parse_first_step
 from etcd_resize_cli.cloud import events
 from etcd_resize_cli.cloud.account import Account

@@ -12,7 +12,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize import errors
 from etcd_resize.aws import paginate, parse_stack_parameters
-from etcd_resize.aws.apis import iter_failed_creations
+from etcd_resize.aws.queries import iter_failed_creations
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.templates import TemplateLoader

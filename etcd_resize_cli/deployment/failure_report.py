@@ -8,7 +8,7 @@ from itertools import takewhile
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import paginate
-from etcd_resize.aws.apis import list_stack_events
+from etcd_resize.aws.queries import list_stack_events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import is_operation_start
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures

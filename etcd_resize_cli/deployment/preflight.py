@@ -14,8 +14,7 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from etcd_resize.aws.apis import list_stack_resources
-from etcd_resize.aws.ec2 import parse_image
+from etcd_resize.aws.queries import list_stack_resources, parse_image
 from etcd_resize.errors import Problem
 from etcd_resize.planning.rules import find_volume_size_warning
 from etcd_resize_cli.cloud.account import Account

@@ -23,7 +23,7 @@ from etcd_resize.aws import (
     paginate,
     parse_tags,
 )
-from etcd_resize.aws.apis import list_stack_resources
+from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.errors import Missing
 from etcd_resize.etcd.releases import resolve_archive_url
 from etcd_resize.model.records import (

@@ -16,7 +16,7 @@ from typing import Any
 from rich.console import Console
 
 from etcd_resize.aws import build_update_parameters
-from etcd_resize.aws.apis import list_stack_events
+from etcd_resize.aws.queries import list_stack_events
 from etcd_resize.model.records import parse_stack_name
 from etcd_resize_cli.cloud import uploads
 from etcd_resize_cli.cloud.account import Account

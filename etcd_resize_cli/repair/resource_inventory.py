@@ -19,7 +19,7 @@ from urllib.parse import unquote
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import get_error_code, paginate
-from etcd_resize.aws.apis import list_stack_resources
+from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.errors import REPAIR_COMMAND, Problem
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.planning import vpc

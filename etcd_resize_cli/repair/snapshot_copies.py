@@ -10,10 +10,15 @@ from typing import Any
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import format_aws_error, paginate
-from etcd_resize.aws.bucket import get_bucket_region
-from etcd_resize.maintenance.offsite_copies import AUTHORITY_EXPORT_FILE, PARAMETERS_FILE, SNAPSHOTS_PREFIX
+from etcd_resize.aws.queries import get_bucket_region
 from etcd_resize.model import snapshot_names
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, MEMBER_NUMBERS
+from etcd_resize.model.records import (
+    AUTHORITY_EXPORT_FILE,
+    AUTOMATIC_REPLACEMENT_PARAMETER,
+    MEMBER_NUMBERS,
+    PARAMETERS_FILE,
+    SNAPSHOTS_PREFIX,
+)
 from etcd_resize_cli.cloud import networks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.deployment import release_template

@@ -15,15 +15,13 @@ from functools import cached_property, partial
 from typing import Any
 
 from etcd_resize.aws import find_instances
-from etcd_resize.aws.apis import SECRET_KEY_SEPARATOR, extract_password, list_stack_resources
-from etcd_resize.aws.bucket import get_member_record_key
-from etcd_resize.aws.ec2 import parse_image
+from etcd_resize.aws.queries import SECRET_KEY_SEPARATOR, extract_password, list_stack_resources, parse_image
 from etcd_resize.cloudformation.request import parse_stored_settings
-from etcd_resize.engine.services import Gateway, ProxyClient
+from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
 from etcd_resize.instance import base_user_data
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import Credentials, DesiredMember, User
-from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT, State, StoredSettings
+from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT, State, StoredSettings, get_member_record_key
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_dict
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning.rules import choose_snapshot_source

@@ -13,9 +13,11 @@ this list call those below them:
     aws/               the calls to AWS
     planning/          the decisions, which do no I/O
     cloudformation/    CloudFormation's events and responses
-    etcd/              etcd's releases, API and file formats
+    etcd/              etcd's releases, API and file formats, and the client of the proxy function
     instance/          the UserData and the agent of an instance
     model/             the value types that all other packages use
+
+The import-linter contracts in ``pyproject.toml`` enforce this order, and list the modules that the command may import.
 """
 
 import os

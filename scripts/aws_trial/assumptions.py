@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from itertools import combinations
 from typing import TypeAlias
 
-from etcd_resize.engine.services import CHANGE_START_TIMEOUT_SECONDS
+from etcd_resize.etcd.proxy_client import CHANGE_START_TIMEOUT_SECONDS
 from etcd_resize_cli.cloud.stacks import CLUSTER_RESOURCE_TYPE
 from etcd_resize_cli.deployment.quota import Usage
 from scripts.aws_trial.capacity import LEAST_CONCURRENCY, MOST_MEMBERS

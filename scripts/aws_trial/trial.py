@@ -26,11 +26,11 @@ from botocore.exceptions import ClientError
 
 from etcd_resize.aws import find_instances
 from etcd_resize.aws.apis import LambdaFunction
-from etcd_resize.aws.bucket import get_bucket_region
 from etcd_resize.aws.copy_bucket import CopyBucket
 from etcd_resize.aws.ec2 import Instances
-from etcd_resize.engine.services import ProxyClient
+from etcd_resize.aws.queries import get_bucket_region
 from etcd_resize.errors import EtcdResizeError
+from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.model.membership import parse_host
 from etcd_resize_cli import __main__ as command
 from etcd_resize_cli import release_files

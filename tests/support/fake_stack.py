@@ -16,8 +16,9 @@ from functools import cache
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from etcd_resize.engine.services import Attributes, ProxyClient, Services
+from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.errors import Refused, Retryable
+from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.etcd.releases import DISTRIBUTION
 from etcd_resize.handlers.etcd_proxy import EtcdProxy
 from etcd_resize.model.membership import DesiredMember, Identity, build_client_url

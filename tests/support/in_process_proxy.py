@@ -6,8 +6,8 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from etcd_resize.engine.services import Invoke, ProxyClient
 from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.etcd.proxy_client import Invoke, ProxyClient
 from etcd_resize.handlers.etcd_proxy import EtcdProxy
 from etcd_resize.instance.agent import AgentClient
 from etcd_resize.model.plan import Clock

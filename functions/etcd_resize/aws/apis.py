@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from functools import cache
 from typing import Any
 
@@ -18,10 +18,15 @@ from etcd_resize.aws import (
     format_aws_error,
     get_error_code,
     lazy_client,
-    paginate,
     parse_stack_parameters,
     parse_tags,
     translate_aws_errors,
+)
+from etcd_resize.aws.queries import (
+    SECRET_KEY_SEPARATOR,
+    extract_password,
+    iter_failed_creations,
+    list_stack_resources,
 )
 from etcd_resize.errors import RETRY_LATER_REMEDY, Refused, Unanswered, Unreached
 from etcd_resize.model.plan import CHECK_STATUS_REMEDY
@@ -90,45 +95,6 @@ def _get_lambda_client(timeout: float) -> Any:
 
 _CAPABILITIES = ["CAPABILITY_IAM", "CAPABILITY_AUTO_EXPAND"]
 """The capabilities that template.yaml needs, because it has IAM roles and uses the SAM transform."""
-_DELETED_STATUSES = {"DELETE_COMPLETE", "DELETE_SKIPPED"}
-_COMPLETE_STATUSES = {"CREATE_COMPLETE", "UPDATE_COMPLETE", "IMPORT_COMPLETE"}
-_OPTIONAL_EVENT_FIELDS = ("LogicalResourceId", "PhysicalResourceId", "ResourceType", "ResourceStatus")
-
-
-def list_stack_events(cloudformation: Any, stack: str) -> Iterator[Mapping[str, Any]]:
-    """Yield the events of a stack, the newest first. The next page is read only when it is needed.
-
-    CloudFormation may omit an event's resource and status, like the ID of a resource that it could not create. These
-    fields are then empty strings, which equal no real ID, type or status.
-    """
-    for event in paginate(cloudformation, "describe_stack_events", "StackEvents", StackName=stack):
-        yield {**dict.fromkeys(_OPTIONAL_EVENT_FIELDS, ""), **event}
-
-
-def iter_failed_creations(cloudformation: Any, name: str) -> Iterator[Mapping[str, Any]]:
-    """Yield the descriptions of the deleted stacks with this name that were never complete, newest first.
-
-    The descriptions are in the format of DescribeStacks. The iteration ends at the last stack that was complete.
-    CloudFormation keeps deleted stacks for 90 days.
-    """
-    deleted = paginate(cloudformation, "list_stacks", "StackSummaries", StackStatusFilter=["DELETE_COMPLETE"])
-    same_name = [stack for stack in deleted if stack["StackName"] == name]
-    for stack in sorted(same_name, key=lambda stack: stack["CreationTime"], reverse=True):
-        stack_id = stack["StackId"]
-        events = list_stack_events(cloudformation, stack_id)
-        statuses = {event["ResourceStatus"] for event in events if event["PhysicalResourceId"] == stack_id}
-        if "CREATE_IN_PROGRESS" in statuses and not statuses & _COMPLETE_STATUSES:
-            yield cloudformation.describe_stacks(StackName=stack_id)["Stacks"][0]
-        elif (
-            "REVIEW_IN_PROGRESS" not in statuses or statuses & _COMPLETE_STATUSES
-        ):  # A stack that only ever had a change set is skipped.
-            return
-
-
-def list_stack_resources(cloudformation: Any, stack: str) -> list[Mapping[str, Any]]:
-    """Return the resources that a stack currently has, in the format of ListStackResources."""
-    summaries = paginate(cloudformation, "list_stack_resources", "StackResourceSummaries", StackName=stack)
-    return [resource for resource in summaries if resource["ResourceStatus"] not in _DELETED_STATUSES]
 
 
 class Stacks:
@@ -179,12 +145,6 @@ class Stacks:
             )
 
 
-SECRET_KEY_SEPARATOR = ":SecretString:"  # noqa: S105 - no password
-"""Separates the name of a JSON secret from a key in it, as in CloudFormation's dynamic references."""
-_DEFAULT_JSON_KEY = "password"
-"""The JSON key under which Secrets Manager itself stores a password."""
-
-
 class Secrets:
     """A client for the passwords in Secrets Manager."""
 
@@ -201,34 +161,3 @@ class Secrets:
             response = boto3.client("secretsmanager", config=CLIENT_CONFIG).get_secret_value(SecretId=name)
         # A secret that was created from a file ends with a line break.
         return extract_password(response.get("SecretString", ""), key, name).rstrip("\r\n")
-
-
-def extract_password(text: str, key: str, name: str) -> str:
-    """Return the password in the text of the secret ``name``.
-
-    If the text is not a JSON object, it is the password. Otherwise, the password is the value of ``key``, or
-    without a key the value of "password", or else the only string value. Raises Refused if there is no such value.
-    """
-    try:
-        values: Any = json.loads(text)
-    except ValueError:
-        values = None
-    if not isinstance(values, dict):
-        if key or not text:
-            expected = f"JSON with a text called {key}" if key else "a text, and not binary"
-            raise Refused(
-                f"the secret {name} must be {expected}", "correct EtcdPasswordSecret, or the secret"
-            )
-        return text
-    string_values = {field_name: value for field_name, value in values.items() if isinstance(value, str)}
-    chosen_key = key or (
-        _DEFAULT_JSON_KEY
-        if _DEFAULT_JSON_KEY in string_values or len(string_values) != 1
-        else next(iter(string_values))
-    )
-    if chosen_key not in string_values:
-        raise Refused(
-            f"the secret {name} is JSON with the keys {', '.join(values)}",
-            f"set EtcdPasswordSecret={name}{SECRET_KEY_SEPARATOR} and the key of the password",
-        )
-    return string_values[chosen_key]

@@ -19,7 +19,6 @@ from typing import Any, TypeVar
 import boto3
 from boto3.s3.transfer import TransferConfig
 from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize.aws import CLIENT_CONFIG, get_error_code, paginate, translate_aws_errors_with_remedy
 from etcd_resize.errors import Missing, Overtaken, Refused
@@ -35,6 +34,7 @@ from etcd_resize.model.records import (
     State,
     StoredSettings,
     StoredSnapshot,
+    get_member_record_key,
 )
 from etcd_resize.model.serialization import from_dict, parse_json_object, to_dict
 
@@ -300,11 +300,6 @@ class StateStore(ObjectStore):
         return parse_json_object(body, key) if body is not None else None
 
 
-def get_member_record_key(identity: Identity) -> str:
-    """Return the S3 key of a member's record."""
-    return f"{identity.cluster}/members/{identity.name}@{identity.address}.json"
-
-
 def serialize_member_record(record: MemberRecord) -> bytes:
     """Serialize a member's record, with its response attributes as a JSON object, as release 0.2 stored them."""
     return _dump_json({**to_dict(record), "answer": dict(record.response)})
@@ -451,22 +446,6 @@ class SnapshotStore(ObjectStore):
             return str(
                 self._s3.generate_presigned_url(operation, parameters, ExpiresIn=PRESIGNED_URL_SECONDS)
             )
-
-
-def get_bucket_region(s3: Any, bucket: str) -> str:
-    """Return the region of a bucket, or an empty string if it cannot be determined.
-
-    The region matters because boto3 follows S3's redirects to another region, but a presigned URL does not. S3
-    reports the region even to callers that may not list the bucket.
-    """
-    try:
-        response = s3.head_bucket(Bucket=bucket)
-    except ClientError as error:
-        response = error.response
-    except BotoCoreError:
-        return ""
-    headers = response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
-    return str(headers.get("x-amz-bucket-region", ""))
 
 
 class _ChunkStream(io.RawIOBase):

@@ -13,7 +13,7 @@ from typing import Any
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import get_error_code, lazy_client, translate_aws_errors_with_remedy
-from etcd_resize.aws.bucket import get_bucket_region
+from etcd_resize.aws.queries import get_bucket_region
 from etcd_resize.errors import Refused
 
 COPY_PART_BYTES = 256 * 1024 * 1024

@@ -23,6 +23,7 @@ from etcd_resize.aws import (
     parse_tags,
     translate_aws_errors,
 )
+from etcd_resize.aws.queries import parse_image
 from etcd_resize.errors import RETRY_LATER_REMEDY, Refused
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.records import is_nested_stack
@@ -184,22 +185,6 @@ class Instances:
         """
         with translate_aws_errors(f"look up the instance {instance}"):
             return find_instances(self._ec2, {"instance-id": [instance]})
-
-
-def parse_image(description: Mapping[str, Any]) -> ImageDescription:
-    """Parse an image of DescribeImages. Raises Refused if it has no root device, as in the instance store."""
-    root = description.get("RootDeviceName")
-    if not root:
-        raise Refused(
-            f"EC2 names no root device for the image {description.get('ImageId', 'of ImageId')}",
-            "set ImageId to an image whose root device is an EBS volume",
-        )
-    devices = {
-        device.get("DeviceName"): device.get("Ebs", {})
-        for device in description.get("BlockDeviceMappings", ())
-    }
-    size = devices.get(root, {}).get("VolumeSize", 0)
-    return ImageDescription(root, description["Architecture"], description.get("OwnerId", ""), size)
 
 
 def _is_terminated(description: Mapping[str, Any]) -> bool:

@@ -13,7 +13,8 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from etcd_resize.aws import translate_aws_errors, translate_aws_errors_with_remedy
-from etcd_resize.aws.bucket import SnapshotStore, get_bucket_region
+from etcd_resize.aws.bucket import SnapshotStore
+from etcd_resize.aws.queries import get_bucket_region
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import bolt, snapshot_file
 from etcd_resize.etcd.snapshot_file import read_snapshot_metadata, verify_stream

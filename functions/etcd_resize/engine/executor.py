@@ -16,9 +16,10 @@ from itertools import takewhile
 from typing import Any, TypeAlias, TypeVar
 
 from etcd_resize.cloudformation.request import Request
-from etcd_resize.engine.services import SNAPSHOT_TIMEOUT_SECONDS, Gateway, Services
+from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import GaveUp, OutOfTime, Overtaken, Refused, Retryable, Unanswered, Unfinished
+from etcd_resize.etcd.proxy_client import SNAPSHOT_TIMEOUT_SECONDS, Gateway
 from etcd_resize.instance.agent import (
     OWN_DATA_SOURCE,
     build_join_command,

@@ -18,13 +18,14 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property
 
-from etcd_resize.aws.bucket import StateStore, get_member_record_key
+from etcd_resize.aws.bucket import StateStore
 from etcd_resize.certificates.authority import CA_DOCUMENT, FUNCTION_DOCUMENT, CertificateAuthority
 from etcd_resize.cloudformation.request import Request, Settings, parse_stored_settings
-from etcd_resize.engine.services import Gateway, Services
+from etcd_resize.engine.services import Services
 from etcd_resize.errors import Missing, Overtaken, Refused, Retryable
+from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.model.membership import User
-from etcd_resize.model.records import LockRecord, State, StoredSettings
+from etcd_resize.model.records import LockRecord, State, StoredSettings, get_member_record_key
 from etcd_resize.model.specs import ArchiveChecksums
 
 logger = logging.getLogger(__name__)

@@ -21,10 +21,11 @@ from aws_lambda_powertools.metrics import EphemeralMetrics
 
 from etcd_resize.aws import heartbeat
 from etcd_resize.certificates.authority import read_function_certificate_expiry
-from etcd_resize.engine.services import Gateway, Services, create_services
+from etcd_resize.engine.services import Services, create_services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, LockedOut, Missing, Problem, Refused, Unreached
 from etcd_resize.etcd import releases
+from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.healing import heal_dead_member, refresh_old_members
 from etcd_resize.maintenance.report import (
     HEALTHY,

@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from etcd_resize.engine.services import Gateway
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Retryable
+from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.model.membership import ClusterView
 
 

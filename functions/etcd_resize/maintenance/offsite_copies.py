@@ -15,10 +15,14 @@ from etcd_resize.cloudformation.member_spec import choose_etcd_source
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import releases
-from etcd_resize.model.records import SnapshotCopyRecord, State, parse_stack_name
-
-SNAPSHOTS_PREFIX, PARAMETERS_FILE, AUTHORITY_EXPORT_FILE = "snapshots/", "parameters.json", "authority.json"
-"""The contents of a stack's folder: its snapshots, its parameters, and with TLS its certificate authority."""
+from etcd_resize.model.records import (
+    AUTHORITY_EXPORT_FILE,
+    PARAMETERS_FILE,
+    SNAPSHOTS_PREFIX,
+    SnapshotCopyRecord,
+    State,
+    parse_stack_name,
+)
 
 logger = logging.getLogger(__name__)
 

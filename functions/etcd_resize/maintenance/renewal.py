@@ -13,9 +13,10 @@ from dataclasses import replace
 
 from etcd_resize.certificates.authority import CertificateAuthority
 from etcd_resize.engine.executor import StepExecutor
-from etcd_resize.engine.services import Attributes, Gateway, Services
+from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import Stack, is_rollback_request
 from etcd_resize.errors import EtcdResizeError, OutOfTime, Problem, Refused, Retryable
+from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance import offsite_copies
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.membership import ClusterView, Identity, Member, parse_host

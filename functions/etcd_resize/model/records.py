@@ -365,6 +365,10 @@ class SnapshotCheckResult:
     """The memory size of the function during the check; 0 if it is unknown."""
 
 
+SNAPSHOTS_PREFIX, PARAMETERS_FILE, AUTHORITY_EXPORT_FILE = "snapshots/", "parameters.json", "authority.json"
+"""The contents of a stack's folder in the copy bucket: its snapshots, its parameters, and with TLS its CA."""
+
+
 @json_keys(taken_at="at")
 @dataclass(frozen=True)
 class SnapshotCopyRecord:
@@ -465,3 +469,8 @@ class StoredSettings:
     def lenient(self) -> bool:
         """Return whether new members ignore ineffective options in ``BaseUserData``, as in earlier releases."""
         return self.legacy_user_data in {None, dict(self.properties).get("BaseUserData", "")}
+
+
+def get_member_record_key(identity: Identity) -> str:
+    """Return the S3 key of a member's record."""
+    return f"{identity.cluster}/members/{identity.name}@{identity.address}.json"

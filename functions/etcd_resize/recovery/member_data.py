@@ -12,9 +12,9 @@ from uuid import uuid4
 from etcd_resize.aws import call_with_retries
 from etcd_resize.aws.restore_folder import UPLOAD_PART_BYTES
 from etcd_resize.engine.executor import ControlLoop
-from etcd_resize.engine.services import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused, Retryable
+from etcd_resize.etcd.proxy_client import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.instance.agent import build_resume_command, build_upload_command
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.plan import Plan, Wait

@@ -26,9 +26,10 @@ from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, ClusterPro
 from etcd_resize.cloudformation.response import build_cluster_attributes
 from etcd_resize.engine.executor import StepExecutor, take_snapshot
 from etcd_resize.engine.restore_sources import RestoreSources
-from etcd_resize.engine.services import Gateway, Services
+from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, GaveUp, LockedOut, Refused, Retryable, Unfinished
+from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.instance.agent import REVISION_BUMP
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import ClusterView, DesiredMember, build_client_url, parse_host

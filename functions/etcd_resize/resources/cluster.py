@@ -17,9 +17,10 @@ from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import ClusterProperties, Request
 from etcd_resize.compatibility import takeover
 from etcd_resize.engine.executor import StepExecutor
-from etcd_resize.engine.services import Attributes, Gateway, Services
+from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPAIR_COMMAND, GaveUp, Missing, OutOfTime, Refused, Retryable, Unreached
+from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.renewal import (
     add_dns_names_to_certificates,
     revoke_removed_members,

@@ -6,7 +6,6 @@ import logging
 from contextlib import suppress
 from dataclasses import replace
 
-from etcd_resize.aws.bucket import get_member_record_key
 from etcd_resize.cloudformation import response, user_data_parts
 from etcd_resize.cloudformation.member_spec import build_member_spec
 from etcd_resize.cloudformation.request import MemberProperties, Request, Settings, UserDataPartProperties
@@ -16,7 +15,7 @@ from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPORT_BUG_REMEDY, RETRY_LATER_REMEDY, Missing, Refused
 from etcd_resize.etcd import releases
 from etcd_resize.instance import userdata
-from etcd_resize.model.records import MemberRecord, build_cluster_token
+from etcd_resize.model.records import MemberRecord, build_cluster_token, get_member_record_key
 from etcd_resize.model.specs import AGENT_VERSION, DEFAULT_ROOT_DEVICE, MemberSpec
 
 logger = logging.getLogger(__name__)

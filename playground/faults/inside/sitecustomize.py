@@ -154,12 +154,16 @@ def patch_lock(module: ModuleType) -> None:
 
 
 def patch_services(module: ModuleType) -> None:
-    """Skew the function's clock, and add injection points to membership changes and certificate deliveries.
+    """Skew the function's clock."""
+    module.time = SkewedClock()  # type: ignore[attr-defined]
+
+
+def patch_proxy_client(module: ModuleType) -> None:
+    """Add injection points to membership changes and certificate deliveries.
 
     The points of a membership change lie just before the change, when the function has checked that it holds the
     lock.
     """
-    module.time = SkewedClock()  # type: ignore[attr-defined]
     for method, name in (("add_learner", "add"), ("promote", "promote"), ("remove", "remove")):
         add_point_before(module.Gateway, method, name)
     # A command that begins with a certificate delivers a renewed certificate.
@@ -307,6 +311,7 @@ PATCHES_BY_MODULE: dict[str, Callable[[ModuleType], None]] = {
     "etcd_resize.engine.executor": patch_executor,
     "etcd_resize.resources.cluster": patch_cluster_resource,
     "etcd_resize.engine.services": patch_services,
+    "etcd_resize.etcd.proxy_client": patch_proxy_client,
     "etcd_resize.aws.bucket": patch_bucket,
     "etcd_resize.cloudformation.response": patch_response_sender,
     "etcd_resize.certificates.pki": patch_certificate_lifetime,

@@ -7,7 +7,8 @@ from unittest.mock import Mock
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws.ec2 import HostedZone, Images, Instances, parse_image
+from etcd_resize.aws.ec2 import HostedZone, Images, Instances
+from etcd_resize.aws.queries import parse_image
 from etcd_resize.errors import Refused
 from etcd_resize.planning import vpc
 

@@ -9,13 +9,9 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.engine.services import (
-    BUSY_TIMEOUT_SECONDS,
-    CHANGE_START_TIMEOUT_SECONDS,
-    ProxyClient,
-    Services,
-)
+from etcd_resize.engine.services import Services
 from etcd_resize.errors import LockedOut, Refused, Retryable, Unanswered, Unreached
+from etcd_resize.etcd.proxy_client import BUSY_TIMEOUT_SECONDS, CHANGE_START_TIMEOUT_SECONDS, ProxyClient
 from etcd_resize.handlers.etcd_proxy import EtcdProxy
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.handlers.maintenance import run_action

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from etcd_resize.engine.services import Gateway
 from etcd_resize.errors import GaveUp, InvalidRequest, Refused
 from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.handlers.maintenance import run_action
 from etcd_resize.model.membership import Member, User
 from etcd_resize.planning import housekeeping

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from etcd_resize.engine.executor import INTERRUPTED_CHANGE_SECONDS, ControlLoop
-from etcd_resize.engine.services import ProxyClient
 from etcd_resize.errors import Overtaken, Refused, Unanswered
+from etcd_resize.etcd.proxy_client import ProxyClient
 from etcd_resize.model.membership import Member
 from etcd_resize.model.plan import Plan, Wait
 from tests.support.fake_clock import FakeClock

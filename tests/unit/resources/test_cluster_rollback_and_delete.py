@@ -9,8 +9,8 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE
-from etcd_resize.engine.services import Gateway
 from etcd_resize.errors import Missing, Overtaken, Refused, Retryable, Unfinished
+from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.handlers import health
 from etcd_resize.model.membership import TLS_PROBLEM_PREFIX, Identity, select_newest_member_list
 from etcd_resize.model.records import UPDATE_CLEANUP_STATUS, StackDescription

@@ -1,0 +1,122 @@
+"""Provide the read-only AWS queries and response parsers that the functions share with the command.
+
+Each query takes its boto3 client as an argument, because the command creates clients with the user's credentials.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from botocore.exceptions import BotoCoreError, ClientError
+
+from etcd_resize.aws import paginate
+from etcd_resize.errors import Refused
+from etcd_resize.model.specs import ImageDescription
+
+SECRET_KEY_SEPARATOR = ":SecretString:"  # noqa: S105 - no password
+"""Separates the name of a JSON secret from a key in it, as in CloudFormation's dynamic references."""
+_DEFAULT_JSON_KEY = "password"
+"""The JSON key under which Secrets Manager itself stores a password."""
+_OPTIONAL_EVENT_FIELDS = ("LogicalResourceId", "PhysicalResourceId", "ResourceType", "ResourceStatus")
+_COMPLETE_STATUSES = {"CREATE_COMPLETE", "UPDATE_COMPLETE", "IMPORT_COMPLETE"}
+_DELETED_STATUSES = {"DELETE_COMPLETE", "DELETE_SKIPPED"}
+
+
+def list_stack_events(cloudformation: Any, stack: str) -> Iterator[Mapping[str, Any]]:
+    """Yield the events of a stack, the newest first. The next page is read only when it is needed.
+
+    CloudFormation may omit an event's resource and status, like the ID of a resource that it could not create. These
+    fields are then empty strings, which equal no real ID, type or status.
+    """
+    for event in paginate(cloudformation, "describe_stack_events", "StackEvents", StackName=stack):
+        yield {**dict.fromkeys(_OPTIONAL_EVENT_FIELDS, ""), **event}
+
+
+def iter_failed_creations(cloudformation: Any, name: str) -> Iterator[Mapping[str, Any]]:
+    """Yield the descriptions of the deleted stacks with this name that were never complete, newest first.
+
+    The descriptions are in the format of DescribeStacks. The iteration ends at the last stack that was complete.
+    CloudFormation keeps deleted stacks for 90 days.
+    """
+    deleted = paginate(cloudformation, "list_stacks", "StackSummaries", StackStatusFilter=["DELETE_COMPLETE"])
+    same_name = [stack for stack in deleted if stack["StackName"] == name]
+    for stack in sorted(same_name, key=lambda stack: stack["CreationTime"], reverse=True):
+        stack_id = stack["StackId"]
+        events = list_stack_events(cloudformation, stack_id)
+        statuses = {event["ResourceStatus"] for event in events if event["PhysicalResourceId"] == stack_id}
+        if "CREATE_IN_PROGRESS" in statuses and not statuses & _COMPLETE_STATUSES:
+            yield cloudformation.describe_stacks(StackName=stack_id)["Stacks"][0]
+        # A stack that only ever had a change set is skipped.
+        elif "REVIEW_IN_PROGRESS" not in statuses or statuses & _COMPLETE_STATUSES:
+            return
+
+
+def list_stack_resources(cloudformation: Any, stack: str) -> list[Mapping[str, Any]]:
+    """Return the resources that a stack currently has, in the format of ListStackResources."""
+    summaries = paginate(cloudformation, "list_stack_resources", "StackResourceSummaries", StackName=stack)
+    return [resource for resource in summaries if resource["ResourceStatus"] not in _DELETED_STATUSES]
+
+
+def extract_password(text: str, key: str, name: str) -> str:
+    """Return the password in the text of the secret ``name``.
+
+    If the text is not a JSON object, it is the password. Otherwise, the password is the value of ``key``, or
+    without a key the value of "password", or else the only string value. Raises Refused if there is no such value.
+    """
+    try:
+        values: Any = json.loads(text)
+    except ValueError:
+        values = None
+    if not isinstance(values, dict):
+        if key or not text:
+            expected = f"JSON with a text called {key}" if key else "a text, and not binary"
+            raise Refused(
+                f"the secret {name} must be {expected}", "correct EtcdPasswordSecret, or the secret"
+            )
+        return text
+    string_values = {field_name: value for field_name, value in values.items() if isinstance(value, str)}
+    chosen_key = key or (
+        _DEFAULT_JSON_KEY
+        if _DEFAULT_JSON_KEY in string_values or len(string_values) != 1
+        else next(iter(string_values))
+    )
+    if chosen_key not in string_values:
+        raise Refused(
+            f"the secret {name} is JSON with the keys {', '.join(values)}",
+            f"set EtcdPasswordSecret={name}{SECRET_KEY_SEPARATOR} and the key of the password",
+        )
+    return string_values[chosen_key]
+
+
+def parse_image(description: Mapping[str, Any]) -> ImageDescription:
+    """Parse an image of DescribeImages. Raises Refused if it has no root device, as in the instance store."""
+    root = description.get("RootDeviceName")
+    if not root:
+        raise Refused(
+            f"EC2 names no root device for the image {description.get('ImageId', 'of ImageId')}",
+            "set ImageId to an image whose root device is an EBS volume",
+        )
+    devices = {
+        device.get("DeviceName"): device.get("Ebs", {})
+        for device in description.get("BlockDeviceMappings", ())
+    }
+    size = devices.get(root, {}).get("VolumeSize", 0)
+    return ImageDescription(root, description["Architecture"], description.get("OwnerId", ""), size)
+
+
+def get_bucket_region(s3: Any, bucket: str) -> str:
+    """Return the region of a bucket, or an empty string if it cannot be determined.
+
+    The region matters because boto3 follows S3's redirects to another region, but a presigned URL does not. S3
+    reports the region even to callers that may not list the bucket.
+    """
+    try:
+        response = s3.head_bucket(Bucket=bucket)
+    except ClientError as error:
+        response = error.response
+    except BotoCoreError:
+        return ""
+    headers = response.get("ResponseMetadata", {}).get("HTTPHeaders", {})
+    return str(headers.get("x-amz-bucket-region", ""))

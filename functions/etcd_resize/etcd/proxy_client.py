@@ -1,0 +1,285 @@
+"""Reach etcd and the instances through the proxy function, which is the only function inside the VPC.
+
+The other functions and the command invoke the proxy function once for each whole operation. A change is never
+requested twice: if its response is lost, the caller reads the cluster again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from etcd_resize.errors import LockedOut, Problem, Refused, Retryable, Unanswered, Unreached
+from etcd_resize.model.membership import (
+    NOSPACE_ALARM,
+    ClusterExamination,
+    ClusterView,
+    Credentials,
+    Identity,
+    Member,
+    User,
+)
+from etcd_resize.model.plan import Clock
+from etcd_resize.model.serialization import from_dict
+from etcd_resize.model.specs import InstanceStatus
+
+REQUEST_TIMEOUT_SECONDS = 40.0
+"""How long the proxy function may take to respond. Only a snapshot and a defragmentation take longer."""
+SNAPSHOT_TIMEOUT_SECONDS = 660.0
+DEFRAGMENT_TIMEOUT_SECONDS = 330.0
+BUSY_TIMEOUT_SECONDS = 10.0
+"""How long to retry while the proxy function is busy. A new AWS account runs only ten functions at a time."""
+BUSY_RETRY_INTERVAL_SECONDS = 0.3
+CHANGE_START_TIMEOUT_SECONDS = 5.0
+"""A change that has not started within this time is dropped, because a later event may have begun by then. A
+function in a VPC can take three seconds to start."""
+
+
+Invoke = Callable[[Mapping[str, Any], float], Mapping[str, Any]]
+"""A callable that sends an event to the proxy function, and waits the given number of seconds for the response. It
+raises Refused, Unreached or Unanswered."""
+
+
+@dataclass
+class ProxyClient:
+    """The client of the proxy function, through which the members, their instances and their subnets are reached.
+
+    The methods raise only Refused or Retryable.
+    """
+
+    invoke: Invoke
+    clock: Clock
+    _clock_offset: float = field(default=0.0, init=False)
+    """The number of seconds by which the proxy function's clock is ahead of the local monotonic clock."""
+
+    def __post_init__(self) -> None:
+        self._clock_offset = self.clock.time() - self.clock.monotonic()
+
+    def connect(
+        self,
+        endpoints: Sequence[str],
+        credentials: Credentials | None,
+        user: User | None,
+        reload_user: Callable[[], User | None] = lambda: None,
+    ) -> Gateway:
+        """Return a gateway to the cluster that has these client URLs.
+
+        ``credentials`` are for TLS, and ``user`` is the etcd user to log in as. ``reload_user`` reads the user
+        again, because the password may change while the gateway is in use.
+        """
+        return Gateway(self, endpoints, {"credentials": credentials, "user": user}, reload_user)
+
+    def get_instance_statuses(self, identities: Iterable[Identity]) -> dict[Identity, InstanceStatus]:
+        """Return the status of each instance. An instance that does not respond has the state ``SILENT``."""
+        targets = tuple(identities)
+        return _parse_statuses(
+            targets, unwrap_response(self.send_request("ask", {"identities": targets})) if targets else ()
+        )
+
+    def send_command(self, identity: Identity, text: str) -> None:
+        """Send a command to the agent of an instance, such as the join command or new certificates."""
+        unwrap_response(self.send_request("order", {"identity": identity, "text": text}, changes=True))
+
+    def check_urls_reachable(self, urls: Iterable[str]) -> None:
+        """Raise Refused if new instances cannot reach these URLs. The error says what the subnets need."""
+        unwrap_response(self.send_request("reach", {"urls": [*urls]}))
+
+    def can_resolve(self, name: str) -> bool:
+        """Return whether a DNS name resolves in the VPC."""
+        return bool(unwrap_response(self.send_request("resolves", {"name": name})))
+
+    def send_request(
+        self,
+        operation: str,
+        arguments: Mapping[str, Any],
+        extra_fields: Mapping[str, Any] | None = None,
+        *,
+        seconds: float = REQUEST_TIMEOUT_SECONDS,
+        changes: bool = False,
+    ) -> Mapping[str, Any]:
+        """Invoke the proxy function, and return its raw response.
+
+        The request is retried while the function is unreachable. A change (``changes``) gets a deadline, and is not
+        retried after a lost response. ``seconds`` is the timeout for each invocation.
+        """
+        started_at = self.clock.monotonic()
+        event = {"do": operation, "told": arguments, **(extra_fields or {})}
+        if changes:
+            event["not_after"] = self._clock_offset + started_at + CHANGE_START_TIMEOUT_SECONDS
+        while True:
+            try:
+                response = self.invoke(event, seconds)
+            except Unreached as error:
+                may_have_run = changes and isinstance(error, Unanswered)
+                retry_timeout = CHANGE_START_TIMEOUT_SECONDS if changes else BUSY_TIMEOUT_SECONDS
+                if may_have_run or self.clock.monotonic() - started_at >= retry_timeout:
+                    raise
+                self.clock.sleep(BUSY_RETRY_INTERVAL_SECONDS)
+            else:
+                self._clock_offset = response["now"] - self.clock.monotonic()
+                return response
+
+
+def unwrap_response(response: Mapping[str, Any]) -> Any:
+    """Return the result in a response of the proxy function, or raise the error that the response contains."""
+    if (text := response.get("refused", response.get("retry"))) is None:
+        return response["answer"]
+    error_type = Retryable if "retry" in response else LockedOut if response.get("locked_out") else Refused
+    raise error_type.from_problem(
+        from_dict(Problem, response.get("problem", {"kind": error_type.kind, "text": text}))
+    )
+
+
+def _parse_statuses(
+    identities: Sequence[Identity], responses: Iterable[Any]
+) -> dict[Identity, InstanceStatus]:
+    return {
+        identity: from_dict(InstanceStatus, status)
+        for identity, status in zip(identities, responses, strict=True)
+    }
+
+
+class Gateway:
+    """A connection to one etcd cluster through the proxy function.
+
+    The gateway remembers the removed members, which must not be queried any more.
+    """
+
+    def __init__(
+        self,
+        proxy: ProxyClient,
+        endpoints: Sequence[str],
+        access: Mapping[str, Any],
+        reload_user: Callable[[], User | None],
+    ) -> None:
+        self._proxy, self._endpoints, self._access = proxy, tuple(endpoints), access
+        self._reload_user = reload_user
+        self._removed_members: Mapping[str, int] = {}
+        self._last_client_urls: tuple[str, ...] = ()
+        """The client URLs of the members in the last view."""
+
+    def view(self) -> ClusterView:
+        """Return the current view of the cluster.
+
+        Raises Retryable if no endpoint responds, and Refused if the endpoints belong to different clusters.
+        """
+        return self._parse_view(self._call("view"))
+
+    def _parse_view(self, data: Any) -> ClusterView:
+        """Deserialize a cluster view, and remember the client URLs of its members."""
+        view: ClusterView = from_dict(ClusterView, data)
+        self._last_client_urls = tuple(url for member in view.members for url in member.client_urls)
+        return view
+
+    def look(self, identities: Iterable[Identity]) -> tuple[ClusterView, dict[Identity, InstanceStatus]]:
+        """Return the current view of the cluster and the status of these instances, which are queried concurrently."""
+        targets = tuple(identities)
+        if not targets:
+            return self.view(), {}
+        view, statuses = self._call("look", identities=targets)
+        return self._parse_view(view), _parse_statuses(targets, statuses)
+
+    def examine(self, cluster_id: int, key: str, value: str) -> ClusterExamination:
+        """Return the view of the cluster, and measure a test write of ``key`` through each voter.
+
+        Nothing is written if ``key`` is empty, or if the cluster has an ID other than ``cluster_id``.
+        """
+        return from_dict(
+            ClusterExamination, self._call("examine", cluster_id=cluster_id, key=key, value=value)
+        )
+
+    def authorize(self) -> None:
+        """Raise Refused if etcd's authentication is enabled, and the functions have no user with the role root."""
+        self._call_once("authorize")
+
+    def auth(self, *calls: tuple[str, Mapping[str, Any]], changes: bool = True) -> list[Mapping[str, Any]]:
+        """Call methods of etcd's Auth service, and return their responses. See ``EtcdClient.auth``."""
+        return list(self._call("auth", changes=changes, calls=calls))
+
+    def first_keys(self, ranges: Iterable[tuple[str, str]]) -> list[str]:
+        """Return the first key in each range. See ``EtcdClient.first_keys``."""
+        return list(self._call("first_keys", ranges=[*ranges]))
+
+    def asks_for_users(self) -> bool:
+        """Return whether etcd's authentication is enabled."""
+        return bool(self._call("asks_for_users"))
+
+    def add_learner(self, peer_url: str) -> None:
+        """Add a learner with this peer URL to the cluster."""
+        self._call_once("add_learner", peer_url=peer_url)
+
+    def promote(self, member: Member) -> None:
+        """Promote a learner to a voter. Raises Retryable until the learner is in sync with the leader."""
+        self._call_once("promote", member=member)
+
+    def remove(self, member: Member, drain: Identity | None = None) -> None:
+        """Remove a member from the cluster.
+
+        If ``drain`` names the member's instance, the member first sends its clients to the other members, provided
+        that this is safe.
+
+        The etcd of a removed member panics when it is queried. So from now on, the member is queried only if the
+        others still list it, even if the response to this request is lost. All initial endpoints may belong to
+        members that have left, so the members of the last view become endpoints, too.
+        """
+        known_urls = dict.fromkeys((*self._endpoints, *self._last_client_urls))
+        self._endpoints = tuple(url for url in known_urls if url not in member.client_urls) or self._endpoints
+        # Release 0.5 does not know this argument.
+        drain_argument: dict[str, Any] = {"drain": drain} if drain else {}
+        self._call_once("remove", member=member, **drain_argument)
+
+    def drain(self, member: Member, identity: Identity) -> None:
+        """Restart a member gracefully so that its clients move to other members, and wait until it stops responding."""
+        self._call_once("drain", member=member, drain=identity)
+
+    def move_leader(self, leader: Member, target: Member) -> None:
+        """Transfer the leadership from ``leader`` to ``target``."""
+        self._call_once("move_leader", leader=leader, target=target)
+
+    def disarm(self, alarm: str = NOSPACE_ALARM) -> None:
+        """Disarm every alarm of this kind, including the alarms of members that have left."""
+        # Release 0.4 knows only NOSPACE.
+        alarm_argument: dict[str, Any] = {} if alarm == NOSPACE_ALARM else {"alarm": alarm}
+        self._call_once("disarm", **alarm_argument)
+
+    def publish(self, key: str, text: str) -> None:
+        """Write ``text`` to ``key`` in etcd, where the instances read it."""
+        self._call_once("publish", key=key, text=text)
+
+    def defragment(self, member: Member) -> None:
+        """Defragment the database of a member. The member does not respond until that has finished."""
+        self._call_once("defragment", seconds=DEFRAGMENT_TIMEOUT_SECONDS, member=member)
+
+    def copy(self, cluster: str, begin: str, source: Member, *, comparable: bool) -> str:
+        """Stream a snapshot of ``source`` into the bucket, and return its URI.
+
+        ``begin`` is the prefix of the snapshot's name. With ``comparable``, the member also hashes its keys, so
+        that the snapshot check can compare them.
+        """
+        arguments = {"cluster": cluster, "begin": begin, "source": source, "comparable": comparable}
+        return str(self._call_once("copy", seconds=SNAPSHOT_TIMEOUT_SECONDS, **arguments))
+
+    def _call_once(self, do: str, *, seconds: float = REQUEST_TIMEOUT_SECONDS, **arguments: Any) -> Any:
+        """Send a request that has a deadline, and that is not retried after a lost response."""
+        return self._call(do, seconds=seconds, changes=True, **arguments)
+
+    def _call(self, do: str, **arguments: Any) -> Any:
+        """Send a request. If etcd rejects the login and the password has changed, retry once with the new password."""
+        try:
+            return self._send(do, **arguments)
+        except LockedOut:
+            user = self._reload_user()
+            if user is None or user == self._access["user"]:
+                raise
+            self._access = {**self._access, "user": user}
+            return self._send(do, **arguments)
+
+    def _send(
+        self, do: str, *, seconds: float = REQUEST_TIMEOUT_SECONDS, changes: bool = False, **arguments: Any
+    ) -> Any:
+        """Send one request with the connection details, update the removed members, and return the result."""
+        connection = {"access": {**self._access, "endpoints": self._endpoints}, "left": self._removed_members}
+        response = self._proxy.send_request(do, arguments, connection, seconds=seconds, changes=changes)
+        self._removed_members = response.get("left", self._removed_members)
+        return unwrap_response(response)
