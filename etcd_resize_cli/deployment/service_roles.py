@@ -25,6 +25,7 @@ from etcd_resize_cli.cloud.stacks import (
     find_stack,
     processed_template,
 )
+from etcd_resize_cli.compatibility.role_revision import infer_role_revision
 from etcd_resize_cli.deployment import parameters
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.failure_report import explain_last_failure
@@ -49,12 +50,6 @@ OUTDATED = Problem(
 )
 OWN_BOUNDARY = ":policy/etcd-resize-functions"
 """The end of the ARN of the boundary that role.yaml creates. An account can use another one instead."""
-REVISION_OF_RELEASE = {"0.6.0": 20}
-"""The revisions for templates that do not name one in their metadata. Earlier releases work with every revision."""
-FIRST_REVISION_WITH_UPLOADS = 18
-"""The first revision whose boundary lets the functions write to ``restore/`` in the stack's bucket."""
-RELEASE_WITHOUT_UPLOAD_CHECK = "0.6.0"
-"""The only release whose functions write there without testing the permission first."""
 
 
 @dataclass(frozen=True)
@@ -203,16 +198,12 @@ def _check_revision(account: Account, role: ServiceRole, kept: Stack | None) -> 
 
 def get_required_revision(template: Mapping[str, Any]) -> int:
     """Return the revision of the service role that a stack with this template needs."""
-    return _get_declared_revision(template) or REVISION_OF_RELEASE.get(_get_release(template), 0)
+    return get_declared_revision(template) or infer_role_revision(template)
 
 
-def _get_declared_revision(template: Mapping[str, Any]) -> int:
+def get_declared_revision(template: Mapping[str, Any]) -> int:
     """Return the revision in the template's metadata, or 0 for release 0.6 and earlier, which declare none."""
     return int(template.get("Metadata", {}).get("EtcdResize", {}).get("ServiceRoleRevision") or 0)
-
-
-def _get_release(template: Mapping[str, Any]) -> str:
-    return str(template.get("Resources", {}).get("Settings", {}).get("Properties", {}).get("Release", ""))
 
 
 def _is_outdated(account: Account, role: ServiceRole, stack: Stack) -> bool:
@@ -233,26 +224,6 @@ def find_outdated_role(account: Account, stack: Stack) -> Problem | None:
         if role and is_used and _is_outdated(account, role, stack):
             return OUTDATED
     return None
-
-
-def check_upload_allowed(account: Account, stack: Stack) -> None:
-    """Raise Failed if the boundary is known to deny uploads to ``restore/``, and the functions would notice too late.
-
-    The functions of release 0.6 find out only after they have stopped the members. Later releases test the permission
-    first, so the decision is left to them.
-    """
-    with suppress(BotoCoreError, ClientError):
-        role = find_service_role(account)
-        if not (role and role.limits_functions_of(stack) and role.revision < FIRST_REVISION_WITH_UPLOADS):
-            return
-        template = processed_template(account, stack.id)
-        if not _get_declared_revision(template) and _get_release(template) == RELEASE_WITHOUT_UPLOAD_CHECK:
-            raise CommandError(
-                "the permissions boundary of the stack's functions does not allow the upload of the last snapshot,"
-                f" which a restore takes first: run {ROLE_COMMAND}, then run this command again",
-                OUTDATED.kind,
-                OUTDATED.command,
-            )
 
 
 def _make_outdated_error() -> CommandError:

@@ -20,7 +20,7 @@ from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.model.specs import ETCD_DEFAULTS, TERMINATED
 from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.rules import find_volume_size_error
-from etcd_resize_cli.diagnosis.legacy_report import parse_report_problems
+from etcd_resize_cli.diagnosis.report_problems import parse_report_problems
 
 HealthReport = Mapping[str, Any]
 """The JSON response of the health function. A response without the key ``state`` contains no report."""

@@ -11,7 +11,7 @@ from typing import Any
 from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli import formatting
 from etcd_resize_cli.diagnosis.findings import HealthReport, MemberInstance, get_member_address
-from etcd_resize_cli.diagnosis.legacy_report import parse_report_problems
+from etcd_resize_cli.diagnosis.report_problems import parse_report_problems
 
 MIB = 1024 * 1024
 TRANSIENT_PROBLEM_KINDS = {"learner", "ghost", "stray", "size"}

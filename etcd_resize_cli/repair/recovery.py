@@ -24,6 +24,7 @@ from etcd_resize.model.specs import UNREACHABLE
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, invoke_function
+from etcd_resize_cli.compatibility.upload_permission import check_upload_allowed
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.findings import MemberInstance
@@ -155,7 +156,7 @@ class Recovery:
         if (
             preview and preview.has_quorum and not preview.legacy_members
         ):  # A member must upload the last snapshot.
-            service_roles.check_upload_allowed(self._account, self._stack)
+            check_upload_allowed(self._account, self._stack)
         lines = [
             f"{self._stack.name} goes back to this snapshot, and does not answer for about a minute:",
             description,

@@ -10,7 +10,7 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.deployment import parameters, release_template, versions
 from etcd_resize_cli.diagnosis import summary
 from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation, diagnose_problems
-from etcd_resize_cli.diagnosis.legacy_report import parse_report_problems
+from etcd_resize_cli.diagnosis.report_problems import parse_report_problems
 from etcd_resize_cli.errors import CommandError
 
 PARAMETER_TYPES = {

@@ -1,1 +1,54 @@
-"""Hold the code that exists only for stacks, instances and commands of earlier releases."""
+"""Hold the code that exists only for the stacks, instances and stored objects of earlier releases.
+
+Each module names the release that needs it, and can be deleted when upgrades from that release are no longer
+supported:
+
+    takeover           0.2 and earlier: migrate the stored records of the cluster
+    dns_records        0.4 and earlier: leave the DNS records of existing members with CloudFormation
+    base_user_data     0.4 and earlier: keep a ``BaseUserData`` that later releases would refuse
+    recovery_record    0.5: complete the record of the last recovery
+
+This file must import nothing, because the function ``NetworkProvider`` loads it without the Lambda layer. The
+command has its own package, ``etcd_resize_cli.compatibility``.
+
+The following special cases cannot be separated. Each is a branch or a field of code that current stacks use too, or
+needs the private methods of a class in a lower layer.
+
+Release 0.2:
+
+- ``aws.bucket`` reads the records that ``takeover`` migrates, and stores a member's response in the old format.
+- ``certificates.authority`` keeps the old keys of the stored CA, so that an upgrade can be rolled back.
+- ``cloudformation.request`` accepts the Delete of ``VOTER_RESOURCE_TYPE``.
+- ``cloudformation.user_data_parts`` does not split UserData that this release returned in one piece.
+- ``model.specs.CRL_ETCD_KEY`` is the key from which its instances read the revocation list.
+- ``maintenance.renewal`` and ``planning.clients`` allow for instances that report and receive no certificates.
+- ``resources.member`` supplies ``RootDevice``, and ``resources.cluster`` protects the instances again.
+
+Release 0.4 and earlier:
+
+- ``certificates.authority`` replaces a shared client certificate that has a common name.
+- ``handlers.network`` keeps the public addresses of existing members.
+- ``planning.vpc`` replaces or adopts the S3 endpoint that was a resource of the stack.
+- ``resources.settings`` and ``planning.replacement`` derive the replacement markers, which were not stored.
+- ``instance.agent`` tolerates a negative exit count, and ``instance.instance_files`` ignores ineffective options.
+- ``planning.recovery`` refuses to recover instances that have no command to stop etcd.
+- ``etcd.proxy_client`` omits the argument ``alarm``, which the old proxy function does not know.
+
+Release 0.5 and earlier:
+
+- ``cloudformation.request`` does not store ``RestoreLeases`` while it has its default value.
+- ``etcd.proxy_client`` omits the argument ``drain``, and ``handlers.etcd_proxy`` also returns each error as text.
+- ``engine.executor`` does not drain old instances, and ``recovery.procedure`` does not ask them for their data.
+- ``maintenance.report`` also lists the problems as sentences, and ``model.plan`` keeps the format of the logged plan,
+  because the old command parses both.
+
+Release 0.6 and earlier:
+
+- ``handlers.network`` and ``planning.check_memory`` keep the old default of ``SnapshotCheckMemory``.
+
+All releases:
+
+- ``model.records`` has a default for each field that an earlier release did not store, and ``@json_keys`` keeps the
+  stored keys of renamed fields.
+- ``entry.HANDLERS`` keeps the handler names that deployed templates use.
+"""

@@ -14,9 +14,8 @@ from __future__ import annotations
 
 import logging
 import os
-import re
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeAlias
@@ -27,6 +26,7 @@ from etcd_resize.aws.apis import Stacks
 from etcd_resize.aws.ec2 import HostedZone, NetworkInterfaces, S3Endpoints
 from etcd_resize.cloudformation import response
 from etcd_resize.cloudformation.request import normalize_event
+from etcd_resize.compatibility import dns_records
 from etcd_resize.errors import REPORT_BUG_REMEDY, EtcdResizeError, Refused
 from etcd_resize.planning import vpc
 from etcd_resize.planning.check_memory import EARLIER_STACK_MB
@@ -46,8 +46,6 @@ LEGACY_ID_PREFIX, NEW_STACK_ID = "network/earlier/", "network/new"
 had this resource. The replacement markers of those members follow the prefix."""
 CHECK_MEMORY = "/check-memory-"
 """If a release after 0.6 created the stack, ``NEW`` is followed by this and the default of SnapshotCheckMemory."""
-MEMBER_LOGICAL_ID_PATTERN = re.compile(r"Member([1-7])")
-"""Matches the logical ID of a member's nested stack, and captures the member's number."""
 
 Event: TypeAlias = dict[str, Any]
 
@@ -175,14 +173,18 @@ def handle_network_defaults_resource(request: Event) -> ResourceResponse:
         else []
     )
     existing_resources = (
-        _list_member_stack_resources(request["StackId"], legacy_markers) if legacy_markers else {}
+        dns_records.list_member_stack_resources(
+            Stacks(), request["StackId"], legacy_markers, retry_while_refused
+        )
+        if legacy_markers
+        else {}
     )
     return ResourceResponse(
         physical_id,
         {
             "PublicAddresses": properties["PublicAddresses"] or (SUBNET_DEFAULT if legacy_markers else "off"),
             "SnapshotCheckMemory": physical_id.partition(CHECK_MEMORY)[2] or str(EARLIER_STACK_MB),
-            **vpc.get_dns_record_owners(markers, existing_resources),
+            **dns_records.get_dns_record_owners(markers, existing_resources),
         },
     )
 
@@ -221,27 +223,6 @@ def _check_internet_access(dependency: str, subnets: Sequence[str]) -> None:
             " or set SubnetIds to private subnets with a NAT gateway. If the members can do without, set"
             " PublicAddresses=off",
         )
-
-
-def _list_member_stack_resources(stack: str, legacy_markers: Sequence[str]) -> dict[int, Collection[str]]:
-    """Return the logical IDs of the resources in each member's nested stack, by member number.
-
-    If CloudFormation does not list them, they are derived from ``legacy_markers``, because a rollback must not
-    fail.
-    """
-    stacks, by_number = Stacks(), dict[int, Collection[str]]()
-
-    def collect_resources() -> None:
-        for logical_id, physical_id in stacks.list_resources(stack).items():
-            if match := MEMBER_LOGICAL_ID_PATTERN.fullmatch(logical_id):
-                by_number[int(match[1])] = stacks.list_resources(physical_id)
-
-    try:
-        retry_while_refused(collect_resources)
-    except Refused as reason:
-        logger.warning("%s", reason.full_message)
-        return {number: {vpc.LEGACY_RECORD_GROUPS[marker]} for number, marker in enumerate(legacy_markers, 1)}
-    return by_number
 
 
 def handle_names_resource(request: Event) -> ResourceResponse:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from etcd_resize.errors import Refused
 from etcd_resize.model import snapshot_names
@@ -138,28 +138,6 @@ def parse_snapshot_time(uri: str) -> float:
     """Return the time in a snapshot's name in seconds since the epoch, or 0 if the snapshot has a custom name."""
     name = snapshot_names.parse_name(uri)
     return name.time.timestamp() if name else 0.0
-
-
-def backfill_recovery_record(
-    last_recovery: RecoveryRecord, uris: Iterable[str], now: float
-) -> RecoveryRecord:
-    """Fill in the start time and the snapshot URI of a recovery, which release 0.5 did not store.
-
-    The time is an estimate. The recovery ended before its last heartbeat, and before the first snapshot that
-    contains its revisions.
-    """
-    if last_recovery.started_at or not last_recovery.number:
-        return last_recovery
-    names = filter(None, map(snapshot_names.parse_name, uris))
-    later_snapshot_times = [
-        name.time.timestamp() - 1 for name in names if name.revision >= last_recovery.revision
-    ]
-    snapshot_uri = last_recovery.snapshot.uri if last_recovery.snapshot else ""
-    return replace(
-        last_recovery,
-        started_at=min([last_recovery.last_heartbeat or now, *later_snapshot_times]),
-        snapshot_uri=snapshot_uri,
-    )
 
 
 def select_candidate_snapshots(uris: Iterable[str], last_recovery: RecoveryRecord) -> list[str]:

@@ -5,17 +5,13 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.records import parse_stack_name
 
-OWNER_CLOUDFORMATION, OWNER_FUNCTION = "CloudFormation", "function"
-"""The possible owners of a member's DNS records. The owner is the component that writes the records."""
-LEGACY_RECORD_GROUPS = {"blue": "Names", "green": "GreenNames"}
-"""For each marker, the logical ID of the record set group of a member that release 0.4 or earlier has created."""
 DNS_TTL_SECONDS = 10
 """The TTL of every record. It is short, so that clients learn a new address long before the old member leaves."""
 
@@ -58,23 +54,6 @@ def build_dns_records(
         }
         for (record_name, record_type), value in values.items()
     ]
-
-
-def get_dns_record_owners(markers: Sequence[str], existing: Mapping[int, Collection[str]]) -> dict[str, str]:
-    """Return the owner of each member's DNS records, by the name of the attribute that the member's stack receives.
-
-    ``existing`` maps each member's number to the resources of its nested stack.
-
-    CloudFormation keeps owning a record set group that already exists. Otherwise, it would delete the records in
-    the same update in which the function writes them. CloudFormation never creates a new group, because Route 53
-    processes one change of a zone at a time, and all members are created in parallel.
-    """
-    return {
-        f"Names{number}": OWNER_CLOUDFORMATION
-        if LEGACY_RECORD_GROUPS[marker] in existing.get(number, ())
-        else OWNER_FUNCTION
-        for number, marker in enumerate(markers, 1)
-    }
 
 
 ROUTE_TABLES_TAG = "etcd-resize:route-tables"

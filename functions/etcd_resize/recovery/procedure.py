@@ -24,6 +24,7 @@ from typing import Any
 
 from etcd_resize.cloudformation.request import CLUSTER_RESOURCE_TYPE, ClusterProperties, Request
 from etcd_resize.cloudformation.response import build_cluster_attributes
+from etcd_resize.compatibility.recovery_record import backfill_recovery_record
 from etcd_resize.engine.executor import StepExecutor, take_snapshot
 from etcd_resize.engine.restore_sources import RestoreSources
 from etcd_resize.engine.services import Services
@@ -46,7 +47,6 @@ from etcd_resize.model.serialization import from_dict, json_keys, to_dict
 from etcd_resize.model.specs import UNREACHABLE, RestoreSnapshot
 from etcd_resize.planning.recovery import (
     SurvivingMembers,
-    backfill_recovery_record,
     find_old_release_error,
     has_quorum_without_unreachable,
     plan_stop_members,

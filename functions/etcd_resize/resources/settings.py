@@ -22,6 +22,7 @@ from etcd_resize.cloudformation.member_spec import build_member_spec, choose_etc
 from etcd_resize.cloudformation.request import Request, Settings, parse_stored_settings
 from etcd_resize.cloudformation.validators import parse_replacements
 from etcd_resize.compatibility import takeover
+from etcd_resize.compatibility.base_user_data import get_legacy_merged_document
 from etcd_resize.engine.etcd_archive import mirror_etcd_archive
 from etcd_resize.engine.executor import ControlLoop
 from etcd_resize.engine.restore_sources import RestoreSources
@@ -95,18 +96,6 @@ def load_base_user_data_documents(
             raise InvalidRequest(f"BaseUserData {error}") from error
         stored[uri] = base64.b64encode(document).decode()
     return tuple(stored.items())
-
-
-def get_legacy_merged_document(previous: StoredSettings | None) -> str:
-    """Return the ``BaseUserData`` that a release before 0.5.0 accepted and merged, or a dash for a new stack.
-
-    ``previous`` holds the settings before this event, and is None for a new stack. The result is stored in
-    ``KeptSettings``.
-    """
-    if previous is None:
-        return "-"
-    previous_document = dict(previous.properties).get("BaseUserData", "")
-    return previous_document if previous.legacy_user_data is None else previous.legacy_user_data
 
 
 def _read_base_user_data(services: Services, uri: str) -> bytes:

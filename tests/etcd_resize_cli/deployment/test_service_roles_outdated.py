@@ -16,6 +16,7 @@ from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.compatibility.upload_permission import check_upload_allowed
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.service_roles import OUTDATED, find_outdated_role
@@ -81,7 +82,7 @@ def test_what_cannot_be_read_is_neither_reported_nor_an_obstacle(call: str) -> N
     account = make_account(17, RELEASE_0_6)
     getattr(account.client(), call).side_effect = ClientError({"Error": {"Code": "AccessDenied"}}, call)
     assert find_outdated_role(account, make_stack()) is None
-    service_roles.check_upload_allowed(account, make_stack())
+    check_upload_allowed(account, make_stack())
 
 
 def test_status_names_the_command_that_updates_the_role() -> None:

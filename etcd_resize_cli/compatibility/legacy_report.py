@@ -1,4 +1,4 @@
-"""Read the problems of a health report, including reports of release 0.5 or older, which contain only messages.
+"""Read the problems in a health report of release 0.5 or earlier, which contains only messages.
 
 The messages of those releases can no longer change, and no other module parses them. This module does no I/O.
 """
@@ -10,7 +10,6 @@ from collections.abc import Mapping
 from typing import Any
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, ProblemKind
-from etcd_resize.model.serialization import from_dict
 
 _MEMBER_LABEL_PATTERN = r"\S+ \((\w+)\)"
 _LEGACY_MESSAGE_PATTERNS: tuple[tuple[str, ProblemKind, str], ...] = (
@@ -35,10 +34,8 @@ _LEGACY_MESSAGE_PATTERNS: tuple[tuple[str, ProblemKind, str], ...] = (
 """The pattern of each legacy message, with the kind of its problem and the command that fixes it."""
 
 
-def parse_report_problems(report: Mapping[str, Any], *sections: str) -> list[Problem]:
+def parse_legacy_problems(report: Mapping[str, Any], *sections: str) -> list[Problem]:
     """Return the problems in the named sections of a health report: ``problems``, ``warnings``, or both."""
-    if "findings" in report:
-        return [from_dict(Problem, value) for section in sections for value in report["findings"][section]]
     steps = [
         f"{name}: {activity}"
         for name in ("healing", "refreshing")

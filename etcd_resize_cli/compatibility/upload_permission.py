@@ -1,0 +1,46 @@
+"""Refuse a restore on a stack of release 0.6 that would fail only after it has stopped the members."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from botocore.exceptions import BotoCoreError, ClientError
+
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stacks import Stack, processed_template
+from etcd_resize_cli.compatibility.role_revision import get_template_release
+from etcd_resize_cli.deployment.service_roles import (
+    OUTDATED,
+    ROLE_COMMAND,
+    find_service_role,
+    get_declared_revision,
+)
+from etcd_resize_cli.errors import CommandError
+
+FIRST_REVISION_WITH_UPLOADS = 18
+"""The first revision whose boundary lets the functions write to ``restore/`` in the stack's bucket."""
+RELEASE_WITHOUT_UPLOAD_CHECK = "0.6.0"
+"""The only release whose functions write there without testing the permission first."""
+
+
+def check_upload_allowed(account: Account, stack: Stack) -> None:
+    """Raise CommandError if the boundary denies uploads to ``restore/``, and the functions would notice too late.
+
+    The functions of release 0.6 find out only after they have stopped the members. Later releases test the permission
+    first, so the decision is left to them. If the role or the template cannot be read, nothing is raised.
+    """
+    with suppress(BotoCoreError, ClientError):
+        role = find_service_role(account)
+        if not (role and role.limits_functions_of(stack) and role.revision < FIRST_REVISION_WITH_UPLOADS):
+            return
+        template = processed_template(account, stack.id)
+        if (
+            not get_declared_revision(template)
+            and get_template_release(template) == RELEASE_WITHOUT_UPLOAD_CHECK
+        ):
+            raise CommandError(
+                "the permissions boundary of the stack's functions does not allow the upload of the last snapshot,"
+                f" which a restore takes first: run {ROLE_COMMAND}, then run this command again",
+                OUTDATED.kind,
+                OUTDATED.command,
+            )

@@ -1,0 +1,17 @@
+"""Read the problems in a health report of any release. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from etcd_resize.errors import Problem
+from etcd_resize.model.serialization import from_dict
+from etcd_resize_cli.compatibility.legacy_report import parse_legacy_problems
+
+
+def parse_report_problems(report: Mapping[str, Any], *sections: str) -> list[Problem]:
+    """Return the problems in the named sections of a health report: ``problems``, ``warnings``, or both."""
+    if "findings" not in report:
+        return parse_legacy_problems(report, *sections)
+    return [from_dict(Problem, value) for section in sections for value in report["findings"][section]]
