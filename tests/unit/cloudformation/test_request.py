@@ -198,7 +198,7 @@ def test_unknown_resource_or_request_type_is_refused() -> None:
 
 @pytest.mark.parametrize("archive", files.list_promised_archives(), ids=files.get_archive_version)
 def test_properties_of_earlier_release_are_sufficient(archive: Path) -> None:
-    """Users have templates with only these properties, so a new property needs a default in ``LATER``."""
+    """Users have templates with only these properties, so a new property needs a default in ``PROPERTY_DEFAULTS``."""
     release = files.read_archive_files(archive)
     named = {
         (resource["Type"], tuple(resource["Properties"].keys() - {"ServiceToken", "ServiceTimeout"}))
@@ -209,7 +209,7 @@ def test_properties_of_earlier_release_are_sufficient(archive: Path) -> None:
     }
     properties = {
         SETTINGS_RESOURCE_TYPE: {**PROPERTY_DEFAULTS, **events.SETTINGS},
-        MEMBER_RESOURCE_TYPE: build_member_properties(IDENTITY),
+        MEMBER_RESOURCE_TYPE: build_member_properties(IDENTITY, Member=str(IDENTITY), Part="1", After=""),
         CLUSTER_RESOURCE_TYPE: build_cluster_properties([DESIRED_MEMBER]),
     }
     assert {resource for resource, _ in named} == {*properties}
