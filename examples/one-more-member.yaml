@@ -66,7 +66,7 @@ Resources:
     Properties:
       BodyS3Location: {Bucket: amzn-s3-demo-none, Key: other-stacks-may-need-the-uploads}
 
-  Settings: # all of them are named here: the function knows no defaults
+  Settings: # a setting that a later release adds has a default, and can be left out
     Type: Custom::EtcdSettings
     Properties:
       ServiceToken: !Ref Provider

@@ -38,18 +38,19 @@ def build_member_spec(
     metrics = (
         (("ETCD_LISTEN_METRICS_URLS", build_metrics_url(identity.address)),) if settings.prometheus else ()
     )
+    instance_type = dict(settings.instance_attributes)["InstanceType"]
+    built_in = (
+        *metrics,
+        *releases.build_corruption_check_settings(etcd.version, user_configuration),
+        *build_raft_log_settings(etcd.version, instance_type, user_configuration),
+        *build_client_settings(etcd.version, user_configuration),
+    )
+    # The stack's parameters take precedence over the built-in values.
+    not_overridden = [(name, value) for name, value in built_in if name not in dict(settings.tuning)]
     return MemberSpec(
         identity,
         token,
-        settings=(
-            *settings.tuning,
-            *metrics,
-            *releases.build_corruption_check_settings(etcd.version, user_configuration),
-            *build_raft_log_settings(
-                etcd.version, dict(settings.instance_attributes)["InstanceType"], user_configuration
-            ),
-            *build_client_settings(etcd.version, user_configuration),
-        ),
+        settings=(*settings.tuning, *not_overridden),
         release=etcd.release,
         image=etcd.image,
         version=etcd.version,

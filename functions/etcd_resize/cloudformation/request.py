@@ -167,7 +167,8 @@ class Request:
     properties: Properties | None
     """The parsed properties, or None for a Delete, where the physical ID identifies what to delete."""
     raw_properties: tuple[tuple[str, Any], ...] = field(default=(), repr=False)
-    """The unparsed properties. Those of a Delete may come from an older release."""
+    """The unparsed properties, without the newer ones that have their default values. Those of a Delete may come from
+    an older release."""
 
     @property
     def physical_id(self) -> str:
@@ -236,6 +237,20 @@ PROPERTY_DEFAULTS = {
 behaviour.
 
 Users' older templates do not have these properties, so every new property needs an entry here.
+"""
+_ALWAYS_STORED_PROPERTIES = frozenset(
+    {
+        "Prometheus",
+        "PublicAddresses",
+        "Replacements",
+        "AutomaticReplacement",
+        "SnapshotCopyBucket",
+        "MaxRequestBytes",
+    }
+)
+"""The properties that earlier releases store even with their default values. Do not change this set.
+
+Omitting one of them would change the digest of existing settings, and adding one would break rollbacks.
 """
 
 
@@ -503,9 +518,6 @@ RESOURCE_SCHEMAS: dict[str, tuple[dict[str, Parser], Callable[[Mapping[str, Any]
 }
 
 
-_OMIT_WHEN_DEFAULT = ("RestoreLeases", LEASES_AUTO)
-"""A property that is not stored while it has its default value. After a failed upgrade, release 0.5 reads the
-stored properties, and would reject an unknown one."""
 _REQUEST_TYPES = ("Create", "Update", "Delete")
 _OPTIONAL_ENVELOPE_FIELD = "PhysicalResourceId"
 _ENVELOPE_FIELDS = (
@@ -575,10 +587,18 @@ def parse_request(event: Mapping[str, Any]) -> Request:
         previous_physical_id=event.get("PhysicalResourceId", ""),
         response_url=event["ResponseURL"],
         properties=None if action == "Delete" else parse_properties(resource_type, raw),
-        raw_properties=tuple(sorted(pair for pair in raw.items() if pair != _OMIT_WHEN_DEFAULT))
-        if isinstance(raw, Mapping)
-        else (),
+        raw_properties=_omit_default_properties(raw) if isinstance(raw, Mapping) else (),
     )
+
+
+def _omit_default_properties(raw: Mapping[str, Any]) -> tuple[tuple[str, Any], ...]:
+    """Return the properties sorted by name, without the newer ones that have their default values.
+
+    The result is what gets stored. After a failed upgrade, the previous release reads the stored properties, and
+    rejects any that it does not know.
+    """
+    omitted = [pair for pair in PROPERTY_DEFAULTS.items() if pair[0] not in _ALWAYS_STORED_PROPERTIES]
+    return tuple(sorted(pair for pair in raw.items() if pair not in omitted))
 
 
 def parse_stored_settings(raw: Mapping[str, str], documents: Iterable[tuple[str, str]] = ()) -> Settings:

@@ -243,16 +243,22 @@ class EtcdOption:
     variable: str
     """The environment variable that sets the option."""
     default: str
-    """etcd's default value, which applies to members that were created before the property existed."""
-    optional: bool = False
-    """Whether a template may omit the property. This must be True for every new option, because older templates do
-    not have the property, and because a user may already set the variable in ``BaseUserData``, which then takes
-    precedence."""
+    """The value that members had before the property existed: the one in ``etcd/tuning.py``, or else etcd's own."""
+    required: bool = False
+    """Whether every template has the property, and only the stack may set the variable.
+
+    A new option must not be required, because older templates do not have the property, and because users may
+    already set the variable in ``BaseUserData``. An option that is not required is written to the UserData only if
+    it differs from ``default``, and a value in ``BaseUserData`` takes precedence.
+    """
 
 
 ETCD_OPTIONS = {
     "AutoCompactionMode": EtcdOption(
-        make_choice_parser("periodic", "revision"), "ETCD_AUTO_COMPACTION_MODE", default="periodic"
+        make_choice_parser("periodic", "revision"),
+        "ETCD_AUTO_COMPACTION_MODE",
+        default="periodic",
+        required=True,
     ),
     "AutoCompactionRetention": EtcdOption(
         make_stripping_parser(
@@ -262,36 +268,40 @@ ETCD_OPTIONS = {
         ),
         "ETCD_AUTO_COMPACTION_RETENTION",
         default="0",
+        required=True,
     ),
     "QuotaBackendBytes": EtcdOption(
         make_integer_parser(MIN_QUOTA_BYTES, MAX_QUOTA_BYTES),
         "ETCD_QUOTA_BACKEND_BYTES",
         default=str(2 * 1024**3),
+        required=True,
     ),
     "HeartbeatMilliseconds": EtcdOption(
         make_integer_parser(10, MAX_ELECTION_TIMEOUT_MS // MIN_HEARTBEATS_PER_ELECTION),
         "ETCD_HEARTBEAT_INTERVAL",
         default="100",
+        required=True,
     ),
     "ElectionMilliseconds": EtcdOption(
         make_integer_parser(10 * MIN_HEARTBEATS_PER_ELECTION, MAX_ELECTION_TIMEOUT_MS),
         "ETCD_ELECTION_TIMEOUT",
         default="1000",
+        required=True,
     ),
     "MaxRequestBytes": EtcdOption(
         make_integer_parser(DEFAULT_REQUEST_LIMIT_BYTES, MAX_REQUEST_LIMIT_BYTES),
         "ETCD_MAX_REQUEST_BYTES",
         default=str(DEFAULT_REQUEST_LIMIT_BYTES),
-        optional=True,
     ),
 }
 """The options whose values are passed unchanged to etcd as environment variables
-(https://etcd.io/docs/v3.5/op-guide/configuration/)."""
-STACK_MANAGED_VARIABLES = {
-    name: option.variable for name, option in ETCD_OPTIONS.items() if not option.optional
-}
+(https://etcd.io/docs/v3.5/op-guide/configuration/). To add one, see "Add a parameter" in CONTRIBUTING.md."""
+STACK_MANAGED_VARIABLES = {name: option.variable for name, option in ETCD_OPTIONS.items() if option.required}
 """The environment variables that only the stack may set, by property name."""
-OPTIONAL_OPTION_DEFAULTS = {name: option.default for name, option in ETCD_OPTIONS.items() if option.optional}
+OPTIONAL_OPTION_DEFAULTS = {
+    name: option.default for name, option in ETCD_OPTIONS.items() if not option.required
+}
+"""The defaults of the options that a template may omit, by property name."""
 ETCD_DEFAULTS = {**{name: option.default for name, option in ETCD_OPTIONS.items()}, "Prometheus": "off"}
 """etcd's default values by property name. They apply to members that were created before these properties existed."""
 AGENT_VERSION = "0.6.0"

@@ -16,6 +16,7 @@ from etcd_resize.cloudformation.request import (
     CLUSTER_RESOURCE_TYPE,
     MAX_CLUSTER_SIZE,
     MEMBER_RESOURCE_TYPE,
+    PROPERTY_DEFAULTS,
     SETTINGS_RESOURCE_TYPE,
     parse_request,
 )
@@ -236,9 +237,8 @@ def test_snapshots_expire_after_retention_except_last_snapshot() -> None:
     rules = TEMPLATE["Resources"]["Snapshots"]["Properties"]["LifecycleConfiguration"]["Rules"]
     expiring = [rule for rule in rules if "ExpirationInDays" in rule]
     (rule,) = [rule for rule in expiring if "snapshots" in rule["Prefix"]["Fn::Sub"]]
-    assert rule["Prefix"] == {
-        "Fn::Sub": "${ClusterName}/snapshots/2"
-    }  # the name of the last snapshot begins with "last"
+    # This prefix excludes the last snapshot, whose name begins with "last".
+    assert rule["Prefix"] == {"Fn::Sub": "${ClusterName}/snapshots/2"}
     assert rule["ExpirationInDays"] == {"Ref": "SnapshotRetentionDays"}
     assert rule["NoncurrentVersionExpiration"]
 
@@ -630,13 +630,10 @@ def test_application_repository_metadata_is_valid() -> None:
     assert f"\n## [{application['SemanticVersion']}]" in (ROOT / "CHANGELOG.md").read_text()
 
 
-def test_the_example_of_one_more_member_names_all_settings_and_this_release() -> None:
+def test_example_of_one_more_member_has_all_required_settings_and_this_release() -> None:
     example = load_template(ROOT / "examples/one-more-member.yaml")["Resources"]["Settings"]["Properties"]
     properties = TEMPLATE["Resources"]["Settings"]["Properties"]
-    assert example.keys() == properties.keys() - {
-        "Replacements",
-        "AutomaticReplacement",
-    }  # it has no members of its own
+    assert properties.keys() - PROPERTY_DEFAULTS.keys() <= example.keys() <= properties.keys()
     assert example["Release"] == properties["Release"]
 
 

@@ -1,0 +1,159 @@
+"""Test that each parameter works all the way from template.yaml to the UserData and to the stored settings.
+
+These tests find the parameters by themselves, so a new parameter needs no test of its own. CONTRIBUTING.md
+describes how to add one.
+"""
+
+from __future__ import annotations
+
+import base64
+import gzip
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from urllib.parse import unquote
+
+import pytest
+import yaml
+
+from etcd_resize.cloudformation.request import (
+    PROPERTY_DEFAULTS,
+    RESOURCE_SCHEMAS,
+    SETTINGS_RESOURCE_TYPE,
+    parse_properties,
+)
+from etcd_resize.errors import InvalidRequest
+from etcd_resize.etcd.tuning import CLIENT_SETTINGS
+from etcd_resize.instance.instance_files import UNSET_VARIABLES
+from etcd_resize.instance.userdata import RENDERERS
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.serialization import to_json
+from etcd_resize.model.specs import ETCD_OPTIONS, OPTIONAL_OPTION_DEFAULTS
+from etcd_resize_cli.templates import TemplateEvaluator, TemplateLoader
+from playground.host.tools import ROOT
+from scripts.interface.files import get_archive_version, list_release_archives
+from tests.support import events
+from tests.support.fake_stack import FakeStack
+
+TEMPLATE = yaml.load((ROOT / "template.yaml").read_text(), TemplateLoader)  # noqa: S506 - It is a safe loader.
+TEMPLATE_DEFAULTS = {name: str(spec.get("Default", "")) for name, spec in TEMPLATE["Parameters"].items()}
+RESOLVED_REFERENCES = {
+    "AWS::StackName": "etcd",
+    "Provider.Arn": events.FUNCTION_ARN,
+    "ImageId": events.IMAGE_ID,
+}
+"""The values that CloudFormation looks up during a deployment."""
+IDENTITY = Identity("etcd", "etcd-1", "10.0.0.1")
+
+
+def evaluate_settings(parameters: Mapping[str, str]) -> dict[str, str]:
+    """Return the properties that the template gives ``Custom::EtcdSettings``. Other parameters keep their defaults."""
+    values = {**TEMPLATE_DEFAULTS, **RESOLVED_REFERENCES, **parameters}
+    return TemplateEvaluator(TEMPLATE, values).evaluate_settings()
+
+
+def choose_custom_parameters(name: str) -> dict[str, str]:
+    """Return valid parameters in which the etcd option ``name`` does not have its default value.
+
+    The candidates are the parameter's allowed values, its limits, and the examples in its ConstraintDescription.
+    """
+    parameter = TEMPLATE["Parameters"][name]
+    examples = re.findall(r"[^\s,]+", parameter.get("ConstraintDescription", "").partition(" like ")[2])
+    limits = [parameter[key] for key in ("MinValue", "MaxValue") if key in parameter]
+    # Unlike the template's defaults, these allow either compaction mode.
+    baseline = {other: option.default for other, option in ETCD_OPTIONS.items()}
+    for value in map(str, (*parameter.get("AllowedValues", ()), *limits, *examples)):
+        if value in {TEMPLATE_DEFAULTS[name], baseline[name]}:
+            continue
+        try:
+            parse_properties(SETTINGS_RESOURCE_TYPE, evaluate_settings(baseline | {name: value}))
+        except InvalidRequest:
+            continue
+        return baseline | {name: value}
+    pytest.fail(
+        f"the function accepts none of the allowed values, limits and examples of {name} in template.yaml"
+    )
+
+
+def find_values_in_user_data(variable: str, parameters: Mapping[str, str]) -> set[str]:
+    """Return all values that a new member's UserData assigns to an etcd variable, also under its experimental name."""
+    text = FakeStack(settings=evaluate_settings(parameters)).render_user_data(IDENTITY)
+    # Ignition's files are URL-encoded, inside a gzipped document.
+    for packed in re.findall(r"data:;base64,([\w+/=]+)", text):
+        text += unquote(gzip.decompress(base64.b64decode(packed)).decode())
+    option = variable.removeprefix("ETCD_").removeprefix("EXPERIMENTAL_")
+    return set(re.findall(rf"ETCD_(?:EXPERIMENTAL_)?{option}='?([^\s'\"\\]+)", text))
+
+
+@pytest.mark.parametrize("dialect", RENDERERS)
+@pytest.mark.parametrize("name", ETCD_OPTIONS)
+def test_etcd_option_reaches_user_data(name: str, dialect: str) -> None:
+    variable, parameters = ETCD_OPTIONS[name].variable, choose_custom_parameters(name)
+    assert variable not in UNSET_VARIABLES, "the instance removes this variable from etcd's environment"
+    assert find_values_in_user_data(variable, parameters | {"Dialect": dialect}) == {parameters[name]}, (
+        f"pass {name} to the resource Settings in template.yaml, and let nothing else set {variable}"
+    )
+
+
+@pytest.mark.parametrize("name", OPTIONAL_OPTION_DEFAULTS)
+def test_default_of_optional_option_is_what_members_get_without_it(name: str) -> None:
+    """The default is not written to the UserData, so it must not differ from a value that etcd/tuning.py writes."""
+    option = ETCD_OPTIONS[name]
+    assert TEMPLATE_DEFAULTS[name] == option.default, (
+        "template.yaml and ETCD_OPTIONS must have the same default"
+    )
+    assert find_values_in_user_data(option.variable, {}) <= {option.default}
+
+
+def test_parameter_overrides_built_in_value(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(CLIENT_SETTINGS, "ETCD_MAX_REQUEST_BYTES", "2000000")
+    assert find_values_in_user_data("ETCD_MAX_REQUEST_BYTES", {}) == {"2000000"}
+    assert find_values_in_user_data("ETCD_MAX_REQUEST_BYTES", {"MaxRequestBytes": "3000000"}) == {"3000000"}
+
+
+def test_new_property_is_stored_only_if_it_differs_from_its_default(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(PROPERTY_DEFAULTS, "NewProperty", "off")
+    monkeypatch.setitem(RESOURCE_SCHEMAS[SETTINGS_RESOURCE_TYPE][0], "NewProperty", str)
+    for value, expected in (("off", None), ("on", "on")):
+        stored = FakeStack(settings={"NewProperty": value}).stack().stored_settings
+        assert dict(stored.properties).get("NewProperty") == expected
+
+
+READ_SETTINGS_SCRIPT = """
+import json, sys
+try:
+    from etcd_resize.cloudformation.request import parse_stored_settings
+    from etcd_resize.model.records import StoredSettings
+    from etcd_resize.model.serialization import from_dict
+except ImportError:  # Release 0.6 has other names.
+    from etcd_resize.cloudformation.request import settings_of as parse_stored_settings
+    from etcd_resize.model.records import KeptSettings as StoredSettings, restored as from_dict
+stored = from_dict(StoredSettings, json.load(sys.stdin))
+parse_stored_settings(dict(stored.properties), stored.documents)
+print(parse_stored_settings.__code__.co_filename)
+"""
+"""Reads ``settings.json`` from standard input with a release's own code, and prints where that code is."""
+
+
+def test_previous_release_reads_stored_default_settings(tmp_path: Path) -> None:
+    """When an upgrade rolls back, the previous release's functions find the settings that this code has stored."""
+    archive = list_release_archives()[-1]
+    subprocess.run(["tar", "-xf", archive, "-C", tmp_path, "functions"], check=True)
+    stored = FakeStack(settings=evaluate_settings({})).bucket.read_settings(events.STATE_PREFIX)
+    result = subprocess.run(
+        [sys.executable, "-c", READ_SETTINGS_SCRIPT],
+        input=to_json(stored),
+        capture_output=True,
+        text=True,
+        check=False,
+        cwd=tmp_path,
+        env={**os.environ, "PYTHONPATH": str(tmp_path / "functions")},
+    )
+    assert result.returncode == 0, (
+        f"release {get_archive_version(archive)} cannot read the default settings. A new property needs the same"
+        f" default in template.yaml as in ETCD_OPTIONS or PROPERTY_DEFAULTS.\n{result.stderr}"
+    )
+    assert Path(result.stdout.strip()).is_relative_to(tmp_path)
