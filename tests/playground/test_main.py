@@ -90,15 +90,15 @@ def test_instructions_name_an_etcd_version_that_the_machines_can_install(
     version: str, create: str, tmp_path: Path
 ) -> None:
     stub_playground = SimpleNamespace(
-        etcds={version: tmp_path},
-        version=version,
-        etcd_version=lambda candidate: f"{candidate}#sha256=ab",
+        etcd_binaries={version: tmp_path},
+        default_etcd_version=version,
+        format_etcd_version=lambda candidate: f"{candidate}#sha256=ab",
         directory=tmp_path,
-        in_vpc=[],
+        in_vpc_prefix=[],
     )
     assert create in _format_instructions(cast("Playground", stub_playground), "http://127.0.0.1:1/")
     # etcdctl can resolve the members' DNS names only through this program.
-    stub_playground.in_vpc = ["/a b/in-vpc"]
+    stub_playground.in_vpc_prefix = ["/a b/in-vpc"]
     assert "&& '/a b/in-vpc' etcdctl put" in _format_instructions(
         cast("Playground", stub_playground), "http://127.0.0.1:1/"
     )

@@ -16,7 +16,7 @@ MACHINE_STOP_RECORD = {"kind": "machine", "what": "stop", "name": "m1", "address
 
 
 def find_violations(*observations: Observation, records: tuple[dict[str, object], ...] = ()) -> list[str]:
-    world = SimpleNamespace(seen=observations, records=records)
+    world = SimpleNamespace(observations=observations, journal_records=records)
     return list(find_past_problems(world))  # type: ignore[arg-type]
 
 

@@ -263,8 +263,8 @@ CONTAINER_OWNER_SCRIPT = """
 import sys, time
 from pathlib import Path
 from playground.machines import containers
-with containers.boot(b"#cloud-config\\n{}\\n", folder=Path(sys.argv[1])) as machine:
-    machine.until("true")
+with containers.boot_container(b"#cloud-config\\n{}\\n", folder=Path(sys.argv[1])) as machine:
+    machine.run_until_success("true")
     print(machine.namespace, flush=True)
     time.sleep(600)
 """
