@@ -13,61 +13,7 @@ from etcd_resize.errors import Refused
 from etcd_resize.handlers import network
 from etcd_resize.resources.settings import find_internet_dependency
 from tests.support.fake_stack import FakeStack
-
-
-class FakeEc2:
-    """A fake EC2 with one network interface, in a subnet that assigns public addresses."""
-
-    def __init__(self, *, members: bool = False) -> None:
-        self.members, self.public = members, True
-
-    def has_members(self, _: str) -> bool:
-        return self.members
-
-    def has_public_ip_on_launch(self, _: str) -> bool:
-        return True
-
-    def set_public_address(self, _: str, *, public: bool) -> None:
-        self.public = public
-
-
-class FakeCloudFormation:
-    """A fake CloudFormation with one stack and the nested stacks of its members."""
-
-    def __init__(self, *members: str, refuses: bool = False) -> None:
-        self.refuses = refuses
-        self.listed = {
-            "stack": {f"Member{number}": f"nested-{number}" for number in range(1, len(members) + 1)}
-        }
-        self.listed |= {f"nested-{number}": {element: ""} for number, element in enumerate(members, 1)}
-
-    def list_resources(self, name: str) -> dict[str, str]:
-        if self.refuses:
-            raise Refused("AccessDenied", remedy="")
-        return self.listed[name]
-
-
-def send_defaults_event(
-    monkeypatch: pytest.MonkeyPatch,
-    ec2: FakeEc2,
-    wanted: str = "",
-    markers: str = "blue",
-    physical: str = "",
-    stacks: FakeCloudFormation | None = None,
-    internet: str = "",
-    **domain: str,
-) -> network.ResourceResponse:
-    """Send a Create or Update event for the network defaults, and return the response."""
-    monkeypatch.setattr(network, "NetworkInterfaces", lambda: ec2)
-    monkeypatch.setattr(network, "Stacks", lambda: stacks or FakeCloudFormation())
-    monkeypatch.setattr("time.sleep", lambda _: None)
-    properties = {"Provider": "arn", "PublicAddresses": wanted, "Markers": markers.split()}
-    properties |= {"Internet": internet, "SubnetIds": ["subnet-1"]}
-    properties |= {"HostedZoneId": "", "Domain": "etcd.internal", "ExistingEndpoints": "", **domain}
-    event = {"RequestType": "Update" if physical else "Create", "StackId": "stack"}
-    return network.handle_network_defaults_resource(
-        {**event, "ResourceProperties": properties, "PhysicalResourceId": physical}
-    )
+from tests.support.network_defaults import FakeEc2, send_defaults_event
 
 
 @pytest.mark.parametrize(("members", "default"), [(False, "off"), (True, "subnet")])
@@ -144,46 +90,6 @@ def test_members_with_public_addresses_may_reach_what_the_function_cannot() -> N
     with pytest.raises(Refused, match="new instances cannot reach https://"):
         world.send_settings_event(Dialect="ignition", EtcdVersion="3.6.17")
     world.send_settings_event(Dialect="ignition", EtcdVersion="3.6.17", PublicAddresses="on")
-
-
-def list_record_owners(answer: network.ResourceResponse) -> list[str]:
-    return [value for name, value in answer.attributes.items() if name.startswith("Names")]
-
-
-def test_cloudformation_manages_only_dns_records_that_it_created(monkeypatch: pytest.MonkeyPatch) -> None:
-    """All members are created concurrently, and Route 53 accepts only one change to a zone at a time."""
-    ec2 = FakeEc2(members=True)
-    first = send_defaults_event(
-        monkeypatch, ec2, markers="blue green blue", stacks=FakeCloudFormation("Names", "GreenNames")
-    )
-    assert list_record_owners(first) == ["CloudFormation", "CloudFormation", "function"], (
-        "the third member is new"
-    )
-
-    def update(markers: str, *groups: str) -> list[str]:
-        stacks = FakeCloudFormation(*groups)
-        return list_record_owners(
-            send_defaults_event(monkeypatch, ec2, markers=markers, physical=first.physical_id, stacks=stacks)
-        )
-
-    assert update("green blue green", "Names", "GreenNames", "PublishedNames") == ["function"] * 3
-    rolled_back = update("blue green blue", "Names", "GreenNames", "PublishedNames")
-    assert rolled_back == ["CloudFormation", "CloudFormation", "function"], "the groups are still there"
-    assert update("blue green blue", *["PublishedNames"] * 3) == ["function"] * 3, "replaced twice"
-
-
-def test_rollback_does_not_fail_if_cloudformation_does_not_show_the_resources(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    ec2 = FakeEc2(members=True)
-    monkeypatch.setattr(network, "RETRY_TIMEOUT_SECONDS", 0.0)
-    stacks = FakeCloudFormation(refuses=True)
-    first = send_defaults_event(monkeypatch, ec2, markers="blue green", stacks=stacks)
-    assert list_record_owners(first) == ["CloudFormation"] * 2
-    replaced = send_defaults_event(
-        monkeypatch, ec2, markers="blue blue", physical=first.physical_id, stacks=stacks
-    )
-    assert list_record_owners(replaced) == ["CloudFormation", "function"]
 
 
 def test_address_follows_the_setting_and_a_rollback_returns_to_the_subnets_default(

@@ -1,0 +1,39 @@
+"""Test that ``status`` understands the health reports of release 0.5, which contain only messages."""
+
+from __future__ import annotations
+
+import pytest
+
+from etcd_resize_cli.diagnosis.findings import Situation, choose_next_command, diagnose_problems
+from etcd_resize_cli.diagnosis.summary import drop_transient_problems, find_login_problem, is_cluster_healthy
+from tests.support.failure_scenarios import FAILURE_SCENARIOS, build_scenario_report
+
+SCENARIOS_WITHOUT_LEGACY_ADVICE = {
+    "client",
+    "uninformed",
+    "bad snapshot",
+    "old member",
+    "memory",
+    "users",
+    "no root",
+    "password",
+    "no role",
+    "failed update",
+}
+"""The scenarios for which no command is recommended if the functions are of release 0.5 or older."""
+
+
+@pytest.mark.parametrize("trouble", FAILURE_SCENARIOS)
+def test_messages_of_release_0_5_are_recognized_or_printed(trouble: str) -> None:
+    """The functions of release 0.5 write the same messages as the current ones, as test_findings_rewording.py shows."""
+    report = build_scenario_report(trouble)
+    legacy_report = {name: value for name, value in report.items() if name != "findings"}
+    problems = diagnose_problems(Situation(legacy_report))
+    assert bool(find_login_problem(legacy_report)) == bool(find_login_problem(report))
+    assert is_cluster_healthy(drop_transient_problems(legacy_report)) == is_cluster_healthy(
+        drop_transient_problems(report)
+    )
+    if trouble in SCENARIOS_WITHOUT_LEGACY_ADVICE:
+        assert {*report["problems"], *report["warnings"]} <= {*map(str, problems)}
+    else:
+        assert choose_next_command(problems) == FAILURE_SCENARIOS[trouble][1]

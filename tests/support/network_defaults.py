@@ -1,0 +1,63 @@
+"""Send events for ``Custom::EtcdNetworkDefaults`` to the network function, with fakes of EC2 and CloudFormation."""
+
+from __future__ import annotations
+
+import pytest
+
+from etcd_resize.errors import Refused
+from etcd_resize.handlers import network
+
+
+class FakeEc2:
+    """A fake EC2 with one network interface, in a subnet that assigns public addresses."""
+
+    def __init__(self, *, members: bool = False) -> None:
+        self.members, self.public = members, True
+
+    def has_members(self, _: str) -> bool:
+        return self.members
+
+    def has_public_ip_on_launch(self, _: str) -> bool:
+        return True
+
+    def set_public_address(self, _: str, *, public: bool) -> None:
+        self.public = public
+
+
+class FakeCloudFormation:
+    """A fake CloudFormation with one stack and the nested stacks of its members."""
+
+    def __init__(self, *members: str, refuses: bool = False) -> None:
+        self.refuses = refuses
+        self.listed = {
+            "stack": {f"Member{number}": f"nested-{number}" for number in range(1, len(members) + 1)}
+        }
+        self.listed |= {f"nested-{number}": {element: ""} for number, element in enumerate(members, 1)}
+
+    def list_resources(self, name: str) -> dict[str, str]:
+        if self.refuses:
+            raise Refused("AccessDenied", remedy="")
+        return self.listed[name]
+
+
+def send_defaults_event(
+    monkeypatch: pytest.MonkeyPatch,
+    ec2: FakeEc2,
+    wanted: str = "",
+    markers: str = "blue",
+    physical: str = "",
+    stacks: FakeCloudFormation | None = None,
+    internet: str = "",
+    **domain: str,
+) -> network.ResourceResponse:
+    """Send a Create or Update event for the network defaults, and return the response."""
+    monkeypatch.setattr(network, "NetworkInterfaces", lambda: ec2)
+    monkeypatch.setattr(network, "Stacks", lambda: stacks or FakeCloudFormation())
+    monkeypatch.setattr("time.sleep", lambda _: None)
+    properties = {"Provider": "arn", "PublicAddresses": wanted, "Markers": markers.split()}
+    properties |= {"Internet": internet, "SubnetIds": ["subnet-1"]}
+    properties |= {"HostedZoneId": "", "Domain": "etcd.internal", "ExistingEndpoints": "", **domain}
+    event = {"RequestType": "Update" if physical else "Create", "StackId": "stack"}
+    return network.handle_network_defaults_resource(
+        {**event, "ResourceProperties": properties, "PhysicalResourceId": physical}
+    )
