@@ -54,7 +54,7 @@ EXPIRED_CREDENTIALS_CODES = {"ExpiredToken", "ExpiredTokenException", "RequestEx
 """The error codes with which AWS rejects expired credentials."""
 VALID_CLUSTER_SIZES = tuple("1234567")
 EXPIRED_CREDENTIALS_MESSAGE = (
-    "your credentials have ended, so sign in again. If CloudFormation had begun a change, run etcd-resize status: with"
+    "your credentials have expired, so sign in again. If CloudFormation had begun a change, run etcd-resize status: with"
     " a service role, the change goes on"
 )
 SAM_ABORT_ARGUMENT = "the-message-above-says-what-to-do"
@@ -62,8 +62,7 @@ CONNECT_FAILED_SCRIPT = """unset ETCDCTL_DISCOVERY_SRV
 export ETCDCTL_ENDPOINTS=unix:///etcd-resize-connect-has-failed
 false"""
 STDOUT_AFTER_ERROR = {"vpc": SAM_ABORT_ARGUMENT, "connect": CONNECT_FAILED_SCRIPT}
-"""What a command prints to stdout after an error, because the shell ignores the exit status of ``$(etcd-resize
-…)``.
+"""What a command prints to stdout after an error, because the shell ignores the exit status inside ``$(…)``.
 
 sam treats ``SAM_ABORT_ARGUMENT`` as a parameter without a value, and stops. ``CONNECT_FAILED_SCRIPT`` makes
 ``eval`` and every later etcdctl call fail. Otherwise etcdctl would connect to localhost, or to the previously
@@ -87,7 +86,7 @@ class PrintVersionAction(argparse.Action):
 
     def __call__(self, parser: argparse.ArgumentParser, *_: object) -> None:
         """Print the version of the release and the checksum of its build, and exit."""
-        from etcd_resize_cli import release_files  # noqa: PLC0415 - it loads a parser of YAML
+        from etcd_resize_cli import release_files  # noqa: PLC0415 - it imports the YAML parser
 
         release = release_files.load_template()["Metadata"]["AWS::ServerlessRepo::Application"][
             "SemanticVersion"
@@ -139,7 +138,7 @@ def build_parser() -> argparse.ArgumentParser:
         "versions",
         nargs="*",
         metavar="VERSION",
-        help="like 3.7.4, by default the newest patch release; releases whose sha256 you bring can come before it",
+        help="like 3.7.4, by default the newest patch release; intermediate releases with a sha256 can precede it",
     )
     command("why", "print the reason of the last failed change")
     log = command("logs", "print what a function of the stack has logged")
@@ -154,10 +153,8 @@ def build_parser() -> argparse.ArgumentParser:
     command("connect", "download the client's certificate, and print the variables for etcdctl")
     _add_restart_arguments(command("restart", "stop and start the instances of members; their data stays"))
     repair = command("repair", "repair a lost quorum, deleted stored state, or a failed rollback")
-    snapshot = command("snapshot", "take a snapshot")
-    snapshot.add_argument("--list", action="store_true", help="only list the snapshots, the newest last")
-    snapshot.add_argument("--check", action="store_true", help="also restore it, to check that it is valid")
-    restore = command("restore", "bring the cluster back to a snapshot, or create a new stack from it")
+    _add_snapshot_options(command("snapshot", "take a snapshot"))
+    restore = command("restore", "restore a snapshot into the cluster, or create a new stack from it")
     restore.add_argument(
         "snapshot",
         metavar="SNAPSHOT",
@@ -170,7 +167,7 @@ def build_parser() -> argparse.ArgumentParser:
     delete.add_argument(
         "--without-snapshot",
         action="store_true",
-        help="delete although no last snapshot can be taken",
+        help="delete the stack even if no last snapshot can be taken",
     )
     vpc = command("vpc", "print the parameters of a VPC for a new cluster")
     terraform = command("terraform", "upload the release, and print the stack's configuration for Terraform")
@@ -178,21 +175,21 @@ def build_parser() -> argparse.ArgumentParser:
         vpc_parser.add_argument(
             "vpc", nargs="?", default="", metavar="VPC-ID", help="(default: the default VPC)"
         )
-    vpc.add_argument("--instance-type", default="", help="of the members")
+    vpc.add_argument("--instance-type", default="", help="the instance type of the members")
     vpc.add_argument("--zones", action="store_true", help="print Zones for a new VPC of network.yaml instead")
     role = command(
         "role", "create or update the account's service role, with which CloudFormation changes stacks"
     )
     _add_role_options(role)
     command("user-data", "print the UserData that an instance would get; this works offline").add_argument(
-        "words", nargs="*", metavar="FILE|NAME=VALUE", help="your document, and parameters"
+        "words", nargs="*", metavar="FILE|NAME=VALUE", help="your UserData document, and stack parameters"
     )
-    for name, example in (
+    for parameter_parser, example in (
         (deploy, "ClusterSize=3"),
         (restore, "ClusterSize=3"),
         (role, "UploadBucket=my-bucket"),
     ):
-        name.add_argument(
+        parameter_parser.add_argument(
             "words",
             nargs="*",
             default=[],
@@ -207,7 +204,7 @@ def build_parser() -> argparse.ArgumentParser:
             " minutes)",
         )
     for confirming_parser in (repair, restore, delete):
-        confirming_parser.add_argument("--yes", action="store_true", help="do not ask")
+        confirming_parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     for update_parser in (deploy, resize, replace, upgrade, restore):
         _add_stack_change_options(update_parser)
     return root_parser
@@ -215,14 +212,14 @@ def build_parser() -> argparse.ArgumentParser:
 
 def _add_status_options(status: argparse.ArgumentParser) -> None:
     """Add the options that choose what ``etcd-resize status`` prints."""
-    status.add_argument("--json", action="store_true", help="print the health report as data")
+    status.add_argument("--json", action="store_true", help="print the health report as JSON")
     status.add_argument(
         "--parameters", action="store_true", help="print the parameters that differ from their defaults"
     )
     status.add_argument(
         "--by-prefix",
         action="store_true",
-        help="show what the keys under each prefix take, the largest first",
+        help="show the space that each key prefix uses, the largest first",
     )
 
 
@@ -234,10 +231,16 @@ def _add_restart_arguments(restart: argparse.ArgumentParser) -> None:
     )
 
 
+def _add_snapshot_options(snapshot: argparse.ArgumentParser) -> None:
+    """Add the options of ``etcd-resize snapshot``."""
+    snapshot.add_argument("--list", action="store_true", help="only list the snapshots, the newest last")
+    snapshot.add_argument("--check", action="store_true", help="also verify the snapshot with a test restore")
+
+
 def _add_list_options(list_parser: argparse.ArgumentParser) -> None:
     """Add the options of ``etcd-resize list``."""
     list_parser.add_argument("--all-regions", action="store_true", help="show the clusters of all regions")
-    list_parser.add_argument("--json", action="store_true", help="print them as data")
+    list_parser.add_argument("--json", action="store_true", help="print the list as JSON")
 
 
 def _make_action_adder(
@@ -264,13 +267,17 @@ def _add_client_actions(client: argparse.ArgumentParser, common: argparse.Argume
     action = _make_action_adder(client, common)
     add = action("add", "issue a certificate, and print the application's settings")
     add.add_argument(
-        "--kubernetes", action="store_true", help="for kube-apiserver, which logs in by its certificate"
+        "--kubernetes",
+        action="store_true",
+        help="for kube-apiserver, which authenticates with its certificate",
     )
     action("list", "list the certificates").add_argument(
-        "--json", action="store_true", help="print them as data"
+        "--json", action="store_true", help="print the list as JSON"
     )
     renew = action("renew", "issue another certificate; the old one works until it is revoked or expires")
-    revoke = action("revoke", "let the members refuse new connections of a client")
+    revoke = action(
+        "revoke", "revoke a client's certificates, so that the members refuse its new connections"
+    )
     revoke.add_argument("--old", action="store_true", help="keep the newest certificate")
     revoke.add_argument(
         "--disconnect", action="store_true", help="also close open connections: restart one member at a time"
@@ -285,7 +292,9 @@ def _add_destination_options(action: argparse.ArgumentParser, secret_help: str) 
     """Add the mutually exclusive options ``--folder`` and ``--secret``, which choose where credentials are stored."""
     group = action.add_mutually_exclusive_group()
     group.add_argument(
-        "--folder", type=Path, help="for the certificate's files (default: one under ~/.config/etcd-resize)"
+        "--folder",
+        type=Path,
+        help="the folder for the certificate files (default: under ~/.config/etcd-resize)",
     )
     group.add_argument("--secret", default="", help=secret_help)
 
@@ -297,7 +306,9 @@ def _add_user_actions(user: argparse.ArgumentParser, common: argparse.ArgumentPa
     add.add_argument("user", metavar="NAME", help="like orders")
     keys = add.add_mutually_exclusive_group(required=True)
     keys.add_argument("--prefix", help="the keys that it can read and write, like /service/orders/")
-    keys.add_argument("--root", action="store_true", help="an administrator, who can do everything")
+    keys.add_argument(
+        "--root", action="store_true", help="give the user the role root, which has all permissions"
+    )
     add.add_argument(
         "--certificate", action="store_true", help="also issue a certificate, as client add does"
     )
@@ -307,10 +318,12 @@ def _add_user_actions(user: argparse.ArgumentParser, common: argparse.ArgumentPa
     action("list", "list the users, and what each can read and write")
     action("remove", "remove a user; its keys stay").add_argument("user", metavar="NAME")
     for name, description in (
-        ("enable-auth", "let etcd refuse clients without a user"),
-        ("disable-auth", "let etcd answer clients without a user; the users stay"),
+        ("enable-auth", "enable authentication, so that etcd refuses clients without a user"),
+        ("disable-auth", "disable authentication; the users are kept"),
     ):
-        action(name, description).add_argument("--yes", action="store_true", help="do not ask")
+        action(name, description).add_argument(
+            "--yes", action="store_true", help="do not ask for confirmation"
+        )
 
 
 def _add_role_options(role: argparse.ArgumentParser) -> None:
@@ -320,7 +333,7 @@ def _add_role_options(role: argparse.ArgumentParser) -> None:
     actions.add_argument(
         "--template", action="store_true", help="only print its template, for an administrator"
     )
-    actions.add_argument("--delete", action="store_true", help="delete it, if no stack has it")
+    actions.add_argument("--delete", action="store_true", help="delete the role, unless a stack uses it")
 
 
 def _add_tag_option(command: argparse.ArgumentParser) -> None:
@@ -454,7 +467,7 @@ def _format_error(error: BaseException) -> str:
         case OSError(filename=str() as file):
             text = f"cannot use {file}: {error.strerror}"
         case KeyboardInterrupt():
-            text = "stopped. What has begun in AWS continues: run etcd-resize status"
+            text = "interrupted. Operations that have started in AWS continue: run etcd-resize status"
     return text
 
 

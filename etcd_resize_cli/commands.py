@@ -200,7 +200,8 @@ def resize(account: Account, name: str, arguments: Namespace) -> int:
     if arguments.size > int(current_size):
         _require_healthy_voters(account, stack)
     changer = _build_changer_with_role(account, name, arguments)
-    plan = f"{name}: ClusterSize {current_size} → {arguments.size}. {summary.describe_resize(int(current_size), arguments.size)}"
+    description = summary.describe_resize(int(current_size), arguments.size)
+    plan = f"{name}: ClusterSize {current_size} → {arguments.size}. {description}"
     changer.update(stack, {"ClusterSize": str(arguments.size)}, plan=plan)
     return 0
 
@@ -279,7 +280,7 @@ def why(account: Account, name: str, _: Namespace) -> int:
         and not summary.is_failed_status(stack.status)
         and has_later_operation(client, name, failures)
     ):
-        print("A later change has succeeded, so this is over:")
+        print("A later change has succeeded, so this failure is resolved:")
     print(failure_report.format_failures(failures) or "Nothing has failed.")
     if not stack.was_created and (
         bucket_notice := failure_report.describe_retained_bucket(account, stack.id)
@@ -317,7 +318,7 @@ def restart(account: Account, name: str, arguments: Namespace) -> int:
         raise CommandError("; ".join(health["problems"]))
     if removed := [member for member in instances if summary.is_member_removed(health, member)]:
         names = " ".join(removed)  # A removed member's data could form a second cluster.
-        raise CommandError(f"{names}: no member of the cluster any more. Run etcd-resize replace {names}")
+        raise CommandError(f"{names}: no longer a member of the cluster. Run etcd-resize replace {names}")
     down = [member for member in instances if not summary.is_member_healthy(health, member)]
     for batch in [down, *([member] for member in instances if member not in down)]:
         if not batch:
@@ -356,7 +357,9 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     if stack.status != ROLLBACK_FAILED_STATUS:
         require_updatable(stack)
     inventory = resource_inventory.take_inventory(account, stack)
-    recreated = cluster_repair.recreate_image_parameter(account, stack, inventory, asks=not arguments.yes)
+    recreated = cluster_repair.recreate_image_parameter(
+        account, stack, inventory, needs_confirmation=not arguments.yes
+    )
     if missing := inventory.missing or inventory.damages:
         stack = _repair_missing_resources(account, stack, inventory, needs_confirmation=not arguments.yes)
     state_diagnosis = state_repair.diagnose_stored_state(account, stack)
@@ -457,7 +460,9 @@ def _repair_stack(account: Account, stack: Stack, lost_members: str) -> None:
 
 def _continue_rollback(account: Account, stack: Stack, skipped: Sequence[str]) -> None:
     """Continue a failed rollback without the ``skipped`` resources. Raise CommandError if it fails again."""
-    skipped_text = f", without what cannot go back: {', '.join(skipped)}" if skipped else ""
+    skipped_text = (
+        f", skipping the resources that cannot be rolled back: {', '.join(skipped)}" if skipped else ""
+    )
     print(f"The rollback of the last update continues{skipped_text}.")
     watcher = StackWatcher(account, stack, _create_console())
     skip_option = {"ResourcesToSkip": skipped} if skipped else {}
@@ -541,8 +546,8 @@ def _check_deletion(stack: Stack, health: findings.HealthReport, obstacle: str) 
         "ExistingEndpoints"
     ):
         raise CommandError(
-            f"nothing was deleted, because {', '.join(foreign_members)} would lose the quorum: first delete the stack of these"
-            " members, or run etcdctl member remove for each of them"
+            f"nothing was deleted, because {', '.join(foreign_members)} would lose the quorum: first delete the"
+            " stack of these members, or run etcdctl member remove for each of them"
         )
     if obstacle:
         raise CommandError(
@@ -561,13 +566,14 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
 
     def try_snapshot() -> str:
         """Take a trial snapshot. Return the error message, or an empty string on success."""
-        with console.status("taking a snapshot, to see that the last one can be taken"):
+        with console.status("taking a trial snapshot before the deletion"):
             return last_snapshot.take_trial_snapshot(account, stack)
 
     can_take_snapshot = bool(health.get("has_quorum")) and not obstacle
     if arguments.without_snapshot and can_take_snapshot and not try_snapshot():
         raise CommandError(
-            "this is for a stack that can take no snapshot, or whose deletion has failed: run etcd-resize delete"
+            "--without-snapshot is only for a stack that can take no snapshot, or whose deletion has failed: run"
+            " etcd-resize delete"
         )
     bucket_fate = (
         "stays, but it will have no last snapshot."

@@ -32,16 +32,17 @@ def get_release_folder() -> Path:
 
 def _build_release_from_checkout() -> Path:
     """Assemble the release from the checkout, reusing a current ``sam build``, and return its folder."""
-    from layers.build import BuildError  # noqa: PLC0415 - a checkout alone has these
-    from scripts import release  # noqa: PLC0415 - the same
+    from layers.build import BuildError  # noqa: PLC0415 - only a checkout has this module
+    from scripts import release  # noqa: PLC0415 - only a checkout has this module
 
     subprocess.run(["sh", "scripts/stale_build.sh"], cwd=CHECKOUT_DIR, check=True, capture_output=True)
     built = CHECKOUT_DIR / ".aws-sam/run-make-build-first"
     folder = CHECKOUT_DIR / "build/release"
     try:
-        release.write_artifacts(built, folder) if (
-            built / MAIN_TEMPLATE_NAME
-        ).exists() else release.assemble_artifacts(folder)
+        if (built / MAIN_TEMPLATE_NAME).exists():
+            release.write_artifacts(built, folder)
+        else:
+            release.assemble_artifacts(folder)
     except BuildError as error:
         raise CommandError(str(error)) from error
     return folder
@@ -68,6 +69,6 @@ def get_build_checksum() -> str:
     """Return the checksum of the sources, which distinguishes builds that have the same version."""
     if (checksum_file := PACKAGE_DIR / "build.txt").exists():
         return checksum_file.read_text(encoding="utf-8")
-    from scripts import release  # noqa: PLC0415 - a checkout alone has this
+    from scripts import release  # noqa: PLC0415 - only a checkout has this module
 
     return release.compute_source_checksum(CHECKOUT_DIR)

@@ -51,7 +51,7 @@ class TemplateEvaluator:
             None,
         )
         if properties is None:
-            raise CommandError("the stack is of release 0.2, whose settings cannot be made anew")
+            raise CommandError("the stack is of release 0.2, whose settings cannot be rebuilt")
         return {name: _stringify_property(self._evaluate(value)) for name, value in properties.items()}
 
     def _evaluate(self, value: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Stores the files of a client in a folder, and renders the settings that name them."""
+"""Store a client's certificate files in a folder, and format the settings that refer to them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ DEFAULT_INSTALL_PATH = Path("/etc/etcd-client")
 """The folder in which docs/clients.md tells users to install the certificates."""
 
 KeyCheck = Callable[[Mapping[str, str]], str]
-"""Takes stored files that include a private key. Returns whose key it is, or an empty text if it may be replaced."""
+"""A check of stored files that returns whose private key they contain, or an empty string if it may be replaced."""
 
 
 @dataclass(frozen=True)
@@ -37,16 +37,17 @@ class FolderStore:
     """Whether such a key is moved aside instead of refused. This suits only a folder that the command has chosen."""
 
     @contextmanager
-    def reserve(self, check_key: KeyCheck) -> Iterator[None]:
-        """Lock the folder, so that another command for it waits until the end.
+    def reserve(self, find_key_conflict: KeyCheck) -> Iterator[None]:
+        """Lock the folder during the ``with`` block, so that other commands that use it wait.
 
-        Raise Failed if it has a key that may be neither replaced nor moved, and OSError if nothing can be stored.
+        Raise CommandError if the folder has a key that may be neither replaced nor moved, and OSError if the
+        folder is not writable.
         """
         is_new = not self.path.exists()
         with self._lock():
             try:
                 TemporaryDirectory(dir=self.path).cleanup()
-                if KEY_FILE in (files := self._read_files()) and (conflict := check_key(files)):
+                if KEY_FILE in (files := self._read_files()) and (conflict := find_key_conflict(files)):
                     if not self.moves_conflicts_aside:
                         raise CommandError(f"{self.path} has {conflict}: {self.remedy}")
                     backup = self._move_aside(files)
@@ -81,7 +82,7 @@ class FolderStore:
         return backup
 
     def _read_files(self) -> dict[str, str]:
-        """Read those of a client's files that exist."""
+        """Return the content of each certificate file that exists in the folder, by file name."""
         files = {}
         for name in BUNDLE_FILE_NAMES.values():
             with suppress(FileNotFoundError):
@@ -117,7 +118,7 @@ class FolderStore:
 def format_patroni_settings(
     endpoints: str, folder: Path = DEFAULT_INSTALL_PATH, user: str = "", password: str = ""
 ) -> Iterator[str]:
-    """Render the settings of Patroni, as in docs/clients.md. ``password`` is empty if it is not to be shown."""
+    """Yield the YAML lines of Patroni's ``etcd3`` section. Pass an empty ``password`` to keep it out of the output."""
     urls = [urlsplit(url) for url in endpoints.split(",")]
     yield "etcd3:"
     yield f"  hosts: [{', '.join(url.netloc for url in urls)}]"

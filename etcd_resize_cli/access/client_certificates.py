@@ -80,10 +80,10 @@ class Application:
         default = connection.create_certificate_folder(self.account, self.stack) / "clients" / self.name
         return FolderStore(default, moves_conflicts_aside=True)
 
-    def check_key(self, stored: Mapping[str, str]) -> str:
-        """Describe the stored private key if it must not be replaced. Return an empty text if it is this client's.
+    def find_key_conflict(self, stored: Mapping[str, str]) -> str:
+        """Return whose private key the stored files contain, or an empty string if it is this client's.
 
-        A name proves nothing, because another stack can have a client of the same name. So the serial decides.
+        The certificate's serial number decides, because another stack can have a client of the same name.
         """
         if self.name == SHARED_CLIENT_NAME and stored[KEY_FILE] == self._download_shared_file(KEY_FILE):
             return ""
@@ -96,7 +96,7 @@ class Application:
         if self.name == SHARED_CLIENT_NAME and certificate.is_shared:
             # The stack forgets its earlier shared bundles as soon as one folder has the newest.
             authorities = stored.get(CA_FILE, "").encode()
-            if connection.has_had_authorities(self.account, self.stack, authorities):
+            if connection.is_current_or_former_ca(self.account, self.stack, authorities):
                 return ""
         return (
             f"the private key of a certificate that the stack {self.stack.name} does not list, which may be that of"
@@ -129,7 +129,7 @@ class Application:
             )
         except (BotoCoreError, KeyboardInterrupt) as error:
             raise CommandError(
-                f"no answer has arrived, so the key of {self.name}'s newest certificate may be lost: if etcd-resize"
+                f"the function did not respond, so the key of {self.name}'s newest certificate may be lost: if etcd-resize"
                 f" client list shows a new one, run etcd-resize client renew {self.name}"
             ) from error
         try:
@@ -162,7 +162,7 @@ def _issue_and_print_settings(application: Application, arguments: Namespace) ->
         application.choose_store(arguments, check_response["Secret"]),
         check_response["Kubernetes"],
     )
-    with store.reserve(application.check_key):
+    with store.reserve(application.find_key_conflict):
         notes = [application.issue_certificate(action, store, kubernetes=kubernetes)]
     if action == "renew" and name != SHARED_CLIENT_NAME:
         notes.append(f"When {name} uses the new files, run etcd-resize client revoke {name} --old")
@@ -226,7 +226,7 @@ def _revoke_certificates(application: Application, *, only_old: bool, disconnect
     With ``only_old``, the newest certificate stays valid.
     """
     name, console = application.name, Console(stderr=True)
-    with console.status("informing the members"):
+    with console.status("sending the revocation list to the members"):
         response = application.invoke_action("revoke", old=only_old, disconnects=disconnect)
     outcome = f"The {'older ' * only_old}certificates of {name} are revoked"
     if unfinished := response["Unfinished"]:
@@ -235,7 +235,8 @@ def _revoke_certificates(application: Application, *, only_old: bool, disconnect
     print(f"{outcome}, and all members refuse new connections with them.", flush=True)
     if not disconnect:
         print(
-            f"Open connections stay. To close them, run etcd-resize client revoke {name}{' --old' * only_old} --disconnect"
+            "Open connections stay. To close them, run"
+            f" etcd-resize client revoke {name}{' --old' * only_old} --disconnect"
         )
         return
     print("The members restart one at a time, which closes the connections of all clients.", flush=True)

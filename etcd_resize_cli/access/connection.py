@@ -33,7 +33,7 @@ def prepare_etcdctl_environment(account: Account, stack: Stack) -> list[str]:
         destination = FolderStore(
             folder, remedy=f"move {', '.join(BUNDLE_FILE_NAMES.values())} to another folder"
         )
-        with destination.reserve(partial(_check_downloaded_key, bundle)):
+        with destination.reserve(partial(_find_shared_key_conflict, bundle)):
             destination.store_files(bundle)
         variables |= {name: str(folder / file) for name, file in BUNDLE_FILE_NAMES.items()}
     exports = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
@@ -41,8 +41,11 @@ def prepare_etcdctl_environment(account: Account, stack: Stack) -> list[str]:
     return ["unset ETCDCTL_DISCOVERY_SRV", *exports]
 
 
-def _check_downloaded_key(bundle: Mapping[str, str], stored: Mapping[str, str]) -> str:
-    """Allow ``connect`` to replace only a shared bundle. That may be from a deleted stack of the same name."""
+def _find_shared_key_conflict(bundle: Mapping[str, str], stored: Mapping[str, str]) -> str:
+    """Return why ``connect`` must not replace the stored key, or an empty string if it is that of a shared bundle.
+
+    The shared bundle may be from a deleted stack of the same name.
+    """
     certificate = identify_key(stored)
     if stored[KEY_FILE] == bundle[KEY_FILE] or (certificate and certificate.is_shared):
         return ""
@@ -81,7 +84,7 @@ def create_certificate_folder(account: Account, stack: Stack) -> Path:
     """Create the folder for a stack's certificates, readable only by the user, and return its path."""
     folder = get_config_folder(account, stack.name)
     try:
-        folder = _choose_certificate_folder(account, stack, partial(has_had_authorities, account, stack))
+        folder = _choose_certificate_folder(account, stack, partial(is_current_or_former_ca, account, stack))
         folder.mkdir(parents=True, exist_ok=True)
         folder.chmod(0o700)
         if not (folder / OWNER_FILE_NAME).exists():
@@ -122,16 +125,18 @@ def _get_stack_account_id(stack: Stack) -> str:
     return stack.id.split(":")[4]
 
 
-def has_had_authorities(account: Account, stack: Stack, authorities: bytes) -> bool:
-    """Check whether the stack's ``ca.pem`` has this content, or had it before a change of the authority."""
-    s3, place = account.client("s3"), _get_bundle_file_location(stack, BUNDLE_FILE_NAMES["ETCDCTL_CACERT"])
+def is_current_or_former_ca(account: Account, stack: Stack, authorities: bytes) -> bool:
+    """Return whether the stack's ``ca.pem`` has this content, or had it before a CA rotation."""
+    s3, location = account.client("s3"), _get_bundle_file_location(stack, BUNDLE_FILE_NAMES["ETCDCTL_CACERT"])
     with suppress(ClientError):  # The user may have permission to read only the current version.
-        if s3.get_object(**place)["Body"].read() == authorities:
+        if s3.get_object(**location)["Body"].read() == authorities:
             return True
-        listed = s3.list_object_versions(Bucket=place["Bucket"], Prefix=place["Key"]).get("Versions", [])
+        versions = s3.list_object_versions(Bucket=location["Bucket"], Prefix=location["Key"]).get(
+            "Versions", []
+        )
         return any(
-            s3.get_object(**place, VersionId=version["VersionId"])["Body"].read() == authorities
-            for version in listed
+            s3.get_object(**location, VersionId=version["VersionId"])["Body"].read() == authorities
+            for version in versions
         )
     return False
 

@@ -22,7 +22,7 @@ from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.recovery import confirm_with_stack_name
 
 AUTH_DISABLED_NOTICE = (
-    "etcd does not ask for users yet. When each client has its user, run etcd-resize user enable-auth. Until then,"
+    "Authentication is not enabled yet. When each client has its user, run etcd-resize user enable-auth. Until then,"
     " clients can also connect without one."
 )
 
@@ -93,7 +93,7 @@ def _add_user_with_certificate(
     application = Application(account, stack, arguments.user)
     application.check_can_issue("add")
     store = application.choose_store(arguments)
-    with store.reserve(application.check_key):
+    with store.reserve(application.find_key_conflict):
         notes = _create_etcd_user(account, stack, arguments, password)
         try:
             certificate_note = application.issue_certificate(

@@ -1,4 +1,4 @@
-"""Identifies the certificate that a stored private key belongs to. PURE.
+"""Identify the certificate that a stored private key belongs to. This module does no I/O.
 
 The command does not depend on ``cryptography``, so this module reads the few DER fields that it needs itself (RFC 5280,
 section 4.1). It verifies no signature: the result guards against mistakes, and grants no access.
@@ -13,8 +13,8 @@ from dataclasses import dataclass
 
 CA_FILE, CERTIFICATE_FILE, KEY_FILE = "ca.pem", "client.pem", "client-key.pem"
 
-_PEM_BLOCK = re.compile(r"-----BEGIN ([A-Z ]+)-----([^-]+)-----END \1-----")
-_LONG_LENGTH = 0x80
+_PEM_BLOCK_PATTERN = re.compile(r"-----BEGIN ([A-Z ]+)-----([^-]+)-----END \1-----")
+_LONG_LENGTH_BIT = 0x80
 """If this bit is set in the first length byte, the other bits count the length bytes that follow."""
 _ORGANIZATION, _COMMON_NAME = b"\x55\x04\x0a", b"\x55\x04\x03"
 _SHARED_SUBJECTS = ([(_ORGANIZATION, b"client")], [(_COMMON_NAME, b"client")])
@@ -54,7 +54,7 @@ def identify_key(files: Mapping[str, str]) -> Certificate | None:
 
 def _decode_pem(text: str, label: str) -> list[bytes]:
     """Decode the PEM blocks whose label ends with ``label``."""
-    return [base64.b64decode(body) for found, body in _PEM_BLOCK.findall(text) if found.endswith(label)]
+    return [base64.b64decode(body) for name, body in _PEM_BLOCK_PATTERN.findall(text) if name.endswith(label)]
 
 
 def _split_der(data: bytes) -> list[bytes]:
@@ -63,8 +63,8 @@ def _split_der(data: bytes) -> list[bytes]:
     while data:
         _tag, length = data[:2]
         start = 2
-        if length & _LONG_LENGTH:
-            start += length - _LONG_LENGTH
+        if length & _LONG_LENGTH_BIT:
+            start += length - _LONG_LENGTH_BIT
             length = int.from_bytes(data[2:start], "big")
         if start + length > len(data):
             raise ValueError("a DER element is truncated")

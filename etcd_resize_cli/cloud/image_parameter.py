@@ -1,7 +1,7 @@
 """Detect and recreate the deleted SSM parameter that a stack has as ``ImageId``.
 
 CloudFormation reads the parameter for every update, also for one that keeps ``ImageId``. Without it, the members work,
-but nothing can resize the cluster or replace a member.
+but the cluster cannot be resized, and no member can be replaced.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 
 IMAGE_ID = "ImageId"
-TAGS = {"etcd-resize": "image"}
+PARAMETER_TAGS = {"etcd-resize": "image"}
 """The service role and the health check can read a parameter of the account only with this tag."""
-CREATABLE_NAME = re.compile(r"(?!/?(aws|ssm))[\w./-]+", re.IGNORECASE)
+CREATABLE_NAME_PATTERN = re.compile(r"(?!/?(aws|ssm))[\w./-]+", re.IGNORECASE)
 """AWS reserves these prefixes. A name with a colon selects a version, or a parameter of another account."""
 
 
 @dataclass(frozen=True)
 class DeletedParameter:
-    """Describe a parameter that SSM reports as missing."""
+    """An image parameter that SSM reports as missing."""
 
     name: str
     image: str
@@ -36,12 +36,12 @@ class DeletedParameter:
 
     @property
     def can_be_recreated(self) -> bool:
-        """Tell whether the value is known, and the account may create a parameter with this name."""
-        return bool(self.image and CREATABLE_NAME.fullmatch(self.name))
+        """Return whether the value is known, and the account may create a parameter with this name."""
+        return bool(self.image and CREATABLE_NAME_PATTERN.fullmatch(self.name))
 
     @property
     def problem(self) -> Problem:
-        """Return the problem. It has a command only if nobody has to choose another image."""
+        """Return the problem. It has a command only if the parameter can be recreated."""
         text = (
             f"the SSM parameter {self.name}, which is {IMAGE_ID}, does not exist, so CloudFormation can neither resize"
             " the cluster nor replace a member"
@@ -55,10 +55,10 @@ class DeletedParameter:
         )
 
 
-def find_deleted_parameter(account: Account, stack: Stack) -> DeletedParameter | None:
-    """Return the stack's image parameter if SSM says that it is missing. One that cannot be read is not missing."""
+def find_deleted_image_parameter(account: Account, stack: Stack) -> DeletedParameter | None:
+    """Return the stack's image parameter if SSM reports it as missing. Return None if it cannot be read."""
     name = stack.parameters.get(IMAGE_ID, "")
-    if not name or name.startswith("ami-"):  # a template of the user's own can take the image itself
+    if not name or name.startswith("ami-"):  # A custom template may take the image ID directly.
         return None
     with suppress(BotoCoreError, ClientError):
         if account.client("ssm").get_parameters(Names=[name]).get("InvalidParameters"):
@@ -73,16 +73,18 @@ def _read_last_value(account: Account, stack: Stack) -> str:
 
 
 def recreate_parameter(account: Account, parameter: DeletedParameter) -> None:
-    """Create the parameter with its last value. SSM refuses if somebody else has created it in the meantime."""
+    """Create the parameter with its last value. SSM refuses if it has been created in the meantime."""
     account.client("ssm").put_parameter(
-        Name=parameter.name, Type="String", Value=parameter.image, Tags=format_tags(TAGS)
+        Name=parameter.name, Type="String", Value=parameter.image, Tags=format_tags(PARAMETER_TAGS)
     )
 
 
-def check_parameter(account: Account, stack: Stack, requested: Mapping[str, str]) -> None:
-    """Raise Failed with the remedy if an update would keep a parameter that is deleted."""
+def require_image_parameter(account: Account, stack: Stack, requested: Mapping[str, str]) -> None:
+    """Raise CommandError with the remedy if an update would keep a parameter that is deleted."""
     current = stack.parameters.get(IMAGE_ID)
-    if requested.get(IMAGE_ID, current) == current and (deleted := find_deleted_parameter(account, stack)):
+    if requested.get(IMAGE_ID, current) == current and (
+        deleted := find_deleted_image_parameter(account, stack)
+    ):
         problem = deleted.problem
-        then = f". To do so, run {problem.command}" if problem.command else ""
-        raise CommandError(f"{problem}{then}", problem.kind, problem.command)
+        command_hint = f". To do so, run {problem.command}" if problem.command else ""
+        raise CommandError(f"{problem}{command_hint}", problem.kind, problem.command)

@@ -55,7 +55,10 @@ def choose_network_parameters(
     )["Subnets"]
     tables = ec2.describe_route_tables(Filters=vpc_filter)["RouteTables"]
     subnets = choose_subnets(subnets_in_zones, tables)
-    subnet_requirement = f"a subnet with IPv4 and {MIN_FREE_ADDRESSES} free addresses in one of the zones that have {effective_type} ({', '.join(zones)})"
+    subnet_requirement = (
+        f"a subnet with IPv4 and {MIN_FREE_ADDRESSES} free addresses in one of the zones that have"
+        f" {effective_type} ({', '.join(zones)})"
+    )
     if not subnets:
         raise CommandError(
             f"{network['VpcId']} has no subnet that can be used: create {subnet_requirement}, or name another VPC"
@@ -94,7 +97,7 @@ def get_network_parameters_for_stack(
 
 
 def refuse_vpc_change(current: Mapping[str, str], requested: Mapping[str, str]) -> None:
-    """Raise Failed if the requested parameters would move a stack with the ``current`` ones to another VPC."""
+    """Raise CommandError if the requested parameters would move a stack with the ``current`` ones to another VPC."""
     vpc = current.get("VpcId")
     if vpc and (problem := check_vpc_unchanged(vpc, requested.get("VpcId", vpc))):
         raise CommandError(str(problem))
@@ -178,7 +181,7 @@ def _describe_vpc(account: Account, vpc: str) -> Ec2Description:
     network: Ec2Description = networks[0]
     if network["InstanceTenancy"] == "dedicated":
         raise CommandError(
-            f"{network['VpcId']} is for dedicated instances, and Lambda has none: name another VPC"
+            f"{network['VpcId']} is for dedicated instances, which Lambda does not support: name another VPC"
         )
     return network
 
@@ -206,7 +209,7 @@ def _list_zones_offering_type(account: Account, instance_type: str) -> list[str]
     zones = sorted(offer["Location"] for offer in offered if offer["Location"].count("-") == 1)
     if not zones:
         raise CommandError(
-            f"{account.region} has no {instance_type}: choose another InstanceType. For an Intel or AMD processor, also set"
-            " ImageId=/aws/service/debian/release/13/latest/amd64"
+            f"{account.region} has no {instance_type}: choose another InstanceType. For an Intel or AMD processor,"
+            " also set ImageId=/aws/service/debian/release/13/latest/amd64"
         )
     return zones

@@ -67,7 +67,7 @@ class StackWatcher:
         def run() -> None:
             try:
                 future.set_result(call())
-            except Exception as problem:  # noqa: BLE001 - it is raised where the answer is read
+            except Exception as problem:  # noqa: BLE001 - future.result() raises it again
                 future.set_exception(problem)
 
         # Use a daemon thread, so that Ctrl-C does not wait for the Lambda function, which keeps running.

@@ -75,8 +75,8 @@ class Stack:
         if name not in self.outputs or self.status in NEVER_CREATED_STATUSES:
             require_updatable(self)  # This raises a more helpful error for an incomplete stack.
             raise CommandError(
-                f"the stack {self.name} has no output {name}, and is in {self.status}. If an earlier release has"
-                " made it, run etcd-resize deploy first"
+                f"the stack {self.name} has no output {name}, and is in {self.status}. If it runs an earlier"
+                " release, run etcd-resize deploy first"
             )
         return self.outputs[name]
 
@@ -153,7 +153,7 @@ def require_updatable(stack: Stack) -> Stack:
     if stack.is_changing:
         raise CommandError(
             f"CloudFormation is changing the stack {stack.name}: {stack.status}. Run this again when etcd-resize"
-            " status no longer says so"
+            " status shows that the change has finished"
         )
     if stack.status == ROLLBACK_FAILED_STATUS:
         raise CommandError(
@@ -199,14 +199,14 @@ def _list_resource_types(account: Account, stack: Stack) -> list[str]:
     summary = account.client("cloudformation").get_template_summary(StackName=stack.id)
     if types := summary.get("ResourceTypes"):
         return list(types)
-    resources = processed_template(account, stack.id).get("Resources", {}).values()
+    resources = fetch_processed_template(account, stack.id).get("Resources", {}).values()
     return [resource.get("Type", "") for resource in resources if isinstance(resource, Mapping)]
 
 
-def processed_template(account: Account, stack: str) -> dict[str, Any]:
-    """Return the template after its transforms, which has each resource that CloudFormation lists."""
-    answer = account.client("cloudformation").get_template(StackName=stack, TemplateStage="Processed")
-    body = answer["TemplateBody"]  # boto3 has parsed it if it is JSON
+def fetch_processed_template(account: Account, stack: str) -> dict[str, Any]:
+    """Return the template after its transforms, which contains every resource that CloudFormation lists."""
+    response = account.client("cloudformation").get_template(StackName=stack, TemplateStage="Processed")
+    body = response["TemplateBody"]  # boto3 has parsed it if it is JSON
     return dict(yaml.load(body, TemplateLoader) if isinstance(body, str) else body)  # noqa: S506 - a SafeLoader
 
 
@@ -221,8 +221,8 @@ def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[st
         response = client.invoke(FunctionName=function, Payload=json.dumps(event))
     except client.exceptions.ResourceNotFoundException as missing:
         raise CommandError(
-            f"there is no function {function}: if the first deploy has failed, or if an earlier release has made the"
-            " stack, run etcd-resize deploy",
+            f"there is no function {function}: if the first deploy has failed, or if the stack runs an"
+            " earlier release, run etcd-resize deploy",
             "stack",
             "etcd-resize deploy",
         ) from missing
@@ -249,7 +249,7 @@ def invoke_function_or_require_upgrade(
     except CommandError as error:
         if error.kind != "invalid":
             raise
-        raise CommandError("an earlier release has made this stack: run etcd-resize deploy first") from error
+        raise CommandError("this stack runs an earlier release: run etcd-resize deploy first") from error
 
 
 def fetch_health_report(account: Account, stack: Stack, *, test_write: bool = False) -> dict[str, Any]:

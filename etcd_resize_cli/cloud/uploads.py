@@ -58,7 +58,7 @@ def _ensure_upload_bucket(account: Account, echo: Callable[[str], None]) -> str:
     except ClientError as error:
         if get_error_code(error) not in NOT_FOUND_CODES:
             raise
-        echo(f"creating the bucket {name}, from which Lambda takes the functions")
+        echo(f"creating the bucket {name}, for the templates and the functions' code")
         location = {"LocationConstraint": account.region}
         s3.create_bucket(
             Bucket=name, **({} if account.region == "us-east-1" else {"CreateBucketConfiguration": location})

@@ -7,10 +7,10 @@ from contextlib import suppress
 from botocore.exceptions import BotoCoreError, ClientError
 
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stacks import Stack, processed_template
+from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template
 from etcd_resize_cli.compatibility.role_revision import get_template_release
 from etcd_resize_cli.deployment.service_roles import (
-    OUTDATED,
+    OUTDATED_ROLE_PROBLEM,
     ROLE_COMMAND,
     find_service_role,
     get_declared_revision,
@@ -33,7 +33,7 @@ def check_upload_allowed(account: Account, stack: Stack) -> None:
         role = find_service_role(account)
         if not (role and role.limits_functions_of(stack) and role.revision < FIRST_REVISION_WITH_UPLOADS):
             return
-        template = processed_template(account, stack.id)
+        template = fetch_processed_template(account, stack.id)
         if (
             not get_declared_revision(template)
             and get_template_release(template) == RELEASE_WITHOUT_UPLOAD_CHECK
@@ -41,6 +41,6 @@ def check_upload_allowed(account: Account, stack: Stack) -> None:
             raise CommandError(
                 "the permissions boundary of the stack's functions does not allow the upload of the last snapshot,"
                 f" which a restore takes first: run {ROLE_COMMAND}, then run this command again",
-                OUTDATED.kind,
-                OUTDATED.command,
+                OUTDATED_ROLE_PROBLEM.kind,
+                OUTDATED_ROLE_PROBLEM.command,
             )

@@ -54,9 +54,9 @@ class StackChanger:
     dry_run: bool = False
     """Whether to print a preview instead of changing the stack."""
     arguments: Namespace | None = None
-    """The user's command line, from which a refusal derives one that works."""
+    """The user's parsed command line, from which an error message derives a corrected command."""
     enforce_quota: bool = True
-    """Whether a shortage of vCPUs refuses the change. A repair only warns of it."""
+    """Whether to refuse a change that exceeds the vCPU quota. A repair only prints a warning."""
 
     def echo(self, text: str) -> None:
         """Print a progress message for the user."""
@@ -68,15 +68,17 @@ class StackChanger:
         """Create the stack from a template, or update it to this template. Return None after a dry run.
 
         ``upload`` uploads the template and returns its URL. It is called only after all checks have passed, so a
-        refused deployment creates nothing. ``declared`` names the template's parameters. Raises Failed on failure.
+        refused deployment creates nothing. ``declared`` names the template's parameters. Raise CommandError if
+        the deployment fails.
         """
         stack = self._find_stack()
         if stack and stack.was_created:
-            image_parameter.check_parameter(self.account, stack, requested)
+            image_parameter.require_image_parameter(self.account, stack, requested)
             self._run_preflight(requested, stack.parameters)
             return self._apply_change_set(stack, requested, declared, {"TemplateURL": upload()})
         self.echo(
-            f"{self.name} is a new stack, in the account {self.account.account_id} and the region {self.account.region}."
+            f"{self.name} is a new stack, in the account {self.account.account_id}"
+            f" and the region {self.account.region}."
         )
         if failed := stack or find_deleted_failed_stack(self.account, self.name):
             requested = self._merge_failed_stack_parameters(failed, requested, declared)
@@ -115,7 +117,7 @@ class StackChanger:
             for parameter in summary.get("Parameters", ())
         }
         requested = {**parameters.parse_assignments(assignments, declared), **requested}
-        image_parameter.check_parameter(self.account, stack, requested)
+        image_parameter.require_image_parameter(self.account, stack, requested)
         self._run_preflight(requested, stack.parameters)
         return self._apply_change_set(stack, requested, declared, {"UsePreviousTemplate": True}, plan)
 
@@ -188,7 +190,7 @@ class StackChanger:
         template: Mapping[str, Any],
         plan: str = "",
     ) -> Stack | None:
-        """Run the preflight checks, create a change set, and execute or preview it.
+        """Create a change set, and execute or preview it.
 
         ``stack`` is None for a new stack. Return the resulting stack, or None after a dry run.
         """

@@ -91,7 +91,7 @@ GETS_PER_REPORT, LISTS_PER_REPORT, DECRYPTS_PER_REPORT = 5, 1, 2
 REPORT_BILLED_SECONDS = 1.0
 """The maximum duration that Lambda bills for one health report."""
 CHECK_GIGABYTE_SECONDS = 180.0
-"""What Lambda charges at most for the check of a snapshot of 1 GB. With less memory, the check takes longer."""
+"""The maximum that Lambda bills for checking a snapshot of 1 GB. With less memory, the check takes longer."""
 LOG_BYTES_PER_REPORT, LOG_BYTES_PER_MEMBER = 1700, 900
 """The maximum number of bytes that one health report logs, and that each member adds. A test verifies both."""
 

@@ -38,24 +38,24 @@ def run_preflight_checks(
     arguments: Namespace | None = None,
     enforce_quota: bool = True,
 ) -> None:
-    """Raise Failed with everything that would make a change fail or do harm, and warn of the rest.
+    """Raise CommandError with all problems that would make a change fail or do harm, and print the other findings.
 
-    ``before`` is empty for a new stack. ``arguments`` is the user's command line, from which a refusal derives one that
-    works. Without ``enforce_quota``, a shortage of vCPUs is only a warning.
+    ``before`` is empty for a new stack. ``arguments`` is the user's command line, from which the error derives a
+    corrected one. Without ``enforce_quota``, a shortage of vCPUs is only a warning.
     """
     values = {**(before or get_parameter_defaults()), **requested}
     if not values.keys() >= REQUIRED_PARAMETERS:  # The stack uses a custom template.
         return
     if not values["ClusterSize"].isdecimal():  # CloudFormation refuses this, and names the allowed values
         return
-    shortage = partial(_quota_shortage, arguments=arguments)
+    shortage = partial(_check_vcpu_quota, arguments=arguments)
     obstacles = _run_checks(
         account, name, values, before, _check_instance_type_in_zones, _check_dns_conflicts
     )
     shortages = _run_checks(account, name, values, before, shortage)
     if obstacles := obstacles + (shortages if enforce_quota else []):
         raise CommandError("\n".join(obstacles))
-    headroom = partial(_quota_headroom, arguments=arguments)
+    headroom = partial(_check_vcpu_headroom, arguments=arguments)
     for warning in shortages or _run_checks(account, name, values, before, headroom):
         echo(f"Warning: {warning}")
     for note in _run_checks(account, name, values, before, _check_image_fits_volume):
@@ -65,7 +65,7 @@ def run_preflight_checks(
 def collect_preflight_warnings(account: Account, name: str, values: ParameterValues) -> list[str]:
     """Run the checks for ``sam deploy`` if the stack is new, and return their findings as warnings.
 
-    They stop nothing, because sam's line can have other parameters than the defaults, which are taken here.
+    The findings are not errors, because these checks assume default parameters, and the user may pass others to sam.
     """
     with suppress(BotoCoreError, ClientError):
         if (stack := find_stack(account, name)) and stack.was_created:
@@ -76,7 +76,7 @@ def collect_preflight_warnings(account: Account, name: str, values: ParameterVal
         name,
         {**get_parameter_defaults(), **values},
         {},
-        _quota_shortage,
+        _check_vcpu_quota,
         _check_image_fits_volume,
         *network_checks,
     )
@@ -98,29 +98,29 @@ def _has_any_changed(values: ParameterValues, before: ParameterValues, *names: s
     return any(values[name] != before.get(name) for name in names)
 
 
-def _quota_shortage(
+def _check_vcpu_quota(
     account: Account,
     name: str,
     values: ParameterValues,
     before: ParameterValues,
     arguments: Namespace | None = None,
 ) -> Iterator[Problem]:
-    """Report a change whose new instances do not fit into the vCPU quota."""
+    """Yield a problem if the new instances of a change do not fit into the vCPU quota."""
     try:
         demand = quota.compute_demand(before, values)
     except ValueError:  # CloudFormation refuses a malformed parameter, and says which one it is
         return
     usage = quota.read_usage(account, name, demand) if demand.launched else None
-    if usage and not quota.fits(demand, usage):
+    if usage and not quota.fits_into_quota(demand, usage):
         # An existing cluster may need its memory and processors, so only a new one is offered a smaller type.
         one_vcpu_type = None if before else quota.find_one_vcpu_type(account, values)
         yield Problem("refused", quota.describe_shortage(demand, usage, one_vcpu_type, arguments))
 
 
-def _quota_headroom(
+def _check_vcpu_headroom(
     account: Account, name: str, values: ParameterValues, before: ParameterValues, arguments: Namespace | None
 ) -> Iterator[Problem]:
-    """Report a change after which the vCPU quota is too small for a replacement of all members."""
+    """Yield a problem if, after the change, the vCPU quota is too small to replace all members at once."""
     if all(values.get(key) == before.get(key) for key in ("ClusterSize", "InstanceType", "RefreshDays")):
         return
     size, previous_size = int(values["ClusterSize"]), int(before.get("ClusterSize", 0))
@@ -195,7 +195,7 @@ def _check_dns_conflicts(
 
 
 def _belongs_to_failed_stack(account: Account, name: str, zone_id: str) -> bool:
-    """Tell whether a failed creation of the stack left this zone behind. It is deleted before the next attempt."""
+    """Return whether a failed creation of the stack left this zone behind. It is deleted before the next attempt."""
     stack = find_stack(account, name)
     if stack is None or stack.status not in NEVER_CREATED_STATUSES:
         return False

@@ -31,7 +31,7 @@ def summarize_changes(
     """
     yield from _describe_member_changes(before, after, changes) or ["no member joins, leaves or is replaced"]
     if before and _get_trusted_ca_numbers(before) != _get_trusted_ca_numbers(after):
-        yield "restarted, one after the other: the etcd of each member, which trusts other certificate authorities then"
+        yield "restarted, one after the other: the etcd of each member, to load the new certificate authorities"
     for name in sorted(name for name in before.keys() & after.keys() if before[name] != after[name]):
         scope_note = ", for new members only" if name in NEW_MEMBER_ONLY_PARAMETERS else ""
         yield f"{name}: {before[name] or 'empty'} → {after[name] or 'empty'}{scope_note}"
@@ -69,7 +69,9 @@ def format_cost_estimate(
     return f"estimated price of a month, without traffic: {' → '.join(totals)}"
 
 
-def find_replaced(before: Mapping[str, str], after: Mapping[str, str], numbers: Collection[int]) -> list[int]:
+def find_replaced_members(
+    before: Mapping[str, str], after: Mapping[str, str], numbers: Collection[int]
+) -> list[int]:
     """Return the numbers of those existing members that a change of parameters replaces."""
     replaced = {
         number
@@ -94,7 +96,7 @@ def _describe_member_changes(
         for change in changes
         if (match := MEMBER_LOGICAL_ID_PATTERN.fullmatch(change["LogicalResourceId"]))
     }
-    replaced_numbers = find_replaced(before, after, actions)
+    replaced_numbers = find_replaced_members(before, after, actions)
     numbers_by_change = {
         "joining": [number for number, action in actions.items() if action == "Add"],
         "leaving": [number for number, action in actions.items() if action == "Remove"],

@@ -1,4 +1,4 @@
-"""Checks a change of the stack against the account's vCPU quota, and works out what would fit instead.
+"""Check a change of the stack against the account's vCPU quota, and suggest what would fit instead.
 
 CloudFormation launches all new instances of an update before it terminates an old one. A replacement therefore needs
 vCPUs for both, and replacing all members needs twice the vCPUs of the cluster.
@@ -22,14 +22,14 @@ from etcd_resize_cli.deployment import preview
 
 QUOTA_CODE = "L-1216C47A"
 """The quota "Running On-Demand Standard instances", which counts vCPUs. A new account can have as few as 5."""
-STANDARD_FAMILY = re.compile(r"([acdhimrtz]|im|is)\d")
-"""Matches the instance types that count towards this quota."""
+STANDARD_FAMILY_PATTERN = re.compile(r"([acdhimrtz]|im|is)\d")
+"""The instance types that count towards this quota."""
 ONE_VCPU_TYPES = {"arm64": ("c6g.medium", "c7g.medium"), "x86_64": ("c7a.medium", "t2.small")}
 """Instance types with one vCPU and the 2 GiB of the default type, by architecture, in the order of preference."""
-PUBLIC_IMAGE = re.compile(r"/aws/service/.*\b(arm64|amd64|x86_64)\b")
-"""Matches a public SSM parameter that has the architecture of its image in its name."""
-REPLACING_PARAMETER = re.compile(r"\s*(SubnetIds|Members|Replace\d|AutomaticReplacement)\s*=")
-"""Matches a parameter that replaces members by itself, whichever members the command names."""
+PUBLIC_IMAGE_PATTERN = re.compile(r"/aws/service/.*\b(arm64|amd64|x86_64)\b")
+"""A public SSM parameter that has the architecture of its image in its name."""
+REPLACING_PARAMETER_PATTERN = re.compile(r"\s*(SubnetIds|Members|Replace\d|AutomaticReplacement)\s*=")
+"""A parameter that replaces members by itself, whichever members the command names."""
 
 Parameters = Mapping[str, str]
 
@@ -75,30 +75,32 @@ class Usage:
 
 
 def compute_demand(before: Parameters, after: Parameters) -> Demand:
-    """Work out which instances a change of parameters launches. ``before`` is empty for a new stack.
+    """Compute which instances a change of parameters launches. ``before`` is empty for a new stack.
 
     A new ``InstanceType`` alone launches nothing, because it applies only to new members.
     """
     size, previous_size = int(after["ClusterSize"]), int(before.get("ClusterSize", 0))
     staying = range(1, min(size, previous_size) + 1)
     cluster = after.get("ClusterName") or "etcd"
-    replaced = tuple(f"{cluster}-{number}" for number in preview.find_replaced(before, after, staying))
+    replaced = tuple(
+        f"{cluster}-{number}" for number in preview.find_replaced_members(before, after, staying)
+    )
     return Demand(after["InstanceType"].strip(), size, previous_size, replaced)
 
 
 def read_usage(account: Account, stack_name: str, demand: Demand) -> Usage | None:
     """Read the quota and the running instances. Return None if the quota is unknown, or is not for this type."""
-    if not STANDARD_FAMILY.match(demand.instance_type):
+    if not STANDARD_FAMILY_PATTERN.match(demand.instance_type):
         return None
-    answer = account.client("service-quotas").get_service_quota(ServiceCode="ec2", QuotaCode=QUOTA_CODE)
-    if (quota := answer.get("Quota", {}).get("Value")) is None:
+    response = account.client("service-quotas").get_service_quota(ServiceCode="ec2", QuotaCode=QUOTA_CODE)
+    if (quota := response.get("Quota", {}).get("Value")) is None:
         return None
     ec2 = account.client("ec2")
     # Stopped instances use no quota. Spot instances and dedicated hosts have quotas of their own.
     running = [
         instance
         for instance in find_instances(ec2, {"instance-state-name": ["pending", "running"]})
-        if STANDARD_FAMILY.match(instance["InstanceType"])
+        if STANDARD_FAMILY_PATTERN.match(instance["InstanceType"])
         and "InstanceLifecycle" not in instance
         and instance.get("Placement", {}).get("Tenancy") != "host"
     ]
@@ -119,8 +121,8 @@ def read_usage(account: Account, stack_name: str, demand: Demand) -> Usage | Non
     return Usage(account.region, int(quota), by_cluster, by_others, vcpus[demand.instance_type])
 
 
-def fits(demand: Demand, usage: Usage) -> bool:
-    """Tell whether EC2 can launch all instances of the change."""
+def fits_into_quota(demand: Demand, usage: Usage) -> bool:
+    """Return whether EC2 can launch all instances of the change."""
     return demand.launched * usage.per_instance <= usage.free
 
 
@@ -134,7 +136,7 @@ def recommend_quota(demand: Demand, usage: Usage) -> int:
 def find_one_vcpu_type(account: Account, parameters: Parameters) -> str | None:
     """Find a type with one vCPU that runs the image, and that the zones of the subnets offer.
 
-    Return None if there is no such type, or if AWS does not tell.
+    Return None if there is no such type, or if the AWS calls fail.
     """
     ec2 = account.client("ec2")
     with suppress(BotoCoreError, ClientError):
@@ -157,7 +159,7 @@ def list_zones(account: Account, instance_type: str) -> list[str]:
 
 def _read_architecture(account: Account, image_parameter: str) -> str:
     """Return the architecture of the image as EC2 spells it, or an empty string if it is unknown."""
-    if match := PUBLIC_IMAGE.match(image_parameter):
+    if match := PUBLIC_IMAGE_PATTERN.match(image_parameter):
         return match[1].replace("amd64", "x86_64")
     image_id = account.client("ssm").get_parameter(Name=image_parameter)["Parameter"]["Value"]
     images = account.client("ec2").describe_images(ImageIds=[image_id])["Images"]
@@ -167,7 +169,7 @@ def _read_architecture(account: Account, image_parameter: str) -> str:
 def describe_shortage(
     demand: Demand, usage: Usage, one_vcpu_type: str | None, arguments: Namespace | None
 ) -> str:
-    """Explain why a change does not fit, and give the ways out, with each command on a line of its own.
+    """Explain why a change does not fit, and list the alternatives, with each command on a line of its own.
 
     ``arguments`` is the user's command line. It is None if another tool, like sam, will make the change.
     """
@@ -219,14 +221,13 @@ def _suggest_smaller_cluster(
     if not room:
         return ""
     if room < demand.size:
-        size = (
-            room if room % 2 else room - 1
-        )  # An even size tolerates no more failures than the odd one below.
+        # An even size tolerates no more failures than the odd one below.
+        size = room if room % 2 else room - 1
         overrides["ClusterSize"] = str(size)
         description.append(f"{size} members" if size > 1 else "one member, which tolerates no failure")
     introduction = f"The cluster fits with {', and with '.join(description)}"
     if arguments:
-        return f"{introduction}:\n  {command_line.with_parameters(arguments, overrides)}"
+        return f"{introduction}:\n  {command_line.format_with_parameters(arguments, overrides)}"
     words = " ".join(f"{name}={value}" for name, value in overrides.items())
     return f"{introduction}. Add {words} at the end of the parameters, unless you have chosen your own."
 
@@ -236,11 +237,11 @@ def _suggest_smaller_batch(demand: Demand, usage: Usage, arguments: Namespace | 
     room = usage.free // usage.per_instance - demand.added
     if room <= 0 or not arguments or arguments.command != "replace":
         return ""
-    if any(REPLACING_PARAMETER.match(word) for word in arguments.words):
+    if any(REPLACING_PARAMETER_PATTERN.match(word) for word in arguments.words):
         return ""
     return (
         f"There is room to replace {room} at a time. Begin with this command, then replace"
-        f" {', '.join(demand.replaced[room:])}:\n  {command_line.with_members(arguments, demand.replaced[:room])}"
+        f" {', '.join(demand.replaced[room:])}:\n  {command_line.format_with_members(arguments, demand.replaced[:room])}"
     )
 
 

@@ -21,9 +21,9 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import (
     NEVER_CREATED_STATUSES,
     Stack,
+    fetch_processed_template,
     find_deleted_failed_stack,
     find_stack,
-    processed_template,
 )
 from etcd_resize_cli.compatibility.role_revision import infer_role_revision
 from etcd_resize_cli.deployment import parameters
@@ -41,14 +41,14 @@ ROLE_TAG_PREFIX = "etcd-resize:"
 """The prefix of the keys of the role's tags."""
 NO_UPDATES_MESSAGE = "No updates are to be performed"
 SECONDS_PER_MINUTE = 60
-OUTDATED = Problem(
+OUTDATED_ROLE_PROBLEM = Problem(
     "outdated",
-    f"the service role {ROLE_NAME} and its permissions boundary are older than the stack's release, so a restore, a repair"
-    " or an update can fail for lack of permissions",
+    f"the service role {ROLE_NAME} and its permissions boundary are older than the stack's release, so a"
+    " restore, a repair or an update can fail for lack of permissions",
     f"run {ROLE_COMMAND}",
     ROLE_COMMAND,
 )
-OWN_BOUNDARY = ":policy/etcd-resize-functions"
+BOUNDARY_ARN_SUFFIX = ":policy/etcd-resize-functions"
 """The end of the ARN of the boundary that role.yaml creates. An account can use another one instead."""
 
 
@@ -70,9 +70,10 @@ class ServiceRole:
         return self.stack_id.split(":")[3]
 
     def limits_functions_of(self, stack: Stack) -> bool:
-        """Tell whether the stack's functions have the boundary that is updated together with this role."""
+        """Return whether the stack's functions have the boundary that is updated together with this role."""
         return (
-            self.boundary.endswith(OWN_BOUNDARY) and stack.parameters.get(BOUNDARY_PARAMETER) == self.boundary
+            self.boundary.endswith(BOUNDARY_ARN_SUFFIX)
+            and stack.parameters.get(BOUNDARY_PARAMETER) == self.boundary
         )
 
 
@@ -142,10 +143,11 @@ def _describe_role(account: Account) -> Mapping[str, Any] | None:
 def apply_service_role(
     changer: StackChanger, requested: Mapping[str, str] | None = None
 ) -> tuple[StackChanger, dict[str, str]]:
-    """The changer with the service role of its stack, and the parameters, also those for the role.
+    """Return a changer that uses the right service role, and the parameters including those that the role requires.
 
-    ``requested``: the parameters of a deploy; None for another change. Raises Failed if the role is older than the
-    release that the stack has after the change, because it may lack permissions.
+    ``requested`` holds the parameters of a deploy, and is None for any other change. Before a deploy, an existing
+    stack first gets the role's permissions boundary in an update of its own. Raise CommandError if the role is older
+    than the release that the stack has after the change, because the role may lack permissions.
     """
     account, requested_values = changer.account, dict(requested or {})
     stack = find_stack(account, changer.name)
@@ -169,10 +171,10 @@ def apply_service_role(
             role.arn == (choice.role or current_role)
             or (created_stack and role.limits_functions_of(created_stack))
         ):
-            _check_revision(account, role, created_stack if requested is None else None)
+            _require_current_role(account, role, created_stack if requested is None else None)
     if created_stack and choice.parameters and requested is not None and not changer.dry_run:
         changer.echo(
-            f"{changer.name}: first, its functions get the boundary that the role {ROLE_NAME} demands."
+            f"{changer.name}: first, its functions get the boundary that the role {ROLE_NAME} requires."
         )
         # CloudFormation refuses every update that keeps an ImageId whose SSM parameter is deleted.
         image = {name: value for name, value in requested.items() if name == "ImageId"}
@@ -186,11 +188,11 @@ def apply_service_role(
     }
 
 
-def _check_revision(account: Account, role: ServiceRole, kept: Stack | None) -> None:
-    """Raise Failed if the role is too old. ``kept`` is the stack if it keeps its release, and None for a deploy."""
-    if kept and _is_outdated(account, role, kept):
+def _require_current_role(account: Account, role: ServiceRole, stack: Stack | None) -> None:
+    """Raise CommandError if the role is too old. Pass ``stack`` if it keeps its release, and None for a deploy."""
+    if stack and _is_role_outdated(account, role, stack):
         raise _make_outdated_error()
-    if not kept and role.revision < revision():
+    if not stack and role.revision < get_bundled_role_revision():
         raise CommandError(
             f"the role {ROLE_NAME} is older than this release, and may lack permissions: run {ROLE_COMMAND}"
         )
@@ -206,10 +208,10 @@ def get_declared_revision(template: Mapping[str, Any]) -> int:
     return int(template.get("Metadata", {}).get("EtcdResize", {}).get("ServiceRoleRevision") or 0)
 
 
-def _is_outdated(account: Account, role: ServiceRole, stack: Stack) -> bool:
-    """Tell whether the stack is known to need a newer role. That is unknown if its template cannot be read."""
+def _is_role_outdated(account: Account, role: ServiceRole, stack: Stack) -> bool:
+    """Return whether the stack is known to need a newer role. That is unknown if its template cannot be read."""
     with suppress(BotoCoreError, ClientError):
-        return role.revision < get_required_revision(processed_template(account, stack.id))
+        return role.revision < get_required_revision(fetch_processed_template(account, stack.id))
     return False
 
 
@@ -221,13 +223,17 @@ def find_outdated_role(account: Account, stack: Stack) -> Problem | None:
     with suppress(BotoCoreError, ClientError):
         role = find_service_role(account)
         is_used = role and (stack.options.get("RoleARN") == role.arn or role.limits_functions_of(stack))
-        if role and is_used and _is_outdated(account, role, stack):
-            return OUTDATED
+        if role and is_used and _is_role_outdated(account, role, stack):
+            return OUTDATED_ROLE_PROBLEM
     return None
 
 
 def _make_outdated_error() -> CommandError:
-    return CommandError(f"{OUTDATED}, then run this command again", OUTDATED.kind, OUTDATED.command)
+    return CommandError(
+        f"{OUTDATED_ROLE_PROBLEM}, then run this command again",
+        OUTDATED_ROLE_PROBLEM.kind,
+        OUTDATED_ROLE_PROBLEM.command,
+    )
 
 
 def get_missing_boundary_parameter(account: Account, name: str) -> dict[str, str]:
@@ -271,13 +277,11 @@ def format_no_role_warning(seconds_left: float | None, remark: str) -> str:
     if seconds_left is None:
         return text
     minutes = int(max(seconds_left, 0) // SECONDS_PER_MINUTE)
-    return (
-        f"{text}\nThey end in {minutes} minutes. A change that takes longer fails, and so does its rollback."
-    )
+    return f"{text}\nThey expire in {minutes} minutes. A change that takes longer fails, and so does its rollback."
 
 
-def revision() -> int:
-    """Return the revision of the service role that this release needs."""
+def get_bundled_role_revision() -> int:
+    """Return the revision of the role.yaml that is bundled with this release."""
     return int(
         parse_tags(release_files.load_template(ROLE_TEMPLATE_NAME)["Resources"]["Role"]["Properties"])[
             f"{ROLE_TAG_PREFIX}revision"
@@ -296,9 +300,9 @@ def create_or_update_role(
     requested = parameters.parse_assignments(
         assignments, {name: parameter["Type"] for name, parameter in template["Parameters"].items()}
     )
-    if role and not (requested or tags) and role.revision >= revision():
+    if role and not (requested or tags) and role.revision >= get_bundled_role_revision():
         return role
-    if role and role.revision > revision():
+    if role and role.revision > get_bundled_role_revision():
         raise CommandError(f"the role {ROLE_NAME} is newer than this release: install the newest etcd-resize")
     role_account = account.with_region(role.region) if role else account
     stack = find_stack(role_account, role.stack_id if role else ROLE_STACK_NAME)
@@ -328,7 +332,7 @@ def delete_role(account: Account) -> None:
     if role is None:
         raise CommandError(f"there is no role {ROLE_NAME} in this account")
     if stack_names := ", ".join(_find_stacks_using_role(account, role.arn)):
-        raise CommandError(f"these stacks have the role {ROLE_NAME}, so delete them first: {stack_names}")
+        raise CommandError(f"these stacks use the role {ROLE_NAME}, so delete them first: {stack_names}")
     _delete_role_stack(account.with_region(role.region), role.stack_id)
 
 

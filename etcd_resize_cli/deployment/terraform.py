@@ -48,14 +48,14 @@ def generate_terraform_configuration(
     choice = service_roles.choose_service_role(role, "", stack, parameters)
     uses_role = role and role.arn == (choice.role or options.get("RoleARN"))
     if (not role and "RoleARN" not in options) or (
-        role and uses_role and role.revision < service_roles.revision()
+        role and uses_role and role.revision < service_roles.get_bundled_role_revision()
     ):
         raise CommandError(
             f"the configuration needs the service role of this release: run {service_roles.ROLE_COMMAND}"
         )
     if stack and choice.parameters:
         raise CommandError(
-            f"{name} lacks the boundary that the service role demands: run etcd-resize deploy first"
+            f"{name} lacks the boundary that the service role requires: run etcd-resize deploy first"
         )
     if choice.remark:
         echo(service_roles.format_no_role_warning(None, choice.remark))

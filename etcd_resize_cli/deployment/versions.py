@@ -24,7 +24,7 @@ def plan_upgrade_steps(current: str, versions: Sequence[str]) -> list[str]:
     if invalid := [
         version for version in versions if not re.fullmatch(FULL_VERSION_PATTERN, version.partition("#")[0])
     ]:
-        raise CommandError(f"{invalid[0]!r} must be a whole release, like 3.7.4, and no release candidate")
+        raise CommandError(f"{invalid[0]!r} must be a full version, like 3.7.4, and not a release candidate")
     upgrade_path: list[str] = []
     while releases.parse_version(current) != releases.parse_version(target):
         step = releases.choose_next_upgrade_version(target, [current])
@@ -32,7 +32,7 @@ def plan_upgrade_steps(current: str, versions: Sequence[str]) -> list[str]:
             raise CommandError(
                 str(
                     releases.find_version_conflict(target, [current])
-                    or f"there is no way from etcd {current} to {target}"
+                    or f"there is no upgrade path from etcd {current} to {target}"
                 )
             )
         current = step

@@ -30,7 +30,7 @@ respond."""
 MAX_THREADS = 64
 RELEASE_VERSION_PATTERN = re.compile(r"""SemanticVersion"?: ['"]?([\w.+-]+)""")
 TABLE_HEADER = ("stack", "region", "size", "health", "etcd", "release", "snapshot", "next")
-WITHOUT_CLUSTER = {
+HEALTH_BY_STACK_STATUS = {
     **dict.fromkeys(
         (*stacks.NEVER_CREATED_STATUSES, "ROLLBACK_IN_PROGRESS", "CREATE_FAILED"), "create-failed"
     ),
@@ -65,7 +65,9 @@ class ClusterRow:
         """Return one cell for each column of ``TABLE_HEADER``."""
         age = "-" if self.snapshot_age is None else formatting.format_age(self.snapshot_age)
         versions = ",".join(self.etcd) or "?"
-        health = WITHOUT_CLUSTER.get(self.status, self.health) if self.health == "unknown" else self.health
+        health = (
+            HEALTH_BY_STACK_STATUS.get(self.status, self.health) if self.health == "unknown" else self.health
+        )
         return (
             self.stack,
             self.region,
@@ -79,7 +81,7 @@ class ClusterRow:
 
 
 class Table:
-    """Renders rows in batches. Printed columns cannot grow, so they leave room for the rows that are still to come."""
+    """A table that is printed in batches. Printed columns cannot grow, so they leave room for later rows."""
 
     def __init__(self, regions: Iterable[str]) -> None:
         self._longest_region = max(regions, key=len)
@@ -125,8 +127,8 @@ def _iter_row_batches(
 ) -> Iterator[list[ClusterRow]]:
     """Yield the rows as they arrive.
 
-    Add a message to ``unread`` for each of several regions that does not answer, and add each stack to ``names`` as
-    soon as it is found.
+    Add a message to ``region_errors`` for each of several regions that does not respond, and add each stack to
+    ``names`` as soon as it is found.
     """
     deadline, ready = time.monotonic() + FIRST_BATCH_TIMEOUT_SECONDS, list[ClusterRow]()
     with ThreadPoolExecutor(MAX_THREADS) as pool:

@@ -55,7 +55,8 @@ class CommandHistory:
         for part in filter(runs.__contains__, parts):
             timestamp, error, previous_kinds = runs[part]
             if error or (previous_kinds == problem_kinds and part == parts[-1]):
-                outcome = f"{part} was run at {time.strftime('%H:%M', time.localtime(timestamp))}, and has not changed this."
+                run_time = time.strftime("%H:%M", time.localtime(timestamp))
+                outcome = f"{part} was run at {run_time}, and has not changed this."
                 cause = f"It ended with:\n{error}" if error else "etcd-resize logs may show why."
                 return f"{outcome} {cause}\nWhen the cause is corrected, run it again."
         return ""

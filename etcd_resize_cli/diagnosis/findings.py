@@ -29,7 +29,7 @@ _NEVER_CREATED_PROBLEM = Problem(
     "stack", "the first deploy has failed", "correct its parameters in the next one", "etcd-resize deploy"
 )
 _INCOMPLETE_STACK_PROBLEM = Problem("stack", "the stack can only be deleted", command="etcd-resize delete")
-_ROLLBACK_FAILED_MESSAGE = "the rollback of the last change has failed, so the stack takes no other change"
+_ROLLBACK_FAILED_MESSAGE = "the rollback of the last change has failed, so the stack accepts no other change"
 PROBLEMS_BY_STACK_STATUS = {
     "UPDATE_ROLLBACK_FAILED": Problem("stack", _ROLLBACK_FAILED_MESSAGE, command=REPAIR_COMMAND),
     **dict.fromkeys(("ROLLBACK_COMPLETE", "ROLLBACK_FAILED"), _NEVER_CREATED_PROBLEM),
@@ -49,7 +49,7 @@ STOPPED_STATES, TERMINATED_STATES = {"stopping", "stopped"}, {"shutting-down", T
 MAX_QUOTA_FRACTION_AFTER_DEFRAGMENT = 0.75
 """Defragmentation is sufficient if the database then uses less than this fraction of its quota.
 
-The value is below ``NEARLY_FULL``, so that the alarm clears.
+The value is below ``NEARLY_FULL_FRACTION``, so that the alarm clears.
 """
 INSTANCE_SIZES = ("small", "medium", "large", "xlarge")
 
@@ -96,7 +96,7 @@ class Situation:
     resource_problems: Sequence[Problem] = ()
     """The problems caused by stack resources that were deleted outside CloudFormation."""
     outdated_role: Problem | None = None
-    """Set if the service role is known to be older than the stack's release."""
+    """The problem to report if the service role is known to be older than the stack's release."""
 
     @property
     def is_changing(self) -> bool:
@@ -156,7 +156,7 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
     )
     checks = (
         *severe,
-        _check_role,
+        _diagnose_outdated_role,
         _diagnose_version_mismatch,
         _diagnose_membership,
         _diagnose_slow_members,
@@ -172,7 +172,7 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
                 _diagnose_deleted_resources,
                 _diagnose_stack_status,
                 _diagnose_blocked_functions,
-                _check_role,
+                _diagnose_outdated_role,
             )
         )
         for finding in check(situation)
@@ -231,7 +231,7 @@ def find_slow_members(report: HealthReport) -> list[Mapping[str, Any]]:
 def _diagnose_quorum(situation: Situation) -> Iterator[Problem]:
     """Yield the problems of an unfinished recovery, a leader that is too slow, or a lost quorum."""
     if situation.report.get("recovering"):
-        text = "an etcd-resize repair or restore has not ended, so the stack takes no change"
+        text = "an etcd-resize repair or restore has not finished, so the stack accepts no change"
         yield Problem("quorum", text, command=REPAIR_COMMAND)
     if situation.report["state"] != "unavailable":
         return
@@ -389,7 +389,10 @@ def _diagnose_foreign_members(situation: Situation) -> Iterator[Problem]:
             f"{format_member_label(member)} ({member['id']}) does not answer, and the stack has not added it"
         )
         if not member["learner"] and compute_quorum_size(voters) > compute_quorum_size(voters - 1):
-            text += f". Because of it, a quorum needs {compute_quorum_size(voters)} members, and not {compute_quorum_size(voters - 1)}"
+            text += (
+                f". Because of it, a quorum needs {compute_quorum_size(voters)} members,"
+                f" and not {compute_quorum_size(voters - 1)}"
+            )
         remedy = f"start it again. If it is lost, run etcdctl member remove {member['id']}"
         yield (
             Problem("foreign", text, "", REPAIR_COMMAND)
@@ -403,8 +406,8 @@ def _diagnose_stack_status(situation: Situation) -> Iterator[Problem]:
         yield PROBLEMS_BY_STACK_STATUS[situation.status]
 
 
-def _check_role(situation: Situation) -> Iterator[Problem]:
-    """Report an outdated service role. It precedes the replacements, which are refused until it is updated."""
+def _diagnose_outdated_role(situation: Situation) -> Iterator[Problem]:
+    """Yield a problem if the service role is outdated. It ranks above replacements, which need a current role."""
     if situation.outdated_role:
         yield situation.outdated_role
 
@@ -484,7 +487,8 @@ def _diagnose_version_mismatch(situation: Situation) -> Iterator[Problem]:
     lowest = min(versions, key=lambda version: releases.parse_version(version) or (), default="")
     running = releases.parse_version(lowest)
     if configured and running and running[:2] > configured[:2]:
-        text = f"the members run etcd {lowest}, but new ones would get {'.'.join(map(str, configured))}, and could not join"
+        configured_text = ".".join(map(str, configured))
+        text = f"the members run etcd {lowest}, but new ones would get {configured_text}, and could not join"
         yield Problem("outdated", text, command=f"etcd-resize upgrade {lowest}")
 
 
@@ -543,7 +547,7 @@ def _diagnose_orphaned_instances(situation: Situation) -> Iterator[Problem]:
 def _diagnose_slow_members(situation: Situation) -> Iterator[Problem]:
     if slow := find_slow_members(situation.report):
         names = " ".join(member["name"] for member in slow if situation.is_own_member(member))
-        text = f"{', '.join(map(format_member_label, slow))} answers too late, probably because the volume is slow"
+        text = f"{', '.join(map(format_member_label, slow))} responds too slowly, probably because the volume is slow"
         yield Problem("slow", text, command=f"etcd-resize replace {names}" if names else "")
 
 

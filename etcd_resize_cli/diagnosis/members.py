@@ -218,7 +218,7 @@ def get_instance_id(account: Account, stack: Stack, member: str) -> str:
     candidates = list_instances(account, stack, member)
     if len(candidates) != 1:
         problem = (
-            "is being replaced now: wait until that has ended"
+            "is being replaced now: wait until that has finished"
             if candidates
             else "has no instance: run etcd-resize status"
         )

@@ -17,10 +17,12 @@ MAX_PREFIXES_SHOWN = 20
 def print_prefix_usage(account: Account, stack: Stack, *, as_json: bool) -> None:
     """Print a table of the largest prefixes, or all prefixes as JSON."""
     if "off" in (stack.parameters.get("SnapshotRate"), stack.parameters.get("SnapshotCheck")):
-        raise CommandError("this reads snapshots: set SnapshotRate and SnapshotCheck, one of which is off")
+        raise CommandError(
+            "--by-prefix reads snapshots: set SnapshotRate and SnapshotCheck, one of which is off"
+        )
     response = invoke_function(account, stack, "check", {"action": "prefixes"})
     if "Prefixes" not in response:
-        raise CommandError("an earlier release has made this stack: run etcd-resize deploy first")
+        raise CommandError("this stack runs an earlier release: run etcd-resize deploy first")
     print(
         *(
             [json.dumps(response, indent=2)]

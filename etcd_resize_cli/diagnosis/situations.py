@@ -47,13 +47,13 @@ def build_json_status(account: Account, stack: Stack) -> findings.HealthReport:
     """Return the health report for ``status --json``, with deleted resources under ``missing`` and in ``problems``."""
     with ThreadPoolExecutor() as pool:
         report_future = pool.submit(fetch_health_report, account, stack, test_write=True)
-        role = pool.submit(service_roles.find_outdated_role, account, stack)
+        role_future = pool.submit(service_roles.find_outdated_role, account, stack)
         resource_problems = resource_inventory.take_inventory(account, stack).list_problems(stack.status)
     health = {} if resource_problems and report_future.exception() else report_future.result()
     if texts := [*map(str, resource_problems)]:
         health |= {name: [*health.get(name, ()), *texts] for name in ("text", "problems")}
         health |= {"state": "degraded"} if summary.is_cluster_healthy(health) else {}
-    if outdated := role.result():
+    if outdated := role_future.result():
         health |= {name: [*health.get(name, ()), str(outdated)] for name in ("text", "warnings")}
     return {**health, "missing": [*map(to_dict, resource_problems)]}
 
@@ -79,7 +79,7 @@ def observe_cluster(account: Account, stack: Stack, *, brief: bool = False) -> S
         instances_future = pool.submit(members.list_instances, account, stack)
         alarms_future = pool.submit(members.list_firing_alarms, account, stack)
         schedules_future = pool.submit(members.list_disabled_schedules, account, stack)
-        role = pool.submit(service_roles.find_outdated_role, account, stack)
+        role_future = pool.submit(service_roles.find_outdated_role, account, stack)
         inventory_future = None if brief else pool.submit(resource_inventory.take_inventory, account, stack)
         try:
             poll_until(poll_health_is_steady, WARM_UP_SECONDS)
@@ -107,5 +107,5 @@ def observe_cluster(account: Account, stack: Stack, *, brief: bool = False) -> S
         schedules_future.result(),
         errors.Problem("stack", health["text"][0]) if health and "state" not in health else report_error,
         resource_problems=resource_problems,
-        outdated_role=role.result(),
+        outdated_role=role_future.result(),
     )

@@ -215,7 +215,7 @@ def find_last_snapshot_obstacle(report: HealthReport, stopped: Sequence[str]) ->
     ``stopped`` names the members whose instances are stopped.
     """
     if report.get("recovering"):
-        return "a repair or a restore has not ended. Run etcd-resize repair"
+        return "a repair or a restore has not finished. Run etcd-resize repair"
     if stopped and report.get("state") == "unavailable":
         return f"stopped instances may have the newest data. Run etcd-resize restart {' '.join(stopped)}"
     return find_login_problem(report)
@@ -228,4 +228,7 @@ def describe_resize(before: int, after: int) -> str:
     even_size_warning = "" if after % 2 else f" {after} members survive no more losses than {after - 1}."
     if after > before:
         return f"New instances boot. When all are ready, they join one at a time.{even_size_warning}"
-    return f"The last members leave one at a time, after a snapshot. Then their instances are deleted.{even_size_warning}"
+    return (
+        "The last members leave one at a time, after a snapshot."
+        f" Then their instances are deleted.{even_size_warning}"
+    )

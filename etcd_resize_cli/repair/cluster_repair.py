@@ -44,7 +44,7 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
         yield Repair(f"enable the schedule {rule}", partial(account.client("events").enable_rule, Name=rule))
     if leader := findings.find_slow_leader(situation.report):
         yield Repair(
-            f"let another member lead than {leader}, which is too slow",
+            f"move the leadership away from {leader}, which is too slow",
             partial(_move_leadership_away, account, stack, leader),
         )
     if orphaned := findings.find_orphaned_instances(situation):
@@ -81,7 +81,7 @@ def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> 
         situation.report, "no-space"
     ) and findings.can_defragment_free_enough_space(situation.report):
         yield Repair(
-            "defragment the databases one after the other, and turn off the alarm NOSPACE",
+            "defragment the databases one after the other, and disarm the alarm NOSPACE",
             lambda: invoke_function(account, stack, "upkeep", {"action": "defragment"}),
         )
     if findings.list_affected_members(situation.report, "certificate"):
@@ -107,20 +107,22 @@ def plan_renewal_retry(account: Account, stack: Stack) -> Iterator[Repair]:
                 AlarmName=alarm, StateValue="OK", StateReason=REPAIR_COMMAND
             )
 
-    yield Repair("renew the certificates, which has failed", renew_and_reset_alarm)
+    yield Repair("retry the failed renewal of the certificates", renew_and_reset_alarm)
 
 
-def recreate_image_parameter(account: Account, stack: Stack, inventory: Inventory, *, asks: bool) -> bool:
+def recreate_image_parameter(
+    account: Account, stack: Stack, inventory: Inventory, *, needs_confirmation: bool
+) -> bool:
     """Create the deleted SSM parameter of the image again, if that is possible. Return whether it was created."""
     parameter = inventory.deleted_image_parameter
     if not (parameter and parameter.can_be_recreated):
         return False
     print(f"- {parameter.problem}")
-    if asks:
+    if needs_confirmation:
         confirm_with_stack_name(stack.name)
     try:
         image_parameter.recreate_parameter(account, parameter)
-    except ClientError as error:  # a lost quorum must not wait for this permission
+    except ClientError as error:  # A missing permission must not block the recovery of the quorum.
         print(error)
         return False
     return True

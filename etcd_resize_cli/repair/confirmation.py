@@ -23,8 +23,9 @@ WATCHERS_NOTICE = "etcd tells clients that watch keys to read them again."
 ETCD_USERS_NOTICES = {
     "replaced": "etcd's users and their passwords will be those of the snapshot.",
     "disabled": (
-        "The snapshot is from before etcd asked for users, so each client can then read and write all keys. After this,"
-        " run etcd-resize user list, add the users that are missing, and run etcd-resize user enable-auth."
+        "The snapshot is from before authentication was enabled, so each client can then read and write all keys."
+        " After this, run etcd-resize user list, add the users that are missing, and run"
+        " etcd-resize user enable-auth."
     ),
 }
 """The notice for each effect that a restore can have on etcd's users."""
@@ -34,12 +35,12 @@ PATRONI_INSTRUCTIONS = """An outdated PostgreSQL can become their primary. To lo
   3. Start Patroni on the primary. When patronictl list shows it as Leader, start the replicas.
 If a primary is down, it still starts first. See docs/patroni.md#restore-a-snapshot"""
 LEASES_KEPT_WARNING = (
-    "so all leases stay, and clients can find locks of the past. If you run Patroni, follow"
+    "so all leases stay, and clients can find stale locks. If you run Patroni, follow"
     " docs/patroni.md#restore-a-snapshot"
 )
 OLD_RELEASE_WARNING = (
-    f"An earlier release has deployed this stack. Its functions cannot revoke leases, {LEASES_KEPT_WARNING}. Run etcd-resize"
-    " deploy first if you can."
+    f"An earlier release has deployed this stack. Its functions cannot revoke leases, {LEASES_KEPT_WARNING}."
+    " Run etcd-resize deploy first if you can."
 )
 
 
@@ -71,7 +72,8 @@ def describe_leases(lease_summary: LeaseSummary, leases: str) -> Iterator[str]:
             if lease_summary.patroni_prefixes[MAX_NAMES_SHOWN:]
             else ""
         )
-        yield f"The data has the Patroni clusters {', '.join(lease_summary.patroni_prefixes[:MAX_NAMES_SHOWN])}{more_text}."
+        names = ", ".join(lease_summary.patroni_prefixes[:MAX_NAMES_SHOWN])
+        yield f"The data has the Patroni clusters {names}{more_text}."
         yield PATRONI_INSTRUCTIONS
 
 
@@ -98,8 +100,8 @@ def describe_restore(preview: RecoveryPreview | None, users: str, leases: str) -
         )
     elif preview.legacy_members:
         yield (
-            f"An earlier release has made {', '.join(preview.legacy_members)}, so the last snapshot {early_snapshot_text}. To keep these"
-            " writes, stop the clients, or run etcd-resize replace --all first."
+            f"An earlier release has made {', '.join(preview.legacy_members)}, so the last snapshot"
+            f" {early_snapshot_text}. To keep these writes, stop the clients, or run etcd-resize replace --all first."
         )
     else:
         yield "The members stop first, so a last snapshot keeps each write that they have acknowledged."
@@ -111,21 +113,25 @@ def describe_repair(preview: RecoveryPreview | None, leases: str) -> Iterator[st
     ``preview`` is None if the stack runs release 0.5. Otherwise it must contain at least one source.
     """
     if preview is None:
-        yield "The member with the newest data goes on, even if a snapshot is newer. It may lack writes of any age."
+        yield (
+            "The cluster continues from the member with the newest data, even if a snapshot is newer."
+            " It may lack writes of any age."
+        )
         yield OLD_RELEASE_WARNING
         return
     best_source, *others = preview.sources
     alternative = next((source for source in others if bool(source.member) != bool(best_source.member)), None)
     unknown_revision = [source for source in preview.sources if source.member and not source.revision]
     yield (
-        "The newest data goes on, which is known when the members have stopped:"
+        "The cluster continues from the newest data, which is known once the members have stopped:"
         if unknown_revision
-        else ("The newest data goes on:")
+        else "The cluster continues from the newest data:"
     )
     yield f"  {_describe_source(best_source)}"
     for source in others:
         if source == alternative or source.problem or source in unknown_revision:
-            yield f"  {'or' if source in unknown_revision or best_source in unknown_revision else 'not'} {_describe_source(source)}"
+            is_undecided = source in unknown_revision or best_source in unknown_revision
+            yield f"  {'or' if is_undecided else 'not'} {_describe_source(source)}"
     if alternative is None:
         yield (
             "  There is no snapshot since the last restore or repair."
@@ -141,7 +147,10 @@ def describe_repair(preview: RecoveryPreview | None, leases: str) -> Iterator[st
             if unread_members[0] in preview.legacy_members
             else "its data cannot be read"
         )
-        yield f"If {unread_members[0]} goes on, no lease can be revoked, because {reason}, {LEASES_KEPT_WARNING}."
+        yield (
+            f"If the cluster continues from {unread_members[0]}, no lease can be revoked, because {reason},"
+            f" {LEASES_KEPT_WARNING}."
+        )
     loss_warning = (
         f"Writes after {_format_utc_time(best_source.complete_until)} may be lost."
         if best_source.complete_until

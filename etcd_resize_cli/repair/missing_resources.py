@@ -22,7 +22,7 @@ from etcd_resize_cli.cloud import uploads
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher
-from etcd_resize_cli.cloud.stacks import Stack, find_stack, get_stack, processed_template
+from etcd_resize_cli.cloud.stacks import Stack, fetch_processed_template, find_stack, get_stack
 from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
 from etcd_resize_cli.deployment.failure_report import explain_last_failure
 from etcd_resize_cli.errors import CommandError
@@ -169,13 +169,13 @@ class _TemplateUpdater:
     def remove_resources(self, missing: Collection[StackResource]) -> None:
         """Update the stack to a template without these resources, which records the URL of the full template."""
         if types_by_id := {resource.logical_id: resource.type for resource in missing}:
-            template = processed_template(self._account, self._stack.id)
+            template = fetch_processed_template(self._account, self._stack.id)
             metadata = template.get("Metadata", {})
             repair_metadata = metadata.get(REPAIR_METADATA_KEY) or {
                 "Template": self._upload_template(self._fetch_original_template()),
                 "Resources": {},
             }
-            self._echo("CloudFormation forgets what was deleted.")
+            self._echo("removing the deleted resources from the template.")
             reduced = remove_resources_from_template(
                 template, types_by_id, dict(self._iter_reference_values(missing))
             )
@@ -190,9 +190,9 @@ class _TemplateUpdater:
 
     def restore_full_template(self, requested: Mapping[str, str]) -> None:
         """Update the stack to its full template, unless the update of the parent stack has already done so."""
-        template = processed_template(self._account, self._stack.id)
+        template = fetch_processed_template(self._account, self._stack.id)
         if repair_metadata := template.get("Metadata", {}).get(REPAIR_METADATA_KEY):
-            self._echo("CloudFormation creates it again.")
+            self._echo("creating the deleted resources again.")
             self._update_stack(repair_metadata["Template"], requested)
 
     def _update_stack(self, url: str, requested: Mapping[str, str]) -> None:

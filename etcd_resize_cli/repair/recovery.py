@@ -153,9 +153,8 @@ class Recovery:
         description, uri = self._describe_snapshot(uri), self._copy_snapshot_for_restore(uri)
         check_response = self._invoke_recovery(snapshot=uri, check=True)
         preview = self._parse_preview(check_response)
-        if (
-            preview and preview.has_quorum and not preview.legacy_members
-        ):  # A member must upload the last snapshot.
+        if preview and preview.has_quorum and not preview.legacy_members:
+            # A member must upload the last snapshot.
             check_upload_allowed(self._account, self._stack)
         lines = [
             f"{self._stack.name} goes back to this snapshot, and does not answer for about a minute:",
@@ -232,8 +231,8 @@ class Recovery:
                 members.stop_instance(self._account, instance)
             except WaiterError as error:
                 raise CommandError(
-                    f"EC2 cannot stop {instance}, so its member may still serve clients, and the cluster must not begin"
-                    " anew. Run this again when AWS has mended the instance or its availability zone"
+                    f"EC2 cannot stop {instance}, so its member may still serve clients, and a recovery is not safe."
+                    " Run this again when AWS has repaired the instance or its availability zone"
                 ) from error
 
     # --- snapshots ---
@@ -265,7 +264,10 @@ class Recovery:
     # --- confirmation ---
 
     def _warn_of_outdated_role(self) -> None:
-        """Warn, but do not refuse, because an older revision does not prove that a needed permission is missing."""
+        """Print a warning if the service role is outdated.
+
+        This is not an error, because an older revision does not prove that a needed permission is missing.
+        """
         if problem := service_roles.find_outdated_role(self._account, self._stack):
             self._console.print(f"Warning: {problem}")
 

@@ -30,8 +30,8 @@ from etcd_resize_cli.cloud.stacks import (
     INCOMPLETE_STATUSES,
     ROLLBACK_FAILED_STATUS,
     Stack,
+    fetch_processed_template,
     find_stack,
-    processed_template,
 )
 
 FUNCTION_TYPE, ALARM_TYPE, KMS_KEY_TYPE = "AWS::Lambda::Function", "AWS::CloudWatch::Alarm", "AWS::KMS::Key"
@@ -40,7 +40,7 @@ BUCKET_TYPE, HOSTED_ZONE_TYPE, S3_ENDPOINT_TYPE = (
     "AWS::Route53::HostedZone",
     "Custom::EtcdS3Endpoint",
 )
-METRIC_FILTER = "AWS::Logs::MetricFilter"
+METRIC_FILTER_TYPE = "AWS::Logs::MetricFilter"
 
 
 class ResourceTypeInfo(NamedTuple):
@@ -72,7 +72,7 @@ CHECKED_RESOURCE_TYPES = {
     "AWS::CloudWatch::Dashboard": ResourceTypeInfo("dashboard", "cloudwatch get_dashboard DashboardName"),
     BUCKET_TYPE: ResourceTypeInfo("bucket", "s3 head_bucket Bucket"),
     ALARM_TYPE: ResourceTypeInfo("alarm"),
-    METRIC_FILTER: ResourceTypeInfo("metric filter"),
+    METRIC_FILTER_TYPE: ResourceTypeInfo("metric filter"),
     KMS_KEY_TYPE: ResourceTypeInfo("KMS key"),
     HOSTED_ZONE_TYPE: ResourceTypeInfo("hosted zone"),
     S3_ENDPOINT_TYPE: ResourceTypeInfo("S3 gateway endpoint"),
@@ -134,7 +134,8 @@ class Inventory:
     """The resources whose code or template is no longer in S3. They still work, but an update needs those files."""
     damages: tuple[Damage, ...] = ()
     deleted_image_parameter: image_parameter.DeletedParameter | None = None
-    """It is no part of the stack, and neither a snapshot nor the recovery of a quorum needs it."""
+    """The image's SSM parameter, if it is deleted. It is not a stack resource, and snapshots and recovery work
+    without it."""
 
     def list_problems(self, status: str) -> list[Problem]:
         """Return the problems for a stack with this status, in the order in which they must be fixed."""
@@ -176,17 +177,18 @@ def take_inventory(account: Account, stack: Stack) -> Inventory:
     if stack.is_changing or not stack.was_created:
         return Inventory()
     with ThreadPoolExecutor(1) as pool:
-        parameter, found = pool.submit(image_parameter.find_deleted_parameter, account, stack), Inventory()
+        parameter_future = pool.submit(image_parameter.find_deleted_image_parameter, account, stack)
+        inventory = Inventory()
         with suppress(BotoCoreError, ClientError):
-            found = _check_all_resources(account, stack)
-    return replace(found, deleted_image_parameter=parameter.result())
+            inventory = _check_all_resources(account, stack)
+    return replace(inventory, deleted_image_parameter=parameter_future.result())
 
 
 def _check_all_resources(account: Account, stack: Stack) -> Inventory:
     """Check the resources of a stack and of its nested stacks concurrently, and build the inventory."""
     with ThreadPoolExecutor(MAX_CONCURRENT_CALLS) as pool:
         template_future, zone_future = (
-            pool.submit(processed_template, account, stack.id),
+            pool.submit(fetch_processed_template, account, stack.id),
             pool.submit(_read_dns_record_keys, account, stack),
         )
         resources = _list_stack_resources(account, stack.id)
@@ -303,8 +305,8 @@ def _check_resource(account: Account, stack: Stack, resource: StackResource) -> 
             return _check_kms_key(account.client("kms"), resource)
         if resource.type == S3_ENDPOINT_TYPE:
             return resource if _is_s3_endpoint_missing(account, stack) else None
-        if resource.type == METRIC_FILTER:
-            return resource if _lacks_metric_filter(account, stack, resource) else None
+        if resource.type == METRIC_FILTER_TYPE:
+            return resource if _is_metric_filter_missing(account, stack, resource) else None
         if probe := CHECKED_RESOURCE_TYPES[resource.type].probe:
             service, call, argument = probe.split()
             getattr(account.client(service), call)(**{argument: resource.physical_id})
@@ -346,17 +348,18 @@ def _check_kms_key(kms: Any, resource: StackResource) -> Damage | None:
         text = (
             f"AWS deletes {resource} on {key['DeletionDate']:%Y-%m-%d}, and the certificate authority with it"
         )
-        return Damage(Problem("missing", text, "cancel that", REPAIR_COMMAND), reenable_key)
+        return Damage(Problem("missing", text, "cancel the deletion", REPAIR_COMMAND), reenable_key)
     disabled = Problem("missing", f"{resource} is disabled", "enable it", REPAIR_COMMAND)
     return Damage(disabled, reenable_key) if key["KeyState"] == "Disabled" else None
 
 
-def _lacks_metric_filter(account: Account, stack: Stack, part: StackResource) -> bool:
-    """Return whether the filter that feeds ``FailedResizeAlarm`` is gone. Raises ClientError if its log group is gone.
+def _is_metric_filter_missing(account: Account, stack: Stack, resource: StackResource) -> bool:
+    """Return whether the filter that feeds ``FailedResizeAlarm`` is deleted.
 
     AWS deletes a filter with its log group. The two are in different stacks, so a new log group does not bring it back.
+    Raise ClientError if the log group is deleted.
     """
-    name = part.physical_id.rpartition("|")[2]  # CloudFormation's full identifier is "log group|name"
+    name = resource.physical_id.rpartition("|")[2]  # CloudFormation's full identifier is "log group|name"
     query = {"logGroupName": f"/aws/lambda/{stack.name}-etcd-resize", "filterNamePrefix": name}
     filters = paginate(account.client("logs"), "describe_metric_filters", "metricFilters", **query)
     return all(metric_filter.get("filterName") != name for metric_filter in filters)

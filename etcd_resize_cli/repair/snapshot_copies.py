@@ -47,7 +47,7 @@ def build_restore_parameters(
 ) -> list[str]:
     """Return the ``NAME=VALUE`` parameters for a new stack that starts from a snapshot.
 
-    ``uri`` names a snapshot, or a folder whose newest snapshot is used. If the snapshot is a copy, the new stack
+    ``address`` names a snapshot, or a folder whose newest snapshot is used. If the snapshot is a copy, the new stack
     inherits the parameters and the CA of the lost stack. The user's ``assignments`` take precedence.
     """
     bucket, _, key = address.removeprefix("s3://").partition("/")
@@ -115,7 +115,7 @@ def require_single_snapshot_uri(uri: str, stack: str) -> None:
 def find_newest_snapshot_key(bucket: str, prefix: str, keys: Iterable[str]) -> str:
     """Return the key of the snapshot with the latest timestamp in its name. The name needs no revision.
 
-    Raises Failed if there is no snapshot, or if there are snapshots of several clusters.
+    Raise CommandError if there is no snapshot, or if there are snapshots of several clusters.
     """
     timestamps = {
         key: timestamp

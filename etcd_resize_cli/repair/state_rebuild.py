@@ -100,7 +100,7 @@ def rebuild_state(
         for desired in desired_members
         if view.find_member_by_url(desired.identity.peer_url) is None
     ]:
-        raise CommandError(f"{', '.join(missing)} is not in the cluster, so its state cannot be made anew")
+        raise CommandError(f"{', '.join(missing)} is not in the cluster, so its state cannot be rebuilt")
     protected_members = {*protected}
     members = tuple(
         ManagedMember(

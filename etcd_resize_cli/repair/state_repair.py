@@ -31,9 +31,9 @@ from etcd_resize_cli.cloud.events import STACK_RESOURCE_TYPE
 from etcd_resize_cli.cloud.stacks import (
     ROLLBACK_FAILED_STATUS,
     Stack,
+    fetch_processed_template,
     get_stack,
     invoke_function,
-    processed_template,
 )
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import state_rebuild
@@ -144,7 +144,7 @@ class StoredState:
         )
 
     def _should_undelete(self, history: ObjectHistory) -> bool:
-        """Tell whether a deleted object should be undeleted.
+        """Return whether a deleted object should be undeleted.
 
         The objects in ``restore/`` are temporary, so they never are. Snapshots expire, too, so they are undeleted only
         if somebody has deleted all of them.
@@ -266,10 +266,11 @@ class StoredState:
         if not self._has_own_ca or self._has_any_version(self._build_key(CA_OBJECT_NAME)):
             return ""
         return (
-            f"{self._build_key(CA_OBJECT_NAME)} is deleted for good, and with it the private key of the certificate authority. The"
-            " members and their clients work until their certificates expire. But no member can join, and no"
-            " certificate can be renewed. Replacing members does not help, because they trust no other authority. To go"
-            " on, stop your applications, and run etcd-resize repair again for a snapshot with the last writes. Then"
+            f"{self._build_key(CA_OBJECT_NAME)} is deleted for good, and with it the private key of the"
+            " certificate authority. The members and their clients work until their certificates expire."
+            " But no member can join, and no certificate can be renewed. Replacing members does not help, because they"
+            " trust no other authority. To continue, stop your applications, and run etcd-resize repair again for a"
+            " snapshot with the last writes. Then"
             f" run etcd-resize restore with this snapshot and --stack {self._stack.name}-2, and move your applications"
             " there"
         )
@@ -386,7 +387,7 @@ class StoredState:
         values |= {"AWS::Partition": partition, "AWS::AccountId": account}
         values["Provider.Arn"] = self._stack.get_output("Provider")
         return TemplateEvaluator(
-            processed_template(self._account, self._stack.id), values
+            fetch_processed_template(self._account, self._stack.id), values
         ).evaluate_settings()
 
     def _resolve_ssm_value(self, value: str) -> str:

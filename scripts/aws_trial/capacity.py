@@ -28,7 +28,7 @@ def choose_instance_type(account: Account, stack: str) -> str:
         usage = quota.read_usage(account, stack, demand)
     except ClientError:
         return default
-    if usage is None or quota.fits(demand, usage):
+    if usage is None or quota.fits_into_quota(demand, usage):
         return default
     smaller = quota.find_one_vcpu_type(account, {**defaults, "SubnetIds": ""})
     if smaller and usage.free >= MOST_MEMBERS:

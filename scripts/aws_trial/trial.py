@@ -37,7 +37,7 @@ from etcd_resize_cli import release_files
 from etcd_resize_cli.cloud import networks
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
-from etcd_resize_cli.cloud.stacks import get_cluster_stack, processed_template
+from etcd_resize_cli.cloud.stacks import fetch_processed_template, get_cluster_stack
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.deployment.quota import QUOTA_CODE, read_usage
 from etcd_resize_cli.repair import resource_inventory
@@ -155,7 +155,7 @@ class Trial(StackReader):
             self._deploy_cluster_stack("--role-arn", role.arn, ClusterSize="1", **network)
             summary = self.client("cloudformation").get_template_summary(StackName=CLUSTER_STACK_NAME)
             self.facts.resource_types = summary.get("ResourceTypes", [])
-            template = processed_template(self._cli_account, CLUSTER_STACK_NAME)
+            template = fetch_processed_template(self._cli_account, CLUSTER_STACK_NAME)
             self.facts.template_types = [resource["Type"] for resource in template["Resources"].values()]
         with self._time_phase("a client in the VPC"):
             program = (TRIAL_DIR / "client.py").read_text(encoding="utf-8")

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_resize_cli.deployment.service_roles import get_required_revision, revision
+from etcd_resize_cli.deployment.service_roles import get_bundled_role_revision, get_required_revision
 from etcd_resize_cli.templates import TemplateLoader
 from scripts.interface import files
 from scripts.service_role import __main__ as service_role
@@ -62,7 +62,9 @@ def test_role_has_the_permissions_that_the_templates_need() -> None:
 
 
 def test_template_requires_the_revision_of_the_role() -> None:
-    assert get_required_revision(TEMPLATES[service_role.MAIN_TEMPLATE_NAME]) == revision(), "run make role"
+    assert get_required_revision(TEMPLATES[service_role.MAIN_TEMPLATE_NAME]) == get_bundled_role_revision(), (
+        "run make role"
+    )
     newer = service_role.set_required_revision(
         "ServiceRoleRevision: 1}", "{Key: 'etcd-resize:revision', Value: '99'}"
     )

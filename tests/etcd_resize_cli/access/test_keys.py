@@ -1,4 +1,4 @@
-"""No command overwrites the private key of another client. The real function signs, in a fake stack."""
+"""Test that no command overwrites the private key of another client. The real function signs, in a fake stack."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def world(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> TlsCluster:
     )
     monkeypatch.setattr(
         connection,
-        "has_had_authorities",
+        "is_current_or_former_ca",
         lambda _, __, text: text == cluster.bucket.key_store["etcd/client/ca.pem"],
     )
     monkeypatch.setattr(client_certificates, "invoke_function_or_require_upgrade", invoke)

@@ -40,7 +40,7 @@ def test_repair_creates_the_parameter_with_its_last_value_and_its_tag() -> None:
     inventory = resource_inventory.take_inventory(account, stack)
     (problem,) = inventory.list_problems(stack.status)
     assert ("/my/image" in problem.text, problem.command) == (True, REPAIR_COMMAND)
-    assert cluster_repair.recreate_image_parameter(account, stack, inventory, asks=False)
+    assert cluster_repair.recreate_image_parameter(account, stack, inventory, needs_confirmation=False)
     account.client().put_parameter.assert_called_once_with(
         Name="/my/image", Type="String", Value=IMAGE, Tags=[{"Key": "etcd-resize", "Value": "image"}]
     )
@@ -55,7 +55,7 @@ def test_user_chooses_another_parameter_if_it_cannot_be_created(name: str, value
     inventory = resource_inventory.take_inventory(account, stack)
     (problem,) = inventory.list_problems(stack.status)
     assert ("replace --all ImageId=" in problem.remedy, problem.command) == (True, "")
-    assert not cluster_repair.recreate_image_parameter(account, stack, inventory, asks=False)
+    assert not cluster_repair.recreate_image_parameter(account, stack, inventory, needs_confirmation=False)
     assert not inventory.damages, "those would stop the repair of a lost quorum"
 
 
@@ -69,7 +69,7 @@ def test_repair_goes_on_without_the_permission_to_create_the_parameter() -> None
     account, stack = make_stack()
     account.client().put_parameter.side_effect = DENIED
     assert not cluster_repair.recreate_image_parameter(
-        account, stack, resource_inventory.take_inventory(account, stack), asks=False
+        account, stack, resource_inventory.take_inventory(account, stack), needs_confirmation=False
     )
 
 
@@ -78,7 +78,7 @@ def test_update_is_refused_with_the_remedy_unless_it_names_another_parameter() -
     with pytest.raises(CommandError, match=f"/my/image.*run {REPAIR_COMMAND}"):
         StackChanger(account, "etcd", Console()).update(stack, {"ClusterSize": "5"})
     account.client().create_change_set.assert_not_called()
-    image_parameter.check_parameter(account, stack, {"ImageId": "/another/image"})
+    image_parameter.require_image_parameter(account, stack, {"ImageId": "/another/image"})
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The command copes with the fields that AWS may omit."""
+"""Test that the command copes with the fields that AWS may omit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands refuse a change that exceeds the vCPU quota, and name a command that fits."""
+"""Test that the commands refuse a change that exceeds the vCPU quota, and name a command that fits."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ AMD64 = "/aws/service/debian/release/13/latest/amd64"
 
 
 class ChangeSetRequested(Exception):
-    """Ends a command that has passed all checks."""
+    """An exception that ends a command which has passed all checks."""
 
 
 class FakeAccount:
@@ -332,7 +332,9 @@ def test_a_rebuilt_command_line_keeps_every_option() -> None:
         "--stack a --region b --profile c restore s3://b/ Tls=off --leases keep --yes --dry-run --role-arn r --tag"
         " a=b=c --tag InstanceType=x --notification-arn n --termination-protection off"
     )
-    rebuilt = command_line.with_parameters(command._parse_arguments(typed), {"InstanceType": "c6g.medium"})
+    rebuilt = command_line.format_with_parameters(
+        command._parse_arguments(typed), {"InstanceType": "c6g.medium"}
+    )
     assert command._parse_arguments(shlex.split(rebuilt)[1:]) == command._parse_arguments(
         [*typed, "InstanceType=c6g.medium"]
     )

@@ -27,7 +27,7 @@ BOUNDARY_ARN = "arn:aws:iam::123456789012:policy/etcd-resize-functions"
 ROLE = ServiceRole(
     "arn:aws:iam::123456789012:role/etcd-resize",
     BOUNDARY_ARN,
-    service_roles.revision(),
+    service_roles.get_bundled_role_revision(),
     "arn:aws:cloudformation:eu-west-1:123456789012:stack/etcd-resize-role/1",
 )
 CUSTOM_ROLE_ARN = "arn:aws:iam::123456789012:role/deployer"
@@ -91,7 +91,7 @@ def test_warning_without_a_role_says_when_the_credentials_expire() -> None:
 
 
 def test_revision_matches_the_role_template() -> None:
-    assert f"'{service_roles.revision()}'" in release_files.read_template_text("role.yaml")
+    assert f"'{service_roles.get_bundled_role_revision()}'" in release_files.read_template_text("role.yaml")
 
 
 class FakeAccount:

@@ -19,7 +19,7 @@ from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.compatibility.upload_permission import check_upload_allowed
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.deployment.service_roles import OUTDATED, find_outdated_role
+from etcd_resize_cli.deployment.service_roles import OUTDATED_ROLE_PROBLEM, find_outdated_role
 from etcd_resize_cli.diagnosis.findings import Situation, choose_next_command, diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.recovery import Recovery
@@ -65,16 +65,16 @@ def test_role_is_compared_with_the_release_of_the_stack(
     revision: int, template: dict[str, Any], *, is_outdated: bool
 ) -> None:
     problem = find_outdated_role(make_account(revision, template), make_stack())
-    assert problem == (OUTDATED if is_outdated else None)
+    assert problem == (OUTDATED_ROLE_PROBLEM if is_outdated else None)
 
 
 def test_role_counts_only_if_the_stack_uses_it_or_its_boundary() -> None:
     account = make_account(20, NEEDS_21)
     assert find_outdated_role(account, make_stack(OWN_ROLE, "")) is None
-    assert find_outdated_role(account, make_stack("", BOUNDARY)) == OUTDATED
+    assert find_outdated_role(account, make_stack("", BOUNDARY)) == OUTDATED_ROLE_PROBLEM
     with_own_boundary = make_account(20, NEEDS_21, OWN_BOUNDARY)
     assert find_outdated_role(with_own_boundary, make_stack(OWN_ROLE, OWN_BOUNDARY)) is None
-    assert find_outdated_role(with_own_boundary, make_stack(ROLE, OWN_BOUNDARY)) == OUTDATED
+    assert find_outdated_role(with_own_boundary, make_stack(ROLE, OWN_BOUNDARY)) == OUTDATED_ROLE_PROBLEM
 
 
 @pytest.mark.parametrize("call", ["get_role", "get_template"])
@@ -86,7 +86,7 @@ def test_what_cannot_be_read_is_neither_reported_nor_an_obstacle(call: str) -> N
 
 
 def test_status_names_the_command_that_updates_the_role() -> None:
-    situation = Situation({"state": "healthy", "members": []}, outdated_role=OUTDATED)
+    situation = Situation({"state": "healthy", "members": []}, outdated_role=OUTDATED_ROLE_PROBLEM)
     assert choose_next_command(diagnose_problems(situation)) == "etcd-resize role"
     without_quorum = replace(situation, report={"state": "unavailable", "members": []})
     assert choose_next_command(diagnose_problems(without_quorum)) == "etcd-resize repair", (
@@ -95,12 +95,12 @@ def test_status_names_the_command_that_updates_the_role() -> None:
 
 
 def make_recovery(
-    monkeypatch: pytest.MonkeyPatch, account: Mock, outlook: RecoveryPreview
+    monkeypatch: pytest.MonkeyPatch, account: Mock, preview: RecoveryPreview
 ) -> tuple[Recovery, io.StringIO, Mock]:
-    """Return a recovery whose function reports this outlook, its output, and the step that stops instances."""
+    """Return a recovery whose function reports this preview, its output, and the step that stops instances."""
     output, stop = io.StringIO(), Mock()
     monkeypatch.setattr(
-        Recovery, "_invoke_recovery", lambda *_, **__: to_dict({"Outlook": outlook, "Replace": "etcd-3"})
+        Recovery, "_invoke_recovery", lambda *_, **__: to_dict({"Outlook": preview, "Replace": "etcd-3"})
     )
     monkeypatch.setattr(Recovery, "_describe_snapshot", lambda _, uri: uri)
     monkeypatch.setattr(Recovery, "_copy_snapshot_for_restore", lambda _, uri: uri)
@@ -117,11 +117,11 @@ def test_repair_only_warns_of_an_outdated_role(monkeypatch: pytest.MonkeyPatch) 
         monkeypatch, make_account(17, RELEASE_0_6), RecoveryPreview(has_quorum=True)
     )
     assert recovery.recover_quorum({"recovering": True}) == "etcd-3"
-    assert f"Warning: {OUTDATED}" in output.getvalue()
+    assert f"Warning: {OUTDATED_ROLE_PROBLEM}" in output.getvalue()
 
 
 @pytest.mark.parametrize(
-    ("revision", "template", "outlook"),
+    ("revision", "template", "preview"),
     [
         pytest.param(17, NEEDS_21 | RELEASE_0_6, RecoveryPreview(has_quorum=True), id="the function decides"),
         pytest.param(18, RELEASE_0_6, RecoveryPreview(has_quorum=True), id="the boundary allows uploads"),
@@ -135,11 +135,11 @@ def test_repair_only_warns_of_an_outdated_role(monkeypatch: pytest.MonkeyPatch) 
     ],
 )
 def test_restore_only_warns_if_it_can_succeed(
-    monkeypatch: pytest.MonkeyPatch, revision: int, template: dict[str, Any], outlook: RecoveryPreview
+    monkeypatch: pytest.MonkeyPatch, revision: int, template: dict[str, Any], preview: RecoveryPreview
 ) -> None:
-    recovery, output, _ = make_recovery(monkeypatch, make_account(revision, template), outlook)
+    recovery, output, _ = make_recovery(monkeypatch, make_account(revision, template), preview)
     assert recovery.restore_snapshot("s3://bucket/snapshot.db", dry_run=False) == "etcd-3"
-    assert f"Warning: {OUTDATED}" in output.getvalue()
+    assert f"Warning: {OUTDATED_ROLE_PROBLEM}" in output.getvalue()
 
 
 def test_restore_on_release_0_6_is_refused_before_anything_stops_if_its_upload_would_be_denied(

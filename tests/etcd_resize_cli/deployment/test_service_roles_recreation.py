@@ -24,7 +24,11 @@ def test_role_is_recreated_if_only_its_stack_is_left(monkeypatch: pytest.MonkeyP
 
     def look_up(_: object) -> ServiceRole | None:
         exists = updates and "Role" in _parse_template_body(updates[-1])["Resources"]
-        return ServiceRole(ROLE_ARN, "boundary", service_roles.revision(), "stack") if exists else None
+        return (
+            ServiceRole(ROLE_ARN, "boundary", service_roles.get_bundled_role_revision(), "stack")
+            if exists
+            else None
+        )
 
     client = SimpleNamespace(update_stack=lambda **request: updates.append(request))
     stack = Stack(service_roles.ROLE_STACK_NAME, "id", "CREATE_COMPLETE", {"ManagedPolicyArns": "arn"}, {})
