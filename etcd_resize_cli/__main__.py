@@ -54,8 +54,8 @@ EXPIRED_CREDENTIALS_CODES = {"ExpiredToken", "ExpiredTokenException", "RequestEx
 """The error codes with which AWS rejects expired credentials."""
 VALID_CLUSTER_SIZES = tuple("1234567")
 EXPIRED_CREDENTIALS_MESSAGE = (
-    "your credentials have expired, so sign in again. If CloudFormation had begun a change, run etcd-resize status: with"
-    " a service role, the change goes on"
+    "your credentials have expired, so sign in again. If CloudFormation had begun a change, run etcd-resize status:"
+    " with a service role, the change goes on"
 )
 SAM_ABORT_ARGUMENT = "the-message-above-says-what-to-do"
 CONNECT_FAILED_SCRIPT = """unset ETCDCTL_DISCOVERY_SRV

@@ -129,8 +129,8 @@ class Application:
             )
         except (BotoCoreError, KeyboardInterrupt) as error:
             raise CommandError(
-                f"the function did not respond, so the key of {self.name}'s newest certificate may be lost: if etcd-resize"
-                f" client list shows a new one, run etcd-resize client renew {self.name}"
+                f"the function did not respond, so the key of {self.name}'s newest certificate may be lost: if"
+                f" etcd-resize client list shows a new one, run etcd-resize client renew {self.name}"
             ) from error
         try:
             store.store_files({**response["Files"], **extra_files})

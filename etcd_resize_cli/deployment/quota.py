@@ -241,7 +241,8 @@ def _suggest_smaller_batch(demand: Demand, usage: Usage, arguments: Namespace | 
         return ""
     return (
         f"There is room to replace {room} at a time. Begin with this command, then replace"
-        f" {', '.join(demand.replaced[room:])}:\n  {command_line.format_with_members(arguments, demand.replaced[:room])}"
+        f" {', '.join(demand.replaced[room:])}:\n"
+        f"  {command_line.format_with_members(arguments, demand.replaced[:room])}"
     )
 
 

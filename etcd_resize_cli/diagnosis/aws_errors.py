@@ -15,7 +15,7 @@ class Advice:
     patterns: tuple[str, ...]
     """The texts to search for in an error message. In a pattern, … matches any text."""
     remedy: str
-    """What the user should do. It may contain Markdown code spans, bold text, and links that are relative to ``docs/``."""
+    """What the user should do. It may contain Markdown: code spans, bold text, and links relative to ``docs/``."""
     command: str = ""
     """The command that must run before any other change can succeed. ``etcd-resize status`` suggests it first."""
 

@@ -39,7 +39,7 @@ LEASES_KEPT_WARNING = (
     " docs/patroni.md#restore-a-snapshot"
 )
 OLD_RELEASE_WARNING = (
-    f"An earlier release has deployed this stack. Its functions cannot revoke leases, {LEASES_KEPT_WARNING}."
+    f"This stack runs an earlier release. Its functions cannot revoke leases, {LEASES_KEPT_WARNING}."
     " Run etcd-resize deploy first if you can."
 )
 
@@ -100,7 +100,7 @@ def describe_restore(preview: RecoveryPreview | None, users: str, leases: str) -
         )
     elif preview.legacy_members:
         yield (
-            f"An earlier release has made {', '.join(preview.legacy_members)}, so the last snapshot"
+            f"An earlier release created {', '.join(preview.legacy_members)}, so the last snapshot"
             f" {early_snapshot_text}. To keep these writes, stop the clients, or run etcd-resize replace --all first."
         )
     else:
@@ -143,7 +143,7 @@ def describe_repair(preview: RecoveryPreview | None, leases: str) -> Iterator[st
     unread_members = [source.member for source in (best_source, *unknown_revision) if source.member]
     if leases != LEASES_KEEP and (unknown_revision or (unread_members and not preview.lease_summary)):
         reason = (
-            "an earlier release has made it"
+            "an earlier release created it"
             if unread_members[0] in preview.legacy_members
             else "its data cannot be read"
         )

@@ -10,7 +10,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from etcd_resize_cli.access.keys import KEY_FILE
-from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle, Version
+from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle, SecretVersion
 from etcd_resize_cli.errors import CommandError
 from playground.client.local import Playground
 
@@ -99,7 +99,9 @@ def test_the_slower_of_two_commands_is_refused_before_it_gets_a_certificate(
     if exists:
         manager.create_secret(Name=name)
     slower = Secret(manager, name)
-    monkeypatch.setattr(slower, "read", Version)  # It has read the secret before the other command wrote.
+    monkeypatch.setattr(
+        slower, "read", SecretVersion
+    )  # It has read the secret before the other command wrote.
     store_key(Secret(manager, name), "orders")
     with (
         pytest.raises(CommandError, match="another command"),

@@ -120,7 +120,7 @@ def test_database_users_are_isolated_and_survive_a_restore(
     password = parse_printed_password(desk.run_commands(ADD_USER_COMMANDS))
     listed, add_admin, remove = MANAGE_USERS_COMMANDS
     admin = parse_printed_password(desk.run_commands([add_admin]))
-    assert "etcd does not ask for users yet" in desk.run_commands([listed])
+    assert "Authentication is not enabled yet" in desk.run_commands([listed])
     desk.run_commands(ENABLE_AUTH_COMMANDS, answers="shared\n")
     write = f"etcdctl --user orders:{password} put /service/orders/leader one"
     assert "OK" in desk.run_commands([write])

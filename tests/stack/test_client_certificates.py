@@ -238,7 +238,7 @@ def test_application_with_a_secret_survives_a_ca_rotation(
 
     first = install_bundle(f"{ADD_USER_COMMAND} --secret etcd/orders")
     desk.run_commands(["etcd-resize client add leaked", "etcd-resize client add forgotten"])
-    assert "is not that of this client" in desk.run_commands(
+    assert "does not belong to this client" in desk.run_commands(
         ["! etcd-resize client add other --secret etcd/orders"]
     )
     desk.deploy(["etcd-resize deploy TlsAuthorities=1,2"])

@@ -56,7 +56,7 @@ def test_repair_recovers_a_lost_quorum_with_its_data(
         terminate_members(world, [1, 3])
         printed = DocShell(world, tmp_path).run_commands(REPAIR_COMMANDS, answers="majority\n")
         assert {*stream.stop_and_find_lost_writes()} <= {*acknowledged[-MAX_LOST_WRITES:]}
-    assert "goes on:\n  the member majority-2, revision" in printed
+    assert "the newest data:\n  the member majority-2, revision" in printed
     assert "majority is fine: 3 of 3 members are healthy." in printed
     world.wait_for_healthy_voters(3)
     assert read_test_keys(world) == {b"kept"}

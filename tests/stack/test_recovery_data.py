@@ -126,7 +126,7 @@ def test_restore_revokes_locks_saves_the_last_write_and_survives_a_repair(
     put_key(world, b"kept")
     terminate_members(world, [1, 3])
     printed = desk.run_commands(["etcd-resize repair --yes"])
-    assert f"goes on:\n  the member {world.stack}-2, revision" in printed
+    assert f"the newest data:\n  the member {world.stack}-2, revision" in printed
     assert read_test_keys(world) == {SUBNET_KEY, b"kept"}
 
     desk.run_commands(RESTORE_WITH_LEASES_COMMANDS, {EXAMPLE_SNAPSHOT_URI: last}, answers=f"{world.stack}\n")
@@ -158,7 +158,7 @@ def test_repair_uses_the_newest_data_and_revokes_its_locks(
     printed = desk.run_commands(["etcd-resize repair"], answers=f"{world.stack}\n")
     preview = printed.partition("Type the name")[0]
     other = {"snapshot": "member", "member": "snapshot"}[newest]
-    assert f"goes on:\n  the {newest} " in preview
+    assert f"the newest data:\n  the {newest} " in preview
     assert f"\n  not the {other} " in preview
     assert LEASE_SUMMARY_MESSAGE in preview
     assert " UTC may be lost." in preview

@@ -210,9 +210,7 @@ def test_restore_with_older_instances_works_or_is_refused_without_changes(
     if release.number == "0.5.0":
         assert "Its functions cannot revoke leases" in desk.run_commands([f"{restore} --dry-run"])
     if FIRST_RELEASE < release.number < "0.6":
-        assert "an earlier release has made this stack" in desk.run_commands(
-            ["! etcd-resize client add orders"]
-        )
+        assert "this stack runs an earlier release" in desk.run_commands(["! etcd-resize client add orders"])
     assert playground.deploy(world.stack, {"ClusterSize": "1"}).ok
     if release.number != FIRST_RELEASE:
         # Before 0.6, an instance does not accept a revocation list from the function.

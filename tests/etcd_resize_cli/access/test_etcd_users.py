@@ -10,7 +10,7 @@ import yaml
 from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access import etcd_users
-from etcd_resize_cli.access.secrets_manager import Version
+from etcd_resize_cli.access.secrets_manager import SecretVersion
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 
@@ -33,7 +33,7 @@ class FakeSecretsManager:
         self.secrets[Name] = SecretString
 
     def get_secret_value(self, SecretId: str) -> dict[str, str]:  # noqa: N803
-        return {"VersionId": Version().successor, "SecretString": self.secrets[SecretId]}
+        return {"VersionId": SecretVersion().next_id, "SecretString": self.secrets[SecretId]}
 
     def delete_secret(self, SecretId: str, **_: Any) -> None:  # noqa: N803
         del self.secrets[SecretId]

@@ -22,7 +22,10 @@ ZONES = {
     "use1-az5": "us-east-1f",
 }
 """The zone names by zone ID. The names sort in a different order than the IDs."""
-DEFAULT_VPC_PARAMETERS = "VpcId=vpc-default SubnetIds=subnet-az1,subnet-az2,subnet-az4 RouteTableIds=rtb-main ClientCidr=172.31.0.0/16"
+DEFAULT_VPC_PARAMETERS = (
+    "VpcId=vpc-default SubnetIds=subnet-az1,subnet-az2,subnet-az4"
+    " RouteTableIds=rtb-main ClientCidr=172.31.0.0/16"
+)
 INTERNET_ROUTE = {"DestinationCidrBlock": "0.0.0.0/0", "GatewayId": "igw-1", "State": "active"}
 NAT_ROUTE = {"DestinationCidrBlock": "0.0.0.0/0", "NatGatewayId": "nat-1", "State": "active"}
 LOCAL_ROUTE = {"DestinationCidrBlock": "172.31.0.0/16", "GatewayId": "local", "State": "active"}

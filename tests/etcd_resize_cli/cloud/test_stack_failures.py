@@ -18,7 +18,10 @@ from scripts.why import format_failure_lines
 ROOT_STACK_ID, CHILD_STACK_ID = "arn:root", "arn:child"
 STACK_TYPE = "AWS::CloudFormation::Stack"
 ERROR_MESSAGE = "etcd-2 could not install etcd: no such package"
-WRAPPED_ERROR_MESSAGE = f"Received response status [FAILED] from custom resource. Message returned: {ERROR_MESSAGE} (RequestId: 1-2)"
+WRAPPED_ERROR_MESSAGE = (
+    "Received response status [FAILED] from custom resource."
+    f" Message returned: {ERROR_MESSAGE} (RequestId: 1-2)"
+)
 
 
 class FakeCloudFormation:
@@ -139,8 +142,10 @@ def test_failure_report_includes_advice_for_known_aws_errors() -> None:
     known = StackFailure(failed[0].at, "etcd", "Instance", "Invalid BASE64 encoding of user data")
     assert format_failures([known]).splitlines()[1:] == [
         known.message,
-        "What to do: Your own template uses only the start of a member's UserData. Add the other parts"
-        " (docs/custom-resources.md).",
+        (
+            "What to do: Your own template uses only the start of a member's UserData. Add the other parts"
+            " (docs/custom-resources.md)."
+        ),
     ]
 
 

@@ -84,10 +84,10 @@ def test_warning_without_a_role_says_when_the_credentials_expire() -> None:
     remark = choose_service_role(None, "", None, {}).remark
     assert "run etcd-resize role" in remark
     assert (
-        "They end in 14 minutes. A change that takes longer fails, and so does its rollback."
+        "They expire in 14 minutes. A change that takes longer fails, and so does its rollback."
         in format_no_role_warning(899, remark)
     )
-    assert "They end" not in format_no_role_warning(None, remark), "an access key does not end"
+    assert "They expire" not in format_no_role_warning(None, remark), "an access key does not expire"
 
 
 def test_revision_matches_the_role_template() -> None:
@@ -154,7 +154,7 @@ def test_resize_leaves_a_stack_without_a_role_as_it_is(monkeypatch: pytest.Monke
     assert ready.role == ""
     (message,) = changer.calls
     assert "The next etcd-resize deploy gives it the role" in str(message)
-    assert "They end in 10 minutes" in str(message)
+    assert "They expire in 10 minutes" in str(message)
 
 
 def test_older_role_is_updated_first(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -86,7 +86,7 @@ def test_explicit_checksum_takes_precedence(monkeypatch: pytest.MonkeyPatch) -> 
             "upgrade 3.8.0-rc.0",
             "cloud-init",
             "arm64",
-            "'3.8.0-rc.0' must be a whole release, like 3.7.4, and no",
+            "'3.8.0-rc.0' must be a full version, like 3.7.4, and not",
         ),
     ],
 )

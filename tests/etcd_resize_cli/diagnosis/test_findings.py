@@ -279,19 +279,47 @@ def test_repair_is_recommended_if_slow_leader_makes_all_reads_time_out() -> None
 @pytest.mark.parametrize(
     ("situation", "expected"),
     [
-        (Situation(build_health_report(*HEALTHY_MEMBERS), [build_instance(2, has_provider_tag=False)]), "etcd-resize repair"),
-        (Situation(build_health_report(*HEALTHY_MEMBERS), disabled_schedules=["etcd-etcd-health"]), "etcd-resize repair"),
-        (Situation(build_health_report(*HEALTHY_MEMBERS), status="UPDATE_ROLLBACK_FAILED"), "etcd-resize repair"),
+        (
+            Situation(build_health_report(*HEALTHY_MEMBERS), [build_instance(2, has_provider_tag=False)]),
+            "etcd-resize repair",
+        ),
+        (
+            Situation(build_health_report(*HEALTHY_MEMBERS), disabled_schedules=["etcd-etcd-health"]),
+            "etcd-resize repair",
+        ),
+        (
+            Situation(build_health_report(*HEALTHY_MEMBERS), status="UPDATE_ROLLBACK_FAILED"),
+            "etcd-resize repair",
+        ),
         (Situation({}, status="ROLLBACK_COMPLETE"), "etcd-resize deploy"),
-        (Situation({}, status="ROLLBACK_COMPLETE", prerequisite_command="etcd-resize role"), "etcd-resize role && etcd-resize deploy"),
-        (Situation(build_health_report(*HEALTHY_MEMBERS), status="UPDATE_ROLLBACK_COMPLETE", prerequisite_command="etcd-resize role"), ""),
+        (
+            Situation({}, status="ROLLBACK_COMPLETE", prerequisite_command="etcd-resize role"),
+            "etcd-resize role && etcd-resize deploy",
+        ),
+        (
+            Situation(
+                build_health_report(*HEALTHY_MEMBERS),
+                status="UPDATE_ROLLBACK_COMPLETE",
+                prerequisite_command="etcd-resize role",
+            ),
+            "",
+        ),
         (Situation({}, status="DELETE_FAILED"), "etcd-resize delete"),
         (Situation({}, report_error=Missing("x").problem), "etcd-resize repair"),
-        (Situation(build_health_report(*HEALTHY_MEMBERS), alarms=["MaintenanceErrorsAlarm"]), "etcd-resize snapshot"),
+        (
+            Situation(build_health_report(*HEALTHY_MEMBERS), alarms=["MaintenanceErrorsAlarm"]),
+            "etcd-resize snapshot",
+        ),
         (Situation(build_health_report(*HEALTHY_MEMBERS), alarms=["UnhealthyMembersAlarm"]), ""),
-        (Situation(build_health_report(*HEALTHY_MEMBERS, problems=build_problems("stray", "etcd-2")), status="UPDATE_IN_PROGRESS"), ""),
+        (
+            Situation(
+                build_health_report(*HEALTHY_MEMBERS, problems=build_problems("stray", "etcd-2")),
+                status="UPDATE_IN_PROGRESS",
+            ),
+            "",
+        ),
     ],
-)  # fmt: skip
+)
 def test_aws_resource_problems_have_recommended_commands(situation: Situation, expected: str) -> None:
     assert choose_next_command(diagnose_problems(situation)) == expected
 

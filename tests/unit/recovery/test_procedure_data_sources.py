@@ -67,7 +67,7 @@ def test_newer_snapshot_wins_over_a_stale_member() -> None:
     first, rival, *_ = fetch_preview(world).sources
     assert (first.uri, first.complete_until) == (newer, parse_snapshot_time(newer))
     assert (rival.member, rival.revision, rival.complete_until) == ("etcd-3", 100, parse_snapshot_time(older))
-    assert f"goes on:\n  the snapshot {newer}, revision 105" in format_repair_prompt(world)
+    assert f"the newest data:\n  the snapshot {newer}, revision 105" in format_repair_prompt(world)
     assert "\n  not the member etcd-3, revision 100" in format_repair_prompt(world)
     assert request_recovery(world, least=105) == {"Replace": "etcd-1, etcd-2"}
     assert get_file_name(newer) in get_bootstrap_source(world)
@@ -220,13 +220,13 @@ def test_recovery_works_on_release_0_5_instances_and_reports_limitations() -> No
     snapshot = take_fake_snapshot(world, 50)
     world.bucket.surveys[snapshot] = LOCK_LEASES
     text = "\n".join(confirmation.describe_restore(fetch_preview(world, snapshot=snapshot), "", "auto"))
-    assert "has made etcd-1, etcd-2, etcd-3, so the last snapshot is taken while clients still write" in text
+    assert "created etcd-1, etcd-2, etcd-3, so the last snapshot is taken while clients still write" in text
     assert request_recovery(world, snapshot=snapshot) == {"Replace": ""}
     assert world.etcd.history[0].startswith("snapshot ")
     assert "/restore/revoked/" in get_bootstrap_source(world)
     terminate_members(world, 1, 2)
     assert (
-        "If etcd-3 goes on, no lease can be revoked, because an earlier release has made it"
+        "If the cluster continues from etcd-3, no lease can be revoked, because an earlier release created it"
         in format_repair_prompt(world)
     )
     assert request_recovery(world, "run-2", least=50) == {"Replace": "etcd-1, etcd-2"}

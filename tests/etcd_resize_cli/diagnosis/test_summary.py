@@ -1,25 +1,13 @@
-"""Test the decisions that need no AWS: parameter parsing, upgrade steps, and the health summary."""
+"""Test the text that summarizes a health report."""
 
 from __future__ import annotations
 
 import pytest
 
-from etcd_resize_cli.access import connection
-from etcd_resize_cli.cloud import stacks
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.deployment import parameters, release_template, versions
 from etcd_resize_cli.diagnosis import summary
 from etcd_resize_cli.diagnosis.findings import MemberInstance, Situation, diagnose_problems
 from etcd_resize_cli.diagnosis.report_problems import parse_report_problems
-from etcd_resize_cli.errors import CommandError
 
-PARAMETER_TYPES = {
-    "ClusterSize": "Number",
-    "SubnetIds": "List<AWS::EC2::Subnet::Id>",
-    "RouteTableIds": "CommaDelimitedList",
-    "SnapshotRate": "String",
-    "VpcId": "AWS::EC2::VPC::Id",
-}
 HEALTHY_MEMBER = {
     "problem": "",
     "read_seconds": 0.002,
@@ -34,75 +22,6 @@ HEALTHY_MEMBER = {
     "image_days": 12.4,
     "endpoint": "https://10.0.0.5:2379",
 }
-
-
-@pytest.mark.parametrize(
-    ("words", "values"),
-    [
-        (["ClusterSize=3"], {"ClusterSize": "3"}),
-        (["SubnetIds=subnet-1, subnet-2"], {"SubnetIds": "subnet-1,subnet-2"}),
-        (["SubnetIds=subnet-1,", "subnet-2", "VpcId=vpc-1"], {"SubnetIds": "subnet-1,subnet-2", "VpcId": "vpc-1"}),
-        (["SubnetIds=subnet-1", ",subnet-2"], {"SubnetIds": "subnet-1,subnet-2"}),
-        (["SubnetIds=“subnet-1”\u00a0; 'subnet-2'"], {"SubnetIds": "subnet-1,subnet-2"}),
-        (["VpcId = vpc-1 "], {"VpcId": "vpc-1"}),
-        (["RouteTableIds="], {"RouteTableIds": ""}),
-        (["SnapshotRate=cron(0 3 * * ? *)"], {"SnapshotRate": "cron(0 3 * * ? *)"}),
-    ],
-)  # fmt: skip
-def test_parameter_values_are_normalized(words: list[str], values: dict[str, str]) -> None:
-    assert parameters.parse_assignments(words, PARAMETER_TYPES) == values
-
-
-def test_invalid_value_is_refused_with_list_of_allowed_values() -> None:
-    parameters.check_allowed_values(
-        {"ClusterSize": "5", "Tls": "on", "VpcId": "vpc-1"}, release_template.get_allowed_values()
-    )
-    with pytest.raises(CommandError, match=r"^ClusterSize must be one of 1, 2, 3, 4, 5, 6, 7, and not '9'$"):
-        parameters.check_allowed_values({"ClusterSize": "9"}, release_template.get_allowed_values())
-
-
-def test_all_parameter_errors_are_reported_with_suggestions() -> None:
-    with pytest.raises(CommandError) as refused:
-        parameters.parse_assignments(
-            ["ClusterSice=3", "vpcid=vpc-1", "Colour=red", "VpcId", "ClusterSize=1", "ClusterSize=2"],
-            PARAMETER_TYPES,
-        )
-    assert str(refused.value).split("; ") == [
-        "there is no parameter ClusterSice: do you mean ClusterSize?",
-        "there is no parameter vpcid: do you mean VpcId?",
-        "there is no parameter Colour",
-        "'VpcId' has no value: type NAME=VALUE, like ClusterSize=3",
-        "ClusterSize is there twice",
-    ]
-
-
-@pytest.mark.parametrize(
-    ("current", "targets", "way"),
-    [
-        ("3.5.16", ["3.7.4"], ["3.5.36", "3.6.17", "3.7.4"]),
-        ("3.6.17", ["v3.7.4"], ["3.7.4"]),
-        ("3.6.17", ["3.6.17#sha256=aa", "3.7.4#sha256=bb"], ["3.7.4#sha256=bb"]),
-        ("3.5.36", ["3.6.17#sha256=aa", "3.7.4#sha256=bb"], ["3.6.17#sha256=aa", "3.7.4#sha256=bb"]),
-        ("3.7.4", ["3.7.4"], []),
-    ],
-)
-def test_upgrade_includes_all_required_intermediate_versions(
-    current: str, targets: list[str], way: list[str]
-) -> None:
-    assert [version.removeprefix("v") for version in versions.plan_upgrade_steps(current, targets)] == way
-
-
-@pytest.mark.parametrize(
-    ("current", "target", "reason"),
-    [
-        ("3.7.4", "3.6.17", "etcd 3.6.17 is older than the cluster's 3.7.4"),
-        ("3.6.17", "3.7", "'3.7' must be a whole release, like 3.7.4"),
-        ("", "3.7.4", "the version of the cluster is not known"),
-    ],
-)
-def test_impossible_upgrade_is_refused_with_reason(current: str, target: str, reason: str) -> None:
-    with pytest.raises(CommandError, match=reason):
-        versions.plan_upgrade_steps(current, [target])
 
 
 def build_health_report(
@@ -295,16 +214,6 @@ def test_even_size_warns_that_fault_tolerance_does_not_improve(after: int, warne
 
 
 @pytest.mark.parametrize(
-    "status", ["UPDATE_IN_PROGRESS", "UPDATE_ROLLBACK_IN_PROGRESS", "CREATE_IN_PROGRESS"]
-)
-def test_command_asks_to_wait_while_stack_operation_is_in_progress(status: str) -> None:
-    with pytest.raises(CommandError, match=f"{status}. Run this again when etcd-resize status"):
-        stacks.require_updatable(stacks.Stack("etcd", "arn:stack", status, {}, {}))
-    updated = stacks.Stack("etcd", "arn:stack", "UPDATE_COMPLETE", {}, {})
-    assert stacks.require_updatable(updated) is updated
-
-
-@pytest.mark.parametrize(
     ("status", "sentence"),
     [
         ("CREATE_COMPLETE", ""),
@@ -320,26 +229,3 @@ def test_stack_status_is_described_in_a_sentence(status: str, sentence: str) -> 
     change = summary.format_stack_status(status)
     assert sentence in change
     assert bool(change) == bool(sentence)
-
-
-def test_failed_rollback_recommends_repair() -> None:
-    """CloudFormation refuses every update until the rollback has been continued."""
-    stuck = stacks.Stack("etcd", "arn:stack", "UPDATE_ROLLBACK_FAILED", {}, {})
-    with pytest.raises(CommandError, match="run etcd-resize repair, which continues the rollback"):
-        stacks.require_updatable(stuck)
-
-
-@pytest.mark.parametrize(
-    ("status", "reason"),
-    [
-        ("ROLLBACK_COMPLETE", "the first deploy of etcd failed: etcd-resize why says why"),
-        ("ROLLBACK_FAILED", "the first deploy of etcd failed: etcd-resize why says why"),
-        ("CREATE_FAILED", "can only be deleted: run etcd-resize delete"),
-        ("CREATE_IN_PROGRESS", "CloudFormation is changing the stack etcd"),
-        ("UPDATE_COMPLETE", "If an earlier release has made it, run etcd-resize deploy first"),
-    ],
-)
-def test_connect_says_why_a_stack_has_no_endpoints(status: str, reason: str) -> None:
-    stack = stacks.Stack("etcd", "arn:stack", status, {"ClusterSize": "3"}, {})
-    with pytest.raises(CommandError, match=reason):
-        connection.prepare_etcdctl_environment(Account("", ""), stack)

@@ -1,0 +1,43 @@
+"""Test the errors for a stack whose status does not allow a command."""
+
+from __future__ import annotations
+
+import pytest
+
+from etcd_resize_cli.access import connection
+from etcd_resize_cli.cloud import stacks
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.errors import CommandError
+
+
+@pytest.mark.parametrize(
+    "status", ["UPDATE_IN_PROGRESS", "UPDATE_ROLLBACK_IN_PROGRESS", "CREATE_IN_PROGRESS"]
+)
+def test_command_asks_to_wait_while_stack_operation_is_in_progress(status: str) -> None:
+    with pytest.raises(CommandError, match=f"{status}. Run this again when etcd-resize status"):
+        stacks.require_updatable(stacks.Stack("etcd", "arn:stack", status, {}, {}))
+    updated = stacks.Stack("etcd", "arn:stack", "UPDATE_COMPLETE", {}, {})
+    assert stacks.require_updatable(updated) is updated
+
+
+def test_failed_rollback_recommends_repair() -> None:
+    """CloudFormation refuses every update until the rollback has been continued."""
+    stuck = stacks.Stack("etcd", "arn:stack", "UPDATE_ROLLBACK_FAILED", {}, {})
+    with pytest.raises(CommandError, match="run etcd-resize repair, which continues the rollback"):
+        stacks.require_updatable(stuck)
+
+
+@pytest.mark.parametrize(
+    ("status", "reason"),
+    [
+        ("ROLLBACK_COMPLETE", "the first deploy of etcd failed: etcd-resize why says why"),
+        ("ROLLBACK_FAILED", "the first deploy of etcd failed: etcd-resize why says why"),
+        ("CREATE_FAILED", "can only be deleted: run etcd-resize delete"),
+        ("CREATE_IN_PROGRESS", "CloudFormation is changing the stack etcd"),
+        ("UPDATE_COMPLETE", "If it runs an earlier release, run etcd-resize deploy first"),
+    ],
+)
+def test_connect_says_why_a_stack_has_no_endpoints(status: str, reason: str) -> None:
+    stack = stacks.Stack("etcd", "arn:stack", status, {"ClusterSize": "3"}, {})
+    with pytest.raises(CommandError, match=reason):
+        connection.prepare_etcdctl_environment(Account("", ""), stack)
