@@ -3,7 +3,7 @@
 Code must branch on the kind of a problem, and never parse its text.
 
 The packages ``etcd`` and ``aws`` translate the errors of etcd, S3 and EC2 into these exceptions, once, and chain
-them with ``from``. Only ``provider`` turns an exception into a FAILED response to CloudFormation.
+them with ``from``. Only the handlers of custom resources turn an exception into a FAILED response to CloudFormation.
 """
 
 from __future__ import annotations
@@ -13,10 +13,8 @@ from typing import Literal, Self
 
 MAX_REASON_LENGTH = 240
 """The maximum number of characters of a problem's text in the stack's events. The same limit applies to its remedy."""
-RETRY_LATER_REMEDY, REPORT_BUG_REMEDY = (
-    "try again later",
-    "please report this with the output of etcd-resize logs",
-)
+RETRY_LATER_REMEDY = "try again later"
+REPORT_BUG_REMEDY = "please report this with the output of etcd-resize logs"
 REPAIR_COMMAND, REPLACE_ALL_COMMAND = "etcd-resize repair", "etcd-resize replace --all"
 
 ProblemKind = Literal[

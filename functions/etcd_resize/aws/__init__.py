@@ -31,12 +31,12 @@ NOT_TERMINATED_FILTER = {"instance-state-name": ("pending", "running", "stopping
 """The DescribeInstances filter for instances that are not terminated."""
 
 _THROTTLING_CODES = {"RequestLimitExceeded", "Throttling", "ThrottlingException", "TooManyRequestsException"}
-"""What EC2, CloudFormation and Lambda say if the account makes too many calls."""
+"""The error codes with which EC2, CloudFormation and Lambda report that the account makes too many calls."""
 _THROTTLED_ATTEMPTS, _THROTTLED_PAUSE_SECONDS = 8, 2.0
 """How often a throttled call is attempted, and the pause between the later attempts."""
 
 KEEPALIVE_SECONDS = 60
-"""A NAT gateway drops a connection that is idle for 350 seconds
+"""The idle time before a keep-alive probe. A NAT gateway drops a connection that is idle for 350 seconds
 (https://docs.aws.amazon.com/vpc/latest/userguide/nat-gateway-troubleshooting.html)."""
 _TCP_KEEPIDLE = getattr(socket, "TCP_KEEPIDLE", None) or getattr(socket, "TCP_KEEPALIVE", None)
 """The socket option for the idle time before keep-alive probes. macOS has a different name for it."""
@@ -74,7 +74,10 @@ def lazy_client(service: str, config: Config = CLIENT_CONFIG, *, retry_throttlin
 
 
 def retry_throttled(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
-    """The pause before boto3 tries again; None for no retry. boto3 asks after its own retries."""
+    """Return the seconds before boto3 retries a throttled call, or None for no retry.
+
+    This is a handler for botocore's event ``needs-retry``. It takes effect once boto3's own retries are used up.
+    """
     throttled = response is not None and response[1].get("Error", {}).get("Code") in _THROTTLING_CODES
     return _THROTTLED_PAUSE_SECONDS if throttled and attempts < _THROTTLED_ATTEMPTS else None
 
@@ -90,7 +93,7 @@ def enable_tcp_keepalive(client: Any) -> Any:
         (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
         (socket.IPPROTO_TCP, _TCP_KEEPIDLE, KEEPALIVE_SECONDS),
     ]
-    client._endpoint.http_session._socket_options.extend(options)  # noqa: SLF001 - there is no public way
+    client._endpoint.http_session._socket_options.extend(options)  # noqa: SLF001 - botocore has no public API for this
     return client
 
 
@@ -120,8 +123,8 @@ def translate_aws_errors(action: str, remedy: str = "", command: str = "") -> It
 def translate_aws_errors_with_remedy(action: str, remedy: str, *, retryable_code: str = "") -> Iterator[None]:
     """Raise Refused with this ``remedy`` for every AWS error inside the block.
 
-    An error whose code is ``retryable_code`` raises Retryable instead. ``action`` completes the message "cannot
-    ...".
+    An error whose code is ``retryable_code`` raises Retryable instead.
+    ``action`` completes the message "cannot ...".
     """
     try:
         yield

@@ -51,14 +51,14 @@ class LambdaFunction:
     def __init__(self, name: str) -> None:
         self._name = name
 
-    def invoke(self, event: Mapping[str, Any], seconds: float) -> Mapping[str, Any]:
+    def invoke(self, event: Mapping[str, Any], timeout: float) -> Mapping[str, Any]:
         """Invoke the function once, and return its response if that arrives within ``timeout`` seconds.
 
         Raises Refused, Unreached or Unanswered. The event never appears in an error or in the log, because it may
         contain a private key.
         """
         try:
-            response = _get_lambda_client(seconds).invoke(FunctionName=self._name, Payload=to_json(event))
+            response = _get_lambda_client(timeout).invoke(FunctionName=self._name, Payload=to_json(event))
             payload: dict[str, Any] = json.loads(response["Payload"].read())
         except ClientError as error:
             raise self._translate_error(error) from error

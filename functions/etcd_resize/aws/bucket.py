@@ -376,7 +376,7 @@ class SnapshotStore(ObjectStore):
         if not (snapshots := self._list_snapshots_oldest_first(cluster)):
             return None
         key = snapshots[-1]["Key"]
-        with self._translate_errors(f"look at {key}"):
+        with self._translate_errors(f"read the metadata of {key}"):
             head = self._s3.head_object(Bucket=self._name, Key=key)
         metadata = head["Metadata"]
         contents = (
@@ -442,7 +442,7 @@ class SnapshotStore(ObjectStore):
 
     def _presign(self, bucket: str, key: str, operation: str = "get_object") -> str:
         parameters = {"Bucket": bucket, "Key": key}
-        with self._translate_errors(f"sign a URL of {key}"):
+        with self._translate_errors(f"presign a URL for {key}"):
             return str(
                 self._s3.generate_presigned_url(operation, parameters, ExpiresIn=PRESIGNED_URL_SECONDS)
             )
@@ -494,7 +494,7 @@ class KeyStore(ObjectStore):
     def read_external_document(self, location: str) -> bytes | None:
         """Return the user's object at ``<bucket>/<key>``, or None if it does not exist."""
         bucket, _, key = location.partition("/")
-        return KeyStore(bucket)._get_object(key)  # noqa: SLF001 - its own kind
+        return KeyStore(bucket)._get_object(key)  # noqa: SLF001 - an instance of the same class
 
     def _put_encrypted(self, key: str, document: bytes, condition: Mapping[str, str]) -> None:
         encryption = (

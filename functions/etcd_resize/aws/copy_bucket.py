@@ -1,4 +1,4 @@
-"""Access the bucket in another region or account whose copies cannot be deleted before their retention ends.
+"""Copy snapshots to a bucket in another region or account, where Object Lock prevents their deletion.
 
 S3 copies the snapshots on the server side, so their bytes never pass through the function. boto3's own ``copy`` is
 not used, because it also requests tags and annotations, for which the functions have no permission.
@@ -44,9 +44,8 @@ class CopyBucket:
                 " be deleted",
                 "set it with aws s3api put-object-lock-configuration",
             )
-        if get_bucket_region(self._s3, self._name) == self._s3.meta.region_name and self._is_owned_by(
-            account
-        ):
+        is_same_region = get_bucket_region(self._s3, self._name) == self._s3.meta.region_name
+        if is_same_region and self._is_owned_by(account):
             raise Refused(
                 f"SnapshotCopyBucket {self._name} is in the region and the account of the stack, and would be"
                 " lost with them",
@@ -115,9 +114,8 @@ class CopyBucket:
     def _is_owned_by(self, account: str) -> bool:
         try:
             return bool(self._get_object_lock_configuration(ExpectedBucketOwner=account))
-        except (
-            ClientError
-        ):  # S3 has just allowed the same request without the owner condition, so the owner differs.
+        except ClientError:
+            # S3 has just allowed the same request without the owner condition, so the owner differs.
             return False
 
     def _translate_errors(self, action: str) -> AbstractContextManager[None]:

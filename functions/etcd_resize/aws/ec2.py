@@ -66,14 +66,14 @@ class Instances:
         name, instance = member.name, member.instance
         with translate_aws_errors(f"look up the instance {instance}"):
             response = self._ec2.describe_instances(InstanceIds=[instance])["Reservations"]
-        descriptions = [instance for reservation in response for instance in reservation["Instances"]]
+        descriptions = [entry for reservation in response for entry in reservation["Instances"]]
         if any(map(_is_terminated, descriptions)):
             raise Refused(f"{name} should run on {instance}, which is terminated", "replace this member")
-        addresses = [instance.get("PrivateIpAddress") for instance in descriptions]
+        addresses = [description.get("PrivateIpAddress") for description in descriptions]
         if member.identity.address not in addresses:
             text = f"{name} should run on {instance}, but EC2 shows another address for that instance"
             raise Refused(text, "undo the change of its network interface")
-        if not any(is_nested_stack(stack_id, _get_stack_id(instance)) for instance in descriptions):
+        if not any(is_nested_stack(stack_id, _get_stack_id(description)) for description in descriptions):
             text = f"{name} should run on {instance}, but this stack did not create that instance"
             raise Refused(text, "let only CloudFormation invoke the function")
 
@@ -142,7 +142,7 @@ class Instances:
         ]
         state = response[0]["InstanceState"]["Name"]
         dates = [f"{event['NotBefore']:%Y-%m-%d}" for event in events if "NotBefore" in event]
-        stop_date = min(dates, default="a day that it has not named" if events else "")
+        stop_date = min(dates, default="an unspecified date" if events else "")
         return Ec2Status(TERMINATED if state == "shutting-down" else state, stop_date)
 
     def start(self, instance: str) -> None:
@@ -233,9 +233,9 @@ class Images:
         return image
 
     def get_creation_time(self, image: str) -> float | None:
-        """Return when the image was created, in seconds since the epoch, or None if its owner has withdrawn it.
+        """Return when the image was created, in seconds since the epoch, or None if it has been deregistered.
 
-        Raises Refused if EC2 does not tell.
+        Raises Refused if the call fails, or if the response has no creation date.
         """
         if image not in _creation_time_cache:
             try:
@@ -367,7 +367,7 @@ class HostedZone:
             for record in self._list_records(StartRecordName=domain, StartRecordType="A")
             if (record["Name"].rstrip("."), record["Type"]) == (domain, "A")
             and "SetIdentifier" in record
-            and record.get("ResourceRecords")  # an alias record has none
+            and record.get("ResourceRecords")  # An alias record has none.
         }
 
     def check_empty(self) -> None:
@@ -379,18 +379,18 @@ class HostedZone:
                 return
             raise
         if names:
-            raise Refused(f"the hosted zone {self._id} still has the name {names[0]}", "delete it")
+            raise Refused(f"the hosted zone {self._id} still has the record {names[0]}", "delete it")
 
     def _list_records(self, **start: str) -> list[dict[str, Any]]:
         """Return up to 300 records, beginning at the position that ``start`` gives."""
-        with translate_aws_errors(f"read the names in the hosted zone {self._id}"):
+        with translate_aws_errors(f"list the records in the hosted zone {self._id}"):
             return list(
                 self._route53.list_resource_record_sets(HostedZoneId=self._id, **start)["ResourceRecordSets"]
             )
 
     def _change_records(self, action: str, records: Iterable[DnsRecord]) -> None:
         changes = [{"Action": action, "ResourceRecordSet": record} for record in records]
-        with translate_aws_errors(f"change the names in the hosted zone {self._id}"):
+        with translate_aws_errors(f"change the records in the hosted zone {self._id}"):
             self._route53.change_resource_record_sets(HostedZoneId=self._id, ChangeBatch={"Changes": changes})
 
 
@@ -452,17 +452,13 @@ class S3Endpoints:
                     )
 
     def _create_endpoint(self, step: CreateEndpoint) -> None:
-        """Create a gateway endpoint, with the policy of the endpoint that the step names as its model."""
-        model_endpoint = (
+        """Create a gateway endpoint, and copy the policy of the endpoint in ``step.copy_policy_from``, if any."""
+        original = (
             self._describe_endpoints({"vpc-endpoint-id": step.copy_policy_from})[0]
             if step.copy_policy_from
             else {}
         )
-        policy = (
-            {"PolicyDocument": model_endpoint["PolicyDocument"]}
-            if model_endpoint.get("PolicyDocument")
-            else {}
-        )
+        policy = {"PolicyDocument": original["PolicyDocument"]} if original.get("PolicyDocument") else {}
         with translate_aws_errors(f"create an endpoint for S3 in {self._vpc}"):
             self._ec2.create_vpc_endpoint(
                 ClientToken=f"{self._token}{step.copy_policy_from}",

@@ -29,4 +29,4 @@ def emit_sample(stack: str, now: float) -> None:
         "Stack": stack,
         METRIC_NAME: 1,
     }
-    print(json.dumps(sample), flush=True)  # noqa: T201 - a logger would put words before it
+    print(json.dumps(sample), flush=True)  # noqa: T201 - a logger would add a prefix to the JSON

@@ -15,7 +15,7 @@ from etcd_resize.aws import paginate
 from etcd_resize.errors import Refused
 from etcd_resize.model.specs import ImageDescription
 
-SECRET_KEY_SEPARATOR = ":SecretString:"  # noqa: S105 - no password
+SECRET_KEY_SEPARATOR = ":SecretString:"  # noqa: S105 - not a password
 """Separates the name of a JSON secret from a key in it, as in CloudFormation's dynamic references."""
 _DEFAULT_JSON_KEY = "password"
 """The JSON key under which Secrets Manager itself stores a password."""
@@ -71,7 +71,7 @@ def extract_password(text: str, key: str, name: str) -> str:
         values = None
     if not isinstance(values, dict):
         if key or not text:
-            expected = f"JSON with a text called {key}" if key else "a text, and not binary"
+            expected = f"JSON with a string under the key {key}" if key else "a string, not binary data"
             raise Refused(
                 f"the secret {name} must be {expected}", "correct EtcdPasswordSecret, or the secret"
             )
@@ -91,7 +91,7 @@ def extract_password(text: str, key: str, name: str) -> str:
 
 
 def parse_image(description: Mapping[str, Any]) -> ImageDescription:
-    """Parse an image of DescribeImages. Raises Refused if it has no root device, as in the instance store."""
+    """Parse an image of DescribeImages. Raise Refused if it has no root device, like an instance store image."""
     root = description.get("RootDeviceName")
     if not root:
         raise Refused(

@@ -88,8 +88,8 @@ class RestoreFolder(SnapshotStore):
 
         The whole snapshot is read and verified. Returns its description and a summary of its leases.
 
-        ``leases`` is one of ``LEASES``. ``summarize`` says whether the full summary is needed, for which all keys
-        are read.
+        ``leases`` is one of ``LEASE_POLICIES``. ``summarize`` says whether the full summary is needed, for which all
+        keys are read.
         """
         digest = hashlib.sha256()
         with _translate_snapshot_errors(uris[0]), tempfile.TemporaryFile() as file:
@@ -98,7 +98,7 @@ class RestoreFolder(SnapshotStore):
                 digest.update(chunk)
             with bolt.open_mmap_reader(file) as read:
                 size = file.tell()
-                restoration = RestoreSnapshot(
+                snapshot = RestoreSnapshot(
                     uris[0], digest.hexdigest(), size, **vars(read_snapshot_metadata(read, size))
                 )
                 granted_leases = snapshot_file.read_lease_ttls(read)
@@ -111,16 +111,16 @@ class RestoreFolder(SnapshotStore):
                 revocation = plan_lease_revocation(granted_leases, changes, leases)
                 if revocation.leases:
                     chunks = snapshot_file.stream_without_leases(read, revocation.leases, revocation.keys)
-                    revision = restoration.revision + bool(revocation.keys)
-                    restoration = replace(
-                        self._upload_prepared_snapshot(cluster, restoration, leases, chunks),
+                    revision = snapshot.revision + bool(revocation.keys)
+                    snapshot = replace(
+                        self._upload_prepared_snapshot(cluster, snapshot, leases, chunks),
                         revision=revision,
                     )
                 elif uris[1:]:
-                    restoration = self._upload_prepared_snapshot(
-                        cluster, restoration, leases, snapshot_file.read_chunks(read, 0, size)
+                    snapshot = self._upload_prepared_snapshot(
+                        cluster, snapshot, leases, snapshot_file.read_chunks(read, 0, size)
                     )
-        return restoration, revocation.summary
+        return snapshot, revocation.summary
 
     def _upload_prepared_snapshot(
         self, cluster: str, original: RestoreSnapshot, leases: str, chunks: Iterable[bytes]
@@ -150,9 +150,7 @@ def _translate_snapshot_errors(uri: str) -> Iterator[None]:
     """Raise Refused, with the snapshot's URI in the message, for any failure to read or parse the snapshot."""
     remedy = "choose another snapshot"
     try:
-        with translate_aws_errors_with_remedy(
-            f"read {uri}", "check this address, and the policy of that bucket"
-        ):
+        with translate_aws_errors_with_remedy(f"read {uri}", "check this URI, and the policy of that bucket"):
             yield
     except Retryable as error:
         raise Refused(f"the snapshot {uri} is damaged", remedy) from error

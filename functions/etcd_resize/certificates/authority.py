@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import importlib
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
@@ -30,16 +31,28 @@ from etcd_resize.model.records import ManagedMember
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import CA_FILE
 
+
+class _LazyModule:
+    """A proxy that imports a module when one of its attributes is first used."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __getattr__(self, attribute: str) -> object:
+        return getattr(importlib.import_module(self._name), attribute)
+
+
+# Importing ``pki`` takes longer than a whole event that signs nothing, so the import is deferred at run time.
 if TYPE_CHECKING:
     from etcd_resize.certificates import pki
+else:
+    pki = _LazyModule("etcd_resize.certificates.pki")
 
-CA_DOCUMENT, FUNCTION_DOCUMENT, REVOKED_DOCUMENT, CLIENT_BUNDLE_PREFIX = (
-    "pki/authority",
-    "pki/function",
-    "pki/revoked",
-    "client",
-)
+CA_DOCUMENT = "pki/authority"
+FUNCTION_DOCUMENT = "pki/function"
+REVOKED_DOCUMENT = "pki/revoked"
 RENEWED_DOCUMENT = "pki/renewed"
+CLIENT_BUNDLE_PREFIX = "client"
 CLIENT_BUNDLE_FILES = (CA_FILE, "client.pem", "client-key.pem")
 
 
@@ -63,7 +76,7 @@ class CertificateAuthority:
         Raises Refused if the change would leave some members or clients unable to trust each other. Raises Missing
         if the CA of an existing cluster has been deleted from the bucket.
         """
-        pki, numbers = _import_pki(), [*self._tls_settings.authorities]
+        numbers = [*self._tls_settings.authorities]
         while True:
             stored = self._key_store.read_document(self._cluster, CA_DOCUMENT)
             if not stored and self._has_issued_function_certificate():
@@ -166,31 +179,22 @@ class CertificateAuthority:
     def issue_member_certificate(self, identity: Identity, public_key: str) -> pki.SignedCertificate:
         """Issue a member's certificate for the public key that its instance has generated."""
         now, domain = self._clock.time(), self._tls_settings.domain
-        signed: pki.SignedCertificate = _import_pki().issue_member_certificate(
-            self._signing_ca, identity, public_key, now, domain
-        )
-        return signed
+        return pki.issue_member_certificate(self._signing_ca, identity, public_key, now, domain)
 
     def issue_application_certificate(self, name: str, *, is_user: bool) -> pki.SignedCertificate:
         """Generate a key, and issue a client certificate for an application.
 
         If ``is_user`` is true, etcd authenticates the certificate as the user called ``name``.
         """
-        subject = _import_pki().build_application_subject(name, is_user=is_user)
-        signed: pki.SignedCertificate = _import_pki().issue_client_certificate(
-            self._signing_ca, subject, self._clock.time()
-        )
-        return signed
+        subject = pki.build_application_subject(name, is_user=is_user)
+        return pki.issue_client_certificate(self._signing_ca, subject, self._clock.time())
 
     def read_shared_certificate(self) -> IssuedCertificate | None:
         """Return the record of the shared bundle's certificate, or None if there is no shared bundle yet."""
-        if not (
-            stored := self._key_store.read_document(
-                self._cluster, f"{CLIENT_BUNDLE_PREFIX}/{CLIENT_BUNDLE_FILES[1]}"
-            )
-        ):
+        stored = self._read_shared_certificate_pem()
+        if not stored:
             return None
-        signed = _import_pki().parse_certificate(stored.decode())
+        signed = pki.parse_certificate(stored.decode())
         return IssuedCertificate(SHARED_CLIENT_NAME, signed.serial, signed.expires, self.trusted_ca_numbers)
 
     def is_shared_key(self, sha256: str) -> bool:
@@ -205,7 +209,7 @@ class CertificateAuthority:
 
     def needs_renewal(self, certificate_pem: str) -> bool:
         """Return whether a certificate must be renewed, because it expires too soon or a different CA signed it."""
-        return bool(_import_pki().needs_renewal(self._signing_ca, certificate_pem, self._clock.time()))
+        return pki.needs_renewal(self._signing_ca, certificate_pem, self._clock.time())
 
     def renew_member_certificate(self, identity: Identity, certificate_pem: str) -> str:
         """Renew a member's certificate for the same key if it is due, and return the certificate to use from now on.
@@ -215,7 +219,7 @@ class CertificateAuthority:
         """
         try:
             now, domain = self._clock.time(), self._tls_settings.domain
-            signed = _import_pki().renew_member_certificate(
+            signed = pki.renew_member_certificate(
                 self._trusted_authorities, identity, certificate_pem, now, domain
             )
         except InvalidRequest as problem:
@@ -226,7 +230,7 @@ class CertificateAuthority:
             renewals = self._read_renewals()
             renewals[identity.address] = {**renewals.get(identity.address, {}), signed.serial: signed.expires}
             if self._key_store.replace_document(self._cluster, RENEWED_DOCUMENT, _encode_json(renewals)):
-                return str(signed.certificate)
+                return signed.certificate
 
     def read_renewed_serials(self, identities: Iterable[Identity]) -> dict[str, float]:
         """Return the expiry of each renewed certificate of the given members, by serial number."""
@@ -239,9 +243,7 @@ class CertificateAuthority:
 
     def build_crl(self) -> str:
         """Build the current certificate revocation list in PEM."""
-        return str(
-            _import_pki().build_crl(self._signing_ca, self._read_revoked_serials(), self._clock.time())
-        )
+        return pki.build_crl(self._signing_ca, self._read_revoked_serials(), self._clock.time())
 
     def count_revoked_certificates(self) -> int:
         """Return the number of certificates on the revocation list."""
@@ -253,12 +255,13 @@ class CertificateAuthority:
 
     def build_strict_client_warning(self) -> str:
         """Return a warning if strict TLS clients reject this CA's certificates, or otherwise an empty string."""
-        missing_extensions = _import_pki().find_missing_strict_extensions(self._signing_ca.certificate)
+        missing_extensions = pki.find_missing_strict_extensions(self._signing_ca.certificate)
         if not missing_extensions:
             return ""
         return (
             f"clients on Python 3.13 or later refuse the members, because the certificate authority lacks"
-            f" {', '.join(missing_extensions)}: issue its certificate again with the same key, see docs/existing-cluster.md"
+            f" {', '.join(missing_extensions)}: issue its certificate again with the same key,"
+            " see docs/existing-cluster.md"
         )
 
     def build_vouched_ca_bundle(self) -> str:
@@ -266,12 +269,9 @@ class CertificateAuthority:
 
         The voucher is signed by a CA that the instance already trusts.
         """
-        voucher: str = _import_pki().issue_ca_voucher(
-            self._signing_ca, self.get_ca_bundle(), self._clock.time()
-        )
-        return self.get_ca_bundle().replace("CERTIFICATE", "AUTHORITY") + voucher.replace(
-            "CERTIFICATE", "VOUCHER"
-        )
+        bundle = self.get_ca_bundle()
+        voucher = pki.issue_ca_voucher(self._signing_ca, bundle, self._clock.time())
+        return bundle.replace("CERTIFICATE", "AUTHORITY") + voucher.replace("CERTIFICATE", "VOUCHER")
 
     def revoke_certificates(self, serials: Mapping[str, float]) -> str:
         """Revoke the given certificates, and return the updated revocation list in PEM.
@@ -286,15 +286,11 @@ class CertificateAuthority:
             if extended == revoked or self._key_store.replace_document(
                 self._cluster, REVOKED_DOCUMENT, _encode_json(extended)
             ):
-                return str(_import_pki().build_crl(self._signing_ca, extended, now))
+                return pki.build_crl(self._signing_ca, extended, now)
 
     def get_peer_common_name(self) -> str:
         """Return the common name that members require of their peers, or an empty string with an adopted CA."""
-        return (
-            ""
-            if self._tls_settings.adopted_ca_location
-            else _import_pki().build_peer_common_name(self._cluster)
-        )
+        return "" if self._tls_settings.adopted_ca_location else pki.build_peer_common_name(self._cluster)
 
     def _needs_new_function_certificate(self, record: Mapping[str, Any]) -> bool:
         if (
@@ -309,10 +305,13 @@ class CertificateAuthority:
 
         Such a certificate stays valid for all other uses after it has been replaced.
         """
-        stored = self._key_store.read_document(
+        stored = self._read_shared_certificate_pem()
+        return stored is not None and pki.has_common_name(stored.decode())
+
+    def _read_shared_certificate_pem(self) -> bytes | None:
+        return self._key_store.read_document(
             self._cluster, f"{CLIENT_BUNDLE_PREFIX}/{CLIENT_BUNDLE_FILES[1]}"
         )
-        return stored is not None and bool(_import_pki().has_common_name(stored.decode()))
 
     def _read_renewals(self) -> dict[str, dict[str, float]]:
         """Return the renewed certificates that have not expired, by the member's address."""
@@ -360,7 +359,7 @@ class CertificateAuthority:
         additional = [document["authorities"][str(number)] for number in document.get("trusted", [])[1:]]
         try:
             return [
-                _import_pki().load_ca(authority.get("certificate"), authority.get("key"), now)
+                pki.load_ca(authority.get("certificate"), authority.get("key"), now)
                 for authority in (document, *additional)
             ]
         except InvalidRequest as problem:
@@ -372,7 +371,6 @@ class CertificateAuthority:
     def _issue_function_and_client_certificates(self) -> dict[str, str]:
         """Write a new shared client bundle, and return the record of a new certificate for the function."""
         self._write_client_bundle()
-        pki = _import_pki()
         function = pki.issue_client_certificate(self._signing_ca, pki.FUNCTION_SUBJECT, self._clock.time())
         return {
             "authority": self.get_ca_bundle(),
@@ -387,7 +385,6 @@ class CertificateAuthority:
         The key is written first. If the function is interrupted, the old certificate is still due for renewal, so
         the next attempt writes the bundle again.
         """
-        pki = _import_pki()
         client = pki.issue_client_certificate(self._signing_ca, pki.CLIENT_SUBJECT, self._clock.time())
         contents = (self.get_ca_bundle(), client.certificate, client.key)
         for name, text in reversed([*zip(CLIENT_BUNDLE_FILES, contents, strict=True)]):
@@ -415,7 +412,7 @@ def _add_revoked_serials(
 
     ``serials`` maps each serial number to its certificate's expiry, in seconds since the epoch.
     """
-    until = max(now + _import_pki().CERTIFICATE_VALIDITY_DAYS * 86400, max(revoked.values(), default=0) + 1)
+    until = max(now + pki.CERTIFICATE_VALIDITY_DAYS * 86400, max(revoked.values(), default=0) + 1)
     new = {serial: until for serial, expiry in serials.items() if expiry > now and serial not in revoked}
     return {**revoked, **new}
 
@@ -428,10 +425,8 @@ def read_function_certificate_expiry(key_store: KeyStore, cluster: str) -> float
 
 def _build_ca_rotation_error(trusted: Sequence[int], requested: Sequence[int]) -> Refused:
     """Build the error for a change of CAs that is impossible in one step. Its remedy lists the necessary steps."""
-    old, new = (
-        trusted[0],
-        requested[0] if requested[0] not in trusted else next(iter(set(requested) - {trusted[0]}), 0),
-    )
+    old = trusted[0]
+    new = requested[0] if requested[0] not in trusted else next(iter(set(requested) - {old}), 0)
     current, goal = (",".join(map(str, numbers)) for numbers in (trusted, requested))
     steps = [numbers for numbers in (f"{old},{new}", f"{new},{old}", str(new)) if numbers != current]
     return Refused(
@@ -446,14 +441,3 @@ def _build_key_pair_record(certificate: str, key: str) -> dict[str, str]:
 
 def _encode_json(document: Mapping[str, object]) -> bytes:
     return json.dumps(document, indent=1, sort_keys=True).encode()
-
-
-def _import_pki() -> Any:
-    """Import and return the module ``pki``.
-
-    The import is deferred until something must be signed, because it takes longer than a whole event that signs
-    nothing.
-    """
-    from etcd_resize.certificates import pki as loaded  # noqa: PLC0415
-
-    return loaded

@@ -95,19 +95,19 @@ def create_ca(cluster: str, now: float, number: int = 1) -> CaKeyPair:
 def load_ca(certificate: object, key: object, now: float) -> CaKeyPair:
     """Validate and return an existing CA. Raise InvalidRequest with the reason if it cannot sign certificates."""
     if not isinstance(certificate, str) or not isinstance(key, str):
-        raise InvalidRequest("it must be JSON with the texts certificate and key")
+        raise InvalidRequest("it must be JSON with the strings certificate and key")
     try:
         parsed_certificate = x509.load_pem_x509_certificate(certificate.encode())
         private_key = serialization.load_pem_private_key(key.encode(), password=None)
         constraints = parsed_certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
     except x509.ExtensionNotFound as problem:
-        raise InvalidRequest("the certificate must be that of a certificate authority") from problem
+        raise InvalidRequest("the certificate is not a CA certificate") from problem
     except (ValueError, TypeError) as problem:
         raise InvalidRequest(
             "the certificate and the key must be PEM, and the key without a passphrase"
         ) from problem
     if not constraints.ca:
-        raise InvalidRequest("the certificate must be that of a certificate authority")
+        raise InvalidRequest("the certificate is not a CA certificate")
     if _encode_public_key_der(private_key.public_key()) != _encode_public_key_der(
         parsed_certificate.public_key()
     ):
@@ -170,9 +170,8 @@ def needs_renewal(authority: CaKeyPair, certificate_pem: str, now: float) -> boo
         x509.load_pem_x509_certificate(text.encode()) for text in (authority.certificate, certificate_pem)
     )
     gained_validity = _compute_expiry(issuer, now) - old.not_valid_after_utc
-    return not _has_signed(issuer, old) or gained_validity >= RENEWAL_FRACTION * timedelta(
-        days=CERTIFICATE_VALIDITY_DAYS
-    )
+    min_gain = RENEWAL_FRACTION * timedelta(days=CERTIFICATE_VALIDITY_DAYS)
+    return not _has_signed(issuer, old) or gained_validity >= min_gain
 
 
 def renew_member_certificate(

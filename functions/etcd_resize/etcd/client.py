@@ -38,12 +38,12 @@ from etcd_resize.model.membership import (
     Probe,
     User,
     build_cluster_view,
+    build_probe,
     get_probe_problem,
     is_tls,
     replace_probe_problem,
     select_newest_member_list,
 )
-from etcd_resize.model.membership import build_probe as probed
 from etcd_resize.model.records import KeyspaceSummary
 
 _T = TypeVar("_T")
@@ -286,7 +286,7 @@ def _create_tls_context(credentials: Credentials) -> ssl.SSLContext:
     # A CA that was created outside this stack may predate the strict X.509 rules.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     # The ssl module can load a key only from a file, so use a file that exists only in memory.
-    with os.fdopen(os.memfd_create("shown"), "w") as file:
+    with os.fdopen(os.memfd_create("client-credentials"), "w") as file:
         file.write(credentials.certificate + credentials.key)
         file.flush()
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")
@@ -423,9 +423,8 @@ class EtcdClient:
                     probes |= self._probe_in_parallel(lagging_urls)
         for probe in probes.values():
             if auth_problem := diagnose_auth_error(get_probe_problem(probe), self._user):
-                raise (
-                    LockedOut if any(self._pool.map(self._is_dummy_login_rejected, probes)) else Refused
-                ).from_problem(auth_problem)
+                has_quorum = any(self._pool.map(self._is_dummy_login_rejected, probes))
+                raise (LockedOut if has_quorum else Refused).from_problem(auth_problem)
         return probes
 
     def _is_dummy_login_rejected(self, url: str) -> bool:
@@ -473,7 +472,7 @@ class EtcdClient:
         except grpc.RpcError as list_error:
             raw_members = []  # A learner cannot list the members.
             problem = problem or ("" if status.isLearner else describe_rpc_error(list_error))
-        return probed(status, raw_members, problem, read_seconds)
+        return build_probe(status, raw_members, problem, read_seconds)
 
     def _log_in(self, user: User, urls: Iterable[str] = ()) -> str:
         """Get a token for all connections from a voter. Return an empty string, or the reason why that failed.
@@ -556,9 +555,8 @@ class EtcdClient:
             except grpc.RpcError as problem:
                 if problem.code() is not grpc.StatusCode.UNIMPLEMENTED:
                     raise
-            return self._is_dummy_login_rejected(
-                self._get_member_url(self._healthy_voters[0])
-            )  # etcd 3.4 lacks AuthStatus.
+            # etcd 3.4 lacks AuthStatus.
+            return self._is_dummy_login_rejected(self._get_member_url(self._healthy_voters[0]))
 
         return self._call_on_voter("read whether authentication is enabled", is_auth_enabled)
 

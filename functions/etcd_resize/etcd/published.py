@@ -52,11 +52,11 @@ def fetch_checksums(version: str, url_template: str = releases.RELEASE_URL_TEMPL
     except (OSError, HTTPException) as problem:
         if isinstance(problem, HTTPError) and problem.code == HTTPStatus.NOT_FOUND:
             raise Unpublished(
-                f"etcd has no release {version}, because there is no {url}", "name another one"
+                f"etcd has no release {version}, because there is no {url}", "choose another version"
             ) from problem
         raise Refused(f"cannot read {url} ({problem})", "try again later") from problem
     except ValueError as problem:
-        raise Unpublished(f"{url} {problem}", "name another release, or try again later") from problem
+        raise Unpublished(f"{url} {problem}", "choose another version, or try again later") from problem
 
 
 def fetch_newer_releases(

@@ -172,8 +172,8 @@ def _describe_incompatibility(new: Version, versions: Collection[Version]) -> st
     lowest, highest = min(versions, default=new), max(versions, default=new)
     if new[:2] < lowest[:2]:
         return (
-            f"etcd {_format_version(new)} is older than the cluster's {_format_version(lowest)}, and a new member cannot downgrade a"
-            " cluster (https://etcd.io/docs/v3.6/downgrades/)"
+            f"etcd {_format_version(new)} is older than the cluster's {_format_version(lowest)},"
+            " and a new member cannot downgrade a cluster (https://etcd.io/docs/v3.6/downgrades/)"
         )
     if new[:2] > (lowest[0], lowest[1] + 1):
         return f"etcd {_format_version(new)} is more than one minor version above {_format_version(lowest)}"
@@ -268,7 +268,7 @@ def parse_checksums(text: str, version: str) -> dict[str, str]:
     """
     entries = re.findall(r"^([0-9a-f]{64})\s+\*?(\S+)", text, re.MULTILINE)
     if not entries:
-        raise ValueError("is no list of sha256 sums")
+        raise ValueError("is not a list of SHA-256 checksums")
     by_architecture = {
         file.partition("-linux-")[2].partition(".")[0]: (file, checksum) for checksum, file in entries
     }
@@ -408,7 +408,10 @@ def _describe_uninstallable_version(name: str, install_method: str) -> str:
         if install_method == "archive"
         else f"the digest of {IMAGE_NAME}:v{name}"
     )
-    return f"the sha256 of etcd {name} is not known: set EtcdVersion={name}#sha256=... with the sum from {source}"
+    return (
+        f"the sha256 of etcd {name} is not known:"
+        f" set EtcdVersion={name}#sha256=... with the checksum from {source}"
+    )
 
 
 def build_corruption_check_settings(version: str, user_config: bytes) -> tuple[tuple[str, str], ...]:

@@ -233,6 +233,6 @@ def _decode_varint(data: bytes, offset: int) -> tuple[int, int]:
         byte, offset = data[offset], offset + 1
         value |= (byte & 0x7F) << shift
         shift += 7
-        if byte < 0x80:  # noqa: PLR2004 - the last byte of a number
+        if byte < 0x80:  # noqa: PLR2004 - the last byte of a varint
             break
     return value, offset

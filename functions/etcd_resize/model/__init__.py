@@ -4,4 +4,8 @@
 - ``specs``: what an instance reports, and what it needs to become a member.
 - ``plan``: the steps of a plan.
 - ``records``: the stored state.
+- ``client_registry``: the client certificates that a stack has issued.
+- ``recovery_preview``: what a restore or a repair would do.
+- ``snapshot_names``: the format of a snapshot's name.
+- ``serialization``: the conversion of these values to and from JSON.
 """

@@ -402,7 +402,10 @@ def select_newest_member_list(probes: Mapping[str, Probe | str]) -> tuple[Member
         remedy = "check that the members run, and that their security group opens ports 2379 and 2380"
         if any(str(problem).startswith(TLS_PROBLEM_PREFIX) for problem in probes.values()):
             kind = "certificate"
-            remedy = f"check ExistingEndpoints and ExistingTlsBucketKey. If a certificate has expired, run {REPAIR_COMMAND}"
+            remedy = (
+                "check ExistingEndpoints and ExistingTlsBucketKey."
+                f" If a certificate has expired, run {REPAIR_COMMAND}"
+            )
         raise Retryable.from_problem(Problem(kind, f"no endpoint answers: {reasons}", remedy))
     _check_same_cluster(responses)
     return max(responses.values(), key=_rank_by_freshness).members
@@ -476,4 +479,7 @@ def _parse_alarms(probe: Probe, labels_by_id: dict[int, str]) -> Iterator[str]:
         if "alarm" in fields:
             raw_id = fields.get("memberID", "0")
             member_id = int(raw_id) if raw_id.isdigit() else 0
-            yield f"{fields['alarm']} on {labels_by_id.get(member_id, format_hex_id(member_id)) if member_id else UNKNOWN_MEMBER_LABEL}"
+            label = (
+                labels_by_id.get(member_id, format_hex_id(member_id)) if member_id else UNKNOWN_MEMBER_LABEL
+            )
+            yield f"{fields['alarm']} on {label}"

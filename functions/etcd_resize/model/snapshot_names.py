@@ -12,8 +12,8 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 _FINAL_PREFIX, _TIME_FORMAT = "last-", "%Y%m%dT%H%M%SZ"
-_TIMESTAMPED = re.compile(rf"({_FINAL_PREFIX})?([0-9]{{8}}T[0-9]{{6}}Z)-")
-_SNAPSHOT_NAME_PATTERN = re.compile(rf"{_TIMESTAMPED.pattern}r([0-9]+)-")
+_TIMESTAMP_PATTERN = re.compile(rf"({_FINAL_PREFIX})?([0-9]{{8}}T[0-9]{{6}}Z)-")
+_SNAPSHOT_NAME_PATTERN = re.compile(rf"{_TIMESTAMP_PATTERN.pattern}r([0-9]+)-")
 
 
 class SnapshotName(NamedTuple):
@@ -51,8 +51,8 @@ def parse_name(uri: str) -> SnapshotName | None:
 def extract_timestamp(uri: str) -> str | None:
     """Return the timestamp with which a file's name begins, as text that sorts by time, or None if it has none.
 
-    Unlike ``parse``, this accepts a name without a revision, like ``20261220T155503Z-manual.db``. The stack has not
-    written such a file, so only a restore that the user asks for may choose it. A repair must use ``parse``.
+    Unlike ``parse_name``, this accepts a name without a revision, like ``20261220T155503Z-manual.db``. The stack has
+    not written such a file, so only a restore that the user asks for may choose it. A repair must use ``parse_name``.
     """
-    match = _TIMESTAMPED.match(uri.rpartition("/")[2])
+    match = _TIMESTAMP_PATTERN.match(uri.rpartition("/")[2])
     return match[2] if match else None

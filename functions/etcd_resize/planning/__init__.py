@@ -3,6 +3,10 @@
 - ``resize``: reconcile the cluster's members with the desired members.
 - ``replacement``: decide when the stack replaces members automatically.
 - ``housekeeping``: plan snapshots, defragmentation and CA rotation.
+- ``recovery``: stop the members for a recovery, and choose the newest data.
+- ``leases``: decide which leases a restore revokes.
+- ``clients``: decide which client certificates to issue and revoke.
+- ``check_memory``: size the memory of the snapshot check.
 - ``vpc``: plan DNS records and the S3 endpoint.
 - ``users``: manage the users of the databases that share a cluster.
 - ``v2_api``: guard the upgrade to etcd 3.6.

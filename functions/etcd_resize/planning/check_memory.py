@@ -1,6 +1,7 @@
-"""Divide the memory of the snapshot check, and recommend more if it does not suffice. PURE.
+"""Compute etcd's memory limit in the snapshot check, and recommend more memory if the check runs out.
 
 All sizes are in Lambda's megabytes, which have 2**20 bytes. The figures come from ``make bench-snapshot-check``.
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ def recommend_memory(memory_mb: int, keys: int) -> int | None:
 
 
 def describe_shortage(resource: str, memory_mb: int, keys: int) -> Problem:
-    """Describe that the function ran out of ``resource``, which is memory or time, and name the way out.
+    """Build the problem for a snapshot check that ran out of ``resource``, which is "memory" or "time".
 
     More memory also helps against a timeout, because Lambda allocates CPU time in proportion to memory.
     """

@@ -37,7 +37,7 @@ def check_new_client_name(
     if not CLIENT_NAME_PATTERN.fullmatch(name):
         raise Refused(
             f"the name {name!r} is not valid",
-            "it must be a letter or digit, then up to 63 of these or of . _ @ -, like orders",
+            "it must start with a letter or digit, and have up to 64 letters, digits, or any of . _ @ -, like orders",
         )
     if name in {*reserved_names, SHARED_CLIENT_NAME}:
         raise Refused(f"the cluster itself uses the name {name}", "choose another one")
@@ -198,7 +198,7 @@ def find_rejected(clients: ClientRegistry, authorities: Sequence[int], now: floa
 def find_certificate_warnings(
     clients: ClientRegistry, authorities: Sequence[int], now: float, limit: float
 ) -> Iterator[Problem]:
-    """Report the clients that cannot connect, or soon cannot. ``limit`` is the warning period in days.
+    """Yield warnings for the clients that cannot connect now or soon. ``limit`` is the warning period in days.
 
     There is one warning for each cause, the most urgent first, because a cause often affects all clients at once.
     """
@@ -217,7 +217,7 @@ def find_certificate_warnings(
     install = "and install the new files"
     if expired:
         date = format_date(max(issued.expires for issued in expired))
-        yield _warn_clients(
+        yield _build_client_warning(
             expired,
             f"the certificate of {expired[0].name} expired on {date}",
             f"cannot connect, because their certificates have expired, the last on {date}",
@@ -225,11 +225,11 @@ def find_certificate_warnings(
         )
     if untrusted:
         cause = "cannot connect, because the certificate authority has changed"
-        yield _warn_clients(untrusted, f"{untrusted[0].name} {cause}", cause, install)
+        yield _build_client_warning(untrusted, f"{untrusted[0].name} {cause}", cause, install)
     if expiring:
         expiring.sort(key=remaining.__getitem__)
         expiry_text = f"in {remaining[expiring[0]]:.0f} days"
-        yield _warn_clients(
+        yield _build_client_warning(
             expiring,
             f"the certificate of {expiring[0].name} expires {expiry_text}",
             f"have certificates that expire soon, the first {expiry_text}",
@@ -237,23 +237,25 @@ def find_certificate_warnings(
         )
     for issued, days in remaining.items():
         if issued.name == SHARED_CLIENT_NAME and days < limit:
-            text = f"a shared bundle that clients may have expires in {days:.0f} days"
+            text = f"a shared bundle that clients may still use expires in {days:.0f} days"
             yield Problem(
                 "client", text, f"renew it, {install}", f"etcd-resize client renew {SHARED_CLIENT_NAME}"
             )
     if outdated:
         files = "files from before the last change of TlsAuthorities"
-        yield _warn_clients(
+        yield _build_client_warning(
             outdated, f"{outdated[0].name} has its {files}", f"have {files}", "before the next change"
         )
 
 
 def _is_outdated(issued: IssuedCertificate, authorities: Sequence[int]) -> bool:
-    """Check whether a client got its files before the last change of TlsAuthorities."""
+    """Return whether a client got its files before the last change of TlsAuthorities."""
     return issued.authorities[0] != authorities[0] or not {*authorities} <= {*issued.authorities}
 
 
-def _warn_clients(affected: Sequence[IssuedCertificate], singular: str, plural: str, advice: str) -> Problem:
+def _build_client_warning(
+    affected: Sequence[IssuedCertificate], singular: str, plural: str, advice: str
+) -> Problem:
     """Build one warning for clients with the same problem. Its command renews the first of them.
 
     ``singular`` is the whole text for one client, and ``plural`` follows the number of several. ``advice`` ends the
@@ -271,7 +273,7 @@ def _warn_clients(affected: Sequence[IssuedCertificate], singular: str, plural: 
 def find_incomplete_revocations(
     clients: ClientRegistry, members: Mapping[str, str], copy_bucket: str, managed: Iterable[ManagedMember]
 ) -> Iterator[Problem]:
-    """Report where a revoked certificate may still work.
+    """Yield a problem for the members and for the copy bucket if they lack the latest revocation list.
 
     ``members`` has the names of all members by address, and ``managed`` are the stack's own members.
     """
@@ -279,7 +281,7 @@ def find_incomplete_revocations(
         text = (
             f"the revocation list has not reached {', '.join(names)}, where revoked certificates still work"
         )
-        remedy = "bring back what is down"
+        remedy = "start the members that are down"
         # Members of release 0.2 cannot receive the list. They have no recorded release, which is also true
         # of some later members.
         if unversioned := [

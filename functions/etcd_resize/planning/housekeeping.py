@@ -69,8 +69,8 @@ def plan_ca_rotation(
         return Plan(goal, (blocker,))
     if unreachable := [member for member in view.voters if member.id not in trust_by_id]:
         reason = (
-            f"{format_member_labels(unreachable)} reports no certificate on port 2378, and so cannot take another certificate"
-            " authority: replace each member that stays silent"
+            f"{format_member_labels(unreachable)} reports no certificate on port 2378, so it cannot switch to"
+            " another certificate authority: replace each member that does not respond"
         )
         return Plan(goal, (Wait("silent", reason, HEALTH_TIMEOUT_SECONDS),))
     steps: list[Step] = [
@@ -177,9 +177,8 @@ def is_worth_defragmenting(health: Health, quota: int) -> bool:
     if health.db_in_use > LARGE_DATABASE_BYTES and not is_urgent:
         return False
     min_free_fraction = URGENT_MIN_FREE_FRACTION if is_urgent else MIN_FREE_FRACTION
-    return free >= max(MIN_FREE_BYTES, min_free_fraction * size) and releases.can_defragment_safely(
-        health.version
-    )
+    frees_enough = free >= max(MIN_FREE_BYTES, min_free_fraction * size)
+    return frees_enough and releases.can_defragment_safely(health.version)
 
 
 def can_pause_for_hashing(member: Member) -> bool:

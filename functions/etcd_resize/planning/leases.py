@@ -48,12 +48,9 @@ def plan_lease_revocation(
     ``changes`` comes from ``snapshot_file.iter_key_changes``. Only the last revision of a key determines which
     lease the key is attached to.
     """
-    lease_by_key, patroni_keys, report_time, health_key = (
-        dict[bytes, int](),
-        set[bytes](),
-        b"",
-        HEALTH_KEY.encode(),
-    )
+    lease_by_key: dict[bytes, int] = {}
+    patroni_keys: set[bytes] = set()
+    report_time, health_key = b"", HEALTH_KEY.encode()
     for key, value, lease in changes:
         if lease in lease_ttls:
             lease_by_key[key] = lease
@@ -63,10 +60,8 @@ def plan_lease_revocation(
             (patroni_keys.discard if value is None else patroni_keys.add)(key)
         elif key == health_key:
             report_time = value or b""
-    revoked_ids, leases_by_prefix = (
-        select_leases_to_revoke(lease_ttls, policy),
-        defaultdict[bytes, set[int]](set),
-    )
+    revoked_ids = select_leases_to_revoke(lease_ttls, policy)
+    leases_by_prefix = defaultdict[bytes, set[int]](set)
     for key, lease in lease_by_key.items():
         leases_by_prefix[get_key_prefix(key)].add(lease)
     prefixes = [

@@ -77,7 +77,9 @@ def find_old_release_error(members: Iterable[ManagedMember], *, has_quorum: bool
         if has_quorum
         else "bring the cluster back as docs/lost-quorum.md says"
     )
-    return Refused(f"{_format_member_names(old_members)} are of an older release", remedy)
+    return Refused(
+        f"the instances of {_format_member_names(old_members)} were created by an older release", remedy
+    )
 
 
 def plan_stop_members(survivors: SurvivingMembers, commanded_instances: frozenset[str]) -> Plan:
@@ -105,7 +107,8 @@ def _find_stop_blockers(survivors: SurvivingMembers, running: Iterable[ManagedMe
         managed for managed in running if survivors.get_instance_status(managed).state == UNREACHABLE
     ]:
         instances = ", ".join(managed.instance for managed in unreachable)
-        reason = f"{_format_member_names(unreachable)} may still run, and does not answer: stop the instance {instances}"
+        names = _format_member_names(unreachable)
+        reason = f"{names} may still run, and does not answer: stop the instance {instances}"
         yield Wait("silent", reason, HEALTH_TIMEOUT_SECONDS)
 
 

@@ -229,7 +229,8 @@ def find_self_update_problem(
     allowed_values = (
         range(1, MAX_REFRESH_DAYS + 1) if parameter_name == REFRESH_PARAMETER else HEAL_AFTER_MINUTES_CHOICES
     )
-    update_command = f"etcd-resize deploy {parameter_name}={next((candidate for candidate in allowed_values if candidate > value), allowed_values[-2])}"
+    next_value = next((candidate for candidate in allowed_values if candidate > value), allowed_values[-2])
+    update_command = f"etcd-resize deploy {parameter_name}={next_value}"
     consequence = "so no member is replaced automatically"
     if stack.parent:
         return Problem(
@@ -300,7 +301,8 @@ def _wait_if_replacement_unsafe(view: ClusterView, desired: DesiredMember) -> Wa
     if other_unhealthy := [
         member for member in view.voters if member != affected_member and not member.health.serving
     ]:
-        reason = f"{format_member_labels(other_unhealthy)} must be healthy before {name} is replaced: start it, or replace both yourself"
+        labels = format_member_labels(other_unhealthy)
+        reason = f"{labels} must be healthy before {name} is replaced: start it, or replace both yourself"
         return Wait("others", reason)
     blocked = refuse_if_alarm(view) or wait_if_learner_pending(view)
     return Wait("cluster", blocked.reason) if blocked else None
@@ -324,7 +326,7 @@ def _wait_for_member_to_return(
     description = (
         f"{desired.name} has not been healthy for {(healing.now - outage.started_at) // 60:.0f} minutes"
     )
-    return Wait("patience", f"{description}, and is replaced after {replace_after_seconds / 60:g}")
+    return Wait("outage", f"{description}, and is replaced after {replace_after_seconds / 60:g}")
 
 
 def _wait_if_stack_not_ready(healing: HealingState, desired: DesiredMember) -> Wait | None:
@@ -486,8 +488,8 @@ def _wait_if_operator_needed(state: RefreshState) -> Wait | None:
     if state.newest_image in last.failed_images or (state.newest_image == last.image and not is_new_release):
         return Wait(
             "tried",
-            f"the members were to get the image {state.newest_image} before, so the stack does not try it again: replace"
-            " them yourself, stay on the old image (docs/replacing.md), or wait for a newer one",
+            f"the members were to get the image {state.newest_image} before, so the stack does not try it again:"
+            " replace them yourself, stay on the old image (docs/replacing.md), or wait for a newer one",
             command=REPLACE_ALL_COMMAND,
         )
     return _wait_if_minor_upgrade(state)
@@ -522,7 +524,7 @@ def _wait_if_refresh_unsafe(state: RefreshState) -> Wait | None:
     if wait_step := wait_if_stack_busy(state.stack):
         return wait_step
     if state.healing:
-        return Wait("healing", f"a member that died comes before {ALL_MEMBERS_TEXT} are replaced")
+        return Wait("healing", f"a failed member must be healed before {ALL_MEMBERS_TEXT} are replaced")
     unhealthy_labels = format_member_labels(
         member for member in state.view.voters if not member.health.serving
     )

@@ -196,14 +196,12 @@ def _plan_conflict_resolution(target: DesiredState, view: ClusterView) -> tuple[
     this stack with the same address, it is removed.
     """
     for member in view.members:
-        desired, managed = (
-            _find_desired_member(target.members, member),
-            _find_desired_member(target.managed_members, member),
-        )
+        desired = _find_desired_member(target.members, member)
+        managed = _find_desired_member(target.managed_members, member)
         if desired and managed and managed.instance not in {"", desired.instance}:
             return (RemoveMember(member),)  # The new instance reuses an old instance's address.
         if desired and not managed:
-            reason = f"{member.label} already has the address {member.peer_urls[0]}, and is not of this stack"
+            reason = f"{member.label} already has the address {member.peer_urls[0]}, and does not belong to this stack"
             return (Refuse(reason, "remove that member first"),)
         if not managed and member.name in {entry.name for entry in target.members}:
             reason = f"{member.label} at {member.peer_urls[0]} already has the name {member.name}"
@@ -594,8 +592,9 @@ def _wait_if_removals_break_quorum(voters: Sequence[Member], departing: Sequence
         down = [member for member in remaining if not member.health.serving]
         if len(remaining) - len(down) < compute_quorum_size(len(remaining)):
             reason = (
-                f"without {member.label} the cluster would have no quorum: {len(remaining) - len(down)} of {len(remaining)}"
-                f" voting members would answer, and {compute_quorum_size(len(remaining))} must; start {format_member_labels(down)}"
+                f"without {member.label} the cluster would have no quorum:"
+                f" {len(remaining) - len(down)} of {len(remaining)} voting members would answer,"
+                f" and {compute_quorum_size(len(remaining))} must; start {format_member_labels(down)}"
             )
             return Wait("weak", reason, HEALTH_TIMEOUT_SECONDS)
     return None
@@ -624,9 +623,9 @@ def _plan_unprotect_removed(target: DesiredState, view: ClusterView, progress: P
         - {""}
     )
     return tuple(
-        UnprotectInstance(desired)
-        for desired in sorted(removed_instances)
-        if target.protect or desired in target.protected
+        UnprotectInstance(instance)
+        for instance in sorted(removed_instances)
+        if target.protect or instance in target.protected
     )
 
 

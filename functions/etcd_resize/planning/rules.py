@@ -181,8 +181,8 @@ def wait_if_unhealthy(voters: Sequence[Member], own_hosts: Collection[str] | Non
     for member in unhealthy_voters:
         if own_hosts is not None and not member.hosts & {*own_hosts}:
             reason = (
-                f"{member.label} is not healthy, and is not of this stack: start it again, or if it is lost, run"
-                f" etcdctl member remove {format_hex_id(member.id)}, then deploy again"
+                f"{member.label} is not healthy, and does not belong to this stack: start it again,"
+                f" or if it is lost, run etcdctl member remove {format_hex_id(member.id)}, then deploy again"
             )
             return Wait("unhealthy", reason, HEALTH_TIMEOUT_SECONDS)
     reasons = ", ".join(
@@ -202,7 +202,7 @@ def wait_if_learner_pending(view: ClusterView) -> Wait | None:
     if not view.learners:
         return None
     reason = (
-        f"{format_member_labels(view.learners)} is still a learner, and etcd takes one at a time:"
+        f"{format_member_labels(view.learners)} is still a learner, and etcd allows only one at a time:"
         " promote or remove it, then deploy again"
     )
     # A learner that is receiving its data will be promoted by the tool that added it, so there is no timeout.
@@ -247,8 +247,8 @@ def find_volume_size_error(volume_gib: int, quota: int) -> Refused | None:
     if volume_gib >= min_gib:
         return None
     return Refused(
-        f"VolumeSize {volume_gib} is too small for QuotaBackendBytes {quota}, because a member can need room for {MAX_DATABASE_COPIES}"
-        f" copies of its data",
+        f"VolumeSize {volume_gib} is too small for QuotaBackendBytes {quota},"
+        f" because a member can need room for {MAX_DATABASE_COPIES} copies of its data",
         f"set VolumeSize to {min_gib} or more",
     )
 
@@ -329,7 +329,8 @@ def preflight_check(view: ClusterView, change: RequestedChange, unresolved_names
     if not change.managed_addresses:
         blocker = blocker or refuse_if_unreachable_urls(external_voters, unresolved_names)
     if change.takes_ownership and external_voters:
-        reason = f"without ExistingEndpoints, the cluster is deleted with this stack, and {format_member_labels(external_voters)} with it"
+        labels = format_member_labels(external_voters)
+        reason = f"without ExistingEndpoints, the cluster is deleted with this stack, and {labels} with it"
         advice = "set ExistingEndpoints again, or first run etcdctl member remove for each of them"
         blocker = blocker or Refuse(reason, advice)
     if change.size > len(change.managed_addresses):

@@ -148,7 +148,7 @@ def _find_overlapping_users(prefix: str, existing: Collection[UserAccount]) -> l
         raise Refused("the prefix is empty, which would be all keys", "choose one like /service/orders/")
     if not prefix.endswith("/"):
         raise Refused(
-            f"the prefix {prefix} would also have the keys of {prefix}2",
+            f"the prefix {prefix} would also match the keys of {prefix}2",
             f"end it with a slash, like {prefix}/",
         )
     if not KEY_PREFIX_PATTERN.fullmatch(prefix):
@@ -166,7 +166,9 @@ def _find_overlapping_users(prefix: str, existing: Collection[UserAccount]) -> l
         if prefix_start < range_end and range_start < prefix_end
     ]
     if contained_users := sorted({name for name, is_contained in overlapping if is_contained}):
-        raise Refused(f"the prefix {prefix} has keys of {', '.join(contained_users)}", "choose another one")
+        raise Refused(
+            f"the prefix {prefix} contains keys of {', '.join(contained_users)}", "choose another one"
+        )
     return sorted({name for name, _ in overlapping})
 
 
@@ -215,7 +217,7 @@ def plan_remove_user(
     Raises Refused if the user does not exist, or if its name is reserved.
     """
     if name in reserved_names:
-        raise Refused(f"the cluster itself uses the user {name}, so it stays", "name another one")
+        raise Refused(f"the cluster itself uses the user {name}, so it cannot be removed", "name another one")
     if all(account.name != name for account in existing):
         raise Refused(f"there is no user {name}", "run etcd-resize user list")
     roles_of_others = {role for account in existing if account.name != name for role in account.roles}
@@ -293,10 +295,10 @@ def select_snapshots_to_compare(uris: Iterable[str]) -> list[tuple[datetime, str
     snapshots, previous_was_final = list[tuple[datetime, str]](), False
     for uri in uris:
         if name := snapshot_names.parse_name(uri):
-            snapshots, previous_was_final = (
-                [*([] if previous_was_final else snapshots), (name.time, uri)],
-                name.is_final,
-            )
+            if previous_was_final:
+                snapshots = []
+            snapshots.append((name.time, uri))
+            previous_was_final = name.is_final
     earlier, newest = snapshots[:-1], snapshots[-1:]
     old_enough = [(time, uri) for time, uri in earlier if newest[0][0] - time >= GROWTH_PERIOD]
     return [*newest, *(old_enough[-1:] or earlier[:1])]
@@ -326,7 +328,7 @@ def find_login_error(admins: Collection[str], user: str, *, tls: bool) -> Refuse
     """
     if not admins or (user or (CERTIFICATE_USER if tls else "")) in admins:
         return None
-    reason = f"its user {user} does not have the role root" if user else "its etcd asks for users"
+    reason = f"its user {user} does not have the role root" if user else "it has authentication enabled"
     return Refused(
         reason, f"set EtcdUser and EtcdPasswordSecret to a user with the role root ({', '.join(admins)})"
     )

@@ -72,7 +72,7 @@ def diagnose_crash(last_message: str) -> Refused | None:
         )
     if "disallowed v2 WAL" in last_message:
         return Refused(
-            "the cluster's log still has requests of the v2 API, which no setting gets past",
+            "the cluster's log still has requests of the v2 API, which etcd 3.6 always rejects",
             "see docs/replacing.md",
         )
     return None

@@ -25,7 +25,7 @@ def add_foreign_learner(world: FaultWorld, _: ResponseMailbox) -> None:
         etcd.observe_cluster()
         etcd.add_learner(FOREIGN_PEER_URL)
     world.expect_status("UPDATE_ROLLBACK_COMPLETE")
-    world.expect_error_message("is still a learner, and etcd takes one at a time")
+    world.expect_error_message("is still a learner, and etcd allows only one at a time")
     world.expect(
         world.read_view().find_member_by_url(FOREIGN_PEER_URL), "the stranger's learner was taken away"
     )

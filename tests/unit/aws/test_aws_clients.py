@@ -153,7 +153,7 @@ class _FakeAwsHandler(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def answering(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[tuple[int, str]]]:
+def aws_responses(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[tuple[int, str]]]:
     """Start a local fake of S3 and EC2, and yield the queue of its responses. boto3 retries without delay."""
     monkeypatch.setattr("botocore.endpoint.time", SimpleNamespace(sleep=lambda _: None))
     with ThreadingHTTPServer(("127.0.0.1", 0), _FakeAwsHandler) as server:
@@ -165,32 +165,32 @@ def answering(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[tuple[int, str]]
         server.shutdown()
 
 
-def test_conflicting_write_is_retried(answering: list[tuple[int, str]]) -> None:
+def test_conflicting_write_is_retried(aws_responses: list[tuple[int, str]]) -> None:
     """An event that mistook a conflict for a newer event would end without a response to CloudFormation."""
     conflict = 409, "ConditionalRequestConflict"
-    answering += [conflict, conflict, (200, "")]
+    aws_responses += [conflict, conflict, (200, "")]
     assert Bucket("b").write_state(STATE_PREFIX, STATE, '"1"') == '"2"'
-    answering += [conflict, (412, "PreconditionFailed")]
+    aws_responses += [conflict, (412, "PreconditionFailed")]
     with pytest.raises(Overtaken):
         Bucket("b").write_state(STATE_PREFIX, STATE, '"1"')
-    answering += [conflict] * 100
+    aws_responses += [conflict] * 100
     with pytest.raises(Refused, match="ConditionalRequestConflict"):
         Bucket("b").write_state(STATE_PREFIX, STATE, '"1"')
 
 
-def test_throttled_ec2_call_is_retried_for_several_seconds(answering: list[tuple[int, str]]) -> None:
+def test_throttled_ec2_call_is_retried_for_several_seconds(aws_responses: list[tuple[int, str]]) -> None:
     """AWS throttles the calls of the whole account. Failing immediately would roll back a resize."""
     throttled = 503, "RequestLimitExceeded"
-    answering += [throttled] * 6 + [(200, "")] * 2
+    aws_responses += [throttled] * 6 + [(200, "")] * 2
     Instances().protect(DESIRED_MEMBER.instance)
-    assert not answering
-    answering += [throttled] * 100
+    assert not aws_responses
+    aws_responses += [throttled] * 100
     with pytest.raises(Refused, match="RequestLimitExceeded"):
         Instances().protect(DESIRED_MEMBER.instance)
-    answering[:] = [(503, "Unavailable")] * 4
+    aws_responses[:] = [(503, "Unavailable")] * 4
     with pytest.raises(Refused, match="Unavailable"):
         Instances().protect(DESIRED_MEMBER.instance)
-    assert len(answering) == 1
+    assert len(aws_responses) == 1
 
 
 def test_state_of_other_release_is_read_despite_missing_or_unknown_fields(
@@ -366,8 +366,14 @@ def test_member_stacks_are_found_by_instance_tags(instances: Instances, ec2: Stu
         (build_describe_response("10.0.0.6", build_nested_stack_id(1)), "EC2 shows another address"),
         (build_describe_response("10.0.0.5", None), "this stack did not create that instance"),
         (build_describe_response("10.0.0.5", STACK_ID), "this stack did not create that instance"),
-        (build_describe_response("10.0.0.5", build_nested_stack_id(1).replace(":stack/etcd-", ":stack/other-")), "did not create that instance"),
-        (build_describe_response("10.0.0.5", build_nested_stack_id(1).replace("000000000000:", "111111111111:")), "did not create that instance"),
+        (
+            build_describe_response("10.0.0.5", build_nested_stack_id(1).replace(":stack/etcd-", ":stack/other-")),
+            "did not create that instance",
+        ),
+        (
+            build_describe_response("10.0.0.5", build_nested_stack_id(1).replace("000000000000:", "111111111111:")),
+            "did not create that instance",
+        ),
         ({"Reservations": []}, "EC2 shows another address"),
     ],
 )  # fmt: skip
@@ -648,7 +654,7 @@ def test_a_password_is_read(monkeypatch: pytest.MonkeyPatch, where: str, stored:
 @pytest.mark.parametrize(
     ("where", "stored", "message"),
     [
-        ("a:SecretString:password", {"SecretString": "secret words"}, "must be JSON with a text called password"),
+        ("a:SecretString:password", {"SecretString": "secret words"}, "must be JSON with a string under the key"),
         (
             "a:SecretString:password",
             {"SecretString": '{"one": "secret words", "two": 2}'},
@@ -656,7 +662,7 @@ def test_a_password_is_read(monkeypatch: pytest.MonkeyPatch, where: str, stored:
         ),
         ("a", {"SecretString": '{"one": "secret words", "two": "secret words"}'}, "is JSON with the keys one, two"),
         ("a", {"SecretString": "{}"}, "is JSON with the keys"),
-        ("a", {"SecretBinary": b"secret words"}, "must be a text, and not binary"),
+        ("a", {"SecretBinary": b"secret words"}, "must be a string, not binary data"),
     ],
 )  # fmt: skip
 def test_invalid_password_is_refused_and_never_printed(

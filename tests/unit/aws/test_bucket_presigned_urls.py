@@ -12,7 +12,7 @@ from etcd_resize.cloudformation.request import MAX_TIMEOUT_SECONDS
 from etcd_resize.model.membership import Identity
 
 MEMBER = Identity("etcd", "etcd-2", "10.0.0.2")
-SESSION_TOKEN = "of a role"
+SESSION_TOKEN = "of a role"  # noqa: S105 - not a real token
 
 
 @pytest.mark.parametrize(

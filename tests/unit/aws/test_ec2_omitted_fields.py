@@ -1,4 +1,4 @@
-"""The functions cope with the fields that EC2 and Route 53 may omit."""
+"""Test that the functions handle responses in which EC2 or Route 53 omits optional fields."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_a_retirement_without_a_date_is_still_announced() -> None:
     instances._ec2 = Mock()
     status = {"InstanceState": {"Name": "running"}, "Events": [{"Code": "instance-retirement"}]}
     instances._ec2.describe_instance_status.return_value = {"InstanceStatuses": [status]}
-    assert instances.get_condition("i-1").scheduled_stop_date == "a day that it has not named"
+    assert instances.get_condition("i-1").scheduled_stop_date == "an unspecified date"
 
 
 def test_an_image_without_a_root_device_is_refused() -> None:
@@ -41,7 +41,7 @@ def test_an_image_without_a_root_device_is_refused() -> None:
         parse_image({"ImageId": "ami-1", "Architecture": "arm64"})
 
 
-def test_an_image_without_a_creation_date_does_not_count_as_withdrawn() -> None:
+def test_an_image_without_a_creation_date_does_not_count_as_deregistered() -> None:
     images = Images()
     images._ec2 = Mock()
     images._ec2.describe_images.return_value = {"Images": [{"ImageId": "ami-undated"}]}

@@ -215,7 +215,7 @@ def test_join_without_authority_is_refused_with_expected_location() -> None:
         FakeStack(existing={"m1": "10.9.0.1"}, settings=joining)
     with pytest.raises(
         Refused,
-        match=rf"^the certificate authority at {where} cannot be used: it must be JSON with the texts",
+        match=rf"^the certificate authority at {where} cannot be used: it must be JSON with the strings",
     ):
         FakeStack(existing={"m1": "10.9.0.1"}, settings=joining, bucket=FakeBucket(key_store={where: b"{}"}))
 

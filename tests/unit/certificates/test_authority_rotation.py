@@ -223,7 +223,8 @@ def test_member_without_authority_support_refuses_rotation() -> None:
             machine.certificate = ""  # An instance of release 0.2 does not report its certificate.
     world.send_settings_event(TlsAuthorities="1,2")
     with pytest.raises(
-        Refused, match=r"^etcd-2 .* cannot take another certificate authority: replace each member that stays"
+        Refused,
+        match=r"^etcd-2 .* cannot switch to another certificate authority: replace each member that does",
     ):
         world.send_cluster_event(world.stack_members, "event")
     assert world.restart_history == []

@@ -155,8 +155,8 @@ CLIENT = pki.issue_client_certificate(ISSUER, pki.CLIENT_SUBJECT, NOW.timestamp(
 @pytest.mark.parametrize(
     ("certificate", "key", "reason"),
     [
-        (None, None, "it must be JSON with the texts certificate and key"),
-        (ISSUER.certificate, 7, "it must be JSON with the texts certificate and key"),
+        (None, None, "it must be JSON with the strings certificate and key"),
+        (ISSUER.certificate, 7, "it must be JSON with the strings certificate and key"),
         ("no PEM", ISSUER.key, "the certificate and the key must be PEM, and the key without a passphrase"),
         (
             ISSUER.certificate,
@@ -164,7 +164,7 @@ CLIENT = pki.issue_client_certificate(ISSUER, pki.CLIENT_SUBJECT, NOW.timestamp(
             "the certificate and the key must be PEM, and the key without a passphrase",
         ),
         (ISSUER.certificate, FOREIGN_AUTHORITY.key, "the key does not belong to the certificate"),
-        (CLIENT.certificate, CLIENT.key, "the certificate must be that of a certificate authority"),
+        (CLIENT.certificate, CLIENT.key, "the certificate is not a CA certificate"),
     ],
 )
 def test_invalid_certificate_authority_is_not_adopted(certificate: object, key: object, reason: str) -> None:

@@ -19,7 +19,7 @@ ONE_WAY_DELAY_SECONDS = 0.2
 
 
 @pytest.fixture
-def far_away() -> Iterator[str]:
+def distant_url() -> Iterator[str]:
     """Yield the URL of a slow relay to a gRPC server that has no methods."""
     server = grpc.server(ThreadPoolExecutor(1))
     port = server.add_insecure_port("127.0.0.1:0")
@@ -57,8 +57,8 @@ def _forward_with_delay(source: socket.socket, target: socket.socket) -> None:
             return  # The thread for the other direction has closed the socket.
 
 
-def test_a_member_200_ms_away_is_reached(far_away: str) -> None:
-    gateway = EtcdClient([far_away])
+def test_a_member_200_ms_away_is_reached(distant_url: str) -> None:
+    gateway = EtcdClient([distant_url])
     try:
         with pytest.raises(Retryable, match="Method not found"):  # the server has answered
             gateway.observe_cluster()

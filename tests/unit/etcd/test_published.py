@@ -63,7 +63,7 @@ def test_checksums_are_those_of_linux_archives(github: FakeGitHub) -> None:
     ("text", "reason"),
     [
         (None, "etcd has no release 3.7.5, because there is no https://github.com/"),
-        ("<html>Sign in</html>", "SHA256SUMS is no list of sha256 sums"),
+        ("<html>Sign in</html>", "SHA256SUMS is not a list of SHA-256 checksums"),
         (f"{AMD64_CHECKSUM}  etcd-v3.7.5-darwin-amd64.zip\n", "SHA256SUMS has no archive for Linux"),
         (build_checksum_file("3.7.4"), "SHA256SUMS has no archive for Linux"),
     ],

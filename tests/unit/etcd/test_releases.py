@@ -111,8 +111,13 @@ def test_host_named_like_etcd_package_is_not_mistaken_for_it(line: bytes) -> Non
 @pytest.mark.parametrize(
     ("wanted", "form", "voters", "sentence"),
     [
-        ("3.6.99", "archive", None, "set EtcdVersion=3.6.99#sha256=... with the sum from the release's SHA256SUMS"),
-        ("3.5.36", "image", None, "3.5.36#sha256=... with the sum from the digest of quay.io/coreos/etcd:v3.5.36"),
+        (
+            "3.6.99",
+            "archive",
+            None,
+            "set EtcdVersion=3.6.99#sha256=... with the checksum from the release's SHA256SUMS",
+        ),
+        ("3.5.36", "image", None, "3.5.36#sha256=... with the checksum from the digest of quay.io/coreos/etcd:v3.5.36"),
         ("", "archive", ["3.8.2"], "the cluster runs etcd 3.8, and no sha256 of its releases is known"),
         ("3.6.17", "", None, "EtcdVersion 3.6.17 does not work with this Dialect"),
     ],

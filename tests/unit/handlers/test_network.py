@@ -180,7 +180,7 @@ def test_unreadable_hosted_zone_does_not_block_stack_deletion(
     """The permissions boundary of an older service role may deny the read, or the zone may have been deleted."""
 
     def refuse(_: object) -> None:
-        raise Refused("cannot read the names in the hosted zone Z1: AccessDenied", remedy="")
+        raise Refused("cannot list the records in the hosted zone Z1: AccessDenied", remedy="")
 
     monkeypatch.setattr(network.HostedZone, "check_empty", refuse)
     monkeypatch.setattr(network, "RETRY_TIMEOUT_SECONDS", 0.0)

@@ -348,7 +348,7 @@ def test_expiring_shared_bundle_raises_alarm_until_user_fetches_newest() -> None
     world = TlsCluster(1)
     for days in (0, 366, 366, 335):
         world.advance_and_renew(days * DAY_SECONDS)
-    text = "a shared bundle that clients may have expires in 29 days"
+    text = "a shared bundle that clients may still use expires in 29 days"
     assert (collect_warnings(world), is_expiry_alarm_firing(world)) == (
         {text: "etcd-resize client renew shared"},
         True,

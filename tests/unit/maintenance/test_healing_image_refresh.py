@@ -302,8 +302,8 @@ def test_refresh_requires_recent_snapshot_and_no_other_activity(fleet: OutdatedC
     step = fleet.run_refresh_check(hours=1, snapshot_age_ratio=1.1).step_text
     assert step == "wait: the newest snapshot is too old to replace all members"
     assert (
-        "a member that died comes before"
-        in fleet.run_refresh_check(healing=AutomationStatus(Wait("patience", "etcd-2 is down"))).step_text
+        "a failed member must be healed before"
+        in fleet.run_refresh_check(healing=AutomationStatus(Wait("outage", "etcd-2 is down"))).step_text
     )
     fleet.stacks.stack = replace(fleet.stacks.stack, status="UPDATE_IN_PROGRESS")
     assert fleet.run_refresh_check().step_text == "wait: the stack is being changed (UPDATE_IN_PROGRESS)"

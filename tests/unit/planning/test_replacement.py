@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from hypothesis import settings as profile
+from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
@@ -38,7 +38,7 @@ def format_replacements(members: list[str], single: list[str]) -> str:
 
 
 @pytest.fixture(autouse=True)
-def _unchecked(monkeypatch: pytest.MonkeyPatch) -> None:
+def _skip_validation(monkeypatch: pytest.MonkeyPatch) -> None:
     """Skip the validation of the settings, on which the markers do not depend."""
     monkeypatch.setattr(settings, "_validate_settings", lambda _, __, now, ___: now)
 
@@ -127,7 +127,9 @@ class UpdateStateMachine(RuleBasedStateMachine):
         assert [*stored.markers.current] == self.markers
 
 
-UpdateStateMachine.TestCase.settings = profile(max_examples=30, stateful_step_count=25, deadline=None)
+UpdateStateMachine.TestCase.settings = hypothesis_settings(
+    max_examples=30, stateful_step_count=25, deadline=None
+)
 TestUpdates = UpdateStateMachine.TestCase
 
 

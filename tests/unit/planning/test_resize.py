@@ -107,11 +107,11 @@ def test_cluster_is_unchanged_until_all_instances_are_ready_and_failed_instance_
         (only,) = plan_reconciliation(goal, observed, progress).steps
         return only
 
-    order = plan_single_step(READY_STATUS, InstanceStatus(INSTALLING))
-    assert isinstance(order, JoinCommand)
-    assert str(order) == "tell m2 to join the cluster", "so it has reached the others when m3 is ready"
-    ordered = Progress(accepted_commands=frozenset({order}))
-    assert plan_single_step(READY_STATUS, InstanceStatus(INSTALLING), progress=ordered) == Wait(
+    command = plan_single_step(READY_STATUS, InstanceStatus(INSTALLING))
+    assert isinstance(command, JoinCommand)
+    assert str(command) == "tell m2 to join the cluster", "so it has reached the others when m3 is ready"
+    progress = Progress(accepted_commands=frozenset({command}))
+    assert plan_single_step(READY_STATUS, InstanceStatus(INSTALLING), progress=progress) == Wait(
         "instances", "m3 is still installing etcd", 600, remedy=ANY
     )
     assert str(plan_single_step(READY_STATUS, InstanceStatus(FAILED, last_message="E: none"))).startswith(
@@ -165,12 +165,12 @@ def test_new_member_gets_join_command_before_it_is_added_as_learner(size: int) -
 
 def test_learner_is_added_only_after_its_etcd_reaches_cluster() -> None:
     goal = build_goal(1, 9, added=1)
-    (order, add, _) = plan_reconciliation(
+    (command, add, _) = plan_reconciliation(
         goal, ObservedState(build_healthy_view(1), {goal.members[1].identity: READY_STATUS}), NO_PROGRESS
     ).steps
-    assert order == JoinCommand(goal.members[1], "m1=http://10.0.0.1:2380,m9=http://10.0.0.9:2380")
+    assert command == JoinCommand(goal.members[1], "m1=http://10.0.0.1:2380,m9=http://10.0.0.9:2380")
     assert isinstance(add, AddLearner)
-    progress = Progress(accepted_commands=frozenset({order}))
+    progress = Progress(accepted_commands=frozenset({command}))
     assert plan_steps(goal, build_healthy_view(1), progress) == [
         "wait: m9 cannot reach the other members: its etcd has logged nothing"
     ]
@@ -187,11 +187,11 @@ def test_duplicate_or_invalid_names_are_replaced_by_ids_in_initial_cluster() -> 
         (build_desired_member(1), build_desired_member(2)),
     )
     view = build_view(build_member(1), build_member(2), odd)
-    order, *_ = plan_reconciliation(
+    command, *_ = plan_reconciliation(
         goal, ObservedState(view, {goal.members[1].identity: READY_STATUS}), NO_PROGRESS
     ).steps
-    assert isinstance(order, JoinCommand)
-    assert order.initial_cluster == (
+    assert isinstance(command, JoinCommand)
+    assert command.initial_cluster == (
         "m2-2=http://10.0.0.2:2380,3=http://10.0.0.3:2380,m1=http://10.0.0.1:2380,m2=http://10.0.0.9:2380"
     )
 
@@ -199,7 +199,7 @@ def test_duplicate_or_invalid_names_are_replaced_by_ids_in_initial_cluster() -> 
 def test_address_or_name_of_foreign_member_is_refused() -> None:
     assert plan_steps(build_goal(1, 2, added=1), build_healthy_view(2)) == [
         (
-            "refuse: m2 (2) already has the address http://10.0.0.2:2380, and is not of this stack:"
+            "refuse: m2 (2) already has the address http://10.0.0.2:2380, and does not belong to this stack:"
             " remove that member first"
         )
     ]
@@ -642,12 +642,12 @@ def test_externally_removed_new_member_gets_join_command_again() -> None:
     goal = build_goal(1, 2, added=2)
     statuses = {goal.members[1].identity: replace(READY_STATUS, joined=True)}
     observed = ObservedState(build_view(build_member(1)), statuses)
-    order, *_ = plan_reconciliation(goal, observed, NO_PROGRESS).steps
-    assert isinstance(order, JoinCommand)
+    command, *_ = plan_reconciliation(goal, observed, NO_PROGRESS).steps
+    assert isinstance(command, JoinCommand)
     waiting = Progress(
-        accepted_commands=frozenset({order}), waited_for="unreachable", waited=LEARNER_START_TIMEOUT_SECONDS
+        accepted_commands=frozenset({command}), waited_for="unreachable", waited=LEARNER_START_TIMEOUT_SECONDS
     )
-    assert plan_reconciliation(goal, observed, waiting).steps == (order,)
+    assert plan_reconciliation(goal, observed, waiting).steps == (command,)
 
 
 def test_crash_looping_new_member_fails_update_early() -> None:

@@ -41,11 +41,11 @@ def add_user(name: str, prefix: str, existing: list[UserAccount]) -> list[str]:
         ("etcd-member", "/x/", "the cluster itself uses the name etcd-member"),
         ("or:ders", "/x/", "must be up to 64 letters"),
         ("new", "", "the prefix is empty"),
-        ("new", "/service/new", "would also have the keys of /service/new2: end it with a slash"),
+        ("new", "/service/new", "would also match the keys of /service/new2: end it with a slash"),
         ("new", "/serv ice/", "must be a path without spaces"),
-        ("new", "/service/orders/", "has keys of orders: choose another one"),
-        ("new", "/service/", "has keys of orders: choose another one"),
-        ("new", "/", "has keys of orders, the functions: choose another one"),
+        ("new", "/service/orders/", "contains keys of orders: choose another one"),
+        ("new", "/service/", "contains keys of orders: choose another one"),
+        ("new", "/", "contains keys of orders, the functions: choose another one"),
     ],
 )
 def test_a_user_or_prefix_that_is_taken_or_too_wide_is_refused(name: str, prefix: str, reason: str) -> None:

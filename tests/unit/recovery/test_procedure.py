@@ -306,7 +306,7 @@ def test_same_snapshot_is_restored_again_if_last_attempt_crashed_before_stopping
         ({"members": ("orders-1@10.9.9.9",)}, "is of another cluster, whose members are orders-1"),
         ({"version": "3.7.0"}, "3.7"),
         ({"size": 10**10}, "QuotaBackendBytes"),
-        ({"admins": ("root",), "passwords": (("root", ""),)}, "its etcd asks for users"),
+        ({"admins": ("root",), "passwords": (("root", ""),)}, "it has authentication enabled"),
     ],
 )
 def test_unfit_snapshot_is_refused_before_anything_stops(changes: dict[str, Any], reason: str) -> None:
@@ -452,7 +452,7 @@ def test_repair_is_refused_for_survivor_of_older_release() -> None:
     state, version = world.bucket.states[events.STATE_PREFIX]
     members = tuple(replace(managed, settings=(("Release", "0.4.0"),)) for managed in state.members)
     world.bucket.states[events.STATE_PREFIX] = (replace(state, members=members), version)
-    assert "etcd-2 are of an older release" in request_recovery(world)["Refused"]
+    assert "etcd-2 were created by an older release" in request_recovery(world)["Refused"]
     assert not world.etcd.history
 
 

@@ -314,7 +314,7 @@ def test_refused_restore_changes_nothing(message: str) -> None:
 @pytest.mark.parametrize(
     ("message", "asked", "cause"),
     [
-        ("of an older release", {}, mark_members_as_release_0_4),
+        ("created by an older release", {}, mark_members_as_release_0_4),
         ("revision 105 is no longer there", {"least": 105}, lambda _: None),
         ("has just lost its quorum", {"lossless": True}, lambda _: None),
         ("cannot upload its data", {"least": 100}, set_on_all_instances("unsendable")),

@@ -81,7 +81,7 @@ def test_dead_foreign_member_is_reported_with_removal_command() -> None:
     world = JoiningStack()
     dead = world.etcd.members[2]
     world.etcd.down.add(dead.id)
-    message = rf"^pg3 .* is not healthy, and is not of this stack: .* run etcdctl member remove {dead.id:x},"
+    message = rf"^pg3 .* is not healthy, and does not belong to this stack: .* run etcdctl member remove {dead.id:x},"
     with pytest.raises(Refused, match=message):
         world.send_settings_event("Create")
     assert world.machines == {}

@@ -18,10 +18,10 @@ SNAPSHOT_URI = "s3://earlier/etcd/snapshots/20260101T000000Z-r7-etcd-2.db"
     ("admins", "user", "tls", "message"),
     [
         ((), "", False, ""),
-        (("root",), "", False, "its etcd asks for users: set EtcdUser and EtcdPasswordSecret"),
-        (("root",), "", True, "its etcd asks for users: set EtcdUser and EtcdPasswordSecret"),
+        (("root",), "", False, "it has authentication enabled: set EtcdUser and EtcdPasswordSecret"),
+        (("root",), "", True, "it has authentication enabled: set EtcdUser and EtcdPasswordSecret"),
         (("etcd-resize", "root"), "", True, ""),
-        (("etcd-resize", "root"), "", False, "its etcd asks for users"),
+        (("etcd-resize", "root"), "", False, "it has authentication enabled"),
         (("resizer", "root"), "resizer", True, ""),
         (("root",), "app", True, "its user app does not have the role root: set EtcdUser"),
     ],
@@ -56,7 +56,9 @@ def test_a_snapshot_with_users_is_refused_before_there_is_an_instance() -> None:
     bucket = FakeBucket(
         restorations={SNAPSHOT_URI: RestoreSnapshot(SNAPSHOT_URI, "ab" * 32, 4096, "", ("root",))}
     )
-    with pytest.raises(Refused, match=r"cannot restore s3://.*: its etcd asks for users: set EtcdUser and"):
+    with pytest.raises(
+        Refused, match=r"cannot restore s3://.*: it has authentication enabled: set EtcdUser and"
+    ):
         FakeStack(settings={"RestoreFrom": SNAPSHOT_URI}, bucket=bucket)
     assert bucket.states == {}
 
