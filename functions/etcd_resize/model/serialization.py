@@ -115,7 +115,7 @@ def _decode_dataclass(record_type: Any, data: Any) -> Any:
 
 
 @cache
-def _build_field_decoders(record_type: type[Any]) -> list[tuple[str, str, _Decoder, bool]]:
+def _build_field_decoders(record_type: Any) -> list[tuple[str, str, _Decoder, bool]]:
     """Return each field's name, JSON key and decoder, and whether the field is required.
 
     The result is cached, because evaluating the annotations takes longer than reading the JSON.
@@ -135,8 +135,6 @@ def _build_field_decoders(record_type: type[Any]) -> list[tuple[str, str, _Decod
 def _build_decoder(annotation: Any) -> _Decoder:
     """Build the function that checks and converts a JSON value for an annotation."""
     origin, arguments = get_origin(annotation), get_args(annotation)
-    if annotation is Any:
-        return lambda value: value
     if is_dataclass(annotation):
         return partial(_decode_dataclass, annotation)
     if origin in {Union, UnionType} and arguments[1:] == (NoneType,):
@@ -147,8 +145,10 @@ def _build_decoder(annotation: Any) -> _Decoder:
         return partial(_decode_tuple, decoders, is_variable=Ellipsis in arguments)
     if origin in {Mapping, dict} and arguments[0] is str:
         return partial(_decode_mapping, _build_decoder(arguments[1]))
+    if annotation is Any:
+        return lambda value: value
     if origin is Literal:  # A later release may know more values, so only the type is checked.
-        return _build_decoder(type(arguments[0]))
+        annotation = type(arguments[0])
     if annotation in {bool, int, float, str}:
         return partial(_check_type, (float, int) if annotation is float else (annotation,))
     raise NotImplementedError(f"a field of the type {annotation} cannot be read from JSON")
