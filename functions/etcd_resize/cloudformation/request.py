@@ -327,7 +327,10 @@ def _find_tuning_conflicts(values: Mapping[str, Any]) -> Iterator[str]:
     """Yield a problem for each combination of options that etcd would reject, or interpret in an unintended way."""
     heartbeat, election = values.get("HeartbeatMilliseconds"), values.get("ElectionMilliseconds")
     if heartbeat and election and election < MIN_HEARTBEATS_PER_ELECTION * heartbeat:
-        yield f"ElectionMilliseconds {election} must be {MIN_HEARTBEATS_PER_ELECTION} times HeartbeatMilliseconds or more"
+        yield (
+            f"ElectionMilliseconds {election} must be {MIN_HEARTBEATS_PER_ELECTION} times"
+            " HeartbeatMilliseconds or more"
+        )
     mode, retention = values.get("AutoCompactionMode"), values.get("AutoCompactionRetention", "0")
     if mode == "revision" and not retention.isdigit():
         yield f"AutoCompactionRetention {retention} must be a number of revisions with AutoCompactionMode=revision"
@@ -543,7 +546,7 @@ def normalize_event(event: object) -> dict[str, Any]:
     """
     url = event.get("ResponseURL") if isinstance(event, Mapping) else None
     if not isinstance(event, Mapping) or not isinstance(url, str) or not url.startswith("https://"):
-        raise InvalidRequest("the event has no ResponseURL with https, so the function cannot answer")
+        raise InvalidRequest("the event has no ResponseURL with https, so the function cannot respond")
     problems = [
         name
         for name in _ENVELOPE_FIELDS
@@ -558,7 +561,7 @@ def normalize_event(event: object) -> dict[str, Any]:
         normalized["RequestType"] = "Create"
     if problems:
         normalized["EnvelopeProblem"] = (
-            f"these fields of the event are wrong: {'; '.join(dict.fromkeys(problems))}"
+            f"these fields of the event are invalid: {'; '.join(dict.fromkeys(problems))}"
         )
     return normalized
 
@@ -610,7 +613,7 @@ def parse_stored_settings(raw: Mapping[str, str], documents: Iterable[tuple[str,
     settings = parse_properties(
         SETTINGS_RESOURCE_TYPE, {**raw, "BaseUserData": dict(documents).get(base_user_data, base_user_data)}
     )
-    assert isinstance(settings, Settings)  # noqa: S101 - for mypy
+    assert isinstance(settings, Settings)  # noqa: S101 - This narrows the type for mypy.
     return settings
 
 

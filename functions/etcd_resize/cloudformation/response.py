@@ -64,7 +64,8 @@ def check_event_origin(event: object, function_arn: str, *, local: bool = False)
     token = properties.get("ServiceToken") if isinstance(properties, Mapping) else None
     if token != unqualified_arn:
         raise InvalidRequest(
-            f"not answered: the event's ServiceToken {_quote_event_field(token)} must be this function, {unqualified_arn}"
+            f"not answered: the event's ServiceToken {_quote_event_field(token)} must be this function,"
+            f" {unqualified_arn}"
         )
     stack_arn_prefix = f"arn:{partition}:cloudformation:{region}:{account}:stack/"
     stack_id = fields.get("StackId")
@@ -155,8 +156,8 @@ def send_response(
             status, problem = _put_response(url, body, _compute_attempt_timeout(remaining)), ""
         except (OSError, HTTPException, ValueError) as error:
             status, problem = 0, _describe_error(error)
-        if 200 <= status < 300:  # noqa: PLR2004 — HTTP's own
-            logger.info("CloudFormation was told: %s", response.get("Status"))
+        if 200 <= status < 300:  # noqa: PLR2004 - These are HTTP's status codes for success.
+            logger.info("sent the response to CloudFormation: %s", response.get("Status"))
             return True
         rejections += bool(status)
         problem = problem or f"HTTP status {status}"
@@ -323,4 +324,7 @@ def _format_member_line(member: Member, view: ClusterView) -> str:
     is_leader = str(member == view.leader).lower()
     learner_suffix = " isLearner=true" if member.is_learner else ""
     clients = ",".join(member.client_urls)
-    return f"{format_hex_id(member.id)}: name={member.name} peerURLs={peers} clientURLs={clients} isLeader={is_leader}{learner_suffix}"
+    return (
+        f"{format_hex_id(member.id)}: name={member.name} peerURLs={peers} clientURLs={clients}"
+        f" isLeader={is_leader}{learner_suffix}"
+    )

@@ -158,6 +158,6 @@ def parse_base_user_data(value: Any) -> bytes | str:
         return value
     try:
         data = base64.b64decode("".join(str(value).split()), validate=True)
-    except ValueError as problem:  # binascii.Error is one
-        raise ValueError("must be base64, as base64 -w0 writes it, or like s3://bucket/key") from problem
+    except ValueError as problem:  # This includes binascii.Error.
+        raise ValueError("must be base64, as base64 -w0 prints it, or like s3://bucket/key") from problem
     return base_user_data.decode_document(data)

@@ -67,8 +67,8 @@ def check_urls_reachable(urls: Iterable[str]) -> None:
 
 
 def _read_first_byte(url: str) -> None:
-    request = urllib.request.Request(url, headers={"Range": "bytes=0-0"})  # noqa: S310 - one that S3 has signed
-    with urllib.request.urlopen(request, timeout=REACHABILITY_TIMEOUT_SECONDS) as response:  # noqa: S310 - the same
+    request = urllib.request.Request(url, headers={"Range": "bytes=0-0"})  # noqa: S310 - This is a presigned S3 URL.
+    with urllib.request.urlopen(request, timeout=REACHABILITY_TIMEOUT_SECONDS) as response:  # noqa: S310 - This is a presigned S3 URL.
         response.read()
 
 
@@ -95,13 +95,11 @@ CONNECTION_TIMEOUT_SECONDS = 5.0
 """The timeout of a connection to the agent. The instance starts a small program for each connection."""
 MAX_RESPONSE_BYTES = 16_384
 """The maximum number of bytes that are read from a response."""
-START_COMMAND, STOP_COMMAND, RESUME_COMMAND, UPLOAD_COMMAND, DRAIN_COMMAND = (
-    "START",
-    "REST",
-    "WAKE",
-    "SEND",
-    "DRAIN",
-)
+START_COMMAND = "START"
+STOP_COMMAND = "REST"
+RESUME_COMMAND = "WAKE"
+UPLOAD_COMMAND = "SEND"
+DRAIN_COMMAND = "DRAIN"
 OWN_DATA_SOURCE = "data -"
 """The restore source in ``build_join_command`` that stands for the instance's own data."""
 REVISION_BUMP = 1_000_000_000
@@ -113,7 +111,7 @@ class AgentClient:
     """The client for ``talk.sh``, the agent on each instance."""
 
     def get_statuses(self, identities: Iterable[Identity]) -> Mapping[Identity, InstanceStatus]:
-        """Return the status of each instance. An instance that does not respond has the state ``SILENT``.
+        """Return the status of each instance. An instance that does not respond has the state ``UNREACHABLE``.
 
         All instances are queried concurrently.
         """
@@ -136,7 +134,7 @@ class AgentClient:
         last_line = response.rstrip().rpartition("\n")[2]
         if last_line != "taken":
             raise Retryable(
-                f"cannot configure {name}: {last_line or 'it gave no answer'}", "replace this member"
+                f"cannot configure {name}: {last_line or 'its agent did not respond'}", "replace this member"
             )
 
 
@@ -261,7 +259,7 @@ def _send_and_receive(address: str, text: str) -> str:
     After a long-running command, the agent keeps the connection open until the command has finished. This function
     returns as soon as the agent has accepted such a command.
     """
-    # REST also matches RESTORE=.
+    # The pattern for the stop command, REST, also matches the line RESTORE= of a join command.
     is_long_running = re.search(
         f"^(?:{START_COMMAND}|{STOP_COMMAND}|{RESUME_COMMAND}|{UPLOAD_COMMAND}|{DRAIN_COMMAND})",
         text,

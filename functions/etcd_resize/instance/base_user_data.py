@@ -29,7 +29,7 @@ from etcd_resize.errors import InvalidRequest, quote_value
 MAX_DOCUMENT_BYTES = 65_536
 """The maximum size after decompression. It is four times EC2's limit, and small enough to be parsed within a second."""
 GENERATED_DOCUMENT_MESSAGE = (
-    "BaseUserData is the UserData of an instance that a stack made: give the document that you wrote yourself"
+    "BaseUserData is the UserData of an instance that a stack made: pass your own document instead"
 )
 """The error message, in every dialect, for a document that already contains the stack's own units."""
 _GZIP_MAGIC = b"\x1f\x8b"
@@ -62,11 +62,13 @@ def decode_document(data: bytes) -> bytes:
             break
         data = unpacked
     if _DESCRIBE_ATTRIBUTE_PATTERN.match(data):
-        raise ValueError("is the answer of describe-instance-attribute: give what UserData.Value has in it")
+        raise ValueError("is the output of describe-instance-attribute: pass only its UserData.Value")
     if len(data) > MAX_DOCUMENT_BYTES:
         raise ValueError(f"must have at most {MAX_DOCUMENT_BYTES} bytes when it is unpacked")
     if data.startswith(_WIDE_BOMS) or b"\0" in data[:4]:
-        raise ValueError("is UTF-16, as > of Windows PowerShell writes it: save it as UTF-8")
+        raise ValueError(
+            "is UTF-16, which Windows PowerShell writes when it redirects output: save it as UTF-8"
+        )
     try:
         data.decode()
     except UnicodeDecodeError as error:
@@ -98,7 +100,7 @@ def _gunzip(data: bytes) -> bytes:
     except zlib.error as error:
         raise ValueError(f"is damaged gzip: {error}") from error
     if len(unpacked) <= MAX_DOCUMENT_BYTES and not decompressor.eof:
-        raise ValueError("is damaged gzip: it ends too early")
+        raise ValueError("is damaged gzip: it is truncated")
     return unpacked
 
 
@@ -154,7 +156,7 @@ keys."""
 Finding: TypeAlias = tuple[str, str, str, str]
 """A problem in a document: what is wrong, in which section, in which entry, and the end of the error message."""
 
-STRING, INTEGER, BOOLEAN = "a text", "a whole number", "true or false"
+STRING, INTEGER, BOOLEAN = "a string", "a whole number", "true or false"
 
 _STRING_LIST: Schema = [STRING]
 _RESOURCE: Schema = {
@@ -235,11 +237,13 @@ _MIN_VERSION_BY_KEY = {"advertisement": (3, 4), "discard": (3, 4), "openOptions"
 """The keys that need a newer specification than the one that the stack's own document uses."""
 _HINT_BY_FOREIGN_KEY = {
     "enable": "write enabled",
-    "filesystem": "leave it out, and write whole paths",
+    "filesystem": "leave it out, and write absolute paths",
     "mount": "write its keys one level higher",
     "create": "write its keys one level higher",
     "networkd": "write its units as files in /etc/systemd/network",
-    **dict.fromkeys(("inline", "local", "contents_local", "with_mount_unit"), "let butane translate it"),
+    **dict.fromkeys(
+        ("inline", "local", "contents_local", "with_mount_unit"), "translate the document with butane"
+    ),
 }
 """What to write instead of a key from version 2 of the specification, or from Butane."""
 
@@ -350,7 +354,7 @@ def _find_unit_problems(document: Document) -> Iterator[Finding]:
     for unit in units:
         name, contents = _get_entry_name(unit), unit.get("contents")
         if name and not _UNIT_NAME_PATTERN.fullmatch(name):
-            yield "a name without an ending like .service", "systemd.units", name, ""
+            yield "a name without a suffix like .service", "systemd.units", name, ""
         if name in {"etcd.service", "etcd2.service"} and contents and not unit.get("mask"):
             yield "a second etcd", "systemd.units", name, ", whose start would stop the member: remove it"
         lacks_install_section = unit.get("enabled") is True and contents and "[Install]" not in str(contents)
@@ -369,7 +373,7 @@ def _find_unit_problems(document: Document) -> Iterator[Finding]:
         if not all(
             _get_entry_name(dropin).endswith(".conf") for dropin in filter_objects(unit.get("dropins"))
         ):
-            yield "a drop-in without the ending .conf", "systemd.units", name, ""
+            yield "a drop-in without the suffix .conf", "systemd.units", name, ""
 
 
 def _find_storage_problems(document: Document, version: tuple[int, int]) -> Iterator[Finding]:
@@ -379,7 +383,7 @@ def _find_storage_problems(document: Document, version: tuple[int, int]) -> Iter
         for node in get_section_entries(document, "storage", kind):
             path, mode, section = _get_entry_name(node), node.get("mode"), f"storage.{kind}"
             if path and not path.startswith("/"):
-                yield "a path without a slash in front", section, path, ""
+                yield "a relative path", section, path, ""
             if kind == "links" and not node.get("target"):
                 yield "a link without a target", section, path, ""
             if mode in _MODES_MEANT_AS_OCTAL:
@@ -389,7 +393,12 @@ def _find_storage_problems(document: Document, version: tuple[int, int]) -> Iter
                 yield f"the mode {mode}", section, path, f", of which Ignition takes only {mode & max_mode}"
             for source in filter_objects([node.get("contents"), *filter_objects(node.get("append"))]):
                 if isinstance(url := source.get("source"), str) and not _SOURCE_URL_PATTERN.fullmatch(url):
-                    yield "a source that is not a URL", section, path, ": write data:, in front of a text"
+                    yield (
+                        "a source that is not a URL",
+                        section,
+                        path,
+                        ": put 'data:,' in front of inline text",
+                    )
 
 
 def get_section_entries(document: Document, section: str, kind: str) -> list[Document]:
@@ -414,7 +423,7 @@ _CLOUD_INIT_HEADER_PATTERN = re.compile(
 )
 _OTHER_FORMAT_HINTS = {
     "{": "Ignition JSON: set Dialect=ignition",
-    "variant:": "Butane: let butane --strict translate it",
+    "variant:": "Butane: translate it with butane --strict",
 }
 
 
@@ -431,15 +440,14 @@ def check_cloud_init(base: bytes) -> None:
 
     A generated document is the UserData of an instance that a stack has created.
     """
-    from etcd_resize.instance import cloud_config  # noqa: PLC0415 - loads yaml, which most events do not need
+    from etcd_resize.instance import cloud_config  # noqa: PLC0415 - Most events do not need yaml.
 
     text = base.decode()
     if _GENERATED_PATTERN.search(text):
         raise InvalidRequest(GENERATED_DOCUMENT_MESSAGE)
     if is_multipart(base):
-        for part in email.message_from_string(
-            text
-        ).walk():  # Parsed from bytes, a header would lose its curly quotes.
+        # The text is parsed here, because parsing the bytes would lose the curly quotes in a header.
+        for part in email.message_from_string(text).walk():
             if part.get_content_maintype() == "multipart" and not part.is_multipart():
                 raise InvalidRequest(
                     f"no part of BaseUserData begins with the boundary {quote_value(part.get_boundary(''), 64)} of its"
@@ -455,8 +463,8 @@ def check_cloud_init(base: bytes) -> None:
         raise InvalidRequest(f"BaseUserData is {other_format}")
     elif not _CLOUD_INIT_HEADER_PATTERN.match(text):
         raise InvalidRequest(
-            f"BaseUserData begins with {quote_value(text.partition(chr(10))[0], 32)}, and cloud-init would ignore it: begin"
-            " with #cloud-config or #!"
+            f"BaseUserData begins with {quote_value(text.partition(chr(10))[0], 32)}, and cloud-init would ignore it:"
+            " begin with #cloud-config or #!"
         )
     elif re.match(r"#cloud-config\s", text, re.IGNORECASE):
         cloud_config.parse_yaml(base)
@@ -464,14 +472,15 @@ def check_cloud_init(base: bytes) -> None:
 
 def check_coreos(base: bytes) -> None:
     """Raise InvalidRequest if coreos-cloudinit would ignore any of the document, or if it is invalid or generated."""
-    from etcd_resize.instance import cloud_config  # noqa: PLC0415 - the same
+    from etcd_resize.instance import cloud_config  # noqa: PLC0415 - Most events do not need yaml.
 
     text = base.decode()
     if _GENERATED_PATTERN.search(text):
         raise InvalidRequest(GENERATED_DOCUMENT_MESSAGE)
     if (first_line := text.partition("\n")[0].rstrip()) != "#cloud-config":
         raise InvalidRequest(
-            f"BaseUserData begins with {quote_value(first_line, 32)}: for Dialect=coreos-cloudinit, it must be a #cloud-config"
+            f"BaseUserData begins with {quote_value(first_line, 32)}: for Dialect=coreos-cloudinit,"
+            " it must be a #cloud-config"
         )
     if problems := list(cloud_config.find_keys_ignored_by_coreos([cloud_config.parse_yaml(base)])):
         raise InvalidRequest(*problems)

@@ -22,7 +22,7 @@ from etcd_resize.instance.instance_files import (
     join_lines,
     render_shell_profile,
 )
-from etcd_resize.instance.on_instance import program
+from etcd_resize.instance.on_instance import read_program
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec
 
 ETCD_UNIT = "etcd.service"
@@ -95,7 +95,7 @@ def render_fetcher(url: str, sha256: str) -> bytes:
     (https://docs.cloud-init.io/en/latest/explanation/format.html).
     """
     fetch_request = json.dumps({"url": url, "sha256": sha256}, separators=(",", ":"))
-    handler = base_user_data.build_mime_part("text/part-handler", program("fetch_user_data.py").encode())
+    handler = base_user_data.build_mime_part("text/part-handler", read_program("fetch_user_data.py").encode())
     return base_user_data.build_multipart(
         handler, base_user_data.build_mime_part(_FETCH_CONTENT_TYPE, fetch_request.encode())
     )
@@ -115,8 +115,8 @@ def _build_files(spec: MemberSpec, base: bytes) -> dict[str, str]:
     if spec.release:
         files |= {
             f"{SYSTEMD_UNIT_DIR}/{ETCD_UNIT}": _ETCD_UNIT_FILE,
-            INSTALLER_PATH: program("install_etcd.py"),
-            f"{INSTANCE_CONFIG_DIR}/tool.sh": program("tool.sh"),
+            INSTALLER_PATH: read_program("install_etcd.py"),
+            f"{INSTANCE_CONFIG_DIR}/tool.sh": read_program("tool.sh"),
         }
         install = [INSTALLER_PATH, spec.release.url, *spec.release.checksums]
     else:

@@ -16,7 +16,7 @@ import shlex
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import base_user_data, instance_files
 from etcd_resize.instance.instance_files import JOIN_FILE, SYSTEMD_UNIT_DIR, join_lines, render_write_command
-from etcd_resize.instance.on_instance import program
+from etcd_resize.instance.on_instance import read_program
 from etcd_resize.model.membership import get_url_scheme
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec
 
@@ -56,7 +56,8 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
     if spec.release or spec.image:
         name = "EtcdRelease" if spec.release else "EtcdImage"
         raise InvalidRequest(
-            f"{name} does not work with Dialect=coreos-cloudinit: leave it empty. The image's {ETCD_UNIT} runs its own etcd"
+            f"{name} does not work with Dialect=coreos-cloudinit: leave it empty."
+            f" The image's {ETCD_UNIT} runs its own etcd"
         )
     if base and not spec.already_validated:
         base_user_data.check_coreos(base)
@@ -109,7 +110,7 @@ def _build_files(spec: MemberSpec) -> dict[str, str]:
     refused_options = {"config.file": "which would replace what the stack sets: remove it"}
     return {
         f"{SYSTEMD_UNIT_DIR}/{ETCD_UNIT}.d/98-etcd-resize.conf": _DROP_IN,
-        f"{INSTANCE_CONFIG_DIR}/coreos.sh": program("coreos.sh"),
+        f"{INSTANCE_CONFIG_DIR}/coreos.sh": read_program("coreos.sh"),
         instance_files.PROFILE_PATH: instance_files.render_shell_profile(spec),
         **instance_files.build_agent_files(spec, ETCD_UNIT, environment, refused=refused_options),
         **{

@@ -21,7 +21,7 @@ from urllib.parse import quote
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import base_user_data, instance_files
 from etcd_resize.instance.instance_files import PROFILE_PATH, render_shell_profile
-from etcd_resize.instance.on_instance import program
+from etcd_resize.instance.on_instance import read_program
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec
 
 SPEC_VERSION = "3.3.0"
@@ -38,7 +38,7 @@ _UNESCAPED_CHARACTERS = "/:=@,*'"
 """The characters that are not escaped in a ``data:`` URL, so that the URL stays readable."""
 
 CONTAINER_CERTIFICATE_DIR = "/etc/ssl/certs"
-"""Where ``FOLDER`` is mounted in the container. Flatcar's wrapper supports no other path."""
+"""Where ``INSTANCE_CONFIG_DIR`` is mounted in the container. Flatcar's wrapper supports no other path."""
 _ETCD_LAUNCHERS = "/usr/lib/flatcar/etcd-wrapper /usr/lib/coreos/etcd-wrapper /usr/bin/podman"
 _WEEKDAYS = ("Sun", "Mon", "Tue", "Wed", "Thu", "Fri", "Sat")
 _CONTAINER_ETCDCTL = ("podman", "exec", "--interactive", "etcd-member", "etcdctl")
@@ -64,7 +64,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
     for name, value in environment.items():
         # Flatcar's wrapper writes the variables into a file, one per line.
         if "\n" in value or "\r" in value:
-            raise InvalidRequest(f"{name} has a line break, which Flatcar cannot hand to etcd")
+            raise InvalidRequest(f"{name} has a line break, which Flatcar cannot pass to etcd")
     source = {"ETCD_SSL_DIR": INSTANCE_CONFIG_DIR} if spec.ca_certificate else {}
     source |= {"ETCD_IMAGE": spec.image} if spec.image else {}
     enforced = {
@@ -135,7 +135,7 @@ def _build_storage_section(spec: MemberSpec, environment: Mapping[str, str]) -> 
     texts = instance_files.build_agent_files_with_wrapper(
         spec, ETCD_UNIT, environment, _ETCD_LAUNCHERS, f"{INSTANCE_CONFIG_DIR}/etcd"
     )
-    texts[f"{INSTANCE_CONFIG_DIR}/container.sh"] = program("container.sh")
+    texts[f"{INSTANCE_CONFIG_DIR}/container.sh"] = read_program("container.sh")
     files = [_build_file_entry(path, text) for path, text in texts.items()]
     if not spec.image:
         return {"files": [_build_file_entry(PROFILE_PATH, render_shell_profile(spec)), *files]}

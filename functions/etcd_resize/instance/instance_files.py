@@ -14,7 +14,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 
 from etcd_resize.instance import base_user_data
-from etcd_resize.instance.on_instance import program
+from etcd_resize.instance.on_instance import read_program
 from etcd_resize.model.specs import (
     CA_FILE,
     CERTIFICATE_FILE,
@@ -116,7 +116,7 @@ _CORRUPTION_CHECK_PATTERN = "feature.gates|corrupt.check|hash.check"
 """These options count as one, because etcd 3.6 does not start with both a feature gate and one of the older
 variables for corruption checks."""
 CHECK_DATA_COMMAND, MARK_DATA_COMMAND = (
-    ("/bin/sh", f"{INSTANCE_CONFIG_DIR}/data.sh", order) for order in ("check", "mark")
+    ("/bin/sh", f"{INSTANCE_CONFIG_DIR}/data.sh", action) for action in ("check", "mark")
 )
 """The commands that root runs before and after each start of etcd."""
 AGENT_UNIT, PREPARE_UNIT = "etcd-talk", "etcd-prepare"
@@ -173,7 +173,7 @@ def build_agent_files(
 ) -> dict[str, str]:
     """Return the agent's scripts and configuration files by path, including the check that runs before joining.
 
-    ``unit`` is the unit that runs etcd with ``environment``. ``refused_options`` adds options in the format of
+    ``unit`` is the unit that runs etcd with ``environment``. ``refused`` adds options in the format of
     ``_NEWLY_REFUSED_OPTIONS``. ``settings`` are additional variables for the scripts.
     """
     parameters = {
@@ -193,7 +193,7 @@ def build_agent_files(
     contents = {
         "member": _render_shell_variables(environment),
         "refused": "".join(f"{option} {reason}\n" for option, reason in options.items()),
-        **{name: program(name) for name in programs},
+        **{name: read_program(name) for name in programs},
         **({CA_FILE: spec.ca_certificate} if spec.ca_certificate else {}),
         "settings": _render_shell_variables(
             {
@@ -235,7 +235,7 @@ def build_agent_files_with_wrapper(
         f"{INSTANCE_CONFIG_DIR}/defaults": "".join(
             f"{_build_option_pattern(name)} {name}={value}\n" for name, value in overridable.items()
         ),
-        f"{INSTANCE_CONFIG_DIR}/run.sh": program("run.sh"),
+        f"{INSTANCE_CONFIG_DIR}/run.sh": read_program("run.sh"),
         **build_agent_files(
             spec,
             unit,

@@ -97,8 +97,8 @@ def encode(dialect: str, document: bytes, available_bytes: int) -> str:
     if not fitting:
         smallest = min(candidates, key=len)
         raise TooLarge(
-            f"it has {len(smallest)} bytes, EC2 takes {MAX_USER_DATA_BYTES};"
-            f" in base64 it has {_get_base64_length(smallest)}, the answer has room for {max(available_bytes, 0)}"
+            f"it has {len(smallest)} bytes, EC2 allows {MAX_USER_DATA_BYTES};"
+            f" in base64 it has {_get_base64_length(smallest)}, the response has room for {max(available_bytes, 0)}"
         )
     return base64.b64encode(fitting[0]).decode()
 

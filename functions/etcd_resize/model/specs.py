@@ -315,12 +315,10 @@ DEFAULT_ROOT_DEVICE = "/dev/xvda"
 """The root device of most images, including those of Debian, Flatcar and Fedora CoreOS, but not those of Ubuntu."""
 INSTANCE_CONFIG_DIR = "/etc/etcd-resize"
 """The directory in which an instance stores its state and its commands, and with TLS also its key and certificates."""
-CA_FILE, CERTIFICATE_FILE, KEY_FILE, CRL_FILE = (
-    "ca.pem",
-    "member.pem",
-    "member-key.pem",
-    "revoked.crl",
-)
+CA_FILE = "ca.pem"
+CERTIFICATE_FILE = "member.pem"
+KEY_FILE = "member-key.pem"
+CRL_FILE = "revoked.crl"
 CRL_ETCD_KEY = "/etcd-resize/revoked"
 """The etcd key that holds the revocation list in PEM, for instances of release 0.2.
 

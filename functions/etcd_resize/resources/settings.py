@@ -70,7 +70,7 @@ from etcd_resize.planning.rules import (
 )
 
 PERMISSION_TIMEOUT_SECONDS, PERMISSION_RETRY_INTERVAL_SECONDS = 20.0, 4.0
-"""A permission that the same update has granted to the function takes effect only after a while."""
+"""How long and how often a denied call is retried, because a permission from the same update takes time to apply."""
 _T = TypeVar("_T")
 
 
@@ -195,7 +195,8 @@ def _read_markers_from_stacks(services: Services, request: Request) -> dict[int,
         if is_nested_stack(request.stack_id, stack)
         and (number := MEMBER_STACK_NAME_PATTERN.search(parse_stack_name(stack)))
     ]
-    return {  # EC2 lists the instance of a deleted stack for another hour.
+    # Deleted stacks are skipped, because EC2 lists their instances for another hour.
+    return {
         number: stack.parameters.get(MARKER_PARAMETER, "blue")
         for number, stack in nested
         if stack.status != "DELETE_COMPLETE"
@@ -217,7 +218,10 @@ _PROXY_PATTERN = re.compile(
 """Matches a line of ``BaseUserData`` that configures a proxy for the instances."""
 _CUSTOM_MIRROR_PATTERN = re.compile(rb"^apt:|/etc/apt/", re.MULTILINE)
 """Matches a line that configures a different package mirror."""
-_PACKAGE_INSTALL_PATTERN = rb"packages:|package_(?:update|upgrade):\s*true|(?:apt|apt-get|dnf|yum)\s+(?:-\S+\s+)*(?:install|update)\b"
+_PACKAGE_INSTALL_PATTERN = (
+    rb"packages:|package_(?:update|upgrade):\s*true"
+    rb"|(?:apt|apt-get|dnf|yum)\s+(?:-\S+\s+)*(?:install|update)\b"
+)
 _URL_HOST_PATTERN = rb"https?://(?:[A-Za-z0-9-]+\.)+[A-Za-z][A-Za-z0-9-]*"
 _INTERNET_ACCESS_PATTERN = re.compile(
     rb"^(?!\s*#)(?:.*[^\w-])?(%b|%b)" % (_PACKAGE_INSTALL_PATTERN, _URL_HOST_PATTERN), re.MULTILINE
@@ -290,7 +294,7 @@ def handle_settings_resource(services: Services, request: Request, budget: float
 def build_unchanged_response(services: Services, request: Request) -> Attributes:
     """Return the attributes for a rollback during which stored objects are missing. They replace no member."""
     settings, stored = request.properties, services.state_store.read_settings(request.prefix)
-    assert isinstance(settings, Settings)  # noqa: S101 - for mypy
+    assert isinstance(settings, Settings)  # noqa: S101 - This narrows the type for mypy.
     markers = get_current_markers(services, request, settings, stored)
     if stored and stored.properties != request.raw_properties:
         markers = compute_markers_after_rollback(stored.previous_markers, markers, settings)
@@ -330,7 +334,7 @@ def _acquire_settings_lock(services: Services, request: Request) -> tuple[Stored
     """
     while True:
         stored = services.state_store.read_settings(request.prefix)
-        # An earlier stack with this name may have left them.
+        # Ignore settings that an earlier stack with this name has left behind.
         if stored is None or stored.stack_id != request.stack_id:
             return None, build_next_lock_record(LockRecord(), request.event_id, services.clock.time())
         lock = build_next_lock_record(stored.lock, request.event_id, services.clock.time())
@@ -605,7 +609,7 @@ def _check_tls_unchanged(settings: Settings, state: State, adopted_location: str
         and not settings.tls_settings.adopted_ca_location
     ):
         raise Refused(
-            f"the members have certificates of the authority at {adopted_location}",
+            f"the members' certificates were signed by the CA at {adopted_location}",
             "set ExistingTlsBucketKey and ExistingEndpoints again",
         )
     member_tls_modes = {managed.identity.tls for managed in state.members}
@@ -665,9 +669,8 @@ def _run_preflight_check(
     """
     services, settings = stack.services, stack.settings
     change = RequestedChange(settings.size, settings.quota, frozenset(state.quotas), becomes_standalone)
-    user_data = settings.base_user_data.decode(
-        errors="replace"
-    )  # BaseUserData may write names into /etc/hosts.
+    # A name that occurs in BaseUserData counts as resolvable, because the document may add it to /etc/hosts.
+    user_data = settings.base_user_data.decode(errors="replace")
     resolves = cache(lambda name: name in user_data or services.proxy.can_resolve(name))
 
     def plan_preflight(view: ClusterView, _: Progress) -> Plan:
@@ -700,7 +703,7 @@ def _check_no_forgotten_restore(services: Services, stack_id: str) -> None:
     try:
         snapshot = find_pending_restore(services.stacks.list_failed_creations(name))
     except Refused as reason:
-        logger.warning("whether an earlier stack was to restore a snapshot is not known: %s", reason)
+        logger.warning("cannot determine whether an earlier stack failed to restore a snapshot: %s", reason)
         return
     if snapshot:
         raise Refused(

@@ -192,7 +192,7 @@ def test_delete_keeps_physical_id() -> None:
 def test_unknown_resource_or_request_type_is_refused() -> None:
     assert "ResourceType 'Custom::Other' must be one of" in expect_refusal("Custom::Other", {})
     assert expect_refusal(MEMBER_RESOURCE_TYPE, {}, action="Grow") == (
-        "these fields of the event are wrong: RequestType 'Grow' must be one of Create, Update, Delete"
+        "these fields of the event are invalid: RequestType 'Grow' must be one of Create, Update, Delete"
     )
 
 
@@ -242,7 +242,7 @@ def test_valid_event_is_unchanged() -> None:
     "sent", [None, [], "x", {}, {"ResponseURL": 1}, {"ResponseURL": "http://127.0.0.1/"}]
 )
 def test_event_without_response_url_is_error(sent: object) -> None:
-    with pytest.raises(InvalidRequest, match="the function cannot answer"):
+    with pytest.raises(InvalidRequest, match="the function cannot respond"):
         normalize_event(sent)
 
 
@@ -251,7 +251,7 @@ def test_malformed_envelope_is_answered_with_its_problems() -> None:
     del sent["LogicalResourceId"]
     with pytest.raises(InvalidRequest) as caught:
         parse_request(normalize_event(sent))
-    assert str(caught.value) == "these fields of the event are wrong: StackId; RequestId; LogicalResourceId"
+    assert str(caught.value) == "these fields of the event are invalid: StackId; RequestId; LogicalResourceId"
 
 
 @pytest.mark.parametrize("made_up", ["", "etcd-Member-ABC123", "a/b", "a/b@", "/b@c", "a/b@c/d", "a/@c"])

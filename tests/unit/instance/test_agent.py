@@ -235,9 +235,8 @@ def test_etcd_does_not_start_after_its_data_disappeared(instance: FakeInstance) 
     assert (fetch_status().data_lost, fetch_status().joined) == (True, False)
     (instance.data.parent / "elsewhere").rename(instance.data / "member")
     assert starts()
-    agent.AgentClient().send_command(
-        IDENTITY, JOIN_COMMAND.format("existing")
-    )  # its member was removed, and joins again
+    # The member was removed, and joins again.
+    agent.AgentClient().send_command(IDENTITY, JOIN_COMMAND.format("existing"))
     assert starts()
 
 
@@ -273,10 +272,16 @@ STARTUP_LOG = '{"level":"info","msg":"starting etcd server"}\n' * 80
 @pytest.mark.parametrize(
     ("log", "words"),
     [
-        (f"{JSON_LOG_LINE}\npanic: runtime error: index out of range\n{STACK_TRACE}", "panic: runtime error: index out of range"),
+        (
+            f"{JSON_LOG_LINE}\npanic: runtime error: index out of range\n{STACK_TRACE}",
+            "panic: runtime error: index out of range",
+        ),
         (f"fatal error: runtime: out of memory\n{STACK_TRACE}{STARTUP_LOG}", "fatal error: runtime: out of memory"),
         (f'{{"level":"panic","msg":"no WAL","error":"gone","stacktrace":"a"}}\npanic: no WAL\n{STACK_TRACE}', "gone"),
-        (f'{JSON_LOG_LINE}\n{{"level":"info","msg":"ready to serve client requests"}}', "ready to serve client requests"),
+        (
+            f'{JSON_LOG_LINE}\n{{"level":"info","msg":"ready to serve client requests"}}',
+            "ready to serve client requests",
+        ),
     ],
     ids=["runtime panic", "out of memory", "logged panic", "serves again"],
 )  # fmt: skip
@@ -513,7 +518,6 @@ def test_new_authorities_need_voucher_from_trusted_authority_and_restart_etcd(
     none = pki.build_crl(new, {}, NOW)
     agent.AgentClient().send_command(IDENTITY, build_rotation_command(new, new.certificate))
     assert fetch_status().authorities == new.certificate
+    # The member no longer trusts the old CA.
     with pytest.raises(Retryable, match="refused"):
-        agent.AgentClient().send_command(
-            IDENTITY, build_rotation_command(member, pair)
-        )  # the member no longer trusts the old one
+        agent.AgentClient().send_command(IDENTITY, build_rotation_command(member, pair))

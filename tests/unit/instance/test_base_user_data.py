@@ -54,7 +54,7 @@ def test_text_that_resembles_base64_is_not_decoded(text: bytes) -> None:
         (CONFIG.decode().encode("cp1252"), "is not UTF-8 at line 2: save it as UTF-8"),
         (b"#" * (base_user_data.MAX_DOCUMENT_BYTES + 1), "must have at most 65536 bytes"),
         (gzip.compress(b"#" * 50_000_000, mtime=0), "must have at most 65536 bytes"),
-        (gzip.compress(CONFIG, mtime=0)[:-9], "is damaged gzip: it ends too early"),
+        (gzip.compress(CONFIG, mtime=0)[:-9], "is damaged gzip: it is truncated"),
         (gzip.compress(CONFIG, mtime=0)[:12] + b"\0" * 9, "is damaged gzip: "),
     ],
 )

@@ -24,7 +24,7 @@ from hypothesis import strategies as st
 
 from etcd_resize.errors import MAX_REASON_LENGTH, InvalidRequest, shorten_message
 from etcd_resize.instance.cloud_init import render, render_fetcher
-from etcd_resize.instance.on_instance import program
+from etcd_resize.instance.on_instance import read_program
 from etcd_resize.instance.userdata import extract_configuration_text
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
@@ -62,7 +62,7 @@ def load_instance_script(name: str, monkeypatch: pytest.MonkeyPatch) -> Any:
     for missing in ("cloudinit", "cloudinit.stages", "cloudinit.util"):
         monkeypatch.setitem(sys.modules, missing, MagicMock())
     loaded = ModuleType(name)
-    exec(compile(program(f"{name}.py"), name, "exec"), loaded.__dict__)  # noqa: S102 - our own text
+    exec(compile(read_program(f"{name}.py"), name, "exec"), loaded.__dict__)  # noqa: S102 - our own text
     return loaded
 
 
@@ -131,7 +131,7 @@ def test_only_etcd_binaries_are_extracted_from_archive(
     works = "#!/bin/sh\n"
     installer, called = load_instance_script("install_etcd", monkeypatch), tmp_path / "bin"
     tool = tmp_path / "tool.sh"
-    tool.write_text(program("tool.sh"))
+    tool.write_text(read_program("tool.sh"))
     installer.FOLDER, installer.CALLED, installer.TOOL = str(tmp_path / "lib"), str(called), str(tool)
     installer.unpack(
         build_archive(v__etcd=works, v__etcdctl=works, v__README="x", v__x__etcdutl=works, sh="x"),
@@ -142,7 +142,7 @@ def test_only_etcd_binaries_are_extracted_from_archive(
     # The snapshot check also unpacks etcd, in an environment without the wrapper script.
     assert not called.exists()
     installer.call_by_tool()
-    assert (called / "etcd").read_text() == program("tool.sh")
+    assert (called / "etcd").read_text() == read_program("tool.sh")
 
 
 @pytest.mark.parametrize(
@@ -243,7 +243,7 @@ INVALID_DOCUMENTS = {
     "#cloud-config\na:\n\t- b\n": "is not valid YAML at line 3",
     MULTIPART.format("a: ["): "is not valid YAML at line",
     '{"ignition": {"version": "3.4.0"}}': "is Ignition JSON: set Dialect=ignition",
-    "variant: flatcar\nversion: 1.0.0\n": "is Butane: let butane",
+    "variant: flatcar\nversion: 1.0.0\n": "is Butane: translate it with butane",
     "Content-Type: text/plain\n\nhello\n": "cloud-init would ignore it",
     "hello\n": "begins with 'hello', and cloud-init would ignore it: begin with #cloud-config or #!",
 }

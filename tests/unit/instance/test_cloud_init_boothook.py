@@ -176,14 +176,26 @@ DEFAULTS_FILE, CONFIG_FILE = "/etc/default/etcd", "/etc/etcd/etcd.conf.yml"
         (DEFAULTS_FILE, "", ""),
         (DEFAULTS_FILE, "#ETCD_WAL_DIR=/wal\nETCD_NAME=a\nETCD_SNAPSHOT_COUNT=5\nETCD_DATA_DIR=/nowhere\n", ""),
         (DEFAULTS_FILE, "ETCD_CONFIG_FILE=/etc/etcd/conf.yml\n", ""),
-        (DEFAULTS_FILE, "ETCD_WAL_DIR=/wal\n", f"{DEFAULTS_FILE} sets ETCD_WAL_DIR, with which etcd could start without its data"),
+        (
+            DEFAULTS_FILE,
+            "ETCD_WAL_DIR=/wal\n",
+            f"{DEFAULTS_FILE} sets ETCD_WAL_DIR, with which etcd could start without its data",
+        ),
         (DEFAULTS_FILE, "ETCD_UNSAFE_NO_FSYNC=true\n", "sets ETCD_UNSAFE_NO_FSYNC, with which etcd loses data"),
         (DEFAULTS_FILE, 'DAEMON_ARGS="--wal-dir=/wal"\n', f"{DEFAULTS_FILE} sets --wal-dir, with which"),
         (DEFAULTS_FILE, "DAEMON_ARGS=--force-new-cluster\n", "sets --force-new-cluster, with which etcd leaves"),
         (DEFAULTS_FILE, "ETCD_QUOTA_BACKEND_BYTES=9\n", "use its parameter QuotaBackendBytes"),
         (CONFIG_FILE, "name: a\ninitial-cluster: a=b\n", ""),
-        (CONFIG_FILE, "quota-backend-bytes: 9\n", f"{CONFIG_FILE} sets quota-backend-bytes, which the stack sets: use its"),
-        (CONFIG_FILE, "snapshot-count: 9\n", f"etcd does not read {CONFIG_FILE}: write snapshot-count as Environment= into"),
+        (
+            CONFIG_FILE,
+            "quota-backend-bytes: 9\n",
+            f"{CONFIG_FILE} sets quota-backend-bytes, which the stack sets: use its",
+        ),
+        (
+            CONFIG_FILE,
+            "snapshot-count: 9\n",
+            f"etcd does not read {CONFIG_FILE}: write snapshot-count as Environment= into",
+        ),
     ],
 )  # fmt: skip
 def test_dangerous_or_ignored_options_prevent_join(

@@ -65,7 +65,10 @@ UNIT_TEMPLATE = "#cloud-config\ncoreos: {units: [%s]}\n"
         ("#cloud-config\nwrite_files: [{path: /etc/systemd/system/etcd-talk.socket}]\n", "that a stack made"),
         (render_coreos_script(), "that a stack made"),
         ("#cloud-config\npackages: [jq]\nruncmd: []\n", "has packages, runcmd, which coreos-cloudinit would ignore"),
-        (UNIT_TEMPLATE % "{name: a.service, enabled: true}", "has enabled in coreos.units, which coreos-cloudinit would ignore"),
+        (
+            UNIT_TEMPLATE % "{name: a.service, enabled: true}",
+            "has enabled in coreos.units, which coreos-cloudinit would ignore",
+        ),
         (UNIT_TEMPLATE % "{name: a.service, drop-ins: [{contents: a}]}", "has contents in coreos.units.drop_ins"),
         ("#cloud-config\ncoreos: {etcd2: {max-request-bytes: 9}}\n", "write them as Environment= in a drop-in"),
     ],

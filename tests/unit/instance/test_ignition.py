@@ -117,7 +117,7 @@ def test_a_line_break_that_flatcars_wrapper_cannot_hand_over_is_refused(line_bre
     spec = replace(
         FLATCAR_SPEC, settings=(("ETCD_LOG_LEVEL", f"info{line_break}ETCD_FORCE_NEW_CLUSTER=true"),)
     )
-    assert expect_refusal(None, spec) == "ETCD_LOG_LEVEL has a line break, which Flatcar cannot hand to etcd"
+    assert expect_refusal(None, spec) == "ETCD_LOG_LEVEL has a line break, which Flatcar cannot pass to etcd"
 
 
 def test_download_stub_contains_url_and_checksum() -> None:
@@ -151,7 +151,10 @@ def test_the_user_s_document_is_merged_first_and_byte_for_byte(spec: MemberSpec)
         (b'{"ignition": []}', "must be Ignition's JSON with ignition.version"),
         ({"ignition": {"version": "2.3.0"}}, "is Ignition of version '2.3.0': use 3.0.0 to 3.6.0"),
         ({"ignition": {"version": "3.7.0-experimental"}}, "use 3.0.0 to 3.6.0"),
-        (build_config_with_units({"name": "a.service"}, {"name": "a.service"}), "has 'a.service' twice in systemd.units"),
+        (
+            build_config_with_units({"name": "a.service"}, {"name": "a.service"}),
+            "has 'a.service' twice in systemd.units",
+        ),
         (build_config_with_units({"enabled": True}), "has an entry without name in systemd.units"),
         (build_config_with_files({"path": "/etc/x"}, {"path": "/etc/x"}), "has '/etc/x' twice in storage"),
         (
@@ -163,14 +166,29 @@ def test_the_user_s_document_is_merged_first_and_byte_for_byte(spec: MemberSpec)
             "has the key 'filesystem' in storage.files ('/a' and 1 more), which Ignition does not know: leave it out",
         ),
         (build_config_with_files({"path": "/a", "over_write": True}), "which Ignition does not know: write overwrite"),
-        (build_config_with_files({"path": "/a", "contents": {"inline": "x"}}), "'inline' in storage.files.contents ('/a'), which"),
-        (build_config_with_files({"path": "/a", "mode": "0640"}), "storage.files ('/a'), which must be a whole number like 416"),
-        (build_config_with_files({"path": "/a", "mode": "420"}), "storage.files ('/a'), which must be a whole number like 420"),
-        (build_config_with_files({"path": "/a", "mode": 640}), "('/a'), which Ignition reads as a decimal number: write 416"),
+        (
+            build_config_with_files({"path": "/a", "contents": {"inline": "x"}}),
+            "'inline' in storage.files.contents ('/a'), which",
+        ),
+        (
+            build_config_with_files({"path": "/a", "mode": "0640"}),
+            "storage.files ('/a'), which must be a whole number like 416",
+        ),
+        (
+            build_config_with_files({"path": "/a", "mode": "420"}),
+            "storage.files ('/a'), which must be a whole number like 420",
+        ),
+        (
+            build_config_with_files({"path": "/a", "mode": 640}),
+            "('/a'), which Ignition reads as a decimal number: write 416",
+        ),
         (build_config_with_files({"path": "/a", "mode": 2541}), "of which Ignition takes only 493"),
-        (build_config_with_files({"path": "a"}), "has a path without a slash in front in storage.files ('a')"),
+        (build_config_with_files({"path": "a"}), "has a relative path in storage.files ('a')"),
         (build_config_with_files({"path": "/a", "contents": {"source": "hello"}}), "has a source that is not a URL in"),
-        (build_config_with_units({"name": "report"}), "has a name without an ending like .service in systemd.units ('report')"),
+        (
+            build_config_with_units({"name": "report"}),
+            "has a name without a suffix like .service in systemd.units ('report')",
+        ),
         (
             build_config_with_units({"name": "report.timer", "enabled": True, "contents": "[Timer]\n"}),
             "has enabled in systemd.units ('report.timer'), which does nothing without [Install]: add it to the unit",
@@ -180,7 +198,10 @@ def test_the_user_s_document_is_merged_first_and_byte_for_byte(spec: MemberSpec)
             "'discard' in storage.luks ('a'), which needs version 3.4.0 of the specification",
         ),
         (build_config_with_units({"name": "etcd-talk.socket"}), "is the UserData of an instance that a stack made"),
-        (json.loads(ignition.render_fetcher("https://b/u?X-Amz-Signature=a", "0" * 64)), "is the UserData of an instance"),
+        (
+            json.loads(ignition.render_fetcher("https://b/u?X-Amz-Signature=a", "0" * 64)),
+            "is the UserData of an instance",
+        ),
     ],
 )  # fmt: skip
 def test_config_that_ignition_would_ignore_or_reject_is_refused(base: object, sentence: str) -> None:

@@ -47,7 +47,7 @@ def test_document_is_gzipped_only_if_necessary_and_refused_if_still_too_large(di
         assert gzip.decompress(base64.b64decode(packed)) == document
         assert userdata.encode(dialect, document, len(packed)) == packed
         plain = packed
-    with pytest.raises(userdata.TooLarge, match=f"the answer has room for {len(plain) - 1}"):
+    with pytest.raises(userdata.TooLarge, match=f"the response has room for {len(plain) - 1}"):
         userdata.encode(dialect, document, len(plain) - 1)
 
 
@@ -62,7 +62,7 @@ def test_ec2_limit_is_exactly_16384_bytes(dialect: str) -> None:
         == EC2_LIMIT_BYTES
     )
     with pytest.raises(
-        userdata.TooLarge, match=f"it has {EC2_LIMIT_BYTES + 1} bytes, EC2 takes {EC2_LIMIT_BYTES}"
+        userdata.TooLarge, match=f"it has {EC2_LIMIT_BYTES + 1} bytes, EC2 allows {EC2_LIMIT_BYTES}"
     ):
         userdata.encode(dialect, build_incompressible_bytes(EC2_LIMIT_BYTES + 1), EC2_LIMIT_BYTES * 2)
 

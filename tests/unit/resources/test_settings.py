@@ -37,9 +37,8 @@ def test_too_small_volume_is_refused_but_existing_one_kept() -> None:
     world.send_settings_event(VolumeSize="28")
     stored = world.bucket.kept_settings[events.STATE_PREFIX]
     small = tuple((name, "8" if name == "VolumeSize" else value) for name, value in stored.properties)
-    world.bucket.kept_settings[events.STATE_PREFIX] = replace(
-        stored, properties=small
-    )  # An earlier release accepted this size.
+    # An earlier release accepted this size.
+    world.bucket.kept_settings[events.STATE_PREFIX] = replace(stored, properties=small)
     world.send_settings_event(VolumeSize="8", TimeoutSeconds="60")
 
 

@@ -1,14 +1,16 @@
-"""Programs that run on instances. The UserData contains their text.
+"""Provide the programs that run on the instances. Their source text is embedded in the UserData.
 
-cloud-init is a Python program, so each instance that it configures has Python, but perhaps neither curl nor wget. An
-answer to CloudFormation has at most 4,096 bytes, so these programs are small: they have neither types nor docstrings,
-and the UserData leaves out their comments. Where a program imports ``fetch``, the UserData has the text of that
-function. They import nothing else of this package. After an error, they print one line that says what is wrong.
-``tests/integration/instance/test_cloud_init.py`` runs them where they are meant to run.
+cloud-init is a Python program, so each instance that it configures has Python, but perhaps neither curl nor wget. A
+response to CloudFormation is limited to 4,096 bytes, so the programs are small: they have neither type annotations
+nor docstrings, and their comments are stripped. An import of ``fetch`` is replaced with that function's source, so
+any edit of ``fetch`` changes the UserData. The programs import nothing else from this package. After an error, they
+print one line that says what is wrong.
+
+``tests/integration/instance/test_cloud_init.py`` runs the programs under cloud-init.
 """
 
 # ruff: noqa: BLE001, D103
-# ruff: noqa: S310 - whatever the URL brings counts only if its sha256 is right
+# ruff: noqa: S310 - A download is used only if its SHA-256 checksum matches.
 import hashlib
 import inspect
 import re
@@ -17,16 +19,18 @@ import urllib.request
 from functools import cache
 from pathlib import Path
 
-_FOLDER = Path(__file__).parent
-_SHARED = re.compile(r"\n+from etcd_resize\.instance\.on_instance import fetch\n")
-_REMARK = re.compile(r"^ *# .*\n| +# [a-z].*", re.MULTILINE)
+_PROGRAM_DIR = Path(__file__).parent
+_FETCH_IMPORT_PATTERN = re.compile(r"\n+from etcd_resize\.instance\.on_instance import fetch\n")
+_COMMENT_PATTERN = re.compile(r"^ *# .*\n| +# [a-z].*", re.MULTILINE)
 
 
 @cache
-def program(name: str) -> str:
-    """The text of the program in the file ``name``, as it goes into a UserData."""
-    text = _REMARK.sub("", (_FOLDER / name).read_text(encoding="utf-8"))
-    return _SHARED.sub(lambda _: "\n\n\n" + _REMARK.sub("", inspect.getsource(fetch)), text)
+def read_program(name: str) -> str:
+    """Return the program in the file ``name`` for the UserData, without comments and with ``fetch`` inlined."""
+    text = _COMMENT_PATTERN.sub("", (_PROGRAM_DIR / name).read_text(encoding="utf-8"))
+    return _FETCH_IMPORT_PATTERN.sub(
+        lambda _: "\n\n\n" + _COMMENT_PATTERN.sub("", inspect.getsource(fetch)), text
+    )
 
 
 def fetch(url: str, *sums: str) -> bytes:
