@@ -10,7 +10,8 @@ import pytest
 
 from etcd_resize.aws.bucket import KeyStore, SnapshotStore, StateStore
 from etcd_resize.aws.ec2 import Instances
-from etcd_resize.engine.services import Gateway, ProxyClient, Services
+from etcd_resize.engine.services import Services
+from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
 from tests.support.fake_stack import FakeStack
 
 MUTATING_CALLS = {
