@@ -19,11 +19,12 @@ from playground.client.local import Playground
 from playground.host import tools
 from scripts.aws_trial.assumptions import (
     ASSUMPTIONS,
+    CLUSTER_STACK_NAME,
     PLAYGROUND_ASSUMPTIONS,
     list_unconfirmed_assumptions,
     render_report,
 )
-from scripts.aws_trial.trial import CLIENT_STACK_NAME, CLUSTER_STACK_NAME, PROBES, Trial
+from scripts.aws_trial.trial import CLIENT_STACK_NAME, PROBES_NAME, Trial
 
 VPC_CIDR = "10.0.0.0/20"
 MAX_DURATION_HOURS = 2.0
@@ -33,16 +34,16 @@ DOLLARS_PER_HOUR = 0.12
 See https://aws.amazon.com/ec2/pricing/on-demand/.
 """
 ANNOUNCEMENT_TEMPLATE = """\
-This makes in the account {account}, in {region}:
+The trial creates these resources in the account {account}, in {region}:
 
 - the service role etcd-resize, if the account has none
 - the stack {name}: an etcd cluster of one, then three, then one member, in the default VPC if there is one
-- an endpoint for S3 in that VPC, if it has none: other programs there lose their open connections to S3 for a moment
+- an endpoint for S3 in that VPC, if it has none: this briefly interrupts open connections to S3 from that VPC
 - the stack {client}: a function that writes to the cluster
-- the stack {probes}: a function with a role, and for a moment an SSM parameter and a secret
-- a bucket for what sam uploads, and for a minute one in another region
+- the stack {probes}: a function with a role, and briefly an SSM parameter and three secrets
+- a bucket for sam's uploads, and for a minute one in another region
 
-It also deletes a few parts of its own stack, and lets etcd-resize repair bring them back.
+It also deletes a few resources of its own stack, and recreates them with etcd-resize repair.
 
 It takes up to {hours:.0f} hours, most of them at the end: AWS is slow to delete the network interfaces of functions.
 It costs about ${dollars:.2f}, for up to three {instance_type}.
@@ -55,12 +56,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     default = commands.CommonOptions(result=tools.ROOT / "build/aws-trial")
     parser = commands.build_parser(
         "scripts.aws_trial",
-        "Try what this project assumes of AWS.",
-        success_condition="all of it held",
+        "Check this project's assumptions about AWS.",
+        success_condition="all assumptions hold",
         defaults=default,
     )
-    parser.add_argument("--playground", action="store_true", help="try the local AWS, and do not ask")
-    parser.add_argument("--network", default="", help="first two numbers of the addresses of the local AWS")
+    parser.add_argument(
+        "--playground", action="store_true", help="use the playground, and do not ask for confirmation"
+    )
+    parser.add_argument("--network", default="", help="first two octets of the playground's IP addresses")
     options = parser.parse_args(arguments)
 
     def run(console: Console) -> int:
@@ -95,7 +98,7 @@ def _run_trial_and_write_report(console: Console, folder: Path, vpc_cidr: str, *
         "region": trial.region,
         "hours": MAX_DURATION_HOURS,
     }
-    placeholders |= {"probes": PROBES, "instance_type": trial.instance_type}
+    placeholders |= {"probes": PROBES_NAME, "instance_type": trial.instance_type}
     console.print(
         ANNOUNCEMENT_TEMPLATE.format(**placeholders, dollars=MAX_DURATION_HOURS * DOLLARS_PER_HOUR),
         soft_wrap=True,

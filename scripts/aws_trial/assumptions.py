@@ -14,14 +14,19 @@ from typing import TypeAlias
 from etcd_resize.etcd.proxy_client import CHANGE_START_TIMEOUT_SECONDS
 from etcd_resize_cli.cloud.stacks import CLUSTER_RESOURCE_TYPE
 from etcd_resize_cli.deployment.quota import Usage
-from scripts.aws_trial.capacity import LEAST_CONCURRENCY, MOST_MEMBERS
-from scripts.aws_trial.client import SECRET
-from scripts.aws_trial.probes import ACCEPTED
+from scripts.aws_trial.capacity import MAX_MEMBERS, MIN_CONCURRENCY
+from scripts.aws_trial.client import NOECHO_VALUE
+from scripts.aws_trial.probes import ACCEPTED, PARAMETER_VALUE
 
+CLUSTER_STACK_NAME = "etcd-trial"
 INSTANCE_RESOURCE_TYPE, STACK_RESOURCE_TYPE = "AWS::EC2::Instance", "AWS::CloudFormation::Stack"
 INTERFACE_RESOURCE_TYPE = "AWS::EC2::NetworkInterface"
 DEFAULT_VOLUME_GIB = 20
 """The default of ``VolumeSize`` in template.yaml."""
+NEW_CHECK_MEMORY_MB = 512
+"""The memory size of the snapshot check function in a new stack."""
+ONE_VCPU_MEMORY_MIB = 2048
+"""The memory that the command promises when it suggests an instance type with one vCPU."""
 MAX_INTERFACE_DELETION_SECONDS = 45 * 60
 """The longest time for which AWS keeps the network interfaces of deleted functions, according to its users."""
 MAX_CLOCK_SKEW_SECONDS = 2.0
@@ -77,20 +82,38 @@ class TrialObservations:
     concurrency: int | None = None
     """The concurrent executions that Lambda allows the account."""
     memory_refusal: str | None = None
-    """Lambda's answer to a request for too much memory."""
+    """Lambda's response to a request for too much memory."""
     empty_secret: tuple[str, str] | None = None
-    """The answers to reading and to writing a secret without a value."""
+    """The responses to reading and to writing a secret without a value."""
+    reused_secret_token: tuple[bool, str] | None = None
+    """Whether CreateSecret's token became the VersionId, and the response to another value with that token."""
+    scheduled_secret: tuple[str, str] | None = None
+    """The responses to reading and to creating a secret that is scheduled for deletion."""
+    resolved_value: str | None = None
+    """The ResolvedValue that DescribeStacks showed after the SSM parameter was deleted."""
+    invalid_parameters: tuple[bool, bool] | None = None
+    """Whether GetParameters listed a deleted parameter, and a public one, under InvalidParameters."""
+    one_vcpu_types: dict[str, tuple[int, int]] = field(default_factory=dict)
+    """The vCPUs and the memory in MiB of each instance type that the command suggests for a low quota."""
+    stack_name_tags: list[str] = field(default_factory=list)
+    """For each member, the tag ``aws:cloudformation:stack-name`` of its instance, or an empty string."""
+    template_metadata: Mapping[str, object] | None = None
+    """The section ``Metadata.EtcdResize`` of the processed template. It is empty if AWS has dropped it."""
+    check_memory_mb: int | None = None
+    """The memory size of the snapshot check function."""
+    snapshot_check: tuple[int, str] | None = None
+    """The exit status and the output of ``etcd-resize snapshot --check``."""
     presigned: tuple[str, str] | None = None
     """S3's status for a presigned upload inside the signer's permissions boundary, and for one outside it."""
     timeout_log: tuple[int, str] | None = None
     """How many log lines of a function that timed out the metric filter matched, and the last line."""
     parameter_refusal: str | None = None
-    """CloudFormation's answer to an update after the stack's SSM parameter was deleted."""
+    """CloudFormation's response to an update after the stack's SSM parameter was deleted."""
     resource_types: list[str] = field(default_factory=list)
     """The resource types in the summary of the cluster's template, which AWS may omit."""
     template_types: list[str] | None = None
     """The resource types in the processed template."""
-    kept_fields: list[str] | None = None
+    retained_network_fields: list[str] | None = None
     """The fields about the network that EC2 still showed for terminated instances."""
     clock_skew_seconds: float | None = None
     """The largest observed error of a member's clock."""
@@ -130,13 +153,13 @@ CheckResult = tuple[bool, str]
 
 def _check_service_role_permissions(facts: TrialObservations) -> CheckResult | None:
     denied = {event.reason for event in facts.events if "not authorized" in event.reason}
-    return (not denied, "; ".join(sorted(denied)) or "no event says otherwise") if facts.events else None
+    return (not denied, "; ".join(sorted(denied)) or "no event reports a denial") if facts.events else None
 
 
 def _check_function_permissions(facts: TrialObservations) -> CheckResult | None:
     if facts.access_denials is None:
         return None
-    return (not facts.access_denials, "; ".join(facts.access_denials) or "no log says otherwise")
+    return (not facts.access_denials, "; ".join(facts.access_denials) or "no log reports a denial")
 
 
 def _check_dns_changes(facts: TrialObservations) -> CheckResult | None:
@@ -180,7 +203,7 @@ def _check_noecho_output(facts: TrialObservations) -> CheckResult | None:
     return (
         None
         if facts.noecho_output is None
-        else (facts.noecho_output == SECRET, f"the output is `{facts.noecho_output}`")
+        else (facts.noecho_output == NOECHO_VALUE, f"the output is `{facts.noecho_output}`")
     )
 
 
@@ -225,7 +248,7 @@ def _check_no_deletion_failed(facts: TrialObservations) -> CheckResult | None:
     return (not failed, "; ".join(failed) or "no deletion failed") if facts.events else None
 
 
-def _check_instance_deleted_before_interface(facts: TrialObservations) -> CheckResult | None:
+def _check_instance_deletion_order(facts: TrialObservations) -> CheckResult | None:
     """Check that a replaced member's old instance was deleted before the deletion of its network interface began."""
     deleting_stacks, instances, interfaces = set[str](), dict[str, float](), dict[str, float]()
     for event in facts.events:
@@ -305,21 +328,21 @@ def _check_quota_and_image_size(facts: TrialObservations) -> CheckResult | None:
     return (vcpus > 0 and 0 < gib <= DEFAULT_VOLUME_GIB, f"{vcpus} vCPUs; the image needs {gib} GiB")
 
 
-def _check_usage(facts: TrialObservations) -> CheckResult | None:
+def _check_vcpu_usage(facts: TrialObservations) -> CheckResult | None:
     if (usage := facts.usage) is None:
         return None
-    is_counted = usage.by_cluster == MOST_MEMBERS * usage.per_instance
+    is_counted = usage.by_cluster == MAX_MEMBERS * usage.per_instance
     shown = f"the quota is {usage.quota}; the members use {usage.by_cluster}, and others {usage.by_others}"
     return (is_counted and usage.by_cluster + usage.by_others <= usage.quota, shown)
 
 
 def _check_concurrency(facts: TrialObservations) -> CheckResult | None:
     limit = facts.concurrency
-    return None if limit is None else (limit >= LEAST_CONCURRENCY, f"it allows {limit}")
+    return None if limit is None else (limit >= MIN_CONCURRENCY, f"it allows {limit}")
 
 
-def _check_message(answer: str | None, expected: str) -> CheckResult | None:
-    return None if answer is None else (expected in answer, answer)
+def _check_response_contains(response: str | None, expected: str) -> CheckResult | None:
+    return None if response is None else (expected in response, response)
 
 
 def _check_empty_secret(facts: TrialObservations) -> CheckResult | None:
@@ -330,7 +353,75 @@ def _check_empty_secret(facts: TrialObservations) -> CheckResult | None:
     return (held, f"reading: {read}; writing: {written}")
 
 
-def _check_presigned(facts: TrialObservations) -> CheckResult | None:
+def _check_reused_secret_token(facts: TrialObservations) -> CheckResult | None:
+    if facts.reused_secret_token is None:
+        return None
+    is_version_id, response = facts.reused_secret_token
+    details = f"the token {'is' if is_version_id else 'is not'} the VersionId; writing: {response}"
+    return (is_version_id and response.startswith("ResourceExistsException"), details)
+
+
+def _check_secret_scheduled_for_deletion(facts: TrialObservations) -> CheckResult | None:
+    if facts.scheduled_secret is None:
+        return None
+    read, created = facts.scheduled_secret
+    held = all(
+        response.startswith("InvalidRequestException") and "for deletion" in response
+        for response in (read, created)
+    )
+    return (held, f"reading: {read}; creating: {created}")
+
+
+def _check_resolved_value(facts: TrialObservations) -> CheckResult | None:
+    if facts.resolved_value is None:
+        return None
+    return (facts.resolved_value == PARAMETER_VALUE, f"it shows {facts.resolved_value or 'no value'}")
+
+
+def _check_invalid_parameters(facts: TrialObservations) -> CheckResult | None:
+    if facts.invalid_parameters is None:
+        return None
+    deleted, public = ("invalid" if is_invalid else "valid" for is_invalid in facts.invalid_parameters)
+    return (
+        facts.invalid_parameters == (True, False),
+        f"the deleted one is {deleted}, the public one is {public}",
+    )
+
+
+def _check_small_types_have_one_vcpu(facts: TrialObservations) -> CheckResult | None:
+    counts = {name: vcpus for name, (vcpus, _) in facts.one_vcpu_types.items()}
+    details = ", ".join(f"{name} has {vcpus}" for name, vcpus in counts.items())
+    return (set(counts.values()) == {1}, details) if counts else None
+
+
+def _check_small_types_memory(facts: TrialObservations) -> CheckResult | None:
+    sizes = {name: mib for name, (_, mib) in facts.one_vcpu_types.items()}
+    details = ", ".join(f"{name} has {mib} MiB" for name, mib in sizes.items())
+    return (set(sizes.values()) == {ONE_VCPU_MEMORY_MIB}, details) if sizes else None
+
+
+def _check_stack_name_tags(facts: TrialObservations) -> CheckResult | None:
+    tags = facts.stack_name_tags
+    held = all(re.fullmatch(rf"{CLUSTER_STACK_NAME}-Member\d-\w+", tag) for tag in tags)
+    return (held, ", ".join(tag or "no tag" for tag in tags)) if tags else None
+
+
+def _check_template_metadata(facts: TrialObservations) -> CheckResult | None:
+    if facts.template_metadata is None:
+        return None
+    revision = facts.template_metadata.get("ServiceRoleRevision")
+    return (revision is not None, f"`ServiceRoleRevision` is {'missing' if revision is None else revision}")
+
+
+def _check_snapshot_check_passes(facts: TrialObservations) -> CheckResult | None:
+    if facts.snapshot_check is None:
+        return None
+    status, output = facts.snapshot_check
+    held = status == 0 and facts.check_memory_mb == NEW_CHECK_MEMORY_MB
+    return (held, f"{facts.check_memory_mb} MB, exit status {status}: {output}")
+
+
+def _check_presigned_uploads(facts: TrialObservations) -> CheckResult | None:
     if facts.presigned is None:
         return None
     inside, outside = facts.presigned
@@ -363,7 +454,10 @@ def _check_no_write_failed_or_lost(facts: TrialObservations) -> CheckResult | No
     if facts.keys_found is None:
         return None
     lost = facts.keys_written - facts.keys_found
-    details = f"{facts.keys_written} written, {facts.failed_writes} failed, {lost} lost; the slowest took {facts.slowest_write_seconds:.1f} s"
+    details = (
+        f"{facts.keys_written} written, {facts.failed_writes} failed, {lost} lost;"
+        f" the slowest took {facts.slowest_write_seconds:.1f} s"
+    )
     return (not facts.failed_writes and not lost, details)
 
 
@@ -416,7 +510,10 @@ def _check_cross_region_copy(facts: TrialObservations) -> CheckResult | None:
 def _check_cold_start_time(facts: TrialObservations) -> CheckResult | None:
     if facts.cold_start_seconds is None or facts.warm_start_seconds is None:
         return None
-    details = f"{facts.cold_start_seconds:.2f} s for the slowest of new ones, {facts.warm_start_seconds:.3f} s for one that ran already"
+    details = (
+        f"{facts.cold_start_seconds:.2f} s for the slowest cold start,"
+        f" {facts.warm_start_seconds:.3f} s for a warm start"
+    )
     return (facts.cold_start_seconds < CHANGE_START_TIMEOUT_SECONDS, details)
 
 
@@ -431,77 +528,93 @@ Assumptions: TypeAlias = Mapping[str, Callable[[TrialObservations], CheckResult 
 ASSUMPTIONS: Assumptions = {
     "CloudFormation has all permissions with the service role": _check_service_role_permissions,
     "The functions have all permissions within their boundary": _check_function_permissions,
-    "Without a service role, a change fails when the credentials end": _check_expired_credentials_fail,
+    "Without a service role, a change fails when the credentials expire": _check_expired_credentials_fail,
     "Route 53 accepts the names of several members within a minute": _check_dns_changes,
-    "An output shows the real value from an answer with `NoEcho`": _check_noecho_output,
+    "An output shows the real value from a response with `NoEcho`": _check_noecho_output,
     "CloudFormation deletes several nested stacks at the same time": _check_parallel_stack_deletion,
-    "In a replacement, the old instance is deleted before its network interface": _check_instance_deleted_before_interface,
+    "In a replacement, the old instance is deleted before its network interface": _check_instance_deletion_order,
     "EC2 still shows a terminated instance, and refuses to change its protection": _check_terminated_instances_visible,
-    "Each answer of a function fits, with this account's session tokens": _check_response_sizes,
-    "AWS tells the quota of vCPUs, and the default image fits the default volume": _check_quota_and_image_size,
-    "The members count towards the quota of vCPUs that Service Quotas reports": _check_usage,
-    f"Lambda reports the account's concurrent executions, and allows at least {LEAST_CONCURRENCY}": _check_concurrency,
+    "Each response of a function fits, with this account's session tokens": _check_response_sizes,
+    "AWS reports the vCPU quota, and the default image fits the default volume": _check_quota_and_image_size,
+    "The members count towards the quota of vCPUs that Service Quotas reports": _check_vcpu_usage,
+    f"Lambda reports the account's concurrent executions, and allows at least {MIN_CONCURRENCY}": _check_concurrency,
     "Lambda refuses too much memory with the message that `etcd-resize why` knows": lambda facts: (
-        _check_message(facts.memory_refusal, "'MemorySize' value failed to satisfy constraint")
+        _check_response_contains(facts.memory_refusal, "'MemorySize' value failed to satisfy constraint")
     ),
-    "CloudFormation refuses an update at once if its SSM parameter is deleted": lambda facts: _check_message(
-        facts.parameter_refusal, "Unable to fetch parameters"
+    "CloudFormation refuses an update at once if its SSM parameter is deleted": lambda facts: (
+        _check_response_contains(facts.parameter_refusal, "Unable to fetch parameters")
     ),
     "A secret without a value is not found when it is read, and takes a first value": _check_empty_secret,
-    "A permissions boundary also limits presigned requests": _check_presigned,
+    "A secret's `ClientRequestToken` becomes its `VersionId`, and cannot be reused": _check_reused_secret_token,
+    "Secrets Manager says so when a secret is scheduled for deletion": _check_secret_scheduled_for_deletion,
+    "DescribeStacks still shows the `ResolvedValue` of a deleted SSM parameter": _check_resolved_value,
+    "GetParameters lists a deleted parameter as invalid, but not a public one": _check_invalid_parameters,
+    "The processed template keeps `Metadata.EtcdResize`": _check_template_metadata,
+    "The instance types suggested for a low quota have one vCPU": _check_small_types_have_one_vcpu,
+    "The instance types suggested for a low quota have 2 GiB of memory": _check_small_types_memory,
+    "A member's instance is tagged with the name of its nested stack": _check_stack_name_tags,
+    f"The snapshot check passes in Lambda with {NEW_CHECK_MEMORY_MB} MB": _check_snapshot_check_passes,
+    "A permissions boundary also limits presigned requests": _check_presigned_uploads,
     "The metric filter of `FailedResizeAlarm` matches Lambda's report of a timeout": _check_timeout_log,
     "The template's summary, or else the processed template, shows that a stack is a cluster": _check_resource_types,
     "EC2 omits the address, the subnet and the VPC of a terminated instance": lambda facts: (
-        _check_list_is_empty(facts.kept_fields, "it omits all three")
+        _check_list_is_empty(facts.retained_network_fields, "it omits all three")
     ),
-    "`HealthSilentAlarm` does not ring while the stack is created": _check_silent_alarm_did_not_fire,
+    "`HealthSilentAlarm` does not fire while the stack is created": _check_silent_alarm_did_not_fire,
     "CloudFormation refuses another type for a resource before it changes anything": _check_type_change_rejected,
-    "Each service says that a deleted part does not exist": lambda facts: _check_list_is_empty(
+    "Each service says that a deleted resource does not exist": lambda facts: _check_list_is_empty(
         facts.undetected_deletions
     ),
-    "A value in place of a reference to it updates no resource": lambda facts: _check_list_is_empty(
+    "Replacing a reference with its value updates no resource": lambda facts: _check_list_is_empty(
         facts.updated_during_repair
     ),
-    "Two updates bring deleted parts back, also in a nested stack": lambda facts: _check_list_is_empty(
+    "Two updates recreate deleted resources, also in a nested stack": lambda facts: _check_list_is_empty(
         facts.unrepaired
     ),
-    "The interfaces of functions hold up a deletion for 45 minutes at most": _check_interface_deletion_time,
+    "Lambda's network interfaces delay a deletion by 45 minutes at most": _check_interface_deletion_time,
     "The function in the VPC reaches S3 by its gateway endpoint": _check_snapshot_uploaded,
-    "S3 leads a client of this region to a bucket in another one, and copies a snapshot there": _check_cross_region_copy,
-    "Lambda starts this function before a change is refused as too late": _check_cold_start_time,
+    "S3 redirects a client to a bucket in another region, and copies a snapshot there": _check_cross_region_copy,
+    "The proxy function's cold start is shorter than the timeout for starting a change": _check_cold_start_time,
     "The instances have no public address": _check_no_public_addresses,
-    "They have the right time without a way to the internet": _check_clock_skew,
-    "CloudFormation asks `Cluster` when all new instances are there": _make_instance_order_check(
+    "The instances' clocks are correct without internet access": _check_clock_skew,
+    "CloudFormation invokes `Cluster` only after it has created all new instances": _make_instance_order_check(
         "CREATE_COMPLETE", "created"
     ),
-    "CloudFormation terminates no instance before `Cluster` has answered": _make_instance_order_check(
+    "CloudFormation terminates no instance before `Cluster` has responded": _make_instance_order_check(
         "DELETE_IN_PROGRESS", "terminated"
     ),
-    "EC2 lets an instance go as soon as the function says so": _check_no_deletion_failed,
+    "EC2 terminates an instance as soon as the function has lifted its protection": _check_no_deletion_failed,
     "The name of a nested stack ends in 6 to 13 letters and digits": _check_nested_stack_names,
     f"The data are on an encrypted volume of {DEFAULT_VOLUME_GIB} GiB": _check_volume_size_and_encryption,
     "EC2 refuses to terminate the instance of a member": _check_termination_protection,
-    "A client with a deadline and a second try sees no failed write, and no key is lost": _check_no_write_failed_or_lost,
-    "A client that was told the names once finds the cluster after all of this": _check_dns_names_still_work,
+    "A client with a timeout and one retry sees no failed write, and no key is lost": _check_no_write_failed_or_lost,
+    "A client that knows only the initial DNS names finds the cluster at the end": _check_dns_names_still_work,
     "Only the KMS key is left, which AWS deletes after seven days": lambda facts: _check_list_is_empty(
         facts.leftover_resources, "nothing else"
     ),
 }
 """The check for each assumption. The most uncertain assumptions come first."""
 PLAYGROUND_ASSUMPTIONS: Assumptions = {
-    sentence: look
-    for sentence, look in ASSUMPTIONS.items()
-    if look not in {_check_cold_start_time, _check_expired_credentials_fail, _check_timeout_log}
+    sentence: check
+    for sentence, check in ASSUMPTIONS.items()
+    if check
+    not in {
+        _check_cold_start_time,
+        _check_expired_credentials_fail,
+        _check_timeout_log,
+        _check_small_types_memory,
+    }
 }
-"""Those that the playground can check.
+"""The assumptions that the playground can check.
 
-Its functions start at another speed, its credentials do not end, and it applies no metric filters.
+Its functions start at a different speed, and its credentials do not expire. It applies no metric filters, and does not
+report the memory of instance types.
 """
 UNCHECKED_ASSUMPTIONS = (
-    "What a function does first that was idle for two weeks: deploy another size after that time.",
-    "Whether repair brings back a managed policy, or the function that resizes. The trial needs both to clean up.",
+    "How a function responds after two idle weeks: change the cluster's size after that time.",
+    "Whether repair recreates a managed policy or the resize function. The trial needs both to clean up.",
     "Whether the DNS names work again after a refused change of VpcId: deploy another VPC with sam, and resolve one.",
-    "The bill: look at it after a day.",
+    "The cost: check the bill after a day.",
     "Whether the stack replaces a dead member: set HealAfterMinutes (docs/production.md), and terminate an instance.",
 )
 
@@ -541,7 +654,7 @@ def render_report(facts: TrialObservations, title: str, assumptions: Assumptions
     return "\n".join(
         [
             *lines,
-            "An hour does not show this:",
+            "The trial cannot observe these cases:",
             "",
             *(f"- {assumption}" for assumption in UNCHECKED_ASSUMPTIONS),
             "</details>",

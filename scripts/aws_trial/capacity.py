@@ -1,4 +1,4 @@
-"""Finds out whether the trial fits into the account's quotas, before anything is created."""
+"""Check whether the trial fits into the account's quotas, before anything is created."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.deployment import quota, release_template
 from playground.client.account import PlaygroundError
 
-MOST_MEMBERS = 3
-"""The most instances that run at the same time. The trial replaces a member only when it is the last one."""
-LEAST_CONCURRENCY = 10
+MAX_MEMBERS = 3
+"""The maximum number of concurrent instances. The trial replaces a member only in a cluster of one."""
+MIN_CONCURRENCY = 10
 """The concurrent executions of Lambda that the trial needs, and that a new account is assumed to have."""
 
 
 def choose_instance_type(account: Account, stack: str) -> str:
     """Return the default instance type, or one with a single vCPU if only that fits into the quota.
 
-    Raises PlaygroundError if neither fits. If AWS does not tell the quota, the trial tries the default.
+    Raise PlaygroundError if neither fits. If AWS does not report the quota, return the default.
     """
     defaults = release_template.get_parameter_defaults()
     default = defaults["InstanceType"]
@@ -31,9 +31,9 @@ def choose_instance_type(account: Account, stack: str) -> str:
     if usage is None or quota.fits_into_quota(demand, usage):
         return default
     smaller = quota.find_one_vcpu_type(account, {**defaults, "SubnetIds": ""})
-    if smaller and usage.free >= MOST_MEMBERS:
+    if smaller and usage.free >= MAX_MEMBERS:
         return smaller
-    needed = MOST_MEMBERS * (1 if smaller else usage.per_instance)
+    needed = MAX_MEMBERS * (1 if smaller else usage.per_instance)
     raise PlaygroundError(
         f"The trial needs {needed} vCPUs, and this account's quota in {usage.region} has {usage.free} of {usage.quota}"
         f" left. Nothing was created. Raise EC2's quota {quota.QUOTA_CODE} in the Service Quotas console, or choose"
@@ -43,18 +43,18 @@ def choose_instance_type(account: Account, stack: str) -> str:
 
 def build_demand(instance_type: str, previous_size: int = 0) -> quota.Demand:
     """Describe the trial's largest cluster."""
-    return quota.Demand(instance_type, MOST_MEMBERS, previous_size, ())
+    return quota.Demand(instance_type, MAX_MEMBERS, previous_size, ())
 
 
 def check_concurrency(account: Account) -> int | None:
-    """Return the account's concurrent executions, or None if unknown. Raises PlaygroundError if too few."""
+    """Return Lambda's concurrency limit, or None if it is unknown. Raise PlaygroundError if it is too low."""
     limit: int | None = None
     with suppress(ClientError):
         settings = account.client("lambda").get_account_settings()
         limit = settings.get("AccountLimit", {}).get("ConcurrentExecutions")
-    if limit is not None and limit < LEAST_CONCURRENCY:
+    if limit is not None and limit < MIN_CONCURRENCY:
         raise PlaygroundError(
-            f"The trial needs {LEAST_CONCURRENCY} concurrent executions of Lambda, and this account allows {limit}."
+            f"The trial needs {MIN_CONCURRENCY} concurrent executions of Lambda, and this account allows {limit}."
             " Nothing was created. Raise this quota in the Service Quotas console."
         )
     return limit

@@ -46,7 +46,7 @@ Resources:
       MemorySize: 512
       LoggingConfig: {LogGroup: !Ref Log}
       VpcConfig: {SubnetIds: !Ref SubnetIds, SecurityGroupIds: [!Ref Group]}
-  Secret: # the client's answer has NoEcho
+  Secret: # The client's response sets NoEcho.
     Type: Custom::Secret
     Properties: {ServiceToken: !GetAtt Client.Arn, ServiceTimeout: 120}
 

@@ -1,5 +1,6 @@
-"""Probes single behaviours of AWS that need no cluster. Each function returns what AWS answered, and judges nothing.
+"""Probe individual behaviours of AWS that need no cluster.
 
+Each function returns AWS's responses, and ``assumptions.py`` evaluates them.
 The function and the SSM parameter belong to the stack of ``probes.yaml``.
 """
 
@@ -7,7 +8,9 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Callable
+import uuid
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any
 
 from botocore.exceptions import ClientError
@@ -16,11 +19,12 @@ from etcd_resize.aws import format_aws_error
 from etcd_resize_cli import release_files
 
 ACCEPTED = "accepted"
+PARAMETER_VALUE = "a probe of the trial"
 MEMORY_SIZES_MB = (3008, 10241)
 """Many new accounts refuse the first size. The second one is more than Lambda gives to an ordinary function."""
 
 
-def _attempt(call: Callable[..., object], **arguments: object) -> str:
+def _describe_outcome(call: Callable[..., object], **arguments: object) -> str:
     """Make a call, and return ``ACCEPTED`` or the error's code and message."""
     try:
         call(**arguments)
@@ -30,23 +34,85 @@ def _attempt(call: Callable[..., object], **arguments: object) -> str:
 
 
 def request_too_much_memory(lambda_: Any, function: str) -> str:
-    """Raise the function's memory until Lambda refuses, and return its answer."""
+    """Raise the function's memory until Lambda refuses, and return its response."""
     for size in MEMORY_SIZES_MB:
-        answer = _attempt(lambda_.update_function_configuration, FunctionName=function, MemorySize=size)
-        if answer != ACCEPTED:
-            return answer
+        response = _describe_outcome(
+            lambda_.update_function_configuration, FunctionName=function, MemorySize=size
+        )
+        if response != ACCEPTED:
+            return response
         lambda_.get_waiter("function_updated_v2").wait(FunctionName=function)
     return ACCEPTED
 
 
 def fill_empty_secret(secrets: Any, name: str) -> tuple[str, str]:
-    """Create a secret without a value, and return the answers to reading it and to writing it. Then delete it."""
+    """Create a secret without a value, and return the responses to reading it and to writing it. Then delete it."""
     arn = secrets.create_secret(Name=name)["ARN"]
     try:
-        read = _attempt(secrets.get_secret_value, SecretId=arn)
-        return read, _attempt(secrets.put_secret_value, SecretId=arn, SecretString="probe")
+        read = _describe_outcome(secrets.get_secret_value, SecretId=arn)
+        return read, _describe_outcome(secrets.put_secret_value, SecretId=arn, SecretString="probe")
     finally:
         secrets.delete_secret(SecretId=arn, ForceDeleteWithoutRecovery=True)
+
+
+def reuse_secret_token(secrets: Any, name: str) -> tuple[bool, str]:
+    """Create a secret with a ClientRequestToken, write another value with the same token, and delete the secret.
+
+    Return whether the token became the VersionId, and the response to the write.
+    """
+    token = str(uuid.uuid4())
+    arn = secrets.create_secret(Name=name, SecretString="first", ClientRequestToken=token)["ARN"]
+    try:
+        outcome = _describe_outcome(
+            secrets.put_secret_value, SecretId=arn, SecretString="second", ClientRequestToken=token
+        )
+        return secrets.get_secret_value(SecretId=arn)["VersionId"] == token, outcome
+    finally:
+        secrets.delete_secret(SecretId=arn, ForceDeleteWithoutRecovery=True)
+
+
+def use_secret_scheduled_for_deletion(secrets: Any, name: str) -> tuple[str, str]:
+    """Schedule a new secret for deletion, and return the responses to reading it and to creating it again.
+
+    The secret is deleted immediately afterwards.
+    """
+    arn = secrets.create_secret(Name=name, SecretString="probe")["ARN"]
+    try:
+        secrets.delete_secret(SecretId=arn, RecoveryWindowInDays=7)
+        read = _describe_outcome(secrets.get_secret_value, SecretId=arn)
+        created = _describe_outcome(secrets.create_secret, Name=name, SecretString="probe")
+        secrets.restore_secret(SecretId=arn)
+        return read, created
+    finally:
+        secrets.delete_secret(SecretId=arn, ForceDeleteWithoutRecovery=True)
+
+
+def describe_instance_types(ec2: Any, names: Iterable[str]) -> dict[str, tuple[int, int]]:
+    """Return the vCPUs and the memory in MiB of each instance type. A value that EC2 omits is 0."""
+    sizes = {}
+    for name in names:
+        # EC2 rejects the whole request if the region does not offer one of the types.
+        with suppress(ClientError):
+            for description in ec2.describe_instance_types(InstanceTypes=[name])["InstanceTypes"]:
+                vcpus = description.get("VCpuInfo", {}).get("DefaultVCpus", 0)
+                sizes[name] = vcpus, description.get("MemoryInfo", {}).get("SizeInMiB", 0)
+    return sizes
+
+
+def read_resolved_value(cloudformation: Any, stack: str) -> str:
+    """Return the ResolvedValue that DescribeStacks shows for the stack's SSM parameter, or an empty string."""
+    (description,) = cloudformation.describe_stacks(StackName=stack)["Stacks"]
+    parameters = {parameter["ParameterKey"]: parameter for parameter in description["Parameters"]}
+    return str(parameters["Doomed"].get("ResolvedValue", ""))
+
+
+def find_invalid_parameters(ssm: Any, deleted: str, public: str) -> tuple[bool, bool]:
+    """Return whether GetParameters lists a deleted parameter, and a public one, under InvalidParameters."""
+
+    def is_invalid(name: str) -> bool:
+        return name in ssm.get_parameters(Names=[name]).get("InvalidParameters", ())
+
+    return is_invalid(deleted), is_invalid(public)
 
 
 def upload_presigned(lambda_: Any, function: str, bucket: str) -> tuple[str, str]:
@@ -54,30 +120,29 @@ def upload_presigned(lambda_: Any, function: str, bucket: str) -> tuple[str, str
 
     def upload(key: str) -> str:
         event = {"upload": {"Bucket": bucket, "Key": key}}
-        answer = json.load(lambda_.invoke(FunctionName=function, Payload=json.dumps(event))["Payload"])
-        return str(answer.get("status", answer))
+        response = json.load(lambda_.invoke(FunctionName=function, Payload=json.dumps(event))["Payload"])
+        return str(response.get("status", response))
 
     return upload("probes/inside"), upload("probes/outside")
 
 
 def match_timeout(lambda_: Any, logs: Any, function: str) -> tuple[int, str]:
     """Let the function time out. Return how many log lines the stack's metric filter matches, and the last line."""
-    answer = lambda_.invoke(FunctionName=function, Payload=json.dumps({"hang": True}), LogType="Tail")
-    log = base64.b64decode(answer.get("LogResult", "")).decode(errors="replace")
+    response = lambda_.invoke(FunctionName=function, Payload=json.dumps({"hang": True}), LogType="Tail")
+    log = base64.b64decode(response.get("LogResult", "")).decode(errors="replace")
     lines = [line for line in log.splitlines() if line.strip()]
     if not lines:
         return 0, "Lambda returned no log"
-    pattern = release_files.load_template("watch.yaml")["Resources"]["FailedSteps"]["Properties"][
-        "FilterPattern"
-    ]
+    metric_filter = release_files.load_template("watch.yaml")["Resources"]["FailedSteps"]
+    pattern = metric_filter["Properties"]["FilterPattern"]
     tested = logs.test_metric_filter(filterPattern=pattern, logEventMessages=lines)
     return len(tested.get("matches", ())), lines[-1]
 
 
 def update_without_parameter(cloudformation: Any, ssm: Any, stack: str, parameter: str) -> str:
-    """Delete the stack's SSM parameter, and return CloudFormation's answer to an update that keeps it."""
+    """Delete the stack's SSM parameter, and return CloudFormation's response to an update that keeps it."""
     ssm.delete_parameter(Name=parameter)
-    return _attempt(
+    return _describe_outcome(
         cloudformation.update_stack,
         StackName=stack,
         UsePreviousTemplate=True,

@@ -6,6 +6,7 @@ other account.
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import subprocess
@@ -13,9 +14,9 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
 from functools import cached_property
-from itertools import takewhile
+from itertools import chain, takewhile
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -24,7 +25,7 @@ import boto3
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws import find_instances
+from etcd_resize.aws import find_instances, parse_tags
 from etcd_resize.aws.apis import LambdaFunction
 from etcd_resize.aws.copy_bucket import CopyBucket
 from etcd_resize.aws.ec2 import Instances
@@ -39,26 +40,24 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import fetch_processed_template, get_cluster_stack
 from etcd_resize_cli.deployment import service_roles
-from etcd_resize_cli.deployment.quota import QUOTA_CODE, read_usage
+from etcd_resize_cli.deployment.quota import ONE_VCPU_TYPES, QUOTA_CODE, read_usage
 from etcd_resize_cli.repair import resource_inventory
 from playground.client.account import INVOKE_TIMEOUT_SECONDS, PlaygroundError, StackReader, to_api_parameters
 from playground.host import tools
 from playground.host.threads import StoppableThread
 from scripts.aws_trial import capacity, probes
 from scripts.aws_trial.assumptions import (
+    CLUSTER_STACK_NAME,
     INSTANCE_RESOURCE_TYPE,
     STACK_RESOURCE_TYPE,
     Event,
     TrialObservations,
 )
 
-CLUSTER_STACK_NAME, CLIENT_STACK_NAME, NETWORK_STACK_NAME = (
-    "etcd-trial",
-    "etcd-trial-client",
-    "etcd-trial-network",
-)
-PROBES = "etcd-trial-probes"
-"""The name of the stack of ``probes.yaml`` and of its SSM parameter, and the start of a secret's name."""
+CLIENT_STACK_NAME = "etcd-trial-client"
+NETWORK_STACK_NAME = "etcd-trial-network"
+PROBES_NAME = "etcd-trial-probes"
+"""The name of the stack of ``probes.yaml`` and of its SSM parameter, and the prefix of the secrets' names."""
 TRIAL_DIR = Path(__file__).parent
 CLIENT_TEMPLATE = TRIAL_DIR / "client.yaml"
 WRITE_BATCH_SECONDS = 10
@@ -86,10 +85,10 @@ Resources:
 
 
 class Trial(StackReader):
-    """A trial in one account. The names of all its stacks and of its bucket begin with ``NAME``.
+    """A trial in one account. The names of all its stacks begin with ``CLUSTER_STACK_NAME``.
 
-    ``tell`` gets a line for each part. ``addresses``: the range of the VPC that the trial creates if the account has no
-    default VPC. Raises PlaygroundError if the account's quotas are too low for the trial.
+    ``echo`` receives the progress lines. ``vpc_cidr`` is the address range of the VPC that the trial creates if the
+    account has no default VPC. The constructor raises PlaygroundError if the account's quotas are too low.
     """
 
     def __init__(self, folder: Path, vpc_cidr: str, echo: Callable[[str], None], *, is_aws: bool) -> None:
@@ -99,12 +98,12 @@ class Trial(StackReader):
         self._clients: dict[str, Any] = {}
         self.account = self.client("sts").get_caller_identity()["Account"]
         self.region = str(self._session.region_name)
-        # The service role may read this.
+        # The service role may read buckets whose names have this prefix.
         self._bucket = f"etcd-resize-{self.account}-{self.region}-trial"
         self._cli_account = Account(self.region)
         self.facts.concurrency = capacity.check_concurrency(self._cli_account)
         self.instance_type = capacity.choose_instance_type(self._cli_account, CLUSTER_STACK_NAME)
-        self._has_created_role = self._made_parameter = False
+        self._has_created_role = self._has_created_parameter = False
         self._new_upload_bucket = ""
         """The bucket to which the repair uploads templates, if the account did not have it before."""
         self._credentials_expiry: float | None = None
@@ -122,15 +121,15 @@ class Trial(StackReader):
 
     def run(self) -> None:
         """Run all phases and record the observations in ``facts``. Delete everything afterwards, even on an error."""
-        for stack in (CLUSTER_STACK_NAME, CLIENT_STACK_NAME, PROBES, NETWORK_STACK_NAME):
+        for stack in (CLUSTER_STACK_NAME, CLIENT_STACK_NAME, PROBES_NAME, NETWORK_STACK_NAME):
             if existing_status := self.get_stack_status(stack):
                 raise PlaygroundError(
-                    f"There is a stack {stack} already, in {existing_status}. Delete it first."
+                    f"The stack {stack} already exists, with the status {existing_status}. Delete it first."
                 )
         remaining = self._cli_account.get_seconds_until_credentials_expire()
         credentials_source = getattr(self._session.get_credentials(), "method", "none")
         self.facts.credentials = f"`{credentials_source}`, " + (
-            f"{remaining / 60:.0f} minutes" if remaining else "without an end"
+            f"{remaining / 60:.0f} minutes" if remaining else "no expiry"
         )
         try:
             self._run_phases()
@@ -143,21 +142,22 @@ class Trial(StackReader):
             location = {} if self.region == "us-east-1" else {"LocationConstraint": self.region}
             configuration = {"CreateBucketConfiguration": location} if location else {}
             self.client("s3").create_bucket(Bucket=self._bucket, **configuration)
-        with self._time_phase("the service role"):
+        with self._time_phase("create the service role"):
             self._has_created_role = service_roles.find_service_role(self._cli_account) is None
             role = service_roles.create_or_update_role(self._cli_account, [], self._echo)
         self._observe_quota_and_image_size()
         self._start_expiry_stack()
-        with self._time_phase("single behaviours of AWS"):
+        with self._time_phase("probe AWS"):
             self.run_probes(self._bucket)
-        with self._time_phase("a cluster of one"):
+        with self._time_phase("create a cluster of one member"):
             network = self._find_or_create_network()
             self._deploy_cluster_stack("--role-arn", role.arn, ClusterSize="1", **network)
             summary = self.client("cloudformation").get_template_summary(StackName=CLUSTER_STACK_NAME)
             self.facts.resource_types = summary.get("ResourceTypes", [])
             template = fetch_processed_template(self._cli_account, CLUSTER_STACK_NAME)
             self.facts.template_types = [resource["Type"] for resource in template["Resources"].values()]
-        with self._time_phase("a client in the VPC"):
+            self.facts.template_metadata = template.get("Metadata", {}).get("EtcdResize", {})
+        with self._time_phase("create a client in the VPC"):
             program = (TRIAL_DIR / "client.py").read_text(encoding="utf-8")
             self._create_stack(
                 CLIENT_STACK_NAME,
@@ -169,41 +169,51 @@ class Trial(StackReader):
             with self._time_phase("1 to 3 members"):
                 self._deploy_cluster_stack(ClusterSize="3")
             self._observe_instances()
-            self._count_vcpus()
+            self._observe_vcpu_usage()
             with self._time_phase("3 members to 1"):
                 self._deploy_cluster_stack(ClusterSize="1")
             self._observe_terminated_instances()
             with self._time_phase("replace the member"):
                 self._deploy_cluster_stack(Members="green")
-            with self._time_phase("a snapshot"):
+            with self._time_phase("take a snapshot"):
                 response = self.invoke_function(
                     CLUSTER_STACK_NAME, "Watch/ClusterMaintenance", {"action": "snapshot"}
                 )
                 self.facts.snapshot = str(response.get("Snapshot", response))
-            with self._time_phase("a copy in another region"):
+            with self._time_phase("copy the snapshot to another region"):
                 self.facts.copy_result = self._copy_snapshot_to_other_region(self.facts.snapshot)
+            with self._time_phase("check a snapshot"):
+                self._run_snapshot_check()
             self._measure_invocations()
             self._observe_alarm_history(self.get_physical_ids(CLUSTER_STACK_NAME)["Watch/HealthSilentAlarm"])
-        with self._time_phase("another type for a resource"):
+        with self._time_phase("change the type of a resource"):
             self._try_resource_type_change()
         self.facts.access_denials = self._find_logged_access_denials()
-        with self._time_phase("delete parts, and repair"):
+        with self._time_phase("delete resources, and repair"):
             self._detect_and_repair_deletions(self._delete_resources_by_hand())
         self._finish_expiry_stack()
 
     def run_probes(self, bucket: str) -> None:
-        """Create the stack ``PROBES``, and record AWS's answers to each probe. The probes write into this bucket."""
+        """Create the stack ``PROBES_NAME``, and record AWS's responses. The probes write into ``bucket``."""
         lambda_, ssm, facts = self.client("lambda"), self.client("ssm"), self.facts
-        ssm.put_parameter(Name=PROBES, Value="a probe of the trial", Type="String")
-        self._made_parameter = True
-        self._create_stack(PROBES, TRIAL_DIR / "probes.yaml", {"Bucket": bucket, "Doomed": PROBES})
-        function = self.get_outputs(PROBES)["Probe"]
-        # If AWS refuses a probe itself, the page says that its assumption was not seen.
+        ssm.put_parameter(Name=PROBES_NAME, Value=probes.PARAMETER_VALUE, Type="String")
+        self._has_created_parameter = True
+        self._create_stack(PROBES_NAME, TRIAL_DIR / "probes.yaml", {"Bucket": bucket, "Doomed": PROBES_NAME})
+        function = self.get_outputs(PROBES_NAME)["Probe"]
+        # If AWS rejects a probe itself, the report marks its assumption as not observed.
         with suppress(ClientError):
             facts.presigned = probes.upload_presigned(lambda_, function, bucket)
+        # The name of a deleted secret stays reserved for a while, so each probe uses a new one.
+        secrets, prefix = self.client("secretsmanager"), f"{PROBES_NAME}-{time.time_ns()}"
         with suppress(ClientError):
-            secret = f"{PROBES}-{time.time_ns()}"  # the name of a deleted secret stays taken for a while
-            facts.empty_secret = probes.fill_empty_secret(self.client("secretsmanager"), secret)
+            facts.empty_secret = probes.fill_empty_secret(secrets, f"{prefix}-empty")
+        with suppress(ClientError):
+            facts.reused_secret_token = probes.reuse_secret_token(secrets, f"{prefix}-token")
+        with suppress(ClientError):
+            facts.scheduled_secret = probes.use_secret_scheduled_for_deletion(secrets, f"{prefix}-deleted")
+        facts.one_vcpu_types = probes.describe_instance_types(
+            self.client("ec2"), chain.from_iterable(ONE_VCPU_TYPES.values())
+        )
         if self._is_aws:
             with suppress(ClientError):
                 facts.timeout_log = probes.match_timeout(lambda_, self.client("logs"), function)
@@ -211,7 +221,25 @@ class Trial(StackReader):
             facts.memory_refusal = probes.request_too_much_memory(lambda_, function)
         with suppress(ClientError):
             cloudformation = self.client("cloudformation")
-            facts.parameter_refusal = probes.update_without_parameter(cloudformation, ssm, PROBES, PROBES)
+            facts.parameter_refusal = probes.update_without_parameter(
+                cloudformation, ssm, PROBES_NAME, PROBES_NAME
+            )
+            # The following probes rely on the deletion of the SSM parameter by the previous one.
+            facts.resolved_value = probes.read_resolved_value(cloudformation, PROBES_NAME)
+            public = release_files.load_template()["Parameters"]["ImageId"]["Default"]
+            facts.invalid_parameters = probes.find_invalid_parameters(ssm, PROBES_NAME, public)
+
+    def _run_snapshot_check(self) -> None:
+        """Record the memory size of the check function, and the result of ``etcd-resize snapshot --check``."""
+        function = self.get_physical_ids(CLUSTER_STACK_NAME)["Watch/SnapshotCheck"]
+        configuration = self.client("lambda").get_function_configuration(FunctionName=function)
+        self.facts.check_memory_mb = configuration["MemorySize"]
+        output = io.StringIO()
+        with redirect_stdout(output), redirect_stderr(output):
+            status = command.main(
+                ["--region", self.region, "--stack", CLUSTER_STACK_NAME, "snapshot", "--check"]
+            )
+        self.facts.snapshot_check = status, output.getvalue()
 
     def _copy_snapshot_to_other_region(self, snapshot: str) -> str:
         """Copy a snapshot to another region as the Lambda function does. Return the region, or the error message."""
@@ -457,14 +485,13 @@ class Trial(StackReader):
         """Signal the expiry stack after the credentials have expired, and record the status of its last resource."""
         if self._credentials_expiry is None:
             return
-        with self._time_phase("a change after the end of the credentials"):
+        with self._time_phase("change a stack after the credentials have expired"):
             time.sleep(max(0.0, self._credentials_expiry - time.monotonic()))
             signal = json.dumps({"Status": "SUCCESS", "UniqueId": "1", "Reason": "", "Data": ""}).encode()
-            request = urllib.request.Request(
-                self.get_physical_ids(EXPIRY_STACK_NAME)["Signal"], signal, method="PUT"
-            )  # noqa: S310 - AWS's URL
+            url = self.get_physical_ids(EXPIRY_STACK_NAME)["Signal"]
+            request = urllib.request.Request(url, signal, method="PUT")  # noqa: S310 - AWS's URL
             request.add_header("Content-Type", "")
-            with urllib.request.urlopen(request):  # noqa: S310 - the same
+            with urllib.request.urlopen(request):  # noqa: S310 - AWS's URL
                 self._wait_for_stack_operation(EXPIRY_STACK_NAME)
             final_events = [
                 event
@@ -508,7 +535,7 @@ class Trial(StackReader):
         self.facts.warm_start_seconds = median(map(time_invocation, range(SEQUENTIAL_INVOCATIONS)))
 
     def _observe_instances(self) -> None:
-        """Record the public address, termination protection and volumes of each member's instance."""
+        """Record the public address, stack tag, termination protection and volumes of each member's instance."""
         ec2 = self.client("ec2")
         status = {
             event.physical_id: event.status
@@ -520,6 +547,7 @@ class Trial(StackReader):
         ]:
             described = ec2.describe_instances(InstanceIds=[instance])["Reservations"][0]["Instances"][0]
             self.facts.public_addresses.append(described.get("PublicIpAddress", ""))
+            self.facts.stack_name_tags.append(parse_tags(described).get("aws:cloudformation:stack-name", ""))
             protection = {"InstanceId": instance, "Attribute": "disableApiTermination"}
             response = ec2.describe_instance_attribute(**protection)
             self.facts.protected.append(response["DisableApiTermination"]["Value"])
@@ -537,7 +565,9 @@ class Trial(StackReader):
                     for description in find_instances(ec2, {"instance-id": [event.physical_id]}):
                         results.append(description["State"]["Name"])
                         kept = {"PrivateIpAddress", "SubnetId", "VpcId"} & description.keys()
-                        self.facts.kept_fields = sorted({*kept, *(self.facts.kept_fields or ())})
+                        self.facts.retained_network_fields = sorted(
+                            {*kept, *(self.facts.retained_network_fields or ())}
+                        )
                     ec2.modify_instance_attribute(
                         InstanceId=event.physical_id, DisableApiStop={"Value": False}
                     )
@@ -552,9 +582,9 @@ class Trial(StackReader):
             image = self.client("ssm").get_parameter(Name=default)["Parameter"]["Value"]
             self.facts.limits = int(quota["Quota"]["Value"]), Instances().describe_image(image).size
 
-    def _count_vcpus(self) -> None:
-        """Record what the quota check makes of the three running members."""
-        demand = capacity.build_demand(self.instance_type, previous_size=capacity.MOST_MEMBERS)
+    def _observe_vcpu_usage(self) -> None:
+        """Record the vCPU usage that the quota check computes while three members are running."""
+        demand = capacity.build_demand(self.instance_type, previous_size=capacity.MAX_MEMBERS)
         with suppress(ClientError):
             self.facts.usage = read_usage(self._cli_account, CLUSTER_STACK_NAME, demand)
 
@@ -612,7 +642,7 @@ class Trial(StackReader):
         with self._time_phase("delete everything"):
             descriptions = map(
                 self.describe_stack,
-                (EXPIRY_STACK_NAME, PROBES, CLIENT_STACK_NAME, CLUSTER_STACK_NAME, NETWORK_STACK_NAME),
+                (EXPIRY_STACK_NAME, PROBES_NAME, CLIENT_STACK_NAME, CLUSTER_STACK_NAME, NETWORK_STACK_NAME),
             )
             created = [str(stack["StackId"]) for stack in descriptions if stack]
             for stack in created:
@@ -629,9 +659,9 @@ class Trial(StackReader):
                 with suppress(ClientError):
                     self._session.resource("s3").Bucket(bucket).object_versions.delete()
                     self.client("s3").delete_bucket(Bucket=bucket)
-            if self._made_parameter:
-                with suppress(ClientError):  # the last probe has deleted it, if the trial got that far
-                    self.client("ssm").delete_parameter(Name=PROBES)
+            if self._has_created_parameter:
+                with suppress(ClientError):  # A probe may have deleted the parameter already.
+                    self.client("ssm").delete_parameter(Name=PROBES_NAME)
             if self._has_created_role:
                 service_roles.delete_role(self._cli_account)
         resources = {

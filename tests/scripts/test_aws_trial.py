@@ -21,6 +21,8 @@ from playground.client.local import Playground
 from scripts.aws_trial import capacity
 from scripts.aws_trial.__main__ import main
 from scripts.aws_trial.assumptions import ASSUMPTIONS, Event, TrialObservations, render_report
+from scripts.aws_trial.probes import PARAMETER_VALUE
+from scripts.aws_trial.trial import TRIAL_DIR
 from tests.support.addresses import COMMAND_NETWORK, find_free_port
 
 DEVIATION_DIRECTORY = Path(__file__).parent / "otherwise"
@@ -55,6 +57,10 @@ def test_report_names_the_assumption_that_does_not_hold(
     assert "not encrypted" in assumptions[0]
 
 
+def test_client_fits_into_a_stack_parameter() -> None:
+    assert (TRIAL_DIR / "client.py").stat().st_size <= 4096
+
+
 def test_trial_supports_credentials_from_aws_login() -> None:
     assert credentials.EC is not None, "boto3 needs awscrt for them"
 
@@ -71,11 +77,13 @@ def test_report_lists_failed_assumptions_first() -> None:
     assert row == (
         "| CloudFormation has all permissions with the service role | **no** | not authorized to perform: s3:X |"
     )
-    assert "credentials end" not in render_report(facts, "AWS", ASSUMPTIONS), "they have outlasted the trial"
+    assert "credentials expire" not in render_report(facts, "AWS", ASSUMPTIONS), (
+        "they have outlasted the trial"
+    )
     late = replace(
         facts, status_after_expiry="CREATE_FAILED The security token included in the request is expired"
     )
-    assert "| Without a service role, a change fails when the credentials end | yes |" in render_report(
+    assert "| Without a service role, a change fails when the credentials expire | yes |" in render_report(
         late, "AWS", ASSUMPTIONS
     )
 
@@ -106,7 +114,9 @@ def test_the_report_says_how_long_route_53_took_for_the_names_of_a_member() -> N
     assert "names of several members within a minute | yes | 2 changes, the longest took 7 s |" in rows
 
 
-def plan_with_quota(monkeypatch: pytest.MonkeyPatch, vcpus: int, smaller: str | None = "c6g.medium") -> str:
+def choose_type_with_quota(
+    monkeypatch: pytest.MonkeyPatch, vcpus: int, smaller: str | None = "c6g.medium"
+) -> str:
     monkeypatch.setattr(quota, "read_usage", lambda *_: quota.Usage("eu-west-1", vcpus, 0, 0, 2))
     monkeypatch.setattr(quota, "find_one_vcpu_type", lambda *_: smaller)
     return capacity.choose_instance_type(mock.Mock(), "etcd-trial")
@@ -116,14 +126,14 @@ def plan_with_quota(monkeypatch: pytest.MonkeyPatch, vcpus: int, smaller: str | 
 def test_the_trial_chooses_an_instance_type_that_fits_the_quota(
     monkeypatch: pytest.MonkeyPatch, vcpus: int, expected: str
 ) -> None:
-    assert plan_with_quota(monkeypatch, vcpus) == expected
+    assert choose_type_with_quota(monkeypatch, vcpus) == expected
 
 
 def test_the_trial_refuses_an_account_whose_quotas_are_too_low(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(PlaygroundError, match=r"needs 3 vCPUs, .* has 2 of 2 left"):
-        plan_with_quota(monkeypatch, 2)
+        choose_type_with_quota(monkeypatch, 2)
     with pytest.raises(PlaygroundError, match=r"needs 6 vCPUs, .* has 5 of 5 left"):
-        plan_with_quota(monkeypatch, 5, smaller=None)
+        choose_type_with_quota(monkeypatch, 5, smaller=None)
     account = mock.Mock()
     account.client().get_account_settings.return_value = {"AccountLimit": {"ConcurrentExecutions": 5}}
     with pytest.raises(PlaygroundError, match="this account allows 5"):
@@ -131,7 +141,7 @@ def test_the_trial_refuses_an_account_whose_quotas_are_too_low(monkeypatch: pyte
 
 
 @pytest.mark.parametrize(
-    ("expected", "otherwise"),
+    ("expected", "deviating"),
     [
         (TrialObservations(presigned=("200", "403")), TrialObservations(presigned=("200", "200"))),
         (TrialObservations(presigned=("200", "403")), TrialObservations(presigned=("403", "403"))),
@@ -147,11 +157,48 @@ def test_the_trial_refuses_an_account_whose_quotas_are_too_low(monkeypatch: pyte
             TrialObservations(parameter_refusal="Unable to fetch parameters [a]"),
             TrialObservations(parameter_refusal="accepted"),
         ),
-        (TrialObservations(kept_fields=[]), TrialObservations(kept_fields=["VpcId"])),
+        (
+            TrialObservations(reused_secret_token=(True, "ResourceExistsException: ")),
+            TrialObservations(reused_secret_token=(True, "accepted")),
+        ),
+        (
+            TrialObservations(reused_secret_token=(True, "ResourceExistsException: ")),
+            TrialObservations(reused_secret_token=(False, "ResourceExistsException: ")),
+        ),
+        (
+            TrialObservations(scheduled_secret=("InvalidRequestException: marked for deletion",) * 2),
+            TrialObservations(scheduled_secret=("InvalidRequestException: deleted",) * 2),
+        ),
+        (TrialObservations(resolved_value=PARAMETER_VALUE), TrialObservations(resolved_value="")),
+        (
+            TrialObservations(invalid_parameters=(True, False)),
+            TrialObservations(invalid_parameters=(True, True)),
+        ),
+        (
+            TrialObservations(one_vcpu_types={"t2.small": (1, 1024)}),
+            TrialObservations(one_vcpu_types={"t2.small": (2, 2048)}),
+        ),
+        (
+            TrialObservations(stack_name_tags=["etcd-trial-Member1-AB12CD"]),
+            TrialObservations(stack_name_tags=["etcd-trial"]),
+        ),
+        (
+            TrialObservations(template_metadata={"ServiceRoleRevision": 20}),
+            TrialObservations(template_metadata={}),
+        ),
+        (
+            TrialObservations(check_memory_mb=512, snapshot_check=(0, "")),
+            TrialObservations(check_memory_mb=512, snapshot_check=(1, "")),
+        ),
+        (
+            TrialObservations(check_memory_mb=512, snapshot_check=(0, "")),
+            TrialObservations(check_memory_mb=3008, snapshot_check=(0, "")),
+        ),
+        (TrialObservations(retained_network_fields=[]), TrialObservations(retained_network_fields=["VpcId"])),
     ],
 )
-def test_the_report_judges_the_answers_to_the_probes(
-    expected: TrialObservations, otherwise: TrialObservations
+def test_the_report_evaluates_the_responses_to_the_probes(
+    expected: TrialObservations, deviating: TrialObservations
 ) -> None:
     assert render_report(expected, "AWS", ASSUMPTIONS).count("| yes |") == 1
-    assert render_report(otherwise, "AWS", ASSUMPTIONS).count("| **no** |") == 1
+    assert render_report(deviating, "AWS", ASSUMPTIONS).count("| **no** |") == 1
