@@ -1,8 +1,12 @@
-# One task a target. `make` alone lists them. Everything lands in .venv, .tools, .playground and build; nothing needs
-# an activated environment. PYTHON=/path/to/python3 picks the interpreter, ETCD_VERSION=3.7.4 the etcd of the
-# tests and of process machines. MACHINES=container boots Debian instead (root, Linux); the trees it boots lie in the
-# user's cache. DEMO=replace or DEMO=upgrade shows something else than a resize. The playground finds a free port, or
-# takes PORT=4567. OPTIONS='--network 127.90' hands the demo and the playground further options.
+# Each target is one task, and `make` alone lists them. All output goes into .venv, .tools, .playground and build. No
+# target needs an activated virtual environment. These variables change the defaults:
+#
+#   PYTHON=/path/to/python3     the Python interpreter
+#   ETCD_VERSION=3.7.4          the etcd version of the tests and of process machines
+#   MACHINES=container          boot Debian in containers (root, Linux); their root file systems are in the user's cache
+#   DEMO=replace, DEMO=upgrade  show another operation than a resize
+#   PORT=4567                   the playground's port; by default it finds a free one
+#   OPTIONS='--network 127.90'  further options for the demo and the playground
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
@@ -21,16 +25,16 @@ MACHINES := process
 DEMO := resize
 # Empty here, so that a variable of this common name in the environment has no effect.
 ACCOUNT =
-CHOSEN = $(PORT:%=--port %) $(OPTIONS)
+PLAYGROUND_OPTIONS = $(PORT:%=--port %) $(OPTIONS)
 ENVIRONMENTS := .venv/stamp .tools/sam/stamp .tools/cloud/stamp .tools/aws/stamp
 
 export SAM_CLI_TELEMETRY := 0
-# uv then also trusts the authority of a company's proxy.
+# Use the system's certificates, so that uv also trusts the CA of a corporate proxy.
 ifneq ($(wildcard /etc/ssl/certs/ca-certificates.crt),)
 export UV_SYSTEM_CERTS ?= 1
 endif
 export UV_PYTHON_DOWNLOADS := never
-# Compiled modules are kept, whatever the environment says. Otherwise each run of the tests compiles every package again.
+# Always cache bytecode. Otherwise each test run compiles every package again.
 export PYTHONDONTWRITEBYTECODE :=
 export PYTHON
 
@@ -38,26 +42,27 @@ export PYTHON
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "%-17s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-# ---- what the project needs ----
+# ---- dependencies ----
 
 .PHONY: tools
-tools: $(ENVIRONMENTS) .tools/etcd/stamp ## fetch what the project needs: Python packages, sam, aws, etcd
+tools: $(ENVIRONMENTS) .tools/etcd/stamp ## install the Python packages, sam, the AWS CLI and etcd
 	@test -z "$(ETCD_VERSION)" || $(ETCD) $(ETCD_VERSION)
 	@test -z "$(PYTHON)" || test "$$($(PYTHON) -V)" = "$$($(PY) -V)" || \
-		{ echo "tools: this checkout has $$($(PY) -V). To install everything with another one, type make clean first" >&2; exit 1; }
+		{ echo "tools: this checkout has $$($(PY) -V). To reinstall everything with another Python, run make clean first" >&2; exit 1; }
 
 .PHONY: etcd-versions
-etcd-versions: .tools/etcd/stamp ## fetch or build every etcd that the tests need
+etcd-versions: .tools/etcd/stamp ## download or build every etcd version that the tests need
 	@$(ETCD) versions
 
-.PHONY: judges
-judges: $(addprefix .tools/,$(addsuffix /stamp,ignition podman runtime clients $(OLDER_PATRONIS))) ## fetch Ignition, podman, Lambda's runtime and Patroni, which judge in the tests
+.PHONY: validators judges
+validators: $(addprefix .tools/,$(addsuffix /stamp,ignition podman runtime clients $(OLDER_PATRONIS))) ## download Ignition, podman, Lambda's runtime and Patroni, which the tests validate against
+judges: validators ## an alias of validators
 
 .PHONY: terraform
-terraform: .tools/terraform/stamp ## fetch OpenTofu and the AWS provider for the tests, if micromamba is there
+terraform: .tools/terraform/stamp ## download OpenTofu and the AWS provider for the tests, if micromamba is installed
 
 .PHONY: kubernetes
-kubernetes: .tools/kubernetes/stamp ## fetch kube-apiserver and kubeadm for the tests, if micromamba is there
+kubernetes: .tools/kubernetes/stamp ## download kube-apiserver and kubeadm for the tests, if micromamba is installed
 
 .tools/terraform/stamp .tools/kubernetes/stamp: scripts/tools/conda.sh
 	@sh $< $(notdir $(@D))
@@ -75,22 +80,22 @@ $(INSTALLER): scripts/tools/bootstrap.sh requirements/bootstrap.txt
 $(OLDER_PATRONIS:%=.tools/%/stamp): .tools/%/stamp: requirements/%.txt
 .tools/system/stamp: requirements/dev.txt
 
-# How far `make tools` is; the others are not among them.
-.venv/stamp: PART = 1 of 5, 
+# The progress that `make tools` prints. It does not install the other environments.
+.venv/stamp: PROGRESS = 1 of 5, 
 ifneq ($(MAKECMDGOALS),build)
-.tools/sam/stamp: PART = 2 of 5, 
+.tools/sam/stamp: PROGRESS = 2 of 5, 
 endif
-.tools/cloud/stamp: PART = 3 of 5, 
-.tools/aws/stamp: PART = 4 of 5, 
-.tools/etcd/stamp: PART = 5 of 5, 
+.tools/cloud/stamp: PROGRESS = 3 of 5, 
+.tools/aws/stamp: PROGRESS = 4 of 5, 
+.tools/etcd/stamp: PROGRESS = 5 of 5, 
 
-# Each environment has the Python of bootstrap.sh, and this one has the system's.
+# Every environment uses the Python that bootstrap.sh found, except .tools/system.
 INTERPRETER = "$$(cat .tools/python)"
 .tools/system/stamp: INTERPRETER = /usr/bin/python3
 
 STAMPS := .venv/stamp $(patsubst %,.tools/%/stamp,sam cloud aws checks proto clients system $(OLDER_PATRONIS))
 $(STAMPS): requirements/build.txt | $(INSTALLER)
-	@echo "tools: $(PART)$(@D), $$(grep -c '^[a-z].*==' $(filter-out %/build.txt %.sh,$^)) packages"
+	@echo "tools: $(PROGRESS)$(@D), $$(grep -c '^[a-z].*==' $(filter-out %/build.txt %.sh,$^)) packages"
 	@$(INSTALLER) venv --quiet --allow-existing --relocatable --python $(INTERPRETER) $(@D)
 	@$(INSTALLER) pip sync --quiet --require-hashes --build-constraints requirements/build.txt --python $(@D)/bin/python \
 		$(filter-out %/build.txt %.sh,$^)
@@ -99,16 +104,16 @@ $(STAMPS): requirements/build.txt | $(INSTALLER)
 	@touch $@
 
 .tools/etcd/stamp: scripts/tools/etcd.py requirements/go.txt | $(INSTALLER)
-	@echo "tools: $(PART)etcd"
+	@echo "tools: $(PROGRESS)etcd"
 	@$(ETCD) default
 	@touch $@
 
-.tools/ignition/stamp .tools/podman/stamp: scripts/tools/judges.py scripts/tools/debian.py | $(INSTALLER)
+.tools/ignition/stamp .tools/podman/stamp: scripts/tools/validators.py scripts/tools/debian.py | $(INSTALLER)
 	@echo "tools: $(@D) from Debian packages"
-	@$$(cat .tools/python) -m scripts.tools.judges $(notdir $(@D))
+	@$$(cat .tools/python) -m scripts.tools.validators $(notdir $(@D))
 	@touch $@
 
-# Lambda's Python is 3.13, whatever this machine's is.
+# Lambda runs Python 3.13, regardless of the local version.
 .tools/runtime/stamp: requirements/runtime.txt | $(INSTALLER)
 	@echo "tools: $(@D) from $<"
 	@$(INSTALLER) pip install --quiet --require-hashes --only-binary :all: --target $(@D)/packages --upgrade \
@@ -116,7 +121,7 @@ $(STAMPS): requirements/build.txt | $(INSTALLER)
 	@touch $@
 
 .PHONY: lock
-lock: $(INSTALLER) ## choose package versions anew, and write them with their hashes
+lock: $(INSTALLER) ## update the pinned package versions and their hashes
 	@for name in $(LOCKS); do \
 		echo "lock: $$name.txt"; \
 		$(INSTALLER) pip compile --quiet --upgrade --universal --python-version 3.11 --generate-hashes \
@@ -125,60 +130,66 @@ lock: $(INSTALLER) ## choose package versions anew, and write them with their ha
 	done
 
 .PHONY: proto
-proto: .tools/proto/stamp ## generate the code of the etcd calls that etcd3 lacks
+proto: .tools/proto/stamp ## generate the protobuf code for the etcd calls that etcd3 lacks
 	@.tools/proto/bin/python -m grpc_tools.protoc --proto_path functions --python_out functions \
 		functions/etcd_resize/membership.proto
 
 .PHONY: etcd-sums
-etcd-sums: .venv/stamp ## compare the known sums of etcd's archives with those that its releases publish
+etcd-sums: .venv/stamp ## compare the pinned checksums of etcd's archives with the published ones
 	@$(PY) -m scripts.tools.etcd_sums
 
 .PHONY: licences
-licences: .venv/stamp ## write docs/licences.md: the licences of what ships in the layer
+licences: .venv/stamp ## generate docs/licences.md: the licences of the packages in the layers
 	@$(PY) -m scripts.pages.licences
 
 .PHONY: parameters
-parameters: .venv/stamp ## write docs/parameters.md: what template.yaml says of its parameters
+parameters: .venv/stamp ## generate docs/parameters.md from template.yaml
 	@$(PY) -m scripts.pages.parameters
 
 .PHONY: errors
-errors: .venv/stamp ## write docs/errors.md: the advice for error messages of AWS
+errors: .venv/stamp ## generate docs/errors.md: the advice for AWS's error messages
 	@$(PY) -m scripts.pages.errors
 
 .PHONY: role
-role: .venv/stamp ## write role.yaml: the permissions that CloudFormation and the functions need
+role: .venv/stamp ## generate role.yaml: the permissions that CloudFormation and the functions need
 	@PYTHONPATH=functions $(PY) -m scripts.service_role
 
 .PHONY: costs
-costs: .venv/stamp ## write docs/costs.md: what it costs to look after a cluster
+costs: .venv/stamp ## generate docs/costs.md: the cost of running a cluster
 	@$(PY) -m scripts.pages.costs
 
 # ---- tests and checks ----
 
-# Most tests wait for etcd or for sam, so two go side by side. Those of what is not to be had here, an etcd for instance,
-# or without root machines that boot, are skipped, and say so at the end.
+# Most tests wait for etcd or for sam, so two run in parallel. A test is skipped if something that it needs is
+# unavailable, such as an etcd version or root for container machines. The summary lists the skipped tests.
 TEST = @$(PY) -m pytest -rfEs --numprocesses 2 --no-loadscope-reorder
 
 .PHONY: test
-test: tools ## run the tests that need no root and no judges, with real etcd and real sam
+test: tools ## run the tests that need neither root nor validators, with real etcd and real sam
 	@-$(MAKE) --keep-going etcd-versions
 	$(TEST) -m "not ci and not long"
+
+# pytest matches these words against the names of both files and tests. The second list removes accidental matches.
+SYSTEM_TESTS := test_archives or test_build or test_debian or test_etcd or test_interface or test_wrong_template \
+	or test_crl_is_stored_as_der or test_log_level_cannot_hide_lines
+NOT_SYSTEM_TESTS := test_etcd_users.py or test_etcd_proxy.py or test_etcd_resize or test_build_is_reproducible \
+	or test_etcd_setting_is_passed or test_etcd_from_base_user_data or test_etcd_release_is_refused
 
 .PHONY: test-system
 test-system: .tools/system/stamp ## import all tests with /usr/bin/python3, and run those that open archives
 	@.tools/system/bin/python -m pytest -rfEs -m "not ci and not long" \
-		-k "test_archives or test_build or test_debian or test_etcd or test_interface or test_wrong_template"
+		-k "($(SYSTEM_TESTS)) and not ($(NOT_SYSTEM_TESTS))"
 
 .PHONY: test-ci
-test-ci: tools ## run one test of each kind that needs root or judges or takes longer
-	@-$(MAKE) --keep-going etcd-versions judges terraform kubernetes
-	@-test "$$(id -u)" != 0 || $(MAKE) trees
+test-ci: tools ## run one test of each kind that needs root or validators, or is slow
+	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes
+	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
 	$(TEST) -m "ci and not long"
 
 .PHONY: test-long
-test-long: tools ## run the rest, for a release, and draw more examples where tests draw them
-	@-$(MAKE) --keep-going etcd-versions judges terraform kubernetes
-	@-test "$$(id -u)" != 0 || $(MAKE) trees
+test-long: tools ## run the remaining tests before a release, with more Hypothesis examples
+	@-$(MAKE) --keep-going etcd-versions validators terraform kubernetes
+	@-test "$$(id -u)" != 0 || $(MAKE) rootfs
 	$(TEST) -m "long or hypothesis" --hypothesis-profile=many
 
 .PHONY: test-unit
@@ -188,11 +199,11 @@ test-unit: .venv/stamp ## run the tests that need no etcd, no sam and no network
 .PHONY: test-stack
 test-stack: tools ## run the tests that deploy stacks; MACHINES=container boots Debian for all of them
 	@-$(MAKE) --keep-going etcd-versions
-	@test $(MACHINES) != container || $(MAKE) trees
+	@test $(MACHINES) != container || $(MAKE) rootfs
 	@MACHINES=$(MACHINES) $(PY) -m pytest -rfEs -m stack
 
 .PHONY: check
-check: .venv/stamp .tools/checks/stamp ## ruff, mypy, import-linter, cfn-lint, checkov, and what earlier releases promised
+check: .venv/stamp .tools/checks/stamp ## run ruff, mypy, import-linter, cfn-lint, checkov, and the compatibility check against earlier releases
 	@.venv/bin/ruff check $(SOURCES)
 	@.venv/bin/ruff format --check $(SOURCES)
 	@.venv/bin/mypy
@@ -203,60 +214,60 @@ check: .venv/stamp .tools/checks/stamp ## ruff, mypy, import-linter, cfn-lint, c
 	@.tools/checks/bin/checkov --framework cloudformation --skip-download --quiet --compact $(TEMPLATES:%=--file %)
 
 .PHONY: format
-format: .venv/stamp ## format the code and mend what ruff can mend
+format: .venv/stamp ## format the code and apply ruff's automatic fixes
 	@.venv/bin/ruff check --fix-only --quiet $(SOURCES)
 	@.venv/bin/ruff format $(SOURCES)
 
 # ---- build, demo, playground ----
 
 .PHONY: build
-build: .tools/sam/stamp ## sam build: the function and its layers, ready for sam deploy; also puts etcd-resize beside sam
-	@# A hook that is not this project's stays as it is.
+build: .tools/sam/stamp ## build the functions and layers for sam deploy, and install etcd-resize next to sam
+	@# Do not overwrite a git hook that belongs to something else.
 	@test ! -d .git/hooks || for hook in .git/hooks/post-merge .git/hooks/post-rewrite .git/hooks/post-checkout; do \
 		if test ! -e $$hook || grep -q '^# etcd-resize:' $$hook; then install -m 755 scripts/stale_build.sh $$hook; fi; done
 	@rm -rf .aws-sam
 	@echo "build: the functions and their packages"
-	@# sam's output is shown only after a failure. Its advice is sam deploy --guided, which writes the size into samconfig.toml
+	@# sam's output is shown only after a failure. It recommends sam deploy --guided, which would store the size in samconfig.toml.
 	@output=$$($(SAM) build 2>&1) || { echo "$$output"; exit 1; }
 	@$(PREPACK) .aws-sam/run-make-build-first/template.yaml
 	@echo "build: ready. Create or update the cluster with sam deploy, as README.md says."
 
 .PHONY: release
-release: .venv/stamp ## write a release into build: what others need to create a cluster without this repository
+release: .venv/stamp ## write the release files into build; they create a cluster without this repository
 	@$(PY) -m scripts.release
 
 .PHONY: user-data
-user-data: .venv/stamp ## print what an instance would get of your UserData; FILE=, DIALECT=, and any parameter of the stack
+user-data: .venv/stamp ## print the UserData that an instance would receive; takes FILE=, DIALECT= and any stack parameter
 	@$(PY) -m scripts.user_data
 
 .PHONY: demo
 demo: tools ## resize a real cluster 1, 3, 5, 3, 1 here, under continuous writes; DEMO=replace, upgrade; MACHINES=container
 	@test $(DEMO) != upgrade || $(MAKE) etcd-versions || true
-	@$(PY) -m playground.demo --demo $(DEMO) --machines $(MACHINES) $(CHOSEN)
+	@$(PY) -m playground.demo --demo $(DEMO) --machines $(MACHINES) $(PLAYGROUND_OPTIONS)
 
 .PHONY: aws-trial
-aws-trial: tools ## try in your AWS account what this project assumes of AWS; for less than a dollar, asks first; PLAYGROUND=1 tries it here
-	@$(PY) -m scripts.aws_trial $(if $(PLAYGROUND),--playground $(CHOSEN))
+aws-trial: tools ## check this project's assumptions in your AWS account; costs less than a dollar, asks for confirmation; PLAYGROUND=1 runs it locally
+	@$(PY) -m scripts.aws_trial $(if $(PLAYGROUND),--playground $(PLAYGROUND_OPTIONS))
 
 .PHONY: restore-demo
-restore-demo: tools ## kill a cluster of 1,000,000 keys, have them all again from its snapshot; KEYS=
-	@$(PY) -m playground.demo.restore $(KEYS:%=--keys %) $(CHOSEN)
+restore-demo: tools ## destroy a cluster with 1,000,000 keys and restore it from its snapshot; takes KEYS=
+	@$(PY) -m playground.demo.restore $(KEYS:%=--keys %) $(PLAYGROUND_OPTIONS)
 
 .PHONY: picture
-picture: .venv/stamp ## put the last demo's timeline into docs, for the README
+picture: .venv/stamp ## copy the last demo's timeline into docs, for the README
 	@$(PY) -m playground.demo.page build/demo/result.json docs/demo.svg
 
 .PHONY: faults
-faults: tools ## cause every fault of the table during resizes, and see what holds
+faults: tools ## inject every listed fault during resizes, and check the guarantees
 	@$(PY) -m playground.faults
 
 .PHONY: promises
-promises: .venv/stamp ## make faults on the newest etcd, and write its figures into docs/promises.md; about an hour
+promises: .venv/stamp ## run make faults on the newest etcd, and write the results into docs/promises.md; about an hour
 	@ETCD_VERSION=$$($(PY) -c 'from playground.host import tools; print(tools.SUPPORTED_ETCD_VERSIONS[-1])') $(MAKE) faults
 	@$(PY) -m playground.faults.promises build/faults/result.json
 
 .PHONY: bench
-bench: tools ## measure how long it takes to add members while clients write, beside a bare script, and sam beside etcd-resize; 18 minutes, on a quiet machine
+bench: tools ## time adding members under writes, compared with a plain script, and compare sam with etcd-resize; 18 minutes, on an idle machine
 	@$(PY) -m bench
 
 .PHONY: bench-page
@@ -278,21 +289,22 @@ bench-patroni: tools .tools/clients/stamp ## count the primaries that 300 Patron
 
 .PHONY: up
 up: tools ## start the playground: a local CloudFormation and machines that boot etcd; MACHINES=container, ACCOUNT=new
-	@$(PY) -m playground up --machines $(MACHINES) $(ACCOUNT:%=--account %) $(CHOSEN)
+	@$(PY) -m playground up --machines $(MACHINES) $(ACCOUNT:%=--account %) $(PLAYGROUND_OPTIONS)
 
-.PHONY: trees
-trees: .venv/stamp ## build the Debian 12 and 13 that container machines boot, once for all checkouts (root)
+.PHONY: rootfs trees
+rootfs: .venv/stamp ## build the Debian 12 and 13 root file systems of container machines, once for all checkouts (root)
 	@$(PY) -m playground trees
+trees: rootfs ## an alias of rootfs
 
 .PHONY: status
-status: .venv/stamp ## show what runs in the playground
+status: .venv/stamp ## show what is running in the playground
 	@$(PY) -m playground status
 
 .PHONY: down
-down: .venv/stamp ## end the playground
+down: .venv/stamp ## stop the playground
 	@$(PY) -m playground down
 
 .PHONY: clean
-clean: ## remove everything that the targets above made
+clean: ## remove everything that the other targets have created
 	@test ! -e .playground/state.json || $(MAKE) down
 	rm -rf .venv .tools .playground .aws-sam build .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

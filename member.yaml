@@ -82,7 +82,7 @@ Conditions:
   HasInstanceProfile: !Not [!Equals [!Ref MachineInstanceProfile, '']]
 
 Resources:
-  NetworkInterface: # the member's address, known before its instance boots; another marker has another, so is another member
+  NetworkInterface: # The member's address, known before its instance boots. Another marker has another address, and so is another member.
     Type: AWS::EC2::NetworkInterface
     Condition: Blue
     Properties:
@@ -91,7 +91,7 @@ Resources:
       GroupSet: [!Ref SecurityGroupId]
       Tags:
         - {Key: Name, Value: !Ref MemberName}
-        - {Key: 'etcd-resize:provider', Value: !Ref Provider} # what the policies go by
+        - {Key: 'etcd-resize:provider', Value: !Ref Provider} # The IAM policies match this tag.
 
   GreenInterface:
     Type: AWS::EC2::NetworkInterface
@@ -102,9 +102,9 @@ Resources:
       GroupSet: [!Ref SecurityGroupId]
       Tags:
         - {Key: Name, Value: !Ref MemberName}
-        - {Key: 'etcd-resize:provider', Value: !Ref Provider} # what the policies go by
+        - {Key: 'etcd-resize:provider', Value: !Ref Provider} # The IAM policies match this tag.
 
-  PublicAddress: # its answer is the private address, so that no instance is launched before this is done
+  PublicAddress: # Returns the private address, so that the instance is launched only after this resource is complete.
     Type: Custom::EtcdPublicAddress
     Condition: SetsPublicAddress
     Properties:
@@ -118,7 +118,7 @@ Resources:
       SubnetId: !Ref SubnetId
       PublicAddresses: !Ref PublicAddresses
 
-  Member: # answers with the UserData. It changes no cluster: that is the parent's Cluster alone
+  Member: # Returns the UserData. Only the parent stack's Cluster resource changes the cluster.
     Type: Custom::EtcdMember
     Properties:
       ServiceToken: !Ref Provider
@@ -134,7 +134,7 @@ Resources:
           - !GetAtt GreenInterface.PrimaryPrivateIpAddress
       Settings: !Ref Settings
 
-  UserData1: # an answer has 4 KB, and AWS does not say how long the token in a presigned URL can be
+  UserData1: # A response is limited to 4 KB, and AWS documents no maximum length for the token in a presigned URL.
     Type: Custom::EtcdMember
     Properties:
       ServiceToken: !Ref Provider
@@ -152,7 +152,7 @@ Resources:
       After: !GetAtt Member.UserData
       Part: 2
 
-  Instance: # all of it comes from the Member's answer, which never changes: no update reboots or replaces it
+  Instance: # Its properties come from Member's response, which never changes, so no update reboots or replaces it.
     Type: AWS::EC2::Instance
     Properties:
       ImageId: !GetAtt Member.ImageId
@@ -162,20 +162,20 @@ Resources:
       NetworkInterfaces:
         - {DeviceIndex: '0', NetworkInterfaceId: !If [Blue, !Ref NetworkInterface, !Ref GreenInterface]}
       MetadataOptions:
-        HttpTokens: !GetAtt Member.HttpTokens # required, but for CoreOS, which knows no tokens
+        HttpTokens: !GetAtt Member.HttpTokens # "required", except for CoreOS, which does not support IMDSv2.
         HttpPutResponseHopLimit: 1
       BlockDeviceMappings:
-        - DeviceName: !GetAtt Member.RootDevice # the image's own name for it, or there would be another volume
+        - DeviceName: !GetAtt Member.RootDevice # Must be the image's root device name, or EC2 adds a second volume.
           Ebs: {VolumeSize: !GetAtt Member.VolumeSize, VolumeType: gp3, Encrypted: true, DeleteOnTermination: true}
       PropagateTagsToVolumeOnCreation: true
       Tags:
         - {Key: Name, Value: !GetAtt Member.Name}
-        - {Key: 'etcd-resize:provider', Value: !Ref Provider} # what the policies go by
+        - {Key: 'etcd-resize:provider', Value: !Ref Provider} # The IAM policies match this tag.
 
-  PublishedNames: # by a function, which tries again while Route 53 works on the names of another member
+  PublishedNames: # A custom resource, because it must retry while Route 53 is changing the records of another member.
     Type: Custom::EtcdNames
     Condition: PublishesNames
-    DependsOn: Instance # so the names never lead to an address without one, and the instance does not wait for them
+    DependsOn: Instance # The names never resolve to an address without an instance, and the instance does not wait for them.
     Properties:
       ServiceToken: !Ref NetworkProvider
       ServiceTimeout: 180
@@ -189,16 +189,16 @@ Resources:
       Marker: !Ref Colour
       Tls: !Ref Tls
 
-  Names: # while a member is replaced, its names have the addresses of the old and the new instance
+  Names: # While a member is replaced, its names resolve to both the old and the new instance.
     Type: AWS::Route53::RecordSetGroup
     Condition: BlueNames
-    DependsOn: Instance # so the names never lead to an address without one, and the instance does not wait for them
+    DependsOn: Instance # The names never resolve to an address without an instance, and the instance does not wait for them.
     Properties:
       HostedZoneId: !Ref HostedZoneId
       RecordSets:
         - Name: !Sub ${MemberName}.${Domain}
           Type: A
-          TTL: '10' # seconds: a client knows the new address long before the old member leaves
+          TTL: '10' # In seconds. Clients learn the new address long before the old member leaves.
           MultiValueAnswer: true
           SetIdentifier: !Sub ${MemberName}-blue
           ResourceRecords: [!GetAtt NetworkInterface.PrimaryPrivateIpAddress]
@@ -221,16 +221,16 @@ Resources:
           SetIdentifier: !Sub ${MemberName}-blue
           ResourceRecords: [!Sub '0 1 2380 ${MemberName}.${Domain}']
 
-  GreenNames: # with another weight: whether two such records may have the same value, AWS does not say
+  GreenNames: # Uses another weight, because AWS does not document whether two weighted records may have the same value.
     Type: AWS::Route53::RecordSetGroup
     Condition: GreenNames
-    DependsOn: Instance # so the names never lead to an address without one, and the instance does not wait for them
+    DependsOn: Instance # The names never resolve to an address without an instance, and the instance does not wait for them.
     Properties:
       HostedZoneId: !Ref HostedZoneId
       RecordSets:
         - Name: !Sub ${MemberName}.${Domain}
           Type: A
-          TTL: '10' # seconds: a client knows the new address long before the old member leaves
+          TTL: '10' # In seconds. Clients learn the new address long before the old member leaves.
           MultiValueAnswer: true
           SetIdentifier: !Sub ${MemberName}-green
           ResourceRecords: [!GetAtt GreenInterface.PrimaryPrivateIpAddress]

@@ -37,7 +37,7 @@ Resources:
       EnableDnsHostnames: true
       Tags: [{Key: Name, Value: !Ref 'AWS::StackName'}]
 
-  # --- private: the members, and the function that talks to them ---
+  # --- Private subnets, for the members and the etcd proxy function ---------------------------------------------------
 
   Private1:
     Type: AWS::EC2::Subnet
@@ -55,7 +55,7 @@ Resources:
     Type: AWS::EC2::Subnet
     Properties:
       VpcId: !Ref Vpc
-      # of the zones, written twice: an account with two gets the first one again
+      # The list of zones is repeated, so that an account with only two zones gets the first one again.
       AvailabilityZone: !If [FirstZones, !Select [2, !Split [',', !Join [',', [!Join [',', !GetAZs ''], !Join [',', !GetAZs '']]]]], !Select [2, !Ref Zones]]
       CidrBlock: !Select [3, !Cidr [!Ref Range, 4, 8]]
 
@@ -75,14 +75,14 @@ Resources:
     Type: AWS::EC2::Route
     Condition: WithNat
     Properties: {RouteTableId: !Ref PrivateRoutes, DestinationCidrBlock: 0.0.0.0/0, NatGatewayId: !Ref Nat}
-  S3Endpoint: # free
+  S3Endpoint: # A gateway endpoint costs nothing.
     Type: AWS::EC2::VPCEndpoint
     Properties:
       VpcId: !Ref Vpc
       ServiceName: !Sub com.amazonaws.${AWS::Region}.s3
       RouteTableIds: [!Ref PrivateRoutes]
 
-  # --- public: the NAT gateway. One is enough: a cluster that runs needs none ---
+  # --- The public subnet with the NAT gateway. One is enough, because a running cluster does not need it --------------
 
   Public:
     Type: AWS::EC2::Subnet
@@ -116,8 +116,8 @@ Resources:
     DependsOn: [ToTheInternet, PublicRoutes1]
     Properties: {SubnetId: !Ref Public, AllocationId: !GetAtt NatAddress.AllocationId}
 
-  # --- names that stacks with a cluster have for something else: CloudFormation refuses at once to change a resource's
-  # type, so this template can never take the place of theirs, and delete their cluster ---
+  # --- Guards: cluster stacks use these logical IDs for other types. CloudFormation immediately rejects a change of a
+  # resource's type, so this template cannot replace theirs and delete their cluster ---
 
   Etcd:
     Type: AWS::CloudFormation::WaitConditionHandle

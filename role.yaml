@@ -40,7 +40,7 @@ Resources:
   Role:
     Type: AWS::IAM::Role
     Properties:
-      RoleName: etcd-resize # by which the command etcd-resize finds it
+      RoleName: etcd-resize # The command etcd-resize finds the role by this name.
       Description: CloudFormation creates, changes and deletes etcd clusters with this role
       AssumeRolePolicyDocument:
         Version: '2012-10-17'
@@ -55,7 +55,7 @@ Resources:
           PolicyDocument:
             Version: '2012-10-17'
             Statement:
-              - Effect: Allow # to the nested stacks
+              - Effect: Allow # Passes the role to the nested stacks.
                 Action: iam:PassRole
                 Resource: !Sub arn:${AWS::Partition}:iam::${AWS::AccountId}:role/etcd-resize
                 Condition: {StringEquals: {'iam:PassedToService': cloudformation.amazonaws.com}}
@@ -81,13 +81,13 @@ Resources:
           PolicyDocument:
             Version: '2012-10-17'
             Statement:
-              - Effect: Allow # watch.yaml has the form of SAM
+              - Effect: Allow # watch.yaml uses the SAM transform.
                 Action: cloudformation:CreateChangeSet
                 Resource: !Sub arn:${AWS::Partition}:cloudformation:*:aws:transform/Serverless-2016-10-31
-              - Effect: Allow # which image the parameter ImageId names
+              - Effect: Allow # Resolves the parameter ImageId.
                 Action: ssm:GetParameters
                 Resource: !Sub arn:${AWS::Partition}:ssm:*::parameter/aws/service/*
-              - Effect: Allow # one of the account's own, which has this tag
+              - Effect: Allow # The account's own parameters, if they have this tag.
                 Action: ssm:GetParameters
                 Resource: !Sub arn:${AWS::Partition}:ssm:*:${AWS::AccountId}:parameter/*
                 Condition: {StringEquals: {'aws:ResourceTag/etcd-resize': image}}
@@ -95,7 +95,7 @@ Resources:
                 - HasUploadBucket
                 - {Effect: Allow, Action: 's3:GetObject*', Resource: !Sub 'arn:${AWS::Partition}:s3:::${UploadBucket}/*'}
                 - !Ref AWS::NoValue
-      Tags: # for the command etcd-resize
+      Tags: # The command etcd-resize reads these tags.
         - {Key: 'etcd-resize:revision', Value: '20'}
         - {Key: 'etcd-resize:stack', Value: !Ref 'AWS::StackId'}
         - {Key: 'etcd-resize:boundary', Value: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]}
@@ -113,7 +113,7 @@ Resources:
       PolicyDocument:
         Version: '2012-10-17'
         Statement:
-          - Effect: Allow # to start an instance whose volume has a key of the account's own
+          - Effect: Allow # To start an instance whose volume is encrypted with a customer managed key.
             Action: kms:CreateGrant
             Resource: !Sub arn:${AWS::Partition}:kms:*:${AWS::AccountId}:key/*
             Condition: {StringLike: {'kms:ViaService': ec2.*}}
@@ -264,17 +264,17 @@ Resources:
       PolicyDocument:
         Version: '2012-10-17'
         Statement:
-          - Effect: Deny # a key with an alias is not the key of a cluster
+          - Effect: Deny # A key with an alias does not belong to a cluster.
             Action:
               [kms:DisableKeyRotation, kms:EnableKeyRotation, kms:PutKeyPolicy, kms:ScheduleKeyDeletion,
                kms:TagResource, kms:UntagResource, kms:UpdateKeyDescription]
             Resource: '*'
             Condition: {'ForAnyValue:StringLike': {'kms:ResourceAliases': alias/*}}
-          - Effect: Allow # volumes, if the account encrypts them or the image with a key of its own
+          - Effect: Allow # For volumes, if the account encrypts them or the image with a customer managed key.
             Action: [kms:CreateGrant, kms:Decrypt, kms:GenerateDataKeyWithoutPlaintext, 'kms:ReEncrypt*']
             Resource: !Sub arn:${AWS::Partition}:kms:*:${AWS::AccountId}:key/*
             Condition: {StringLike: {'kms:ViaService': ec2.*}}
-          - Effect: Allow # what only earlier releases create, and an update deletes
+          - Effect: Allow # Resources that only earlier releases create, and that an update deletes.
             Action:
               - cloudwatch:DeleteDashboards
               - cloudwatch:GetDashboard

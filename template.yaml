@@ -16,8 +16,8 @@ Metadata:
     ReadmeUrl: README.md
     Labels: [etcd, cloudformation, custom-resource]
     SemanticVersion: 0.6.0
-  EtcdResize: {ServiceRoleRevision: 20} # the revision of role.yaml that this template needs; `make role` writes it
-  cfn-lint: {config: {ignore_checks: [W2001]}} # unused parameters, TlsGeneration and ManagedBy; test_template.py looks at the others
+  EtcdResize: {ServiceRoleRevision: 20} # The revision of role.yaml that this template needs. `make role` writes it.
+  cfn-lint: {config: {ignore_checks: [W2001]}} # TlsGeneration and ManagedBy are unused on purpose. A unit test checks the other parameters.
   AWS::CloudFormation::Interface:
     ParameterGroups:
       - Label: {default: Cluster}
@@ -376,7 +376,7 @@ Parameters:
   ProtectMachines:
     Type: String
     Default: 'true'
-    AllowedValues: ['true', 'false', 'True', 'False'] # the last two are what sam reads in a file
+    AllowedValues: ['true', 'false', 'True', 'False'] # sam converts the values in a parameter file to the last two.
     Description: Whether EC2 protects the instances of voting members from being stopped or terminated.
   HealAfterMinutes:
     Type: Number
@@ -502,7 +502,7 @@ Parameters:
       and a dashboard, which costs more.
 
 Mappings:
-  PassOn: # the code of the functions that have the names of release 0.2
+  PassOn: # The code of the functions that keep the names of release 0.2, and forward each request.
     Code:
       Python: |
         import json
@@ -551,28 +551,28 @@ Conditions:
   WithTls: !Equals [!Ref Tls, 'on']
   Arm64: !Equals [!Ref Architecture, arm64]
   X8664: !Equals [!Ref Architecture, x86_64]
-  # Not for a stack whose name ends in -etcd: x-etcd-health is the function of today in the stack x, and that of old in x-etcd
+  # Not for a stack whose name ends in -etcd: the old function name of the stack x-etcd is the current one of the stack x.
   PassesOn: !Equals [!Sub '${AWS::StackName}/', !Select [0, !Split [-etcd/, !Sub '${AWS::StackName}/']]]
 
-# Why functions and log groups, here and in watch.yaml, skip checks of checkov:
+# Why functions and log groups, here and in watch.yaml, skip these checks of checkov:
 # CKV_AWS_115: Reserved concurrency takes from the account's pool, and an account with a small pool could not create the
 #   function at all. CloudFormation sends one event at a time, and two reports, snapshots or checks at once do no harm.
 # CKV_AWS_116: The caller waits for the answer, or a schedule runs the function again and an alarm counts its errors. A
-#   dead letter queue would keep events with a key in them, or with the URL by which they are answered.
+#   dead letter queue would store events that contain a private key or a response URL.
 # CKV_AWS_117: The function calls no member, only AWS's APIs, which a VPC may not reach.
-# CKV_AWS_158: The logs have no event and no secret, and CloudWatch encrypts them with its own key. If a key of the
-#   user's was deleted before the stack, the function could not log.
+# CKV_AWS_158: The logs contain no events and no secrets, and CloudWatch encrypts them with its own key. If a customer
+#   managed key were deleted before the stack, the function could not log.
 # CKV_AWS_173: The environment has names and sizes and no secret, and Lambda encrypts it with its own key.
 Resources:
-  # `sam delete` deletes what `sam deploy` has uploaded, although other stacks use the same files. It looks for them in the
-  # bucket of the first resource that names one. So this names a bucket that nobody can have, and sam finds none.
+  # `sam delete` deletes the files that `sam deploy` has uploaded, although other stacks use them too. It looks for them in the
+  # bucket of the first resource that names one. This resource names a bucket that cannot exist, so sam finds no files.
   Uploads:
     Type: AWS::ApiGateway::RestApi
     Condition: Never
     Properties:
       BodyS3Location: {Bucket: amzn-s3-demo-none, Key: other-stacks-may-need-the-uploads}
 
-  # --- the provider: all that the function needs is referred to by it, so that it is deleted after it -----------------
+  # --- The provider. It refers to everything that it needs, so that CloudFormation deletes those resources after it ---
 
   Provider:
     Type: AWS::Serverless::Function
@@ -582,7 +582,7 @@ Resources:
       checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}, {id: CKV_AWS_173}]}
     Properties:
       Description: !Sub Adds and removes the members of the etcd cluster ${ClusterName}
-      FunctionName: !Sub ${AWS::StackName}-etcd-resize # by name, because its own role's policy speaks of it
+      FunctionName: !Sub ${AWS::StackName}-etcd-resize # A fixed name, because the policy of its own role refers to it.
       Runtime: python3.13
       Architectures: [!Ref Architecture]
       Handler: etcd_resize.entry.provider
@@ -591,23 +591,23 @@ Resources:
         - !If [Arm64, !Ref PackagesArm64, !Ref PackagesX8664]
         - !If [Arm64, !Ref CertificatesArm64, !Ref CertificatesX8664]
       MemorySize: 512
-      EphemeralStorage: {Size: 10240} # for a snapshot whose leases are revoked
+      EphemeralStorage: {Size: 10240} # Room for a snapshot while its leases are revoked.
       Timeout: 900
       Role: !GetAtt ProviderRole.Arn
       LoggingConfig: {LogGroup: !Ref ProviderLog}
-      EventInvokeConfig: {MaximumRetryAttempts: 2, MaximumEventAgeInSeconds: 3600} # an event that does not end is run again
-      VpcConfig: {SubnetIds: [], SecurityGroupIds: []} # earlier releases had it in the VPC
+      EventInvokeConfig: {MaximumRetryAttempts: 2, MaximumEventAgeInSeconds: 3600} # Lambda retries an event after a timeout or a crash.
+      VpcConfig: {SubnetIds: [], SecurityGroupIds: []} # Earlier releases ran this function in the VPC.
       Environment:
         Variables:
           BUCKET: !Ref Snapshots
           KMS_KEY: !If [WithTls, !GetAtt CertificatesKey.Arn, '']
-          INSIDE: !Ref Inside # which is therefore deleted later, after the last snapshot
+          INSIDE: !Ref Inside # This reference keeps Inside until the last snapshot is taken.
       Events:
-        Renewal: # of certificates
+        Renewal: # Renews the certificates.
           Type: Schedule
           Properties: {Schedule: rate(1 hour), Input: '{"renew": true}'}
 
-  Inside: # the only function in the VPC. The others ask it to talk to members
+  Inside: # The etcd proxy, and the only function in the VPC. The other functions reach the members through it.
     Type: AWS::Serverless::Function
     Metadata:
       BuildMethod: makefile
@@ -615,7 +615,7 @@ Resources:
       checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}, {id: CKV_AWS_173}]}
     Properties:
       Description: !Sub Talks to the members of the etcd cluster ${ClusterName} for the other functions
-      FunctionName: !Sub ${AWS::StackName}-etcd-inside # by name, because policies speak of it
+      FunctionName: !Sub ${AWS::StackName}-etcd-inside # A fixed name, because policies refer to it.
       Runtime: python3.13
       Architectures: [!Ref Architecture]
       Handler: etcd_resize.entry.inside
@@ -631,8 +631,8 @@ Resources:
       Environment:
         Variables:
           BUCKET: !Ref Snapshots
-          SUBNETS: !Join [', ', !Ref SubnetIds] # for an error message
-          # Never read: it makes the function outlive the endpoint through which it stores snapshots
+          SUBNETS: !Join [', ', !Ref SubnetIds] # Used only in an error message.
+          # Never read. The reference orders the function after the S3 endpoint through which it stores snapshots.
           STORES_THROUGH: !If [HasRouteTables, !Ref SharedEndpoint, the subnets' own route]
 
   InsideLog:
@@ -720,7 +720,7 @@ Resources:
       LogGroupName: !Sub /aws/lambda/${AWS::StackName}-etcd-resize
       RetentionInDays: !Ref LogRetentionDays
 
-  ProviderRole: # its policies are inside it: a policy of its own would be deleted while the function still needs it
+  ProviderRole: # The policies are inline, because a separate policy would be deleted while the function still needs it.
     Type: AWS::IAM::Role
     Properties:
       AssumeRolePolicyDocument:
@@ -731,41 +731,41 @@ Resources:
             Action: sts:AssumeRole
       PermissionsBoundary: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref AWS::NoValue]
       ManagedPolicyArns: [!Ref InterfacesPolicy, !If [HasEtcdPassword, !Ref EtcdPasswordPolicy, !Ref AWS::NoValue]]
-      Policies: # tests/stack/test_permissions.py compares them with the calls of a whole run
+      Policies: # A stack test compares these policies with the API calls of a whole run.
         - PolicyName: log
           PolicyDocument:
             Version: '2012-10-17'
             Statement:
               - Effect: Allow
                 Action: [logs:CreateLogStream, logs:PutLogEvents]
-                Resource: !GetAtt ProviderLog.Arn # which ends in :*, its streams
+                Resource: !GetAtt ProviderLog.Arn # This ARN ends in :*, so it covers the log streams.
         - PolicyName: journal-and-snapshots
           PolicyDocument:
             Version: '2012-10-17'
-            Statement: # of any cluster: other stacks use this function too, see examples/one-more-member.yaml
+            Statement: # For any cluster name, because other stacks use this function too. See examples/one-more-member.yaml.
               - Effect: Allow
-                Action: s3:GetObject # of userdata for the machine's sake, whose URL the function signs
+                Action: s3:GetObject # Includes userdata, which the instances download with a presigned URL.
                 Resource:
-                  - !Sub ${Snapshots.Arn}/*/cluster.json # of release 0.2, which is read once
+                  - !Sub ${Snapshots.Arn}/*/cluster.json # Written by release 0.2, and read once.
                   - !Sub ${Snapshots.Arn}/*/stacks/*
                   - !Sub ${Snapshots.Arn}/*/members/*
                   - !Sub ${Snapshots.Arn}/*/userdata/*
-                  - !Sub ${Snapshots.Arn}/*/etcd/* # also for the instances, with URLs that the function signs
+                  - !Sub ${Snapshots.Arn}/*/etcd/* # The instances also read these, with presigned URLs.
                   - !Sub ${Snapshots.Arn}/*/pki/*
-                  - !Sub ${Snapshots.Arn}/*/client/* # whether it must be renewed, and whether a caller can read it
-                  - !Sub ${Snapshots.Arn}/*/restore/* # the data with which a cluster begins anew
-                  - !Sub ${Snapshots.Arn}/*/snapshots/* # a repair compares them with the members' data
-                  - !If # what the user has put there
+                  - !Sub ${Snapshots.Arn}/*/client/* # To check whether the client certificate needs renewal, and whether a caller can read it.
+                  - !Sub ${Snapshots.Arn}/*/restore/* # The data from which a cluster is recovered.
+                  - !Sub ${Snapshots.Arn}/*/snapshots/* # A repair compares the snapshots with the members' data.
+                  - !If # Files that the user has uploaded.
                     - AdoptsAuthority
                     - !Sub arn:${AWS::Partition}:s3:::${ExistingTlsBucketKey}
                     - !Ref AWS::NoValue
-                  - !If # that one snapshot, wherever it is: what follows s3:// in RestoreFrom
+                  - !If # The snapshot that RestoreFrom names, in any bucket.
                     - Restores
                     - !Sub
                       - arn:${AWS::Partition}:s3:::${Snapshot}
                       - {Snapshot: !Select [1, !Split ['s3://', !Ref RestoreFrom]]}
                     - !Ref AWS::NoValue
-                  - !If # the same for BaseUserData
+                  - !If # The object that BaseUserData names, in any bucket.
                     - UserDataIsInBucket
                     - !Sub
                       - arn:${AWS::Partition}:s3:::${UserData}
@@ -783,9 +783,9 @@ Resources:
               - Effect: Allow
                 Action: [s3:AbortMultipartUpload, s3:PutObject]
                 Resource:
-                  - !Sub ${Snapshots.Arn}/*/restore/* # also for the instances, with URLs that the function signs
+                  - !Sub ${Snapshots.Arn}/*/restore/* # The instances also write these, with presigned URLs.
                   - !Sub ${Snapshots.Arn}/*/snapshots/last-*
-              - !If # what a cluster in another region needs besides a snapshot
+              - !If # The files that a cluster in another region needs besides a snapshot.
                 - CopiesSnapshots
                 - Effect: Allow
                   Action: s3:PutObject
@@ -793,11 +793,11 @@ Resources:
                 - !Ref AWS::NoValue
               - !If
                 - CopiesSnapshots
-                - Effect: Allow # whether copies there can be deleted
+                - Effect: Allow # To check whether the copies in that bucket can be deleted.
                   Action: s3:GetBucketObjectLockConfiguration
                   Resource: !Sub arn:${AWS::Partition}:s3:::${SnapshotCopyBucket}
                 - !Ref AWS::NoValue
-              - Effect: Allow # not by s3:prefix: no GetObject has one, and a missing object must not look like a forbidden one
+              - Effect: Allow # No s3:prefix condition: GetObject has no prefix, so S3 would report a missing object as forbidden.
                 Action: s3:ListBucket
                 Resource: !GetAtt Snapshots.Arn
         - PolicyName: inside
@@ -811,25 +811,25 @@ Resources:
           PolicyDocument:
             Version: '2012-10-17'
             Statement:
-              - Effect: Allow # the stack's status, and the replacement markers of its members
+              - Effect: Allow # To read the stack's status, and the replacement markers of its members.
                 Action: cloudformation:DescribeStacks
                 Resource:
                   - !Sub arn:${AWS::Partition}:cloudformation:${AWS::Region}:${AWS::AccountId}:stack/${AWS::StackName}/*
                   - !Sub arn:${AWS::Partition}:cloudformation:${AWS::Region}:${AWS::AccountId}:stack/${AWS::StackName}-Member*/*
-              - Effect: Allow # whether an earlier stack of this name failed before it had restored its snapshot
+              - Effect: Allow # To check whether an earlier stack of this name failed before it had restored its snapshot.
                 Action: cloudformation:DescribeStackEvents
                 Resource: !Sub arn:${AWS::Partition}:cloudformation:${AWS::Region}:${AWS::AccountId}:stack/${AWS::StackName}/*
               - Effect: Allow
                 Action: cloudformation:ListStacks
-                Resource: '*' # CloudFormation knows no resource for it
+                Resource: '*' # This action has no resource-level permissions.
         - PolicyName: instances
           PolicyDocument:
             Version: '2012-10-17'
             Statement:
-              - Effect: Allow # whose instance it is, before a certificate is signed for it, and whether it is stopped
+              - Effect: Allow # To check an instance's owner before signing its certificate, and to detect a stopped instance.
                 Action: [ec2:DescribeImages, ec2:DescribeInstances, ec2:DescribeInstanceStatus]
-                Resource: '*' # EC2 knows no resource for them
-              - Effect: Allow # whether it may be terminated, and why it does not answer. An attribute is also the UserData
+                Resource: '*' # These actions have no resource-level permissions.
+              - Effect: Allow # To read an instance's termination protection, and to diagnose why it does not respond. The attributes include the UserData.
                 Action: [ec2:DescribeInstanceAttribute, ec2:GetConsoleOutput]
                 Resource: !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:instance/*
                 Condition:
@@ -843,7 +843,7 @@ Resources:
                   StringEquals:
                     aws:ResourceTag/etcd-resize:provider: !Sub
                       arn:${AWS::Partition}:lambda:${AWS::Region}:${AWS::AccountId}:function:${AWS::StackName}-etcd-resize
-                  'Null': # the request sets this attribute, so no other: EC2 takes one at a time
+                  'Null': # The request must set this attribute. EC2 accepts only one attribute per request, so it can set no other.
                     ec2:Attribute/DisableApiTermination: 'false'
               - Effect: Allow
                 Action: ec2:ModifyInstanceAttribute
@@ -855,8 +855,8 @@ Resources:
                   'Null':
                     ec2:Attribute/DisableApiStop: 'false'
 
-  # What Lambda does to put functions into the VPC, and what their code may not. Only Inside is there. The others keep the
-  # policy until 0.6, or a rollback to an earlier release could not put them back
+  # Lambda needs these permissions to attach a function to the VPC. The function's code is denied them. Only Inside is in the
+  # VPC. The other functions keep the policy until 0.6, so that a rollback to an earlier release can attach them again.
   InterfacesPolicy:
     Type: AWS::IAM::ManagedPolicy
     Properties:
@@ -870,11 +870,11 @@ Resources:
               - ec2:CreateNetworkInterface
               - ec2:DeleteNetworkInterface
               - ec2:UnassignPrivateIpAddresses
-            # as Lambda's documentation has it: with less, it refuses to make the function
-            Resource: !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:*:*/* # a shared subnet has another account's number
+            # As in Lambda's documentation. With fewer permissions, Lambda refuses to create the function.
+            Resource: !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:*:*/* # The ARN of a shared subnet has another account's ID.
           - Effect: Allow
             Action: [ec2:DescribeNetworkInterfaces, ec2:DescribeSubnets]
-            Resource: '*' # EC2 knows no resource for them
+            Resource: '*' # These actions have no resource-level permissions.
           - Effect: Deny
             Action:
               - ec2:AssignPrivateIpAddresses
@@ -891,9 +891,9 @@ Resources:
                   - !Sub arn:${AWS::Partition}:lambda:${AWS::Region}:${AWS::AccountId}:function:${AWS::StackName}-etcd-resize
                   - !Sub arn:${AWS::Partition}:lambda:${AWS::Region}:${AWS::AccountId}:function:${AWS::StackName}-etcd-health
                   - !Sub arn:${AWS::Partition}:lambda:${AWS::Region}:${AWS::AccountId}:function:${AWS::StackName}-etcd-upkeep
-              Bool: {'aws:ViaAWSService': 'false'} # CloudFormation may look a subnet up for it
+              Bool: {'aws:ViaAWSService': 'false'} # CloudFormation may look up a subnet on the function's behalf.
 
-  EtcdPasswordPolicy: # of every role that asks etcd
+  EtcdPasswordPolicy: # Attached to every role whose function calls etcd.
     Type: AWS::IAM::ManagedPolicy
     Condition: HasEtcdPassword
     Properties:
@@ -907,19 +907,19 @@ Resources:
               - SecretIsArn
               - !Select [0, !Split [':SecretString:', !Ref EtcdPasswordSecret]]
               - !Sub
-                - arn:${AWS::Partition}:secretsmanager:${AWS::Region}:${AWS::AccountId}:secret:${Name}-?????? # what Secrets Manager adds
+                - arn:${AWS::Partition}:secretsmanager:${AWS::Region}:${AWS::AccountId}:secret:${Name}-?????? # Secrets Manager appends a random suffix to the name.
                 - {Name: !Select [0, !Split [':SecretString:', !Ref EtcdPasswordSecret]]}
 
   ProviderSecurityGroup:
     Type: AWS::EC2::SecurityGroup
-    # Lambda needs the roles to delete the functions' network interfaces, long after the functions
+    # Lambda needs the roles to delete the functions' network interfaces, long after the functions are deleted.
     DependsOn: [InsideRole, ProviderRole, VpcGuard]
     Properties:
       GroupDescription: The function that resizes the etcd cluster
       VpcId: !Ref VpcId
 
-  # Refuses another VpcId before the security groups are replaced, and before Inside moves. Settings comes too late for this.
-  # HostedZone cannot wait for it, because NetworkRole names the zone: the rollback associates the zone with its VPC again
+  # Rejects a change of VpcId before the security groups are replaced and Inside moves. Settings runs too late for that.
+  # HostedZone cannot depend on it, because NetworkRole refers to the zone. The rollback associates the zone with its VPC again.
   VpcGuard:
     Type: Custom::EtcdVpcGuard
     Properties:
@@ -928,9 +928,9 @@ Resources:
       VpcId: !Ref VpcId
       Provider: !Sub arn:${AWS::Partition}:lambda:${AWS::Region}:${AWS::AccountId}:function:${AWS::StackName}-etcd-resize
 
-  # --- the gateway endpoint for S3. A route table takes only one, so all stacks in a VPC share it ------------------------
+  # --- The gateway endpoint for S3. A route table can have only one, so all stacks in a VPC share it ------------------
 
-  SharedEndpoint: # Inside refers to it, so it exists until the last snapshot is stored
+  SharedEndpoint: # Inside refers to it, so it exists until the last snapshot is stored.
     Type: Custom::EtcdS3Endpoint
     Condition: HasRouteTables
     DependsOn: VpcGuard
@@ -940,16 +940,16 @@ Resources:
       VpcId: !Ref VpcId
       RouteTableIds: !Ref RouteTableIds
 
-  NetworkDefaults: # remembers the defaults of the release that created the stack
+  NetworkDefaults: # Stores the defaults of the release that created the stack.
     Type: Custom::EtcdNetworkDefaults
     Properties:
       ServiceToken: !GetAtt NetworkProvider.Arn
       ServiceTimeout: 180
       Provider: !GetAtt Provider.Arn
       PublicAddresses: !Ref PublicAddresses
-      NewSnapshotCheckMemory: 512 # for a new stack. An existing one keeps what it has
+      NewSnapshotCheckMemory: 512 # Applies to a new stack. An existing stack keeps its value.
       SubnetIds: !Ref SubnetIds
-      Internet: !GetAtt Settings.Internet # what in BaseUserData needs it
+      Internet: !GetAtt Settings.Internet # The parts of BaseUserData that need internet access.
       Domain: !GetAtt Settings.Domain
       HostedZoneId: !Ref HostedZoneId
       ExistingEndpoints: !Ref ExistingEndpoints
@@ -962,7 +962,7 @@ Resources:
         - !If [AtLeast6, !GetAtt Settings.Marker6, !Ref AWS::NoValue]
         - !If [AtLeast7, !GetAtt Settings.Marker7, !Ref AWS::NoValue]
 
-  NetworkProvider: # has a role of its own, because the other functions need no permissions for the network
+  NetworkProvider: # Has its own role, because the other functions need no permissions for the network.
     Type: AWS::Serverless::Function
     Metadata:
       BuildMethod: makefile
@@ -970,7 +970,7 @@ Resources:
       checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}, {id: CKV_AWS_117}, {id: CKV_AWS_173}]}
     Properties:
       Description: !Sub Sets up the network of the etcd cluster ${ClusterName}
-      FunctionName: !Sub ${AWS::StackName}-etcd-net # by name, as the other functions
+      FunctionName: !Sub ${AWS::StackName}-etcd-net # A fixed name, like those of the other functions.
       Runtime: python3.13
       Architectures: [!Ref Architecture]
       Handler: etcd_resize.entry.network
@@ -980,7 +980,7 @@ Resources:
       Role: !GetAtt NetworkRole.Arn
       LoggingConfig: {LogGroup: !Ref NetworkLog}
       Events:
-        Awake: # a function that was idle for weeks fails once
+        Awake: # Keeps the function active. After weeks without an invocation, the first one would fail.
           Type: Schedule
           Properties: {Schedule: rate(1 day), Input: '{"awake": true}'}
 
@@ -1015,25 +1015,25 @@ Resources:
             Statement:
               - Effect: Allow
                 Action: [ec2:DescribeInstances, ec2:DescribeSubnets, ec2:DescribeVpcEndpoints]
-                Resource: '*' # EC2 knows no resource for them
-              - Effect: Allow # which members have names that release 0.4 or earlier has created
+                Resource: '*' # These actions have no resource-level permissions.
+              - Effect: Allow # To find the members whose DNS records were created by release 0.4 or earlier.
                 Action: cloudformation:ListStackResources
                 Resource:
                   - !Sub arn:${AWS::Partition}:cloudformation:${AWS::Region}:${AWS::AccountId}:stack/${AWS::StackName}/*
                   - !Sub arn:${AWS::Partition}:cloudformation:${AWS::Region}:${AWS::AccountId}:stack/${AWS::StackName}-Member*/*
-              - Effect: Allow # the public address of a member
+              - Effect: Allow # To manage the public address of a member.
                 Action: ec2:ModifyNetworkInterfaceAttribute
                 Resource:
                   - !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:network-interface/*
-                  - !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:instance/* # if it is attached
+                  - !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:instance/* # Needed if the network interface is attached.
                 Condition:
                   StringEquals:
                     aws:ResourceTag/etcd-resize:provider: !Sub
                       arn:${AWS::Partition}:lambda:${AWS::Region}:${AWS::AccountId}:function:${AWS::StackName}-etcd-resize
-              - Effect: Allow # whether an old zone can be deleted, and whether another cluster has the domain
+              - Effect: Allow # To check whether an old zone can be deleted, and whether another cluster uses the domain.
                 Action: route53:ListResourceRecordSets
                 Resource: !Sub arn:${AWS::Partition}:route53:::hostedzone/*
-              - Effect: Allow # after an update to another zone, or to none, the old one still has records
+              - Effect: Allow # After an update to another zone, or to none, the old zone still has records.
                 Action: route53:ChangeResourceRecordSets
                 Resource: !Sub arn:${AWS::Partition}:route53:::hostedzone/*
                 Condition: {'ForAllValues:StringEquals': {'route53:ChangeResourceRecordSetsActions': [DELETE]}}
@@ -1047,7 +1047,7 @@ Resources:
                 - !Ref AWS::NoValue
               - !If
                 - HasRouteTables
-                - Effect: Allow # also for an endpoint of an earlier release, which has no tag of this one
+                - Effect: Allow # Also covers an endpoint of an earlier release, which lacks this release's tag.
                   Action:
                     - ec2:CreateTags
                     - ec2:CreateVpcEndpoint
@@ -1058,7 +1058,7 @@ Resources:
                 - !Ref AWS::NoValue
               - !If
                 - HasRouteTables
-                - Effect: Allow # these actions also need the VPC and the route tables
+                - Effect: Allow # These actions also need permission for the VPC and the route tables.
                   Action: [ec2:CreateVpcEndpoint, ec2:ModifyVpcEndpoint]
                   Resource:
                     - !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:route-table/*
@@ -1066,26 +1066,26 @@ Resources:
                 - !Ref AWS::NoValue
               - !If
                 - HasRouteTables
-                - Effect: Allow # AWS lists them as needed for a new endpoint
+                - Effect: Allow # AWS lists these as required for creating an endpoint.
                   Action: [ec2:DescribeSecurityGroups, ec2:DescribeVpcs]
                   Resource: '*'
                 - !Ref AWS::NoValue
               - !If
                 - HasRouteTables
-                - Effect: Allow # a new endpoint gets the tags of the stack
+                - Effect: Allow # A new endpoint gets the tags of the stack.
                   Action: cloudformation:DescribeStacks
                   Resource: !Sub arn:${AWS::Partition}:cloudformation:${AWS::Region}:${AWS::AccountId}:stack/${AWS::StackName}/*
                 - !Ref AWS::NoValue
 
-  # --- names that no stack of another template may have: CloudFormation refuses at once to change a resource's type ------
+  # --- Guards against deploying the wrong template: CloudFormation immediately rejects a change of a resource's type ---
 
-  Etcd: # the examples call the nested stack so: this template can never take the place of theirs, and delete their cluster
+  Etcd: # The examples use this logical ID for their nested stack, so this template cannot replace theirs and delete their cluster.
     Type: AWS::CloudFormation::WaitConditionHandle
 
-  Member: # the same for examples/one-more-member.yaml
+  Member: # The corresponding guard for examples/one-more-member.yaml.
     Type: AWS::CloudFormation::WaitConditionHandle
 
-  # --- the bucket: outlives the stack, because it holds the last snapshot ---------------------------------------------
+  # --- The bucket. It outlives the stack, because it holds the last snapshot ------------------------------------------
 
   Snapshots:
     Type: AWS::S3::Bucket
@@ -1107,9 +1107,9 @@ Resources:
         Rules:
           - Id: snapshots
             Status: Enabled
-            Prefix: !Sub ${ClusterName}/snapshots/2 # the time that their names begin with; the stack's last one begins otherwise
+            Prefix: !Sub ${ClusterName}/snapshots/2 # Matches names that begin with a timestamp, which excludes the stack's last snapshot.
             ExpirationInDays: !Ref SnapshotRetentionDays
-            NoncurrentVersionExpiration: {NoncurrentDays: 7} # a week in which one that somebody deleted can be had again
+            NoncurrentVersionExpiration: {NoncurrentDays: 7} # A deleted snapshot can be recovered for a week.
           - Id: restored
             Status: Enabled
             Prefix: !Sub ${ClusterName}/restore/
@@ -1127,11 +1127,11 @@ Resources:
         IgnorePublicAcls: true
         RestrictPublicBuckets: true
 
-  CertificatesKey: # encrypts the authority's key and all that it signed; its policy says who may decrypt what
+  CertificatesKey: # Encrypts the CA's key and the certificates that it has signed. Its policy controls who may decrypt which.
     Type: AWS::KMS::Key
     Condition: WithTls
-    DependsOn: Inside # which takes a minute. KMS refuses a policy with a role that it does not see yet
-    DeletionPolicy: Delete # without the cluster nothing that it opens is of any use
+    DependsOn: Inside # Creating Inside takes a minute. KMS rejects a policy with a role that has not propagated yet.
+    DeletionPolicy: Delete # Without the cluster, the data that this key encrypts is useless.
     UpdateReplacePolicy: Delete
     Properties:
       Description: !Sub The keys and certificates of the etcd cluster ${ClusterName}
@@ -1143,7 +1143,7 @@ Resources:
           - Sid: TheAccountAdministersIt
             Effect: Allow
             Principal: {AWS: !Sub 'arn:${AWS::Partition}:iam::${AWS::AccountId}:root'}
-            Action: # all but to decrypt with it
+            Action: # Everything except decryption.
               - kms:CancelKeyDeletion
               - kms:DescribeKey
               - kms:DisableKey
@@ -1157,14 +1157,14 @@ Resources:
               - kms:ScheduleKeyDeletion
               - kms:TagResource
               - kms:UntagResource
-              - kms:UpdateKeyDescription # CloudFormation asks for it before it changes this policy: so Description stays till 0.5
-            Resource: '*' # this key: a key's policy speaks of nothing else
+              - kms:UpdateKeyDescription # CloudFormation needs this before it changes the policy, so Description stays until 0.5.
+            Resource: '*' # In a key policy, this means the key itself.
           - Sid: TheFunctionUsesIt
             Effect: Allow
             Principal: {AWS: !GetAtt ProviderRole.Arn}
             Action: [kms:Decrypt, kms:GenerateDataKey]
             Resource: '*'
-          - Sid: WhoeverIAMLetsDecryptsWhatIsShownToTheMembers # never the authority's key
+          - Sid: WhoeverIAMLetsDecryptsWhatIsShownToTheMembers # Never covers the CA's key.
             Effect: Allow
             Principal: {AWS: !Sub 'arn:${AWS::Partition}:iam::${AWS::AccountId}:root'}
             Action: kms:Decrypt
@@ -1191,7 +1191,7 @@ Resources:
             Resource: [!GetAtt Snapshots.Arn, !Sub '${Snapshots.Arn}/*']
             Condition: {Bool: {'aws:SecureTransport': 'false'}}
 
-  # --- the members' network -------------------------------------------------------------------------------------------
+  # --- The members' network -------------------------------------------------------------------------------------------
 
   MemberSecurityGroup:
     Type: AWS::EC2::SecurityGroup
@@ -1203,7 +1203,7 @@ Resources:
     Properties:
       GroupDescription: !Sub The members of the etcd cluster ${ClusterName}
       VpcId: !Ref VpcId
-      SecurityGroupIngress: # where the user's values lose the spaces around them
+      SecurityGroupIngress: # The spaces around the user's values are removed here.
         - Description: the function, which tells a new instance which cluster to join at 2378
           IpProtocol: tcp
           FromPort: 2378
@@ -1226,9 +1226,9 @@ Resources:
           - {Description: members that were there, IpProtocol: tcp, FromPort: 2379, ToPort: 2380, SourceSecurityGroupId: !Join ['', !Split [' ', !Ref ExistingSecurityGroupId]]}
           - !Ref AWS::NoValue
 
-  MembersReachMembers: # a group cannot name itself in its own rules
+  MembersReachMembers: # A separate resource, because a security group cannot refer to itself in its inline rules.
     Type: AWS::EC2::SecurityGroupIngress
-    DeletionPolicy: Retain # it goes with its group; if the instances stay, they still need it
+    DeletionPolicy: Retain # The rule is deleted with its group. If the instances are retained, they still need it.
     UpdateReplacePolicy: Delete
     Properties:
       Description: the members among themselves
@@ -1238,7 +1238,7 @@ Resources:
       ToPort: 2380
       SourceSecurityGroupId: !Ref MemberSecurityGroup
 
-  HostedZone: # each member's stack has its records; AWS lets a VPC have one private zone of a name
+  HostedZone: # Each member's stack manages its own records. A VPC can have only one private zone of each name.
     Type: AWS::Route53::HostedZone
     Condition: MakesHostedZone
     Properties:
@@ -1247,7 +1247,7 @@ Resources:
         Comment: !Sub The names of the etcd cluster ${ClusterName}
       VPCs: [{VPCId: !Ref VpcId, VPCRegion: !Ref 'AWS::Region'}]
 
-  MembersZone: # its Ref is the ID of HostedZone, which is deleted only after the members' names have left it
+  MembersZone: # Its Ref is the ID of HostedZone. It delays the zone's deletion until the members' records are removed.
     Type: Custom::EtcdZone
     Condition: MakesHostedZone
     Properties:
@@ -1255,14 +1255,14 @@ Resources:
       ServiceTimeout: 180
       HostedZoneId: !Ref HostedZone
 
-  # --- the settings: checked together before anything costs money, and kept where the function finds them ------------
+  # --- The settings. They are validated together before anything costs money, and stored for the functions ------------
 
-  Settings: # its Ref never changes, so a new setting touches no member
+  Settings: # Its Ref never changes, so a changed setting updates no member.
     Type: Custom::EtcdSettings
     Properties:
       ServiceToken: !GetAtt Provider.Arn
       ServiceTimeout: 930
-      Release: 0.6.0 # an older one is refused later
+      Release: 0.6.0 # A later update to an older release is rejected.
       ClusterName: !Ref ClusterName
       ClusterSize: !Ref ClusterSize
       ExistingEndpoints: !Ref ExistingEndpoints
@@ -1301,11 +1301,11 @@ Resources:
       Replacements: !Join [' ', [!Ref Members, !Ref Replace1, !Ref Replace2, !Ref Replace3, !Ref Replace4, !Ref Replace5, !Ref Replace6, !Ref Replace7]]
       AutomaticReplacement: !Ref AutomaticReplacement
 
-  # --- the members: their instances boot all at the same time ----------------------------------------------------------
+  # --- The members. Their instances boot concurrently -----------------------------------------------------------------
 
   Member1:
     Type: AWS::CloudFormation::Stack
-    DependsOn: MembersReachMembers # which then outlives all members
+    DependsOn: MembersReachMembers # The rule must outlive all members.
     Properties:
       TemplateURL: member.yaml
       Parameters:
@@ -1327,7 +1327,7 @@ Resources:
   Member2:
     Type: AWS::CloudFormation::Stack
     Condition: AtLeast2
-    DependsOn: MembersReachMembers # which then outlives all members
+    DependsOn: MembersReachMembers # The rule must outlive all members.
     Properties:
       TemplateURL: member.yaml
       Parameters:
@@ -1349,7 +1349,7 @@ Resources:
   Member3:
     Type: AWS::CloudFormation::Stack
     Condition: AtLeast3
-    DependsOn: MembersReachMembers # which then outlives all members
+    DependsOn: MembersReachMembers # The rule must outlive all members.
     Properties:
       TemplateURL: member.yaml
       Parameters:
@@ -1371,7 +1371,7 @@ Resources:
   Member4:
     Type: AWS::CloudFormation::Stack
     Condition: AtLeast4
-    DependsOn: MembersReachMembers # which then outlives all members
+    DependsOn: MembersReachMembers # The rule must outlive all members.
     Properties:
       TemplateURL: member.yaml
       Parameters:
@@ -1393,7 +1393,7 @@ Resources:
   Member5:
     Type: AWS::CloudFormation::Stack
     Condition: AtLeast5
-    DependsOn: MembersReachMembers # which then outlives all members
+    DependsOn: MembersReachMembers # The rule must outlive all members.
     Properties:
       TemplateURL: member.yaml
       Parameters:
@@ -1415,7 +1415,7 @@ Resources:
   Member6:
     Type: AWS::CloudFormation::Stack
     Condition: AtLeast6
-    DependsOn: MembersReachMembers # which then outlives all members
+    DependsOn: MembersReachMembers # The rule must outlive all members.
     Properties:
       TemplateURL: member.yaml
       Parameters:
@@ -1437,7 +1437,7 @@ Resources:
   Member7:
     Type: AWS::CloudFormation::Stack
     Condition: AtLeast7
-    DependsOn: MembersReachMembers # which then outlives all members
+    DependsOn: MembersReachMembers # The rule must outlive all members.
     Properties:
       TemplateURL: member.yaml
       Parameters:
@@ -1456,11 +1456,11 @@ Resources:
         PublicAddresses: !GetAtt NetworkDefaults.PublicAddresses
         NamesBy: !GetAtt NetworkDefaults.Names7
 
-  Cluster: # gets the list of the members, and makes it true. Nothing of a resize comes after it but the clean-up
+  Cluster: # Reconciles etcd's membership with this list of members. In a resize, only the cleanup phase follows.
     Type: Custom::EtcdCluster
     Properties:
       ServiceToken: !GetAtt Provider.Arn
-      ServiceTimeout: 3600 # three times Lambda's 15 minutes, which a large database may need to reach a new member
+      ServiceTimeout: 3600 # Three Lambda invocations of 15 minutes, which a new member may need to receive a large database.
       ClusterName: !Ref ClusterName
       SettingsDigest: !GetAtt Settings.Digest
       Members:
@@ -1472,7 +1472,7 @@ Resources:
         - !If [AtLeast6, !GetAtt Member6.Outputs.Listed, !Ref AWS::NoValue]
         - !If [AtLeast7, !GetAtt Member7.Outputs.Listed, !Ref AWS::NoValue]
 
-  # --- what looks after the cluster between two resizes ------------------------------------------------------------------
+  # --- Monitoring and maintenance -------------------------------------------------------------------------------------
 
   Watch:
     Type: AWS::CloudFormation::Stack
@@ -1504,7 +1504,7 @@ Resources:
         RefreshDays: !Ref RefreshDays
         RefreshHour: !Ref RefreshHour
 
-  # --- the functions and logs of release 0.2, for whoever still uses their names -----------------------------------------
+  # --- The functions and log groups of release 0.2, for callers that still use their names ----------------------------
 
   ClusterHealth:
     Type: AWS::Lambda::Function
@@ -1521,7 +1521,7 @@ Resources:
       Timeout: 900
       Role: !GetAtt PassOnRole.Arn
       LoggingConfig: {LogGroup: !Ref HealthLog}
-      VpcConfig: {SubnetIds: [], SecurityGroupIds: []} # release 0.2 had it in the VPC
+      VpcConfig: {SubnetIds: [], SecurityGroupIds: []} # Release 0.2 ran this function in the VPC.
 
   HealthLog:
     Type: AWS::Logs::LogGroup
@@ -1546,7 +1546,7 @@ Resources:
       Timeout: 900
       Role: !GetAtt PassOnRole.Arn
       LoggingConfig: {LogGroup: !Ref MaintenanceLog}
-      VpcConfig: {SubnetIds: [], SecurityGroupIds: []} # release 0.2 had it in the VPC
+      VpcConfig: {SubnetIds: [], SecurityGroupIds: []} # Release 0.2 ran this function in the VPC.
 
   MaintenanceLog:
     Type: AWS::Logs::LogGroup
@@ -1556,7 +1556,7 @@ Resources:
       LogGroupName: !Sub /aws/lambda/${AWS::StackName}-maintenance
       RetentionInDays: !Ref LogRetentionDays
 
-  PassOnRole: # not called HealthRole: if an update from 0.2 rolls back, its functions need that role as it was
+  PassOnRole: # Not named HealthRole: if an update from 0.2 rolls back, the old functions need that role unchanged.
     Type: AWS::IAM::Role
     Condition: PassesOn
     Properties:
@@ -1623,7 +1623,7 @@ Outputs:
   Provider:
     Description: The ARN of the function. A stack that adds one more member needs it.
     Value: !GetAtt Provider.Arn
-    Export: {Name: !Sub '${AWS::StackName}-etcd-resize'} # CloudFormation deletes no stack whose export another one imports
+    Export: {Name: !Sub '${AWS::StackName}-etcd-resize'} # CloudFormation does not delete a stack while another stack imports its export.
   MemberSecurityGroupId:
     Description: The security group of the members.
     Value: !Ref MemberSecurityGroup
@@ -1633,7 +1633,7 @@ Outputs:
     Value: !Sub aws s3 cp --recursive s3://${Snapshots}/${ClusterName}/client/ etcd-client/
   SnapshotCommand:
     Description: This command takes a snapshot now.
-    # sam remote invoke would ask again after a minute, while the function is still at it
+    # sam remote invoke would retry after a minute, while the function is still running.
     Value: !Sub >-
       echo '{"action":"snapshot"}' | AWS_MAX_ATTEMPTS=1 aws lambda invoke --function-name ${Watch.Outputs.ClusterMaintenance}
       --cli-read-timeout 0 --payload fileb:///dev/stdin /dev/stdout

@@ -94,7 +94,7 @@ Conditions:
   ChecksSnapshots: !And [!Condition WantsSnapshots, !Equals [!Ref CheckSnapshots, 'on']]
 
 Resources:
-  # --- a report each minute, and on demand -------------------------------------------------------------------------------
+  # --- The health report, every minute and on demand ------------------------------------------------------------------
 
   ClusterHealth:
     Type: AWS::Serverless::Function
@@ -104,7 +104,7 @@ Resources:
       checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}, {id: CKV_AWS_173}]}
     Properties:
       Description: !Sub Reports how the etcd cluster ${ClusterName} is, every minute and on demand
-      FunctionName: !Sub ${Stack}-etcd-health # by name, because its own role's policy speaks of it
+      FunctionName: !Sub ${Stack}-etcd-health # A fixed name, because the policy of its own role refers to it.
       Runtime: python3.13
       Architectures: [!Ref Architecture]
       Handler: etcd_resize.entry.health
@@ -114,7 +114,7 @@ Resources:
       Timeout: 50
       Role: !GetAtt HealthRole.Arn
       LoggingConfig: {LogGroup: !Ref HealthLog}
-      VpcConfig: {SubnetIds: [], SecurityGroupIds: []} # earlier releases had it in the VPC
+      VpcConfig: {SubnetIds: [], SecurityGroupIds: []} # Earlier releases ran this function in the VPC.
       Environment:
         Variables:
           BUCKET: !Ref Bucket
@@ -174,28 +174,28 @@ Resources:
                 Action: s3:GetObject
                 Resource:
                   - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/stacks/*
-                  - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/pki/function # what it shows the members, and not the authority
-              - Effect: Allow # the members' records and the snapshots' times; a missing object must not look like a forbidden one
+                  - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/pki/function # The function's client certificate, but not the CA.
+              - Effect: Allow # To list the members' records and the snapshots. Without it, S3 reports a missing object as forbidden.
                 Action: s3:ListBucket
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}
-              - !If # what the function shows the members; the authority lies elsewhere
+              - !If # To decrypt the function's client certificate, but not the CA.
                 - WithTls
                 - {Effect: Allow, Action: kms:Decrypt, Resource: !Ref CertificatesKey}
                 - !Ref AWS::NoValue
-        - PolicyName: images # how old those of the members are, and which is the newest
+        - PolicyName: images # To find the age of the members' images, and the newest image.
           PolicyDocument:
             Version: '2012-10-17'
             Statement:
-              - Effect: Allow # which SSM parameter ImageId is
+              - Effect: Allow # To find the SSM parameter that ImageId names.
                 Action: cloudformation:DescribeStacks
                 Resource: !Sub arn:${AWS::Partition}:cloudformation:${AWS::Region}:${AWS::AccountId}:stack/${Stack}/*
               - Effect: Allow
                 Action: ec2:DescribeImages
-                Resource: '*' # EC2 knows no resource for it
-              - Effect: Allow # those that AWS and others publish for everybody
+                Resource: '*' # No resource-level permissions exist for this.
+              - Effect: Allow # Public parameters.
                 Action: ssm:GetParameter
                 Resource: !Sub arn:${AWS::Partition}:ssm:${AWS::Region}::parameter/aws/service/*
-              - Effect: Allow # one of the account's own, which has this tag
+              - Effect: Allow # The account's own parameters, if they have this tag.
                 Action: ssm:GetParameter
                 Resource: !Sub arn:${AWS::Partition}:ssm:${AWS::Region}:${AWS::AccountId}:parameter/*
                 Condition:
@@ -206,7 +206,7 @@ Resources:
             PolicyDocument:
               Version: '2012-10-17'
               Statement:
-                - Effect: Allow # what was tried
+                - Effect: Allow # The record of earlier attempts.
                   Action: s3:PutObject
                   Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/refresh.json
           - !Ref AWS::NoValue
@@ -216,12 +216,12 @@ Resources:
             PolicyDocument:
               Version: '2012-10-17'
               Statement:
-                - Effect: Allow # since when members are down
+                - Effect: Allow # The record of how long members have been down.
                   Action: s3:PutObject
                   Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/outages.json
                 - Effect: Allow
                   Action: ec2:DescribeInstanceStatus
-                  Resource: '*' # EC2 knows no resource for it
+                  Resource: '*' # No resource-level permissions exist for this.
                 - Effect: Allow
                   Action: [ec2:RebootInstances, ec2:StartInstances]
                   Resource: !Sub arn:${AWS::Partition}:ec2:${AWS::Region}:${AWS::AccountId}:instance/*
@@ -236,20 +236,20 @@ Resources:
             PolicyDocument:
               Version: '2012-10-17'
               Statement:
-                - Effect: Allow # CloudFormation does it with the stack's own service role
+                - Effect: Allow # CloudFormation performs the update with the stack's service role.
                   Action: cloudformation:UpdateStack
                   Resource: !Sub arn:${AWS::Partition}:cloudformation:${AWS::Region}:${AWS::AccountId}:stack/${Stack}/*
-                - Effect: Allow # the template's form, which CloudFormation may read again
+                - Effect: Allow # The SAM transform, which CloudFormation may run again.
                   Action: cloudformation:CreateChangeSet
                   Resource: !Sub arn:${AWS::Partition}:cloudformation:${AWS::Region}:aws:transform/Serverless-2016-10-31
-                - Effect: Allow # CloudFormation looks the parameters up as whoever asks for the update; the code may not
+                - Effect: Allow # CloudFormation resolves the parameters with the caller's permissions. The function's code may not read them.
                   Action: [ec2:DescribeSubnets, ec2:DescribeVpcs, ssm:GetParameters]
                   Resource: '*'
                   Condition:
                     ForAnyValue:StringEquals: {'aws:CalledVia': cloudformation.amazonaws.com}
           - !Ref AWS::NoValue
 
-  # --- between two resizes: a snapshot on a schedule, or whatever an operator asks for ---------------------------------
+  # --- Maintenance: scheduled snapshots, and the actions that an operator requests ------------------------------------
 
   ClusterMaintenance:
     Type: AWS::Serverless::Function
@@ -259,7 +259,7 @@ Resources:
       checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}, {id: CKV_AWS_173}]}
     Properties:
       Description: !Sub Takes snapshots of the etcd cluster ${ClusterName}, and defragments it
-      FunctionName: !Sub ${Stack}-etcd-upkeep # by name, because its own role's policy speaks of it
+      FunctionName: !Sub ${Stack}-etcd-upkeep # A fixed name, because the policy of its own role refers to it.
       Runtime: python3.13
       Architectures: [!Ref Architecture]
       Handler: etcd_resize.entry.maintenance
@@ -269,7 +269,7 @@ Resources:
       Timeout: 900
       Role: !GetAtt MaintenanceRole.Arn
       LoggingConfig: {LogGroup: !Ref MaintenanceLog}
-      VpcConfig: {SubnetIds: [], SecurityGroupIds: []} # earlier releases had it in the VPC
+      VpcConfig: {SubnetIds: [], SecurityGroupIds: []} # Earlier releases ran this function in the VPC.
       Environment:
         Variables:
           BUCKET: !Ref Bucket
@@ -317,14 +317,14 @@ Resources:
                 Action: s3:GetObject
                 Resource:
                   - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/stacks/*
-                  - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/pki/function # what it shows the members; the authority it cannot read
-              - Effect: Allow # a missing object must not look like a forbidden one
+                  - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/pki/function # The function's client certificate, but not the CA.
+              - Effect: Allow # Without this, S3 reports a missing object as forbidden.
                 Action: s3:ListBucket
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}
-              - Effect: Allow # only one function at a time restarts members
+              - Effect: Allow # The lock that lets only one function at a time restart members.
                 Action: s3:PutObject
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/restarts.json
-              - !If # what the function shows the members; the authority lies elsewhere
+              - !If # To decrypt the function's client certificate, but not the CA.
                 - WithTls
                 - {Effect: Allow, Action: kms:Decrypt, Resource: !Ref CertificatesKey}
                 - !Ref AWS::NoValue
@@ -334,18 +334,18 @@ Resources:
             PolicyDocument:
               Version: '2012-10-17'
               Statement:
-                - Effect: Allow # S3 reads it for the function
+                - Effect: Allow # S3 reads the source of a copy with the function's permissions.
                   Action: s3:GetObject
                   Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/snapshots/*
                 - Effect: Allow
                   Action: [s3:AbortMultipartUpload, s3:PutObject]
                   Resource: !Sub arn:${AWS::Partition}:s3:::${CopyBucket}/${AWS::AccountId}/${AWS::Region}/${Stack}/snapshots/*
-                - Effect: Allow # when the last one was made
+                - Effect: Allow # To find the time of the last copy.
                   Action: s3:PutObject
                   Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/copied.json
           - !Ref AWS::NoValue
 
-  UpkeepSchedule: # a snapshot, and after it a defragmentation where it is worth it; without snapshots only that
+  UpkeepSchedule: # Takes a snapshot, if snapshots are enabled, and then defragments the members that need it.
     Type: AWS::Events::Rule
     Properties:
       Description: !Sub Snapshots and defragmentation of the etcd cluster ${ClusterName}
@@ -363,7 +363,7 @@ Resources:
       Principal: events.amazonaws.com
       SourceArn: !GetAtt UpkeepSchedule.Arn
 
-  # --- every day the newest snapshot is restored, and read -----------------------------------------------------------------
+  # --- The daily check, which restores and reads the newest snapshot --------------------------------------------------
 
   SnapshotCheck:
     Type: AWS::Serverless::Function
@@ -374,14 +374,14 @@ Resources:
       checkov: {skip: [{id: CKV_AWS_115}, {id: CKV_AWS_116}, {id: CKV_AWS_117}, {id: CKV_AWS_173}]}
     Properties:
       Description: !Sub Restores the newest snapshot of the etcd cluster ${ClusterName}, and reads it
-      FunctionName: !Sub ${Stack}-etcd-check # by name, as the other functions
+      FunctionName: !Sub ${Stack}-etcd-check # A fixed name, like those of the other functions.
       Runtime: python3.13
       Architectures: [!Ref Architecture]
       Handler: etcd_resize.entry.check
       CodeUri: functions/
       Layers: [!Ref Packages]
-      MemorySize: !Ref CheckMemory # etcd keeps all keys in it, without their values
-      EphemeralStorage: {Size: 10240} # for the snapshot, twice
+      MemorySize: !Ref CheckMemory # etcd keeps all keys in memory, but not their values.
+      EphemeralStorage: {Size: 10240} # Room for two copies of the snapshot.
       Timeout: 900
       Role: !GetAtt CheckRole.Arn
       LoggingConfig: {LogGroup: !Ref CheckLog}
@@ -432,16 +432,16 @@ Resources:
                   - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/snapshots/*
                   - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/etcd/*
                   - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/settings.json
-              - Effect: Allow # what came of it
+              - Effect: Allow # To store the result of the check.
                 Action: s3:PutObject
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/checked.json
               - Effect: Allow
                 Action: s3:ListBucket
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}
 
-  # --- alarms: docs/operations.md says of each what it means and what to do ----------------------------------------------
-  # CloudWatch's bill goes by the metrics that it gets. So a report sends HasLeader always, and each other metric only while
-  # its alarm has a reason to ring: a missing value means that all is well
+  # --- Alarms. docs/operations.md explains what each one means and what to do -----------------------------------------
+  # CloudWatch charges for each metric that it receives. So the health report always sends HasLeader, but sends every other
+  # metric only while its alarm has a reason to fire. Missing data means that all is well.
 
   NoLeaderAlarm:
     Type: AWS::CloudWatch::Alarm
@@ -564,7 +564,7 @@ Resources:
       Dimensions: [{Name: Stack, Value: !Ref Stack}]
       Statistic: Minimum
       Period: 60
-      EvaluationPeriods: 10 # Lambda tries three times
+      EvaluationPeriods: 10 # Lambda makes three attempts.
       ComparisonOperator: GreaterThanThreshold
       Threshold: 0
       TreatMissingData: notBreaching
@@ -583,7 +583,7 @@ Resources:
       Dimensions: [{Name: Stack, Value: !Ref Stack}]
       Statistic: Minimum
       Period: 60
-      EvaluationPeriods: 15 # in which somebody may correct a deploy that has failed
+      EvaluationPeriods: 15 # Leaves time to correct a failed deployment.
       ComparisonOperator: GreaterThanThreshold
       Threshold: 0
       TreatMissingData: notBreaching
@@ -718,7 +718,7 @@ Resources:
       AlarmActions: !If [HasAlarmTopic, [!Ref AlarmTopicArn], !Ref AWS::NoValue]
       OKActions: !If [HasAlarmTopic, [!Ref AlarmTopicArn], !Ref AWS::NoValue]
 
-  FailedSteps: # what is answered with FAILED is no error of the function: its log has it
+  FailedSteps: # A FAILED response does not count as a Lambda error, so this filter finds it in the log.
     Type: AWS::Logs::MetricFilter
     Properties:
       LogGroupName: !Ref ProviderLog
@@ -726,8 +726,8 @@ Resources:
       FilterPattern: '?"refused:" ?"a defect of this function" ?"Status: timeout" ?"Status: error" ?"Task timed out" ?"Runtime exited"'
       MetricTransformations:
         - MetricNamespace: EtcdResize
-          MetricName: !Sub FailedSteps-${Stack} # by name: a filter on plain text has no dimensions
-          MetricValue: '1' # without a DefaultValue, which costs as much as a metric that is always sent
+          MetricName: !Sub FailedSteps-${Stack} # The stack is part of the name, because a filter on plain text cannot have dimensions.
+          MetricValue: '1' # No DefaultValue, which would cost as much as a metric that is always sent.
 
   Dashboard:
     Type: AWS::CloudWatch::Dashboard

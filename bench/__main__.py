@@ -16,13 +16,16 @@ from typing import Any
 
 from rich.console import Console
 
-from bench.commands import measure_resize_commands as measured_commands
+from bench.commands import measure_resize_commands
 from bench.page import render_tables
 from bench.results import summarize_commands, summarize_growths
 from bench.rounds import measure_growths
 from playground.client import commands
 from playground.client.local import Playground
 from playground.host import tools
+
+RESIZE_LINE = "round {round}, {way}: {seconds:.1f} s, CPU time {processor_seconds:.1f} s"
+GROWTH_LINE = "{megabytes} MB, round {round}, {way}: {seconds:.1f} s, longest write {longest_write:.2f} s"
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -39,19 +42,14 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
     echo("building the stack")
     with Playground(options.directory / "aws", network=options.network, port=options.port) as playground:
         playground.build()
-        for resize in measured_commands(playground, options.commands) if options.commands else ():
+        for resize in measure_resize_commands(playground, options.commands) if options.commands else ():
             resizes.append(resize)
-            echo(
-                "round {round}, by {way}: {seconds:.1f} s, {processor_seconds:.1f} s of a processor".format(
-                    **resize
-                )
-            )
+            echo(RESIZE_LINE.format(**resize))
         if options.rounds:
             playground.package()
         for growth in measure_growths(playground, options.directory, dict(options.rounds), echo):
             growths.append(growth)
-            line_format = "{megabytes} MB, round {round}, by the {way}: {seconds:.1f} s, longest write {longest_write:.2f} s"
-            echo(line_format.format(**growth))
+            echo(GROWTH_LINE.format(**growth))
         etcd = playground.default_etcd_version
     output = summarize_growths(growths) | {
         "day": time.strftime("%Y-%m-%d"),
@@ -102,7 +100,7 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
         nargs="*",
         default=[(50, 5), (2000, 5)],
         metavar="MEGABYTES=ROUNDS",
-        help="how often each way grows a cluster with so much data",
+        help="the amount of data, and how often each method grows a cluster with it",
     )
     parser.add_argument(
         "--commands",
@@ -111,12 +109,12 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
         metavar="ROUNDS",
         help="how often sam deploy and etcd-resize resize each change a cluster from 1 to 2 members and back",
     )
+    parser.add_argument("--directory", type=Path, default=build_dir / "run", help="the working directory")
+    parser.add_argument("--network", default="127.76", help="first two octets of the members' addresses")
+    parser.add_argument("--port", type=int, default=4576, help="the playground's port")
     parser.add_argument(
-        "--directory", type=Path, default=build_dir / "run", help="where all of it lies meanwhile"
+        "--result", type=Path, default=build_dir / "result.json", help="the file for the results"
     )
-    parser.add_argument("--network", default="127.76", help="first two numbers of the members' addresses")
-    parser.add_argument("--port", type=int, default=4576, help="where the local AWS listens")
-    parser.add_argument("--result", type=Path, default=build_dir / "result.json", help="where the figures go")
     return parser.parse_args(arguments)
 
 

@@ -21,7 +21,7 @@ from botocore.awsrequest import AWSResponse
 from botocore.httpsession import URLLib3Session
 from urllib3 import HTTPResponse
 
-from etcd_resize_cli.__main__ import main as command
+from etcd_resize_cli.__main__ import main as run_command
 from etcd_resize_cli.cloud import stacks
 from playground.client.local import Playground
 from playground.host import tools
@@ -56,14 +56,14 @@ class ResponseReplayer:
 
     def measure_command(self, subcommand: str, delay: float, clusters: int = 1) -> SimpleNamespace:
         """Run a subcommand, and return its duration, its number of API calls, and the longest sequential chain."""
-        self._delay, self._calls, every = delay, [], stacks.list_stacks
+        self._delay, self._calls, list_stacks = delay, [], stacks.list_stacks
         with (
             patch.object(URLLib3Session, "send", autospec=True, side_effect=self.replay_response),
-            patch.object(stacks, "list_stacks", lambda account: [*every(account)] * clusters),
+            patch.object(stacks, "list_stacks", lambda account: [*list_stacks(account)] * clusters),
             redirect_stdout(io.StringIO()) as printed,
         ):
             begin = time.monotonic()
-            if command([subcommand]):
+            if run_command([subcommand]):
                 raise RuntimeError(printed.getvalue())
             seconds = time.monotonic() - begin
         chain, chain_end = 0, 0.0
@@ -79,18 +79,19 @@ def main() -> int:
         playground.package()
         World(playground, "etcd").resize(3)
         os.environ |= playground.aws_variables
-        recording = ResponseReplayer()
+        replayer = ResponseReplayer()
         for subcommand in ("list", "status"):
-            recording.measure_command(subcommand, 0.0)
+            replayer.measure_command(subcommand, 0.0)
     rounds = [
-        [recording.measure_command("list", LATENCY_SECONDS, count).seconds for count in (1, CLUSTER_COUNT)]
+        [replayer.measure_command("list", LATENCY_SECONDS, count).seconds for count in (1, CLUSTER_COUNT)]
         for _ in range(ROUNDS)
     ]
     one_cluster_seconds, many_clusters_seconds = map(statistics.median, zip(*rounds, strict=True))
-    status = recording.measure_command("status", LONG_LATENCY_SECONDS)
+    status = replayer.measure_command("status", LONG_LATENCY_SECONDS)
     sys.stdout.write(
-        f"list: {one_cluster_seconds:.2f} s for one cluster, {many_clusters_seconds:.2f} s for {CLUSTER_COUNT}: {many_clusters_seconds / one_cluster_seconds:.2f} times as long\n"
-        f"status: {status.calls} calls, of which {status.chain} wait for each other\n"
+        f"list: {one_cluster_seconds:.2f} s for one cluster, {many_clusters_seconds:.2f} s for {CLUSTER_COUNT}:"
+        f" {many_clusters_seconds / one_cluster_seconds:.2f} times as long\n"
+        f"status: {status.calls} calls, of which {status.chain} are sequential\n"
     )
     return int(many_clusters_seconds > 2 * one_cluster_seconds)
 

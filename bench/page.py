@@ -18,8 +18,8 @@ GROWTH_TABLE_MARKER, END_MARKER = (
 )
 COMMAND_TABLE_MARKER = "<!-- figures of the commands: written by make bench-page -->"
 GOALS_TEXT = (
-    f"The goals: the stack takes at most {MAX_STACK_TO_SCRIPT_RATIO:g} times as long as the script, and the median of its longest writes"
-    " is not above the script's."
+    f"The goals: the stack takes at most {MAX_STACK_TO_SCRIPT_RATIO:g} times as long as the script, and the"
+    " median of its longest writes is not above the script's."
 )
 GROWTH_TABLE_HEADER = (
     "data",

@@ -75,11 +75,11 @@ class PhaseResult:
     seconds: float
     """The duration of the change itself."""
     renewals: int
-    longest: float
+    longest_renewal: float
     """The longest time that Patroni needed to renew a lock, in seconds."""
-    gap: float
+    longest_gap: float
     """The longest time between two renewals of a lock, in seconds. The lock is lost after Patroni's ``ttl``."""
-    late: float
+    longest_loop_delay: float
     """The longest delay of Patroni's loop in seconds, which shows how busy this machine was."""
     regained: int
     """The number of lost locks that the running primary acquired again before another node did."""
@@ -87,8 +87,9 @@ class PhaseResult:
 
     def __str__(self) -> str:
         return (
-            f"{self.name}: {self.seconds} s, {self.renewals} renewals, the longest {self.longest} s, up to {self.gap} s"
-            f" between two, {self.late} s late, {self.regained} locks regained, {self.demotions} demotions"
+            f"{self.name}: {self.seconds} s, {self.renewals} renewals, the longest {self.longest_renewal} s,"
+            f" up to {self.longest_gap} s between two, {self.longest_loop_delay} s late,"
+            f" {self.regained} locks regained, {self.demotions} demotions"
         )
 
 
@@ -113,9 +114,9 @@ def summarize_phase(
         name,
         seconds=round(finished_at - started_at, 1),
         renewals=event_counts["renewed"],
-        longest=round(max((record["seconds"] for record in attempts), default=0.0), 1),
-        gap=round(max(gaps, default=0.0), 1),
-        late=round(max((record["late"] for record in attempts), default=0.0), 1),
+        longest_renewal=round(max((record["seconds"] for record in attempts), default=0.0), 1),
+        longest_gap=round(max(gaps, default=0.0), 1),
+        longest_loop_delay=round(max((record["late"] for record in attempts), default=0.0), 1),
         regained=event_counts["regained"],
         demotions=event_counts["demoted"],
     )
@@ -124,15 +125,14 @@ def summarize_phase(
 def render_table(phases: Iterable[PhaseResult]) -> list[str]:
     """Return the measurements as the lines of a Markdown table."""
     header = (
-        *(
-            "change",
-            "seconds",
-            "renewals",
-            "longest renewal, s",
-            "longest interval, s",
-            "latest loop, s",
-        ),
-        *("locks regained", "demotions"),
+        "change",
+        "seconds",
+        "renewals",
+        "longest renewal, s",
+        "longest interval, s",
+        "latest loop, s",
+        "locks regained",
+        "demotions",
     )
     rows = [[str(value) for value in asdict(row).values()] for row in phases]
     return [f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *rows)]
@@ -192,7 +192,7 @@ class PatroniLoad:
     def read_records(self) -> list[Record]:
         """Return all records that the clusters have logged so far. Raise PlaygroundError if a process has exited."""
         if any(process.poll() is not None for process in self._processes):
-            raise PlaygroundError("a process with Patroni clusters has ended: see its log")
+            raise PlaygroundError("a process with Patroni clusters has exited: see its log")
         for log in self._logs:
             position = log.tell()
             while (line := log.readline()).endswith(b"\n"):
@@ -343,11 +343,11 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
     with ExitStack() as cleanup:
         playground = cleanup.enter_context(Playground(options.directory / "aws", port=options.port))
         if not playground.in_vpc_prefix:
-            raise PlaygroundError("Patroni needs the names of the VPC, and so root.")
+            raise PlaygroundError("Patroni must resolve the VPC's DNS names, which needs root.")
         playground.build()
         playground.package()
         scenario = Scenario(playground, options.directory)
-        echo("etcd runs")
+        echo("etcd is running")
         clusters = [f"db-{number}" for number in range(options.clusters)]
         databases = [f"real-{number}" for number in range(options.databases)]
         logins = scenario.enable_authentication([*clusters, *databases]) if options.users else {}
@@ -377,8 +377,8 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
             )
             cleanup.callback(load.stop)
             if not load.wait_for_lock_renewals(START_TIMEOUT_SECONDS):
-                raise PlaygroundError("some clusters have not begun: see their logs")
-            echo(f"{options.clusters} clusters run")
+                raise PlaygroundError("some clusters have not started: see their logs")
+            echo(f"{options.clusters} clusters are running")
             for name in changes:
                 started_at = time.time()
                 scenario.build_changes(load.wait_for_lock_renewals)[name]()
@@ -417,13 +417,15 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
         "--databases", type=int, default=2, help="how many nodes with PostgreSQL run beside them"
     )
     parser.add_argument(
-        "--changes", nargs="+", help=f"only these changes, by name, or also {NO_QUORUM_CHANGE!r}"
+        "--changes",
+        nargs="+",
+        help=f"apply only the changes with these names; {NO_QUORUM_CHANGE!r} runs only on request",
     )
     parser.add_argument("--users", action="store_true", help="turn on etcd's authentication")
     parser.add_argument("--failsafe", action="store_true", help="turn on Patroni's failsafe_mode")
-    parser.add_argument("--port", type=int, default=0, help="port of the local AWS; 0: a free one")
+    parser.add_argument("--port", type=int, default=0, help="the playground's port, or 0 for a free one")
     build_dir = tools.ROOT / "build/bench"
-    parser.add_argument("--directory", type=Path, default=build_dir / "patroni", help="where everything runs")
+    parser.add_argument("--directory", type=Path, default=build_dir / "patroni", help="the working directory")
     return parser.parse_args(arguments)
 
 

@@ -24,7 +24,7 @@ def measure_growths(
 ) -> Iterator[dict[str, Any]]:
     """Yield each measurement as soon as it finishes. ``rounds`` maps megabytes of data to the number of rounds."""
     for megabytes, round_count in rounds.items():
-        echo(f"a cluster with {megabytes} MB is created")
+        echo(f"creating a cluster with {megabytes} MB")
         world = World(playground, f"etcd-{megabytes}")
         world.resize(INITIAL_SIZE, **STACK_PARAMETERS)
         clients.fill_cluster(world.endpoints, world.client_bundle, megabytes)

@@ -52,7 +52,7 @@ Conditions:
   Never: !Equals [!Ref AWS::StackName, '']
 
 Resources:
-  Uploads: # it names a bucket that nobody can have: `sam delete` looks there, and leaves the files that other stacks use
+  Uploads: # Names a bucket that cannot exist. `sam delete` looks there, and so keeps the files that other stacks use.
     Type: AWS::ApiGateway::RestApi
     Condition: Never
     Properties:
@@ -70,7 +70,7 @@ Resources:
 
   Etcd:
     Type: AWS::CloudFormation::Stack
-    DependsOn: NewcomersReachMembers # which then stays until they have left
+    DependsOn: NewcomersReachMembers # The rule must stay until the new members have left.
     Properties:
       TemplateURL: ../template.yaml
       Parameters:
@@ -84,9 +84,9 @@ Resources:
         RouteTableIds: !Join [',', !Ref RouteTableIds]
         ClientCidr: !Ref ClientCidr
         PermissionsBoundary: !Ref PermissionsBoundary
-        Domain: !Sub '${AWS::StackName}.internal' # else the name of the nested stack is in it
+        Domain: !Sub '${AWS::StackName}.internal' # The default would contain the nested stack's name.
 
-  Snapshots: # the name of a bucket in template.yaml: so CloudFormation refuses to put this over such a stack
+  Snapshots: # template.yaml uses this logical ID for a bucket, so CloudFormation refuses to update its stacks with this template.
     Type: AWS::CloudFormation::WaitConditionHandle
 
 Outputs:

@@ -31,7 +31,7 @@ Conditions:
   Never: !Equals [!Ref AWS::StackName, '']
 
 Resources:
-  Uploads: # it names a bucket that nobody can have: `sam delete` looks there, and leaves the files that other stacks use
+  Uploads: # Names a bucket that cannot exist. `sam delete` looks there, and so keeps the files that other stacks use.
     Type: AWS::ApiGateway::RestApi
     Condition: Never
     Properties:
@@ -49,15 +49,15 @@ Resources:
       TemplateURL: ../template.yaml
       Parameters:
         ClusterSize: !Ref ClusterSize
-        Tls: 'off' # cannot be changed later: a cluster with TLS is another cluster
+        Tls: 'off' # This cannot be changed later.
         VpcId: !Ref VpcId
         SubnetIds: !Join [',', !Ref SubnetIds]
         RouteTableIds: !Join [',', !Ref RouteTableIds]
         ClientSecurityGroupId: !Ref Clients
         PermissionsBoundary: !Ref PermissionsBoundary
-        Domain: !Sub '${AWS::StackName}.internal' # else the name of the nested stack is in it
+        Domain: !Sub '${AWS::StackName}.internal' # The default would contain the nested stack's name.
 
-  Snapshots: # the name of a bucket in template.yaml: so CloudFormation refuses to put this over such a stack
+  Snapshots: # template.yaml uses this logical ID for a bucket, so CloudFormation refuses to update its stacks with this template.
     Type: AWS::CloudFormation::WaitConditionHandle
 
 Outputs:

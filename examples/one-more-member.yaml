@@ -60,18 +60,18 @@ Conditions:
   Never: !Equals [!Ref AWS::StackName, '']
 
 Resources:
-  Uploads: # it names a bucket that nobody can have: `sam delete` looks there, and leaves the files that other stacks use
+  Uploads: # Names a bucket that cannot exist. `sam delete` looks there, and so keeps the files that other stacks use.
     Type: AWS::ApiGateway::RestApi
     Condition: Never
     Properties:
       BodyS3Location: {Bucket: amzn-s3-demo-none, Key: other-stacks-may-need-the-uploads}
 
-  Settings: # a setting that a later release adds has a default, and can be left out
+  Settings: # A setting that a later release adds has a default, and can be omitted.
     Type: Custom::EtcdSettings
     Properties:
       ServiceToken: !Ref Provider
       ServiceTimeout: 930
-      Release: 0.6.0 # of this project, as in template.yaml
+      Release: 0.6.0 # The release of this project, as in template.yaml.
       ClusterName: !Ref ClusterName
       ClusterSize: 1
       ExistingEndpoints: !Ref ClientEndpoints
@@ -131,10 +131,10 @@ Resources:
       SettingsDigest: !GetAtt Settings.Digest
       Members: [!GetAtt Member.Outputs.Listed]
 
-  Snapshots: # the name of a bucket in template.yaml: so CloudFormation refuses to put this over such a stack
+  Snapshots: # template.yaml uses this logical ID for a bucket, so CloudFormation refuses to update its stacks with this template.
     Type: AWS::CloudFormation::WaitConditionHandle
 
-  Etcd: # the other examples call their cluster so: the same
+  Etcd: # The corresponding guard for the other examples, which use this logical ID for their cluster.
     Type: AWS::CloudFormation::WaitConditionHandle
 
 Outputs:

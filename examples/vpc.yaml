@@ -40,7 +40,7 @@ Conditions:
   Never: !Equals [!Ref AWS::StackName, '']
 
 Resources:
-  Uploads: # it names a bucket that nobody can have: `sam delete` looks there, and leaves the files that other stacks use
+  Uploads: # Names a bucket that cannot exist. `sam delete` looks there, and so keeps the files that other stacks use.
     Type: AWS::ApiGateway::RestApi
     Condition: Never
     Properties:
@@ -52,7 +52,7 @@ Resources:
       TemplateURL: ../network.yaml
       Parameters: {Range: !Ref Range, NatGateway: !Ref NatGateway, Zones: !Ref Zones}
 
-  Etcd: # it comes after the network, and is deleted before it
+  Etcd: # Created after the network, and deleted before it.
     Type: AWS::CloudFormation::Stack
     Properties:
       TemplateURL: ../template.yaml
@@ -63,9 +63,9 @@ Resources:
         SubnetIds: !GetAtt Network.Outputs.SubnetIds
         ClientCidr: !Ref Range
         PermissionsBoundary: !Ref PermissionsBoundary
-        Domain: !Sub '${AWS::StackName}.internal' # else the name of the nested stack is in it
+        Domain: !Sub '${AWS::StackName}.internal' # The default would contain the nested stack's name.
 
-  Snapshots: # the name of a bucket in template.yaml: so CloudFormation refuses to put this over such a stack
+  Snapshots: # template.yaml uses this logical ID for a bucket, so CloudFormation refuses to update its stacks with this template.
     Type: AWS::CloudFormation::WaitConditionHandle
 
 Outputs:

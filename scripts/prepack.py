@@ -49,9 +49,8 @@ def _rewrite_templates(template: Path, build_dir: Path, archives: dict[Path, Pat
             if name == "TemplateURL" and (template.parent / value).is_file():
                 texts |= _rewrite_templates(template.parent / value, build_dir, archives)
             elif name in FOLDER_PROPERTIES and (folder := template.parent / value).is_dir():
-                archive = (
-                    build_dir.resolve() / f"{hash_files(folder)}.zip"
-                )  # Functions with the same code share one archive.
+                # Functions with the same code share one archive.
+                archive = build_dir.resolve() / f"{hash_files(folder)}.zip"
                 archives[archive] = folder
                 properties[name] = os.path.relpath(archive, template.parent.resolve())
     return texts | {template: json.dumps(document, indent=1)}

@@ -84,8 +84,8 @@ def list_release_blockers(checkout: Path = ROOT) -> list[str]:
     changelog_version = newest["version"] if newest else ""
     if newest is None or changelog_version != read_version(checkout) or not newest["date"]:
         problems.append(
-            f"template.yaml has the SemanticVersion {read_version(checkout)}, and CHANGELOG.md begins with [{changelog_version}]: give "
-            "both the number of the release, and the section its date."
+            f"template.yaml has the SemanticVersion {read_version(checkout)}, and CHANGELOG.md begins with"
+            f" [{changelog_version}]: set both to the release's version, and add the date to that section."
         )
     return problems
 

@@ -4,7 +4,7 @@
 # command. For any other sam, `make build` copies it into git's hooks, so it runs after a pull, a rebase or a checkout.
 built=.aws-sam/run-make-build-first/template.yaml
 [ -e $built ] || exit 0
-# The time of the inode, which is also new for a file that was moved or unpacked here.
+# Compare the ctime, which also changes when a file is moved or unpacked.
 newer=$(find functions layers requirements/build.txt template.yaml member.yaml watch.yaml \
     -name __pycache__ -prune -o -type f ! -name '.*' -cnewer $built -print)
 removed=$(cd .aws-sam/run-make-build-first/Provider && find etcd_resize -type f -name '*.py' |

@@ -13,8 +13,8 @@ if [ $# != 1 ]; then
 fi
 bucket=$1 release=RELEASE
 
-where() { aws s3api get-bucket-location --bucket "$bucket" --query LocationConstraint --output text; }
-region=$(where 2>/dev/null) || { aws s3 mb "s3://$bucket" && region=$(where); }
+get_bucket_region() { aws s3api get-bucket-location --bucket "$bucket" --query LocationConstraint --output text; }
+region=$(get_bucket_region 2>/dev/null) || { aws s3 mb "s3://$bucket" && region=$(get_bucket_region); }
 case $region in
 None) region=us-east-1 ;; # the names that S3 has for the two oldest regions
 EU) region=eu-west-1 ;;

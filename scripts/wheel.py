@@ -23,8 +23,8 @@ class ReleaseHook(BuildHookInterface):  # type: ignore[misc]
         if version == "editable":
             return
         sys.path.insert(0, self.root)
-        from layers.build import BuildError  # noqa: PLC0415 - a build backend does not find it before
-        from scripts import release  # noqa: PLC0415 - the same
+        from layers.build import BuildError  # noqa: PLC0415 - importable only after sys.path is extended
+        from scripts import release  # noqa: PLC0415 - importable only after sys.path is extended
 
         self._scratch = TemporaryDirectory(prefix="etcd-resize-")
         release_folder = Path(self._scratch.name, "release")

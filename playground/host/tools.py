@@ -1,4 +1,4 @@
-"""Locate the programs that `make tools`, `make etcd-versions` and `make judges` download.
+"""Locate the programs that `make tools`, `make etcd-versions` and `make validators` download.
 
 This module downloads nothing, and runs a program only to query its version.
 """
@@ -83,24 +83,24 @@ def query_etcd_version(program: Path) -> str:
 def find_lambda_runtime() -> Path:
     """Return the directory with the packages of Lambda's Python 3.13 runtime, built for the host."""
     return _require_tool(
-        TOOLS_DIR / "runtime/packages/awslambdaric/__main__.py", "make judges", os.R_OK
+        TOOLS_DIR / "runtime/packages/awslambdaric/__main__.py", "make validators", os.R_OK
     ).parent.parent
 
 
 def find_ignition_program(program: str) -> Path:
     """Return the path of a program from the Ignition package."""
-    return _require_tool(TOOLS_DIR / "ignition/root" / program, "make judges")
+    return _require_tool(TOOLS_DIR / "ignition/root" / program, "make validators")
 
 
 def find_podman_program(program: str) -> Path:
     """Return the path of a program from the unpacked podman packages of Debian 13."""
-    return _require_tool(TOOLS_DIR / "podman/root" / program, "make judges")
+    return _require_tool(TOOLS_DIR / "podman/root" / program, "make validators")
 
 
 def find_client_program(program: str, patroni_version: str = DEFAULT_PATRONI_VERSION) -> Path:
     """Return the path of an etcd client program such as Patroni, or of the Python that has its packages."""
     folder = "clients" if patroni_version == DEFAULT_PATRONI_VERSION else f"patroni-{patroni_version}"
-    return _require_tool(TOOLS_DIR / folder / "bin" / program, "make judges")
+    return _require_tool(TOOLS_DIR / folder / "bin" / program, "make validators")
 
 
 def _require_tool(path: Path, install_command: str = "make tools", mode: int = os.X_OK) -> Path:

@@ -161,7 +161,8 @@ def _find_class_bodies(source: str) -> dict[str, str]:
 
 def _extract_stored_fields(path: str, record: str, records: Mapping[str, str]) -> Iterator[str]:
     """Yield the lines for the fields of a stored dataclass and its nested dataclasses, whose class names may change."""
-    body = records[record].replace(": ArchiveChecksums", ": Archives")  # promised.txt has the earlier name of this alias.
+    # promised.txt has the earlier name of this alias.
+    body = records[record].replace(": ArchiveChecksums", ": Archives")
     for name, type_, default in re.findall(r"(?m)^ {4}(\w+): ([^=\n]+?)( = .*)?$", body):
         nested_records = [type_name for type_name in re.findall(r"\w+", type_) if type_name in records]
         yield f"stored {path}{name}: {re.sub('|'.join(nested_records) or '$^', '…', type_)}"

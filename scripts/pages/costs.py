@@ -28,7 +28,8 @@ Not included:
 
 - Each member costs ${costs.PUBLIC_IPV4_PRICE:.2f} more if it has a public IPv4 address.
 - AWS rotates the KMS key each year. Each of the first two rotations adds ${costs.KMS_ROTATION_PRICE:.2f} a month.
-- Traffic between availability zones costs ${costs.CROSS_ZONE_GB_PRICE:.2f} per gigabyte: writes, and reads from another zone.
+- Traffic between availability zones costs ${costs.CROSS_ZONE_GB_PRICE:.2f} per gigabyte: \
+writes, and reads from another zone.
 """
 ALL_METRICS_SECTION = """
 <a id="cloudwatchmetricsalarms-the-default"></a>\
@@ -67,7 +68,10 @@ def render_page() -> str:
     small_cluster_extra, large_cluster_extra = (
         sum(dollars for _, dollars in column) for column in extra_costs
     )
-    return f"{PAGE_HEADER}\n{_render_table(default_costs)}{EXCLUDED_COSTS_SECTION}{ALL_METRICS_SECTION.format(small_cluster_extra, CLUSTER_SIZES[0], large_cluster_extra, CLUSTER_SIZES[1])}"
+    all_metrics = ALL_METRICS_SECTION.format(
+        small_cluster_extra, CLUSTER_SIZES[0], large_cluster_extra, CLUSTER_SIZES[1]
+    )
+    return f"{PAGE_HEADER}\n{_render_table(default_costs)}{EXCLUDED_COSTS_SECTION}{all_metrics}"
 
 
 def _render_table(columns: Sequence[Sequence[costs.CostItem]]) -> str:

@@ -47,7 +47,7 @@ SCHEMA_REGION = "us-east-1"
 EXAMPLE_NESTED_STACK_IDS = ("Etcd", "Member", "Network")
 """The logical IDs of the nested stacks in the example templates."""
 REVISION_PATTERN = re.compile(r"'etcd-resize:revision', Value: '(\d+)'")
-REQUIRED_REVISION = re.compile(r"(?<=ServiceRoleRevision: )\d+")
+REQUIRED_REVISION_PATTERN = re.compile(r"(?<=ServiceRoleRevision: )\d+")
 """The place in template.yaml from which ``etcd-resize status`` learns which revision a stack needs."""
 CLUSTER_POLICY_SERVICES = {"cloudwatch", "ec2", "kms", "route53", "s3", "ssm"}
 """The services whose permissions go into the policy ``Cluster``. A managed policy is limited to 6,144 characters."""
@@ -72,7 +72,7 @@ def generate_role_template(templates: Mapping[str, Any], current_text: str) -> s
 def set_required_revision(template: str, role: str) -> str:
     """Return the text of template.yaml, changed so that it requires the revision of this text of role.yaml."""
     (revision,) = REVISION_PATTERN.findall(role)
-    return REQUIRED_REVISION.sub(revision, template)
+    return REQUIRED_REVISION_PATTERN.sub(revision, template)
 
 
 def load_cluster_templates(folder: Path = ROOT) -> dict[str, Any]:
@@ -103,13 +103,13 @@ def build_scopes(templates: Mapping[str, Any]) -> list[Scope]:
 def _fill_skeleton(templates: Mapping[str, Any], revision: int) -> str:
     """Return role.yaml.in with the generated policies and the revision in place of its placeholders."""
     all_scopes = build_scopes(templates)
-    all_needs = collect_required_permissions(all_scopes)
+    permissions = collect_required_permissions(all_scopes)
     cluster, functions = (
         build_service_role_statements(
             [
-                need
-                for need in all_needs
-                if (need.action.partition(":")[0] in CLUSTER_POLICY_SERVICES) == is_cluster_policy
+                permission
+                for permission in permissions
+                if (permission.action.partition(":")[0] in CLUSTER_POLICY_SERVICES) == is_cluster_policy
             ],
             all_scopes,
             supports_resource_restriction,
@@ -140,11 +140,11 @@ def _fill_skeleton(templates: Mapping[str, Any], revision: int) -> str:
 
 def collect_required_permissions(scopes: Iterable[Scope]) -> list[RequiredPermission]:
     """Return the permissions that CloudFormation needs for the resources in all these scopes."""
-    all_needs = derive_required_permissions(
+    permissions = derive_required_permissions(
         (resource for scope in scopes for resource in scope.resources.values()), get_resource_schema
     )
     # Some schemas list unknown actions.
-    return [need for need in all_needs if _find_iam_action(need.action) is not None]
+    return [permission for permission in permissions if _find_iam_action(permission.action) is not None]
 
 
 def render_playground_permissions(templates: Mapping[str, Any]) -> str:

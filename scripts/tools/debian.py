@@ -116,9 +116,8 @@ def render_sources_list(targets: str, own_release: str, release: str) -> str:
     lines = []
     for suite, mirror, component, settings in (line.split("|") for line in targets.splitlines()):
         if suite == own_release:
-            options = " ".join(
-                setting for setting in settings.split() if "$" not in setting
-            )  # apt leaves unset $(…) fields unexpanded.
+            # apt leaves unset $(…) fields unexpanded.
+            options = " ".join(setting for setting in settings.split() if "$" not in setting)
             lines.append(f"deb {f'[{options}] ' if options else ''}{mirror} {release} {component}\n")
     if not lines:
         raise UnavailableError(f"apt has no source for {own_release or 'the release of this machine'}")

@@ -120,4 +120,4 @@ if __name__ == "__main__":
     try:
         sys.exit(main(sys.argv[1:]))
     except KeyboardInterrupt:
-        sys.exit("etcd: stopped. The next run begins this version again")
+        sys.exit("etcd: stopped. The next run builds this version again")

@@ -18,7 +18,8 @@ def describe_checksum_mismatches(
 ) -> list[str]:
     """Return a message for each architecture whose checksum in the table differs from the published one."""
     return [
-        f"{version} {architecture}: the table has {checksum}, the release {published_checksums.get(architecture, 'missing')}"
+        f"{version} {architecture}: the table has {checksum},"
+        f" the release {published_checksums.get(architecture, 'missing')}"
         for architecture, checksum in table.items()
         if published_checksums.get(architecture) != checksum
     ]

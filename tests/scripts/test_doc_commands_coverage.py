@@ -9,23 +9,23 @@ from __future__ import annotations
 import base64
 import re
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from playground.host.tools import ROOT
 from tests.support.doc_pages import DOC_PAGES, read_command_blocks, read_commands_inline
 
 UNTESTED_COMMANDS = {
-    "aws cloudformation cancel-update-stack": "the tests with deliberate faults cancel updates by the same call",
-    "aws cloudformation continue-update-rollback": "the playground's KMS refuses nobody, so no rollback gets stuck",
+    "aws cloudformation cancel-update-stack": "the fault injection tests make the same API call",
+    "aws cloudformation continue-update-rollback": "the playground's KMS denies no request, so no rollback gets stuck",
     "aws ec2 create-default-subnet": "the playground's account has a default subnet in each zone",
-    "butane --strict": "no package here has Butane; Ignition's own program judges the documents",
+    "butane --strict": "no package here has Butane; Ignition's own program validates the documents",
     "etcdctl member remove": "it needs the ID of a member; the tests remove members by the same call",
     "make bench": "it measures for a quarter of an hour",
-    "make lock": "it takes what the package index has that day",
+    "make lock": "its result depends on the package index",
     "make proto": "it needs packages that nothing else does",
     "make test-long": "a release runs it",
-    "skopeo inspect": "it asks a registry of containers, and the tests reach none",
+    "skopeo inspect": "it queries a container registry, which the tests cannot reach",
 }
 """The prefix of each command that no test runs, with the reason."""
 INLINE_COMMAND_PREFIXES = (
@@ -41,11 +41,23 @@ CI_SCRIPT = (ROOT / ".ci/run").read_text(encoding="utf-8")
 (COREOS_COMMANDS,) = read_command_blocks("docs/dialects/coreos-cloudinit.md")["The dialect coreos-cloudinit"]
 
 
+def is_section_read(page: str, section: str, sources: Iterable[str]) -> bool:
+    """Return whether one of the sources reads the code blocks of this section. The call may span several lines."""
+    call = re.compile(rf'{read_command_blocks.__name__}\(\s*"{re.escape(page)}",?\s*\)')
+    return any(f'"{section}"' in source and call.search(source) for source in sources)
+
+
+def is_inline_command_read(page: str, prefix: str, sources: Iterable[str]) -> bool:
+    """Return whether one of the sources reads the page's inline commands with this prefix."""
+    call = re.compile(rf'{read_commands_inline.__name__}\(\s*"{re.escape(page)}",\s*"{re.escape(prefix)}')
+    return any(call.search(source) for source in sources)
+
+
 def iter_documented_commands() -> Iterator[tuple[str, str, bool]]:
     """Yield the page, the command, and whether a test reads it, for each command in a code block or in running text."""
     for page in DOC_PAGES:
         for section, sections in read_command_blocks(page).items():
-            is_tested = any(f'blocks("{page}")' in test and f'"{section}"' in test for test in TEST_SOURCES)
+            is_tested = is_section_read(page, section, TEST_SOURCES)
             for lines in sections:
                 joined = "\n".join(lines).replace("\\\n", " ")
                 yield from (
@@ -53,7 +65,7 @@ def iter_documented_commands() -> Iterator[tuple[str, str, bool]]:
                     for line in joined.splitlines()
                 )
         for prefix in INLINE_COMMAND_PREFIXES:
-            is_tested = any(f'inline("{page}", "{prefix}' in test for test in TEST_SOURCES)
+            is_tested = is_inline_command_read(page, prefix, TEST_SOURCES)
             yield from (
                 (page, command, is_tested) for command in read_commands_inline(page, prefix) if " " in command
             )
@@ -65,7 +77,7 @@ def is_make_target_tested(command: str) -> bool:
     recipe = re.search(rf"^{target}:.*\n((?:\t.*\n)+)", MAKEFILE, re.MULTILINE)
     modules = re.findall(r"-m ([\w.]+)", recipe[1]) if recipe else []
     imports = [f"from {' import .*'.join(module.rsplit('.', 1))}\\b" for module in modules]
-    return bool(re.search(rf"(?:make|beside) (?:.* )?{target}(?![\w-])", CI_SCRIPT)) or any(
+    return bool(re.search(rf"(?:make|make_in_background) (?:.* )?{target}(?![\w-])", CI_SCRIPT)) or any(
         re.search(name, test) for name in (*modules, *imports) for test in TEST_SOURCES
     )
 
@@ -87,6 +99,19 @@ def test_every_documented_command_is_run_by_a_test() -> None:
         for prefix in UNTESTED_COMMANDS
         if not any(command.startswith(prefix) for _, command, _ in all_commands)
     ] == []
+
+
+def test_search_finds_wrapped_calls_and_only_the_requested_commands() -> None:
+    sources = [
+        'read_command_blocks(\n    "a.md"\n)[\n    "Install"\n]',
+        'read_commands_inline(\n    "a.md",\n    "sam deploy",\n)',
+    ]
+    assert is_section_read("a.md", "Install", sources)
+    assert not is_section_read("a.md", "Delete", sources)
+    assert not is_section_read("b.md", "Install", sources)
+    assert is_inline_command_read("a.md", "sam", sources)
+    assert not is_inline_command_read("a.md", "aws", sources)
+    assert not is_inline_command_read("b.md", "sam", sources)
 
 
 def test_all_code_blocks_are_fenced() -> None:

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from scripts.tools import judges
+from scripts.tools import validators
 from scripts.tools.debian import UnavailableError
 
-IGNITION_VALIDATOR = judges.Validator(
+IGNITION_VALIDATOR = validators.Validator(
     ("ignition",), (None, "bookworm"), "usr/bin/ignition", min_version=(2, 11)
 )
 
@@ -28,10 +28,10 @@ def install_ignition(
         program.write_text(f"#!/bin/sh\necho 'Ignition {versions[release]}'\n")
         program.chmod(0o755)
 
-    monkeypatch.setattr(judges, "TOOLS_DIR", folder)
-    monkeypatch.setattr(judges, "VALIDATORS", {"ignition": IGNITION_VALIDATOR})
-    monkeypatch.setattr(judges, "unpack_packages", unpack)
-    return judges.main(["ignition"])
+    monkeypatch.setattr(validators, "TOOLS_DIR", folder)
+    monkeypatch.setattr(validators, "VALIDATORS", {"ignition": IGNITION_VALIDATOR})
+    monkeypatch.setattr(validators, "unpack_packages", unpack)
+    return validators.main(["ignition"])
 
 
 @pytest.mark.parametrize(
@@ -58,4 +58,4 @@ def test_each_reason_is_given_if_no_release_fits(tmp_path: Path, monkeypatch: py
 
 
 def test_unknown_validator_prints_usage() -> None:
-    assert "python3 -m scripts.tools.judges ignition" in str(judges.main(["solomon"]))
+    assert "python3 -m scripts.tools.validators ignition" in str(validators.main(["solomon"]))

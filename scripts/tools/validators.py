@@ -1,7 +1,7 @@
 """Install the validators for UserData into .tools/<name>/root, for the tests.
 
-    python3 -m scripts.tools.judges ignition    Ignition and ignition-validate
-    python3 -m scripts.tools.judges podman      podman, its Quadlet generator, and the programs that podman runs
+    python3 -m scripts.tools.validators ignition    Ignition and ignition-validate
+    python3 -m scripts.tools.validators podman      podman, its Quadlet generator, and the programs that podman runs
 
 The programs are unpacked from Debian packages, without installing those. This module uses only the standard
 library.
