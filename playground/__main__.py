@@ -59,15 +59,16 @@ def main(arguments: list[str] | None = None) -> int:
 def _build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m playground",
-        description="A small AWS on this machine: a local CloudFormation for real sam, and machines that boot etcd. "
-        "It needs no account and no docker, and no root unless the machines are containers.",
+        description="Run a small AWS on this computer: a local CloudFormation for the real sam, and machines that boot"
+        " etcd. "
+        "It needs neither an AWS account nor Docker, and needs root only if the machines are containers.",
     )
     directory_parser = argparse.ArgumentParser(add_help=False)
     directory_parser.add_argument(
         "--directory",
         type=Path,
         default=Path(".playground"),
-        help="where everything lies (default: %(default)s)",
+        help="the directory for the playground's files (default: %(default)s)",
     )
     subparsers = parser.add_subparsers(title="commands", required=True)
     _add_up_parser(subparsers, directory_parser)
@@ -79,11 +80,14 @@ def _build_parser() -> argparse.ArgumentParser:
     _add_maintain_parser(subparsers, directory_parser)
     _add_shell_parser(subparsers, directory_parser)
     down = subparsers.add_parser(
-        "down", parents=[directory_parser], help="end everything, also after an `up` that was killed"
+        "down",
+        parents=[directory_parser],
+        help="stop the playground and its machines, even if `up` was killed",
     )
     down.set_defaults(command=_run_down_command)
     trees = subparsers.add_parser(
-        "trees", help="build what container machines boot, if it is not there yet (root; a few minutes)"
+        "trees",
+        help="build the missing root file systems for container machines (needs root, takes a few minutes)",
     )
     trees.set_defaults(command=_run_trees_command)
     return parser
@@ -96,10 +100,10 @@ def _add_up_parser(subparsers: Subparsers, directory_parser: argparse.ArgumentPa
     up = subparsers.add_parser(
         "up",
         parents=[directory_parser],
-        help="start it, and stay until Ctrl-C or `down`",
-        description="Start the playground, build the stack, and print what to type. Ctrl-C or `down` ends everything.",
+        help="start the playground, and run until Ctrl-C or `down`",
+        description="Start the playground, build the stack, and print usage instructions. Ctrl-C or `down` stops it.",
     )
-    default_help = "the first one that is free, from"
+    default_help = "the first free one, starting at"
     up.add_argument(
         "--port",
         type=parse_port,
@@ -110,7 +114,7 @@ def _add_up_parser(subparsers: Subparsers, directory_parser: argparse.ArgumentPa
         "--machines",
         choices=DEFAULT_NETWORK_BY_KIND,
         default="process",
-        help="what a machine is: a process, or a container with its own systemd and cloud-init (default: %(default)s)",
+        help="run each machine as a process, or as a container with systemd and cloud-init (default: %(default)s)",
     )
     up.add_argument(
         "--account",
@@ -123,17 +127,19 @@ def _add_up_parser(subparsers: Subparsers, directory_parser: argparse.ArgumentPa
     up.add_argument(
         "--network",
         default="",
-        help=f"the first half of the machines' addresses (default: {default_help} {networks})",
+        help=f"the first two octets of the machines' addresses (default: {default_help} {networks})",
     )
     up.add_argument(
-        "--page-port", type=int, default=0, help="the port of the live page (default: any that is free)"
+        "--page-port", type=int, default=0, help="the port of the live page (default: any free port)"
     )
-    up.add_argument("--etcd", type=Path, help="the etcd of new clusters (default: the one of `make tools`)")
+    up.add_argument(
+        "--etcd", type=Path, help="the etcd binary for new clusters (default: the one from `make tools`)"
+    )
     up.add_argument(
         "--release",
         choices=rootfs.RELEASE_TITLES,
         default=rootfs.DEFAULT_RELEASE,
-        help="the Debian of container machines (default: %(default)s)",
+        help="the Debian release of container machines (default: %(default)s)",
     )
     up.set_defaults(command=_run_up_command)
 
@@ -142,7 +148,7 @@ def _run_up_command(options: argparse.Namespace) -> int:
     """Start the playground, build the stack, and serve the live page until a signal requests a shutdown."""
     # The live page already reports unreachable members.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-    from playground.demo.live_page import LivePage  # noqa: PLC0415 - the other commands do without etcd's and AWS's packages
+    from playground.demo.live_page import LivePage  # noqa: PLC0415 - the other commands do not need etcd's and AWS's packages
 
     shutdown_requested = threading.Event()
     for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
@@ -167,9 +173,9 @@ def _run_up_command(options: argparse.Namespace) -> int:
                 pass
         if not shutdown_requested.is_set():
             raise PlaygroundError(
-                f"The local AWS ended by itself, see {playground.directory}/logs/cloudformation.log."
+                f"The local AWS exited unexpectedly, see {playground.directory}/logs/cloudformation.log."
             )
-        print("ending the machines and the local AWS ...", flush=True)
+        print("stopping the machines and the local AWS ...", flush=True)
     return 0
 
 
@@ -206,9 +212,8 @@ def _format_instructions(playground: Playground, page_url: str) -> str:
         f"  {playground.format_etcd_version(version)}" for version in playground.etcd_binaries
     )
     create_command = "etcd-resize deploy ClusterSize=1"
-    if (
-        tools.DEFAULT_ETCD_VERSION not in playground.etcd_binaries
-    ):  # a new cluster gets this version if EtcdVersion is empty
+    # A new cluster gets the default version if EtcdVersion is empty.
+    if tools.DEFAULT_ETCD_VERSION not in playground.etcd_binaries:
         create_command += f" EtcdVersion={playground.format_etcd_version(playground.default_etcd_version)}"
     in_vpc_prefix = "".join(
         f"{shlex.quote(str(_make_relative(Path(program))))} " for program in playground.in_vpc_prefix[:1]
@@ -218,11 +223,11 @@ The playground is up. To resize the cluster and kill machines, open this page in
 
   {page_url}
 
-Or use another terminal, in this folder. This lets sam, aws and etcd-resize use the playground, and finds etcdctl:
+Or open another terminal in this folder. Point sam, aws and etcd-resize at the playground, and add etcdctl to PATH:
 
   source {_make_relative(playground.directory / "environment")}
 
-Then create a cluster, resize it, check it, write into it, print why a change failed, and delete it:
+Then create a cluster, resize it, check it, write to it, print why a change failed, and delete it:
 
   {create_command}
   etcd-resize resize 3
@@ -233,20 +238,21 @@ Then create a cluster, resize it, check it, write into it, print why a change fa
 
 {_format_dns_hint(playground)}
 
-Machines can install these versions, with etcd-resize deploy EtcdVersion=... For an upgrade, name all on the way:
+Machines can install these versions with etcd-resize deploy EtcdVersion=... For an upgrade, list each one on the way:
 
 {etcd_versions}
 
-Logs are in {_make_relative(playground.directory / "logs")} and beside each machine. Ctrl-C ends everything.
+Logs are in {_make_relative(playground.directory / "logs")} and in each machine's folder. Ctrl-C stops everything.
 """
 
 
 def _format_dns_hint(playground: Playground) -> str:
     """Return the paragraph of the instructions that explains how to resolve the members' DNS names."""
     if not playground.in_vpc_prefix:
-        return "The members have no names in DNS, because only root can open port 53. The outputs have addresses."
+        return "The members have no DNS names, because only root can open port 53. The outputs contain IP addresses."
     shell = shlex.join([str(_make_relative(Path(playground.in_vpc_prefix[0]))), "bash"])
-    return f"""The members have names in DNS, like {DEFAULT_STACK_NAME}-1.{DEFAULT_STACK_NAME}.internal. They are known in this shell:
+    example = f"{DEFAULT_STACK_NAME}-1.{DEFAULT_STACK_NAME}.internal"
+    return f"""The members have DNS names, such as {example}. To resolve them, start this shell:
 
   {shell}"""
 
@@ -286,11 +292,11 @@ def _add_health_parser(subparsers: Subparsers, directory_parser: argparse.Argume
     health = subparsers.add_parser(
         "health",
         parents=[directory_parser],
-        help="ask a stack's ClusterHealth how its cluster is",
-        description="Invoke the function ClusterHealth. The exit status is 0 for a healthy cluster, 2 for another one.",
+        help="print the health report of a stack's cluster",
+        description="Invoke the function ClusterHealth. The exit status is 0 if the cluster is healthy, or else 2.",
     )
     health.add_argument("--stack", default=DEFAULT_STACK_NAME, help="the stack (default: %(default)s)")
-    health.add_argument("--json", action="store_true", help="print the report as data")
+    health.add_argument("--json", action="store_true", help="print the report as JSON")
     health.set_defaults(command=_run_health_command)
 
 
@@ -310,7 +316,7 @@ def _add_maintain_parser(subparsers: Subparsers, directory_parser: argparse.Argu
         "maintain",
         parents=[directory_parser],
         help="take a snapshot of a stack's cluster, or defragment it",
-        description="Invoke the function ClusterMaintenance, and print what it answers.",
+        description="Invoke the function ClusterMaintenance, and print its response.",
     )
     maintain.add_argument("action", choices=MAINTENANCE_ACTIONS)
     maintain.add_argument("--stack", default=DEFAULT_STACK_NAME, help="the stack (default: %(default)s)")
@@ -334,9 +340,9 @@ def _add_shell_parser(subparsers: Subparsers, directory_parser: argparse.Argumen
     shell = subparsers.add_parser(
         "shell",
         parents=[directory_parser],
-        help="run a command in a container machine, a shell if none is given (root)",
+        help="run a command or a shell in a container machine (needs root)",
     )
-    shell.add_argument("machine", help="the name of its member, or its instance id")
+    shell.add_argument("machine", help="the member's name or the instance ID")
     shell.add_argument("command_line", nargs=argparse.REMAINDER, metavar="command")
     shell.set_defaults(command=_run_shell_command)
 
@@ -377,7 +383,9 @@ def _run_down_command(options: argparse.Namespace) -> int:
     for file in ("state.json", PAGE_URL_FILE):
         (directory / file).unlink(missing_ok=True)
     print(
-        "The playground is down." if state or had_running_machines else f"No playground runs in {directory}."
+        "The playground is down."
+        if state or had_running_machines
+        else f"No playground is running in {directory}."
     )
     return 0
 

@@ -331,8 +331,8 @@ class Account(StackReader):
 
     def client(self, service: str) -> Any:
         """Return the cached boto3 client for a service of the playground. Threads may share the client."""
-        import boto3  # noqa: PLC0415 - `up` and `down` do without it, and it is slow to import
-        from botocore.config import Config  # noqa: PLC0415 - the same
+        import boto3  # noqa: PLC0415 - it is slow to import, and `up` and `down` do not need it
+        from botocore.config import Config  # noqa: PLC0415 - it is slow to import
 
         with self._clients_lock:  # boto3.client is not thread-safe
             if service not in self._clients:
@@ -387,7 +387,7 @@ class Account(StackReader):
                 self._running_commands.discard(process)
         if check and process.returncode:
             command_line = " ".join(command)
-            raise PlaygroundError(f"`{command_line}` ended with status {process.returncode}:\n{output}")
+            raise PlaygroundError(f"`{command_line}` failed with exit status {process.returncode}:\n{output}")
         return subprocess.CompletedProcess(process.args, process.returncode, output)
 
     def terminate_commands(self) -> None:
@@ -407,7 +407,7 @@ class Account(StackReader):
     def build(self, template: Path = tools.ROOT / "template.yaml") -> None:
         """Run `sam build`, and prepare its output for `sam deploy` in the same way as `make build`."""
         if not template.exists():
-            raise PlaygroundError(f"There is no {template} to build.")
+            raise PlaygroundError(f"Cannot build {template}, because it does not exist.")
         self._packaged_template = None
         build_dir = str(self.built_template.parent)
         self.run_command(
@@ -450,7 +450,7 @@ class Account(StackReader):
         Raise PlaygroundError if `package` has not been called.
         """
         if self._packaged_template is None:
-            raise PlaygroundError("Nothing is packaged yet.")
+            raise PlaygroundError("The template has not been packaged. Call `package` first.")
         return f"{self.endpoint}/{PACKAGES_BUCKET}/{self._packaged_template.name}"
 
     def build_deploy_command(self, stack: str, parameters: Mapping[str, str], template: Path) -> list[str]:
@@ -512,7 +512,7 @@ class Account(StackReader):
         """Wait until no operation is in progress on a stack, and return the stack's status."""
         wait_until(
             lambda: not self.get_stack_status(stack).endswith("_IN_PROGRESS"),
-            f"{stack} rests",
+            f"no operation is in progress on {stack}",
             STACK_OPERATION_TIMEOUT_SECONDS,
         )
         return self.get_stack_status(stack)

@@ -46,19 +46,19 @@ def build_parser(
         formatter_class=argparse.ArgumentDefaultsHelpFormatter,
     )
     argument_parser.add_argument(
-        "--directory", type=Path, default=defaults.directory, help="where the playground lives"
+        "--directory", type=Path, default=defaults.directory, help="the directory for the playground's files"
     )
     argument_parser.add_argument(
-        "--result", type=Path, default=defaults.result, help="where the result goes, as JSON"
+        "--result", type=Path, default=defaults.result, help="the JSON file to which the result is written"
     )
     argument_parser.add_argument(
-        "--etcd", type=Path, help="the etcd to run instead of the one that make tools fetched"
+        "--etcd", type=Path, help="the etcd binary to run instead of the one that `make tools` downloaded"
     )
     argument_parser.add_argument(
         "--port",
         type=parse_port,
         default=defaults.port,
-        help=f"port of the local AWS; 0: a free one, from {DEFAULT_PORT} on",
+        help=f"the port of the local AWS; 0 selects the first free port from {DEFAULT_PORT}",
     )
     return argument_parser
 
@@ -75,7 +75,7 @@ def run_with_error_handling(run: Callable[[Console], int]) -> int:
     try:
         return run(console)
     except KeyboardInterrupt:
-        console.print("Interrupted: everything that was started has been ended.")
+        console.print("Interrupted: everything that was started has been stopped.")
         return INTERRUPTED_EXIT_STATUS
     except (tools.ToolMissing, PlaygroundError) as error:
         console.print(str(error), style="red", markup=False, highlight=False)

@@ -103,7 +103,7 @@ class Playground(Account):
         """
         state = read_state(directory)
         if not state or read_start_time(state["cloud_pid"]) != state["cloud_started"]:
-            raise PlaygroundError(f"No playground runs in {directory}.")
+            raise PlaygroundError(f"No playground is running in {directory}.")
         etcd = Path(state["etcd"])
         return cls(directory, kind=state["kind"], network=state["network"], port=state["port"], etcd=etcd)
 
@@ -192,9 +192,9 @@ class Playground(Account):
         sources: dict[str, Path] = {}
         for debian in images.DEBIAN_RELEASES:
             if self.kind == "container" and self._by_image:
-                sources |= dict.fromkeys(debian.images, self._prepare_rootfs(debian.codename))
+                sources |= dict.fromkeys(debian.image_ids, self._prepare_rootfs(debian.codename))
             elif self.kind == "process" and debian.etcd_version in self.etcd_binaries:
-                sources |= dict.fromkeys(debian.images, self.etcd_binaries[debian.etcd_version])
+                sources |= dict.fromkeys(debian.image_ids, self.etcd_binaries[debian.etcd_version])
         return sources
 
     # ---- etcd ----
@@ -243,23 +243,25 @@ class Playground(Account):
 
     def _validate_network(self) -> None:
         """Raise PlaygroundError unless the network is loopback for processes, or private for containers."""
-        expected = "127.77: the first half of loopback addresses"
+        expected = "a loopback address, such as 127.77"
         if self.kind == "container":
-            expected = "10.77: the first half of private addresses"
+            expected = "a private address, such as 10.77"
         try:
             address = ipaddress.ip_address(f"{self.network}.0.0")
             is_valid = address.is_private and address.is_loopback == (self.kind == "process")
         except ValueError:
             is_valid = False
         if not is_valid:
-            raise PlaygroundError(f"The network {self.network} is not like {expected}.")
+            raise PlaygroundError(
+                f"The network {self.network} is invalid. Give the first two octets of {expected}."
+            )
 
     def _check_not_running(self) -> None:
         """Raise PlaygroundError if a playground is already running in the directory."""
         state = read_state(self.directory)
         if state and read_start_time(state["cloud_pid"]) == state["cloud_started"]:
             raise PlaygroundError(
-                f"A playground runs in {self.directory} already: end it first, with `make down`."
+                f"A playground is already running in {self.directory}. Stop it first with `make down`."
             )
 
     def _reserve_port(self) -> socket.socket:
@@ -269,8 +271,8 @@ class Playground(Account):
         except OSError as error:
             reason = os.strerror(error.errno or 0).lower()
             raise PlaygroundError(
-                f"Port {self._candidate_ports[0]} of {SERVER_HOST} cannot be used ({reason}): choose another one. Without PORT or --port,"
-                " the playground finds one itself."
+                f"Port {self._candidate_ports[0]} of {SERVER_HOST} cannot be used ({reason}): choose another one."
+                " Without PORT or --port, the playground chooses a free port."
             ) from error
         self.port = listener.getsockname()[1]
         return listener
@@ -290,8 +292,8 @@ class Playground(Account):
                 # If `up` was killed, its server still holds the reservation, but no etcd uses the addresses.
                 return []
         raise PlaygroundError(
-            f"The addresses {self._candidate_networks[0]}.x.y are taken: choose others with --network. If an etcd of yours"
-            f" listens at port {addresses.RESERVATION_PORT} of all addresses, end it."
+            f"The addresses {self._candidate_networks[0]}.x.y are taken: choose others with --network."
+            f" If another etcd listens on port {addresses.RESERVATION_PORT} of all addresses, stop it."
         )
 
     def _find_etcd_binary(self) -> Path:
@@ -299,7 +301,7 @@ class Playground(Account):
         etcd = self._etcd or tools.find_etcd()
         program = (etcd / "etcd" if etcd.is_dir() else etcd).resolve()
         if not os.access(program, os.X_OK):
-            raise PlaygroundError(f"{program} is no program that can be run.")
+            raise PlaygroundError(f"{program} is not an executable file.")
         return program
 
     def _prepare_rootfs(self, release: str) -> Path:
@@ -336,7 +338,7 @@ class Playground(Account):
         ]
         openssl = subprocess.run(command, capture_output=True, text=True, check=False)
         if openssl.returncode:
-            raise PlaygroundError(f"openssl made no certificate: {openssl.stderr}")
+            raise PlaygroundError(f"openssl could not create a certificate: {openssl.stderr}")
 
     def _build_server_environment(self) -> dict[str, str]:
         """Return the environment variables for the process of the local AWS."""
@@ -375,10 +377,10 @@ class Playground(Account):
         while not self._is_server_ready():
             if server.poll() is not None:
                 last_line = (log.read_text(errors="replace").strip().splitlines() or [""])[-1]
-                raise PlaygroundError(f"The local AWS ended at once, see {log}: {last_line}")
+                raise PlaygroundError(f"The local AWS exited during startup, see {log}: {last_line}")
             if time.monotonic() > deadline:
                 raise PlaygroundError(
-                    f"The local AWS did not answer within {SERVER_START_TIMEOUT_SECONDS:.0f} seconds, see {log}."
+                    f"The local AWS did not respond within {SERVER_START_TIMEOUT_SECONDS:.0f} seconds, see {log}."
                 )
             time.sleep(POLL_INTERVAL_SECONDS)
 
@@ -430,7 +432,7 @@ class Playground(Account):
         """Kill a machine as a power failure would, and wait until it is down. It stays down until `restart`."""
         machines.kill(machine)
         self._wait_for_machine(
-            machine, lambda current: current.pid is None and current.state == "stopped", "end"
+            machine, lambda current: current.pid is None and current.state == "stopped", "stop"
         )
 
     def kill_member(self, name: str) -> None:

@@ -1,4 +1,7 @@
-"""Give the playground the quotas of a kind of AWS account. A profile is a set of orders of `server/orders.py`."""
+"""Give the playground the quotas of a new or of an established AWS account.
+
+A profile is a set of control files, which `playground.server.control_files` describes.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +16,12 @@ PROFILES: Mapping[str, Mapping[str, int]] = {
 
 
 @contextmanager
-def apply_profile(control: Path, profile: str) -> Iterator[None]:
-    """Write the profile's orders into the folder ``control``, and remove them at the end of the block."""
+def apply_profile(control_dir: Path, profile: str) -> Iterator[None]:
+    """Write a profile's control files, and remove them when the context exits."""
     try:
-        for order, value in PROFILES[profile].items():
-            (control / order).write_text(f"{value}\n", encoding="utf-8")
+        for file_name, value in PROFILES[profile].items():
+            (control_dir / file_name).write_text(f"{value}\n", encoding="utf-8")
         yield
     finally:
-        for order in PROFILES[profile]:
-            (control / order).unlink(missing_ok=True)
+        for file_name in PROFILES[profile]:
+            (control_dir / file_name).unlink(missing_ok=True)

@@ -57,16 +57,16 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> Options:
     default = Options()
     parser = commands.build_parser(
         "playground.demo",
-        "Resize a real etcd cluster with real sam deploys while a writer never stops.",
+        "Resize a real etcd cluster with real sam deploys while a client writes continuously.",
         success_condition="nothing failed and nothing was lost",
         defaults=default,
     )
     add = parser.add_argument
-    add("--plain", action="store_true", help="write lines, draw nothing")
-    demos = "resize; replace: a machine dies, its member is replaced; upgrade: all are, by a newer etcd"
+    add("--plain", action="store_true", help="print plain lines instead of the live dashboard")
+    demos = "resize the cluster, replace the member of a dead machine, or upgrade all members to a newer etcd"
     add("--demo", choices=DEFAULT_SIZES, default=default.demo, help=demos)
     sizes = ", ".join(f"{','.join(map(str, sizes))} for {demo}" for demo, sizes in DEFAULT_SIZES.items())
-    steps = "cluster sizes in turn; at the last one a member is replaced, or all are upgraded"
+    steps = "the successive cluster sizes; a replacement or an upgrade happens at the last size"
     add(
         "--steps",
         dest="sizes",
@@ -78,10 +78,10 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> Options:
         "--machines",
         choices=DEFAULT_NETWORK_BY_KIND,
         default=default.machines,
-        help="what a machine is; containers need root",
+        help="run the machines as processes, or as containers (needs root)",
     )
     networks = ", ".join(f"{network} for {kind}" for kind, network in DEFAULT_NETWORK_BY_KIND.items())
-    network = f"first two numbers of the addresses: if none, {networks}"
+    network = f"the first two octets of the machines' addresses; if empty, {networks}"
     add("--network", default=default.network, help=network)
     add(
         "--leader-leaves",
@@ -91,7 +91,9 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> Options:
     add("--tls", choices=("on", "off"), default=default.tls, help="the parameter Tls of the stack")
     options = vars(parser.parse_args(arguments))
     if options["demo"] == "upgrade" and options["etcd"]:
-        parser.error("--etcd names one etcd, and an upgrade has several: those of make etcd-versions")
+        parser.error(
+            "--etcd cannot be used for an upgrade, which runs the versions from `make etcd-versions`"
+        )
     return Options(**{"sizes": DEFAULT_SIZES[options["demo"]], **options})
 
 
@@ -140,7 +142,7 @@ def run_demo(options: Options, console: Console) -> int:
     console.print(
         f"After the first step, the writer used only {', '.join(demo.dns_endpoints)}."
         if demo.dns_endpoints
-        else "The writer used addresses: names in DNS need port 53, and so root."
+        else "The writer used IP addresses, because DNS names need port 53, which only root can open."
     )
     console.print(f"The report for a browser: {options.result.with_name('report.html')}")
     console.print("To create a cluster here and resize it yourself, run make up.")

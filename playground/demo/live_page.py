@@ -243,7 +243,7 @@ class LivePage:
         if type(size) is not int or not 1 <= size <= MAX_CLUSTER_SIZE:
             raise PlaygroundError(f"ClusterSize is a whole number from 1 to {MAX_CLUSTER_SIZE}.")
         if self.stopping.is_set():
-            raise PlaygroundError("The playground is ending.")
+            raise PlaygroundError("The playground is shutting down.")
         if not self._deploy_lock.acquire(blocking=False):
             raise PlaygroundError("A deployment is running already. Wait until it has ended.")
         self._add_event_line(f"page: sam deploy, ClusterSize={size}")
@@ -260,7 +260,7 @@ class LivePage:
                 "seconds": deployment.seconds,
                 "reason": get_failure_reason(deployment),
             }
-        except Exception as error:  # noqa: BLE001 - whatever it is, the page has to show the end
+        except Exception as error:  # noqa: BLE001 - the page must show every kind of failure
             result = {"ok": False, "seconds": 0.0, "reason": str(error)}
         self._deployment = {"size": size, "runs": False, **result}
         self._add_event_line(

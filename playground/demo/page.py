@@ -173,7 +173,8 @@ def render_timeline(result: Mapping[str, Any], *, brief: bool = True) -> str:
     return (
         f'<svg class="picture" xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {SVG_WIDTH:.0f} {drawing.height:.0f}"'
         f' role="img" aria-label="{escape(_format_headline(result))}: members and writes over time">{style}'
-        f'<rect class="paper" width="{SVG_WIDTH:.0f}" height="{drawing.height:.0f}"/>{"".join(drawing.draw_elements())}</svg>'
+        f'<rect class="paper" width="{SVG_WIDTH:.0f}" height="{drawing.height:.0f}"/>'
+        f"{''.join(drawing.draw_elements())}</svg>"
     )
 
 
@@ -319,7 +320,7 @@ class _TimelineDrawing:
         """Yield a legend for the symbols that occur in the timeline, followed by the number of writes."""
         x, y = 6.0, self.height - 10
         drawn = {bar["role"] for bar in self.bars} | {
-            "halt" for it in self.events if it.get("what") == "stop"
+            "halt" for event in self.events if event.get("what") == "stop"
         }
         for kind in filter(drawn.__contains__, LEGEND_LABELS):
             yield (
@@ -346,10 +347,10 @@ def compute_axis_ticks(begin: float, end: float) -> range:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Draw the timeline of a saved result."""
     parser = argparse.ArgumentParser(
-        prog="python -m playground.demo.page", description="Draw the picture of a demo from its result."
+        prog="python -m playground.demo.page", description="Draw the timeline of a demo from its result."
     )
     parser.add_argument("result", type=Path, help="the result.json of a demo")
-    parser.add_argument("picture", type=Path, help="where the timeline goes, as SVG")
+    parser.add_argument("picture", type=Path, help="the SVG file to which the timeline is written")
     options = parser.parse_args(arguments)
     options.picture.write_text(render_timeline(json.loads(options.result.read_text())) + "\n")
 

@@ -179,10 +179,12 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> Options:
     parser = commands.build_parser(
         "playground.demo.restore",
         "Fill a cluster, kill it, and start a new stack from its last snapshot.",
-        success_condition="every key is there again",
+        success_condition="every key was restored",
         defaults=default,
     )
-    parser.add_argument("--keys", type=parse_key_count, default=default.keys, help="how many keys")
+    parser.add_argument(
+        "--keys", type=parse_key_count, default=default.keys, help="the number of keys to write"
+    )
     return Options(**vars(parser.parse_args(arguments)))
 
 

@@ -203,7 +203,7 @@ class Demo:
                     lambda observed: getattr(observed.leader, "id", 0) == successor.id, self._settle_timeout
                 )
         except (Refused, Retryable) as error:
-            self._problems.append(f"The leadership could not be handed over: {error}")
+            self._problems.append(f"The leadership could not be transferred: {error}")
         finally:
             etcd.close()
 
@@ -279,7 +279,7 @@ class Demo:
         plain = self._non_retrying_writer.ledger.compute_statistics()
         self._problems += report.find_write_problems(writes, ledger.failures, lost)
         if missing := len(self._steps) - len(self._step_results):
-            self._problems.append(f"{missing} of {len(self._steps)} steps were not made.")
+            self._problems.append(f"{missing} of {len(self._steps)} steps were not run.")
         for machine in self._playground.list_machines():
             protection = ", and protected" if machine.protected else ""
             name = machine.name or machine.instance

@@ -26,18 +26,22 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> argparse.Namespac
     """Parse the command-line arguments."""
     parser = commands.build_parser(
         "playground.faults",
-        "Break an etcd cluster in every way of the table while it is resized, and see what holds.",
-        success_condition="every fault that was tried held",
+        "Inject faults into an etcd cluster while it is resized, and report which of them it survives.",
+        success_condition="the cluster survived every fault that ran",
         defaults=DEFAULT_OPTIONS,
     )
     parser.add_argument(
-        "--only", nargs="+", default=[], metavar="NAME", help="names, or what they begin with, or groups"
+        "--only",
+        nargs="+",
+        default=[],
+        metavar="NAME",
+        help="run only the faults with these names, name prefixes or groups",
     )
-    parser.add_argument("--list", action="store_true", help="list the faults, run nothing")
+    parser.add_argument("--list", action="store_true", help="list the faults without running them")
     parser.add_argument(
-        "--side-by-side", type=int, default=2, metavar="N", help="how many stacks at the same time"
+        "--side-by-side", type=int, default=2, metavar="N", help="the number of faults to run in parallel"
     )
-    parser.add_argument("--network", default="127.91", help="first two numbers of the addresses")
+    parser.add_argument("--network", default="127.91", help="the first two octets of the machines' addresses")
     return parser.parse_args(arguments)
 
 
@@ -45,7 +49,9 @@ def run_selected_faults(options: argparse.Namespace, console: Console) -> int:
     """Run the selected faults in a new playground, and return the exit status."""
     faults = registry.select_faults(options.only)
     if not faults:
-        console.print(f"No fault is called like that: {', '.join(options.only)}. See --list.", style="red")
+        console.print(
+            f"No fault matches {', '.join(options.only)}. Use --list to see all faults.", style="red"
+        )
         return 1
     started_at = time.monotonic()
     etcd = options.etcd or tools.find_etcd()

@@ -72,7 +72,7 @@ def skew_clock(pid: int, seconds: int, program: str = "etcd") -> None:
     deadline = time.monotonic() + PATCH_TIMEOUT_SECONDS
     while not _is_running_program(pid, program) or not _try_patch_vdso(pid, seconds):
         if time.monotonic() > deadline:
-            raise ClockError(f"process {pid} was never {program}, or always in the midst of reading the time")
+            raise ClockError(f"process {pid} never executed {program}, or was always reading the time")
         time.sleep(POLL_INTERVAL_SECONDS)
 
 

@@ -17,19 +17,19 @@ SITECUSTOMIZE_DIRECTORY = Path(__file__).with_name("inside")
 CLOCK_SCRIPT_PATH = Path(__file__).with_name("clock.py")
 
 ETCD_WRAPPER_TEMPLATE = """#!/bin/sh
-# Stands for the etcd that an instance installs: runs it, unless an order for the machine says otherwise.
+# Run the real etcd, unless the control file `machines` has a fault injection rule for this member.
 etcd={etcd}
-orders={control}/${{ETCD_NAME%-*}}/machines
+rules={control}/${{ETCD_NAME%-*}}/machines
 [ -n "$ETCD_NAME" ] || exec "$etcd" "$@"
-while read -r name what more; do
+while read -r name action argument; do
     [ "$name" = "$ETCD_NAME" ] || continue
-    case $what in
+    case $action in
     never) exec sleep 3600 ;;
-    loop) exec timeout --signal KILL "$more" "$etcd" ;;
-    clock) {python} {clock} $$ "$more" & ;;
+    loop) exec timeout --signal KILL "$argument" "$etcd" ;;
+    clock) {python} {clock} $$ "$argument" & ;;
     full) exec unshare --mount sh -c 'mount -t tmpfs -o size=2m tmpfs "$ETCD_DATA_DIR" && exec "$0"' "$etcd" ;;
     esac
-done <"$orders"
+done <"$rules"
 exec "$etcd" "$@"
 """
 

@@ -31,7 +31,7 @@ FINAL_STACK_STATUSES = (
 def find_current_problems(world: FaultWorld) -> Iterator[str]:
     """Yield one sentence for each invariant that the stack or its cluster violates right now."""
     if world.status not in FINAL_STACK_STATUSES:
-        yield f"the stack is in {world.status}, which is no final state"
+        yield f"the stack is in {world.status}, which is not a final status"
     machines = world.machines
     running = [machine for machine in machines if machine.state == "running"]
     try:

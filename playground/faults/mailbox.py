@@ -23,9 +23,9 @@ class ResponseMailbox:
 
     def __init__(self, certificate: Path) -> None:
         """Create the server. The key of ``certificate`` must be in the same folder, in ``server.key``."""
-        answers: dict[str, dict[str, Any]] = {}
-        came = threading.Condition()
-        self._responses, self._response_arrived = answers, came
+        responses: dict[str, dict[str, Any]] = {}
+        response_arrived = threading.Condition()
+        self._responses, self._response_arrived = responses, response_arrived
 
         class Handler(BaseHTTPRequestHandler):
             """A handler that receives one response in each PUT request."""
@@ -33,9 +33,9 @@ class ResponseMailbox:
             def do_PUT(self) -> None:
                 """Store the response, and wake up the threads that wait for one."""
                 body = self.rfile.read(int(self.headers["Content-Length"]))
-                with came:
-                    answers[self.path.partition("?")[0]] = json.loads(body)
-                    came.notify_all()
+                with response_arrived:
+                    responses[self.path.partition("?")[0]] = json.loads(body)
+                    response_arrived.notify_all()
                 self.send_response(200)
                 self.send_header("Content-Length", "0")
                 self.end_headers()

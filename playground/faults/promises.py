@@ -91,8 +91,8 @@ def render_section(results: Sequence[dict[str, Any]]) -> list[str]:
     text = [BEGIN_MARKER, ""]
     text += [
         f"- etcd {run['version']}: {len(run['faults'])} faults in {run['seconds']:.0f} s, {run['held']} held"
-        f"{_describe_flaky_faults(run)}, {run['not_held']} did not, {run['skipped']} skipped; {run['acked']:,} writes acknowledged,"
-        f" {run['lost']} lost, {run['failed']} failed."
+        f"{_describe_flaky_faults(run)}, {run['not_held']} did not, {run['skipped']} skipped;"
+        f" {run['acked']:,} writes acknowledged, {run['lost']} lost, {run['failed']} failed."
         for run in results
     ]
     text += ["", f"| promise | {' | '.join('held, etcd ' + run['version'] for run in results)} |"]
@@ -156,7 +156,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     results = merge_results_by_version([json.loads(file.read_text(encoding="utf-8")) for file in files])
     names = {fault.name for fault in registry.FAULTS}
     if any({row["name"] for row in run["faults"]} != names for run in results):
-        print("Not a result of the whole table: run make faults.", file=sys.stderr)
+        print("The results do not cover all faults: run make faults.", file=sys.stderr)
         return 1
     before, _, rest = PAGE_PATH.read_text(encoding="utf-8").partition(BEGIN_MARKER)
     _, _, after = rest.partition(END_MARKER)

@@ -45,7 +45,7 @@ class FaultRunner:
         """Run all faults in ``workers`` parallel threads, and return their results in the order of ``faults``."""
         pending = list(faults)
         threads = [
-            threading.Thread(target=self._run_worker, args=(pending,), name=f"lane-{number}", daemon=True)
+            threading.Thread(target=self._run_worker, args=(pending,), name=f"worker-{number}", daemon=True)
             for number in range(workers)
         ]
         for thread in threads:
@@ -93,7 +93,7 @@ class FaultRunner:
         try:
             world = self._prepare_stack(fault, world)
             row = self._run_fault_under_load(fault, world)
-        except Exception as error:  # noqa: BLE001 - a row that breaks is one that did not hold
+        except Exception as error:  # noqa: BLE001 - a scenario that raises counts as failed
             frame = traceback.extract_tb(error.__traceback__)[-1]
             problem = f"{type(error).__name__}: {error} ({frame.name}, line {frame.lineno})"
             state = world.status if world else ""
@@ -194,7 +194,9 @@ class FaultRunner:
     def _check_follow_up_resize(self, world: FaultWorld, size: int) -> None:
         """Check that the next resize succeeds, and that the stack's events report any machine that it leaves over."""
         if world.size == size:  # CloudFormation rejects an update that changes nothing.
-            world.expect(world.problems, "the next resize would change nothing: a mistake in the table")
+            world.expect(
+                world.problems, "the next resize would change nothing: the fault's next_size is wrong"
+            )
             size += 1
         deployment = world.deploy(size)
         world.expect(deployment.ok, f"the next resize ended in {deployment.status}: {deployment.reason}")

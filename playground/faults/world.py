@@ -112,7 +112,7 @@ class FaultWorld(World):
         """Return the member with this number, and raise PlaygroundError if there is none."""
         member = self.read_view().find_member_by_name(f"{self.stack}-{number}")
         if member is None:
-            raise PlaygroundError(f"{self.stack}-{number} is no member")
+            raise PlaygroundError(f"{self.stack}-{number} is not a member")
         return member
 
     def make_leader(self, number: int) -> None:
@@ -122,7 +122,7 @@ class FaultWorld(World):
             successor = view.find_member_by_name(f"{self.stack}-{number}")
             if successor and view.leader and view.leader != successor:
                 client.move_leader(view.leader, successor)
-        wait_until(lambda: self._is_leader(number), f"{self.stack}-{number} leads")
+        wait_until(lambda: self._is_leader(number), f"{self.stack}-{number} is the leader")
 
     def _is_leader(self, number: int) -> bool:
         leader = self.read_view().leader
@@ -176,7 +176,9 @@ class FaultWorld(World):
     def wait_for_point(self, point: str) -> None:
         """Wait until the function has reached the given injection point."""
         wait_until(
-            lambda: point in self.read_control_file("reached"), f"{self.stack}: the function at {point}", 60
+            lambda: point in self.read_control_file("reached"),
+            f"{self.stack}: the function has reached {point}",
+            60,
         )
 
     @contextlib.contextmanager
@@ -195,7 +197,7 @@ class FaultWorld(World):
         self.write_control_file("time-out")
         wait_until(
             lambda: not (self.control_directory / "time-out").exists(),
-            f"{self.stack}: an event was given up",
+            f"{self.stack}: the event has timed out",
             60,
         )
 
@@ -344,4 +346,4 @@ class FaultWorld(World):
     def expect_error_message(self, text: str) -> None:
         """Record a problem unless the stack's error message contains the given text."""
         reason = self.failure_reason
-        self.expect(text in reason, f"the stack did not say {text!r} but {reason!r}")
+        self.expect(text in reason, f"the stack's error message lacks {text!r}: {reason!r}")

@@ -24,7 +24,7 @@ def find_current_group() -> Path:
     groups = Path("/proc/self/cgroup").read_text(encoding="utf-8").splitlines()
     paths = [line.removeprefix("0::") for line in groups if line.startswith("0::")]
     if not (roots := _find_mount_points(" - cgroup2 ")) or not paths:
-        raise ControlGroupError("Container machines need control groups of version 2 (cgroup2), mounted.")
+        raise ControlGroupError("Container machines need cgroup v2, which is not mounted.")
     return roots[0] / paths[0].lstrip("/")
 
 
@@ -50,7 +50,7 @@ def destroy_group(group: Path) -> None:
     deadline = time.monotonic() + KILL_TIMEOUT_SECONDS
     while "populated 1" in (group / "cgroup.events").read_text(encoding="utf-8"):
         if time.monotonic() > deadline:
-            raise ControlGroupError(f"Processes in {group} do not end.")
+            raise ControlGroupError(f"The processes in {group} did not exit after they were killed.")
         time.sleep(POLL_INTERVAL_SECONDS)
     (root,) = [root for root in _find_mount_points(" - cgroup2 ") if group.is_relative_to(root)][:1]
     # If cgroup v1 is mounted too, systemd-nspawn also creates these directories in systemd's hierarchy.

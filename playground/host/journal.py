@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-SECRET_MASK = "****"
+SECRET_MASK = "****"  # noqa: S105 - not a secret
 """The text that CloudFormation shows in place of a secret."""
 POLL_INTERVAL_SECONDS = 0.1
 """How often `Journal.follow` polls the file for new lines."""

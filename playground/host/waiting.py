@@ -16,5 +16,5 @@ def wait_until(condition: Callable[[], object], description: str, timeout: float
     deadline = time.monotonic() + timeout
     while not condition():
         if time.monotonic() > deadline:
-            raise TimeoutError(f"waited {timeout:.0f} s in vain: {description}")
+            raise TimeoutError(f"timed out after {timeout:.0f} s waiting for this condition: {description}")
         time.sleep(POLL_INTERVAL_SECONDS)

@@ -298,7 +298,7 @@ class World:
     def inject_fault(self, name: str, text: str = "") -> Iterator[None]:
         """Create a control file for the local AWS while the block runs.
 
-        The possible names are those of ``playground.server.control_files`` and of ``Machines``.
+        The possible names are those of ``playground.server.control_files`` and of ``MachineManager``.
         """
         control_file = self.playground.control_dir / name
         control_file.write_text(f"{text}\n", encoding="utf-8")

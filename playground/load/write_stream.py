@@ -37,7 +37,7 @@ class WriteStream:
         """Start writing, and wait until the first write is acknowledged."""
         self.observer.start()
         self._writer.start()
-        wait_until(lambda: self.ledger.acked_numbers, "the writer writes")
+        wait_until(lambda: self.ledger.acked_numbers, "the first write is acknowledged")
 
     def stop(self) -> None:
         """Stop the writer and the observer."""

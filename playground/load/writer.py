@@ -268,9 +268,7 @@ class Writer:
                 self.write_key(number)
             except Exception as error:
                 # Without this record, a crashed writer would look like a writer that had no failures.
-                self.ledger.record_failed_write(
-                    self.keys.build_key(number), f"the writer itself ended: {error!r}"
-                )
+                self.ledger.record_failed_write(self.keys.build_key(number), f"the writer crashed: {error!r}")
                 raise
             self._thread.wait_for_stop(self._timing.pause)
 

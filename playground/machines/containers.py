@@ -198,7 +198,7 @@ class Container:
         except subprocess.TimeoutExpired:
             raise ContainerError(f"The machine did not shut down, see {self.console_log}.") from None
         if status != REBOOT_EXIT_STATUS:
-            raise ContainerError(f"The machine went off instead of rebooting, see {self.console_log}.")
+            raise ContainerError(f"The machine powered off instead of rebooting, see {self.console_log}.")
         self.start()
 
     def pause(self) -> None:
@@ -358,7 +358,7 @@ def run_in_container(pid: int, *command: str, check: bool = True, timeout_second
     )
     if check and result.returncode:
         output = f"{result.stdout}{result.stderr}".strip()
-        raise ContainerError(f"`{' '.join(command)}` ended with status {result.returncode}: {output}")
+        raise ContainerError(f"`{' '.join(command)}` failed with exit status {result.returncode}: {output}")
     return result.stdout
 
 

@@ -28,7 +28,7 @@ class DebianRelease:
         return f"/aws/service/debian/release/{self.number}/latest/{architecture}"
 
     @property
-    def images(self) -> tuple[str, ...]:
+    def image_ids(self) -> tuple[str, ...]:
         """Return the default image IDs of this release. A test can point the SSM parameters at other IDs."""
         return tuple(derive_image_id(self.get_ssm_parameter(architecture)) for architecture in ARCHITECTURES)
 

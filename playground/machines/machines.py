@@ -219,7 +219,7 @@ def _require_bridge_port(machine: Machine) -> str:
     """Return a container's port on the bridge, or raise MachineError for a process machine."""
     if not machine.port:
         raise MachineError(
-            f"{machine.name} is a process of this machine's own network: only a container is cut off."
+            f"{machine.name} is a process in the host's network. Only a container can be cut off."
         )
     return machine.port
 

@@ -113,7 +113,7 @@ class Network:
                 run_ip("link", "set", self.name, "up")
             except (OSError, NetworkError) as error:
                 remove_network(self.name)
-                raise NetworkError(f"This machine cannot have the network: {error}") from error
+                raise NetworkError(f"Cannot create the network on this host: {error}") from error
 
     def remove(self) -> None:
         """Remove the network, and kill all processes in it."""
@@ -178,7 +178,7 @@ def create_temporary_network(folder: Path) -> Iterator[Network]:
                 network.create()
                 break
     else:
-        raise NetworkError("No private network is free on this machine.")
+        raise NetworkError("No private address range is free on this host.")
     try:
         yield network
     finally:
@@ -205,7 +205,7 @@ def remove_network(name: str) -> None:
     for namespace in _list_namespaces():
         if namespace.startswith(f"{name}-"):
             _remove_namespace(namespace)
-    # It may be gone already.
+    # The interface may already be gone, so a failure is ignored.
     subprocess.run(["ip", "link", "delete", name], capture_output=True, check=False)
     if name in _list_namespaces():
         run_ip("netns", "delete", name)

@@ -215,12 +215,12 @@ class ProcessMachine(SupervisedMachine):
         if not self._reachability.s3:
             raise OSError(f"{url.partition('?')[0]}: {TIMEOUT_MESSAGE}")
         if not url.startswith("https://"):
-            raise InvalidUserData(f"it fetches from {url}, and not by https")
+            raise InvalidUserData(f"the UserData refers to {url}, which is not an HTTPS URL")
         context = ssl.create_default_context(cafile=str(self._ca_certificate))
-        with urllib.request.urlopen(url, timeout=DOWNLOAD_TIMEOUT_SECONDS, context=context) as response:  # noqa: S310 - it is https, as was just checked
+        with urllib.request.urlopen(url, timeout=DOWNLOAD_TIMEOUT_SECONDS, context=context) as response:  # noqa: S310 - the scheme was checked above
             document: bytes = response.read()
         if hashlib.sha256(document).hexdigest() != sha256:
-            raise InvalidUserData(f"what it fetches from {url.partition('?')[0]} has another sha256")
+            raise InvalidUserData(f"the document at {url.partition('?')[0]} has the wrong SHA-256 checksum")
         return document
 
     # ---- etcd ----
@@ -246,9 +246,8 @@ class ProcessMachine(SupervisedMachine):
         state.active_state, state.restarts, state.starts = "activating", state.restarts + 1, state.starts + 1
         try:
             environment = unit.load_environment()
-        except (
-            FileNotFoundError
-        ) as missing:  # The agent is replacing the file right now. systemd retries such a start.
+        except FileNotFoundError as missing:
+            # The agent is replacing the file right now. systemd retries such a start.
             self._log(f"systemd: {missing}")
             return self._start_logged(["false"], None)
         environment["NOTIFY_SOCKET"] = f"@{self._notify_socket.getsockname()[1:].decode()}"
@@ -297,7 +296,7 @@ class ProcessMachine(SupervisedMachine):
 
     def _serve_systemctl_calls(self) -> None:
         """Handle each call of the fake `systemctl` in a new thread, until the machine is terminated."""
-        with open(os.open(self._systemctl_pipe, os.O_RDWR), encoding="utf-8") as pipe:  # noqa: PTH123 - it is never at its end
+        with open(os.open(self._systemctl_pipe, os.O_RDWR), encoding="utf-8") as pipe:  # noqa: PTH123 - O_RDWR prevents an end of file
             for line in pipe:
                 if self._terminated.is_set():
                     return
@@ -340,7 +339,7 @@ class ProcessMachine(SupervisedMachine):
             return self._restart_or_stop_etcd(
                 running=verb == "restart", wait="--no-block" not in arguments
             ), ""
-        self._log(f"systemd: nobody knows how to {' '.join(arguments)}")
+        self._log(f"systemd: unsupported systemctl command: {' '.join(arguments)}")
         return 1, ""
 
     def _restart_or_stop_etcd(self, *, running: bool, wait: bool) -> int:
@@ -413,7 +412,10 @@ class ProcessMachine(SupervisedMachine):
         (command,) = unit.expand_commands("ExecStart", {})
         problem = self._conditions.install_error or get_download_error(command, self._reachability)
         failure_script = f"echo {shlex.quote(problem)} >&2; exit 1\n" if problem else ""
-        podman_script = f'[ "$1" != run ] || exec {self._safe_folder}/bin/in-image "$@"\nsleep {self._conditions.install_seconds}\n{failure_script}'
+        podman_script = (
+            f'[ "$1" != run ] || exec {self._safe_folder}/bin/in-image "$@"\n'
+            f"sleep {self._conditions.install_seconds}\n{failure_script}"
+        )
         self._write_file(self.folder / "bin/podman", f"#!/bin/sh\n{podman_script}")
         # With Ignition, the command does more and calls podman itself.
         if self._unit_name == "etcd.service":

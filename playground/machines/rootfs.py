@@ -54,7 +54,7 @@ def install_host_packages() -> None:
         return
     if not shutil.which("apt-get"):
         raise RootfsError(
-            f"Container machines need {', '.join(_find_missing_packages())}, and there is no apt-get to get them."
+            f"Container machines need {', '.join(_find_missing_packages())}, but apt-get is not available."
         )
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
     print(f"installing {' '.join(_find_missing_packages())} ...", file=sys.stderr, flush=True)
@@ -71,7 +71,9 @@ def ensure_rootfs(release: str = DEFAULT_RELEASE) -> Path:
     Raise RootfsError if it cannot be built.
     """
     if release not in RELEASE_TITLES:
-        raise RootfsError(f"There is no tree of {release}, only of {', '.join(RELEASE_TITLES)}.")
+        raise RootfsError(
+            f"The Debian release {release} is not supported. Choose one of {', '.join(RELEASE_TITLES)}."
+        )
     rootfs_dir = get_cache_dir() / recipe.compute_rootfs_name(release, _query_architecture())
     if not rootfs_dir.exists():
         if problem := describe_missing_requirement():
@@ -108,13 +110,13 @@ def _build_rootfs(rootfs_dir: Path, release: str) -> None:
             )
         if result.returncode:
             last_line = log.read_text(encoding="utf-8", errors="replace").strip().splitlines()[-1]
-            raise RootfsError(f"The tree of {release} could not be built, see {log}: {last_line}")
+            raise RootfsError(f"The root file system of {release} could not be built, see {log}: {last_line}")
 
     def report_progress(line: str) -> None:
-        print(f"tree of {RELEASE_TITLES[release]}: {line}", file=sys.stderr, flush=True)
+        print(f"root file system of {RELEASE_TITLES[release]}: {line}", file=sys.stderr, flush=True)
 
     log.unlink(missing_ok=True)
-    report_progress(f"building {rootfs_dir}, once")
+    report_progress(f"building {rootfs_dir} (needed only once)")
     recipe.build_rootfs(temporary_dir, release, _query_architecture(), run_logged, report_progress)
     temporary_dir.rename(rootfs_dir)
     report_progress("done")
@@ -155,4 +157,4 @@ def _run_and_get_error(command: Sequence[str], environment: Mapping[str, str]) -
         text=True,
         check=False,
     )
-    return (result.stdout.strip().splitlines() or ["it said nothing"])[-1] if result.returncode else ""
+    return (result.stdout.strip().splitlines() or ["it printed no output"])[-1] if result.returncode else ""

@@ -43,7 +43,7 @@ def parse_user_data(data: bytes) -> tuple[dict[str, str], str]:
         return _parse_ignition(json.loads(text))
     document = yaml.safe_load(text) if text.startswith("#cloud-config\n") else {}
     if "write_files" not in document:
-        raise InvalidUserData(f"its last part is not that of a stack: {text[:40]!r}")
+        raise InvalidUserData(f"the last part of the UserData was not written by a stack: {text[:40]!r}")
     # Releases before 0.5 write a cloud-config document.
     commands = [*document.get("bootcmd", []), *map(shlex.join, document.get("runcmd", []))]
     return {file["path"]: file["content"] for file in document["write_files"]}, "\n".join(commands)

@@ -48,8 +48,7 @@ MachineFactory = Callable[[Path, LaunchSpec], BootableMachine]
 def main(directory: Path, network: str, kind: str, source: Path, named_sources: Mapping[str, Path]) -> None:
     """Set up the machines' network, patch ministack, and serve requests until SIGTERM."""
     cleanup = ExitStack()
-    # If the variable is unset, ministack deletes it after each transform, while concurrent transforms still need
-    # it.
+    # If the variable is unset, ministack deletes it after each transform, while concurrent transforms need it.
     os.environ.setdefault("AWS_DEFAULT_REGION", parts.get_region())
     machine_factory, extra_hosts = cleanup.enter_context(
         SETUP_BY_MACHINE_KIND[kind](directory, network, source, named_sources)
@@ -61,7 +60,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     hooks.install_ec2(ec2.Ec2(machines, control_dir), control_dir)
     hooks.install_hosted_zones()
     hooks.limit_lambda_zones(control_dir)
-    lambda_quotas.install(control_dir)
+    lambda_quotas.install_quotas(control_dir)
     hooks.install_image_parameters(control_dir / "images.json")
     hooks.show_ssm_parameter_names()
     hooks.limit_availability_zones(control_dir / "zones")
@@ -73,9 +72,9 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     hooks.allow_cross_account_copy()
     hooks.report_exception_types()
     hooks.enforce_kms_key_state()
-    secrets_manager.install()
+    secrets_manager.install_secret_actions()
     alarms.install_alarm_evaluation(control_dir)
-    omissions.install(control_dir)
+    omissions.install_response_filters(control_dir)
     for region, first_subnet in FIRST_SUBNET_BY_REGION.items():
         with parts.request_scope(parts.get_account_id(), region):
             vpc.set_up_default_vpc(network, first_subnet, directory / "cloud" / f"network-{region}.json")
@@ -158,7 +157,7 @@ def _start_name_server(directory: Path, address: str, start_resolver: Callable[[
     try:
         start_resolver(address)
     except OSError as error:
-        print(f"no name server at {address}: {error}", file=sys.stderr)
+        print(f"Cannot start the name server at {address}: {error}", file=sys.stderr)
     else:
         if in_vpc.install_script(directory, address):
             hooks.install_name_server(directory / "cloud/python", in_vpc.get_command_prefix(directory))

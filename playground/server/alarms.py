@@ -30,10 +30,8 @@ def install_alarm_evaluation(control_dir: Path) -> None:
 
     def evaluate_alarm(alarm: Record) -> None:
         for clock_offset in limits.read_control_lines(control_dir, "alarms"):
-            previous_state, alarm["StateValue"] = (
-                alarm["StateValue"],
-                _compute_alarm_state(alarm, time.time() + float(clock_offset or 0)),
-            )
+            previous_state = alarm["StateValue"]
+            alarm["StateValue"] = _compute_alarm_state(alarm, time.time() + float(clock_offset or 0))
             if previous_state != alarm["StateValue"]:
                 cloudwatch._record_history(
                     alarm["AlarmName"], previous_state, alarm["StateValue"], "its metric"

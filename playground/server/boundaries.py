@@ -15,19 +15,19 @@ from dataclasses import dataclass, field
 from playground.server import parts
 from playground.server.stack import Record
 
-PROPERTY = "PermissionsBoundary"
+BOUNDARY_PROPERTY = "PermissionsBoundary"
 
 
 @dataclass(frozen=True)
 class Permission:
-    """Describe one action on one resource that a request needs, with the condition keys of the request."""
+    """One action on one resource that a request needs, with the condition keys of the request."""
 
     action: str
     resource: str
     context: Mapping[str, str] = field(default_factory=dict)
 
 
-def install() -> None:
+def install_permissions_boundaries() -> None:
     """Make CloudFormation attach, change and remove the permissions boundary of a role."""
     handlers = parts.provisioners._RESOURCE_HANDLERS["AWS::IAM::Role"]
     create, update = handlers["create"], handlers["update"]
@@ -49,10 +49,10 @@ def install() -> None:
 
 def _set_boundary(name: str, properties: Record) -> None:
     role = parts.iam._roles[name]
-    if boundary := properties.get(PROPERTY):
-        role[PROPERTY] = boundary
+    if boundary := properties.get(BOUNDARY_PROPERTY):
+        role[BOUNDARY_PROPERTY] = boundary
     else:
-        role.pop(PROPERTY, None)
+        role.pop(BOUNDARY_PROPERTY, None)
 
 
 def find_denial(role_arn: str, region: str, permissions: Iterable[Permission]) -> str:

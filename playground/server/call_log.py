@@ -1,14 +1,15 @@
-"""Record each AWS API call of a function, and refuse those that its permissions boundary denies.
+"""Record each AWS API call of a function, and reject the calls that its permissions boundary denies.
 
-`cloud/calls.jsonl` has one call per line:
+`cloud/calls.jsonl` has one call per line, with these fields:
 
-    by         the function's access key, which is its account number. Calls with other keys are left out
-    action     the IAM action, for instance `s3:PutObject`
-    resource   its ARN
-    context    the condition keys of the call that a policy of this project could use
+    by         The function's access key, which is its account number. Calls with other keys are not recorded.
+    action     The IAM action, such as `s3:PutObject`.
+    resource   The ARN of the resource.
+    context    The condition keys of the call that a policy of this project could use.
 
-A request to a presigned URL, and a presigned POST, count as calls of the function that has signed them, as in IAM. That
-covers the instances, which have no credentials of their own. The session token tells which role has signed a request.
+As in IAM, a request to a presigned URL or a presigned POST counts as a call of the function that signed it. This
+covers the instances, which have no credentials of their own. The session token identifies the role that signed a
+request.
 """
 
 from __future__ import annotations
@@ -36,11 +37,11 @@ SIGV4_CREDENTIAL_PATTERN = re.compile(
 (https://docs.aws.amazon.com/IAM/latest/UserGuide/create-signed-request.html)."""
 FUNCTION_ACCESS_KEY_PATTERN = re.compile(r"\d{12}")
 FORM_CONTENT_TYPE, JSON_CONTENT_TYPE = "application/x-www-form-urlencoded", "application/x-amz-json-1.1"
-MULTIPART = "multipart/form-data"
-FORM_FIELD = re.compile(rb'; name="([^"]+)"\r\n\r\n([^\r]*)\r\n')
+MULTIPART_CONTENT_TYPE = "multipart/form-data"
+FORM_FIELD_PATTERN = re.compile(rb'; name="([^"]+)"\r\n\r\n([^\r]*)\r\n')
 """A text field in the body of a presigned POST."""
-KMS_KEY = "x-amz-server-side-encryption-aws-kms-key-id"
-EC2_RESOURCES = {
+KMS_KEY_HEADER = "x-amz-server-side-encryption-aws-kms-key-id"
+EC2_RESOURCE_TYPE_BY_ID_PREFIX = {
     "i": "instance",
     "eni": "network-interface",
     "rtb": "route-table",
@@ -52,7 +53,7 @@ EC2_RESOURCES = {
 
 @dataclass(frozen=True)
 class Request:
-    """Hold a request that a function has signed."""
+    """An HTTP request that a function has signed."""
 
     account: str
     region: str
@@ -64,7 +65,7 @@ class Request:
     headers: Mapping[str, str]
     query: Mapping[str, list[str]]
     body: bytes
-    """The body of a form or of a JSON request. The data of an S3 object are left out."""
+    """The body of a form or of a JSON request. It is empty for the upload of an S3 object."""
 
     @property
     def form(self) -> dict[str, list[str]]:
@@ -73,7 +74,7 @@ class Request:
 
 
 class CallLogMiddleware:
-    """Wrap an ASGI application, so that the calls of functions are recorded and authorized."""
+    """ASGI middleware that records and authorizes the API calls of functions."""
 
     def __init__(self, app: App, journal: Journal) -> None:
         self._app, self._journal = app, journal
@@ -94,21 +95,24 @@ class CallLogMiddleware:
             what = f"{request.method} {request.path}"
             self._journal.write("call", by=request.account, what=what, **asdict(call))
             role = function_environment.find_role(request.token)
-            if role is None:  # tests also use an account number as their access key
+            if role is None:  # Tests also use an account number as their access key.
                 return ""
             return boundaries.find_denial(role, request.region, _list_permissions(request, call))
 
 
 async def _parse_request(scope: Message, receive: Receive) -> tuple[Receive, Request | None]:
-    """Return a `receive` that still has the whole body, and the request if a function has signed it."""
+    """Return a `receive` callable that replays the body, and the parsed request if a function has signed it."""
     headers = {name.decode("latin-1").lower(): value.decode("latin-1") for name, value in scope["headers"]}
     query = parse_qs(scope["query_string"].decode(), keep_blank_values=True)
     fields = {name.lower(): values[0] for name, values in query.items()} | headers
     method, path, content_type = scope["method"], scope["path"], headers.get("content-type", "")
-    if method == "POST" and content_type.startswith(MULTIPART):  # it needs the same permissions as a PUT
-        receive, form = await _read_body(receive)
+    # A presigned POST needs the same permissions as a PUT.
+    if method == "POST" and content_type.startswith(MULTIPART_CONTENT_TYPE):
+        receive, form = await _buffer_request_body(receive)
         before_file = form.partition(b'; name="file"')[0]
-        fields |= {name.decode().lower(): value.decode() for name, value in FORM_FIELD.findall(before_file)}
+        fields |= {
+            name.decode().lower(): value.decode() for name, value in FORM_FIELD_PATTERN.findall(before_file)
+        }
         method, path, headers = "PUT", f"{path.rstrip('/')}/{fields.get('key', '')}", fields
     credential = SIGV4_CREDENTIAL_PATTERN.search(
         fields.get("authorization") or fields.get("x-amz-credential", "")
@@ -117,7 +121,7 @@ async def _parse_request(scope: Message, receive: Receive) -> tuple[Receive, Req
         return receive, None
     body = b""
     if content_type.startswith((FORM_CONTENT_TYPE, JSON_CONTENT_TYPE)):
-        receive, body = await _read_body(receive)
+        receive, body = await _buffer_request_body(receive)
     account, region, service = credential.group("key", "region", "service")
     token = fields.get("x-amz-security-token", "")
     return receive, Request(account, region, service, token, method, path, headers, query, body)
@@ -153,10 +157,10 @@ def _list_permissions(request: Request, call: Permission) -> Iterator[Permission
     """Yield every permission that AWS checks for a request."""
     if request.service == "ec2":
         yield from _list_ec2_permissions(request, call)
-    elif call.action != "sts:GetCallerIdentity":  # no policy can deny it
+    elif call.action != "sts:GetCallerIdentity":  # No policy can deny this action.
         yield call
     if request.service == "s3":
-        yield from _list_further_s3_permissions(request, call)
+        yield from _list_additional_s3_permissions(request, call)
 
 
 def _list_ec2_permissions(request: Request, call: Permission) -> list[Permission]:
@@ -172,7 +176,7 @@ def _list_ec2_permissions(request: Request, call: Permission) -> list[Permission
             _read_ec2_tags(identifier) | _read_ec2_attributes(form),
         )
         for identifier in identifiers
-        if (resource_type := EC2_RESOURCES.get(identifier.partition("-")[0]))
+        if (resource_type := EC2_RESOURCE_TYPE_BY_ID_PREFIX.get(identifier.partition("-")[0]))
     ]
     if call.action == "ec2:CreateVpcEndpoint":
         permissions.append(Permission(call.action, f"{prefix}:vpc-endpoint/*"))
@@ -191,25 +195,28 @@ def _read_ec2_attributes(form: Mapping[str, list[str]]) -> dict[str, str]:
     }
 
 
-def _list_further_s3_permissions(request: Request, call: Permission) -> Iterator[Permission]:
+def _list_additional_s3_permissions(request: Request, call: Permission) -> Iterator[Permission]:
     """Yield the permissions for the source of a copy, and for the KMS keys that S3 uses for the caller."""
     checks = parts.iam_actions.s3_additional_checks(
         request.method, request.path, request.headers, request.body, request.query
     )
-    further = [Permission(action, resource) for action, resource in checks]
-    yield from further
-    if key := parts.kms._resolve_key(request.headers.get(KMS_KEY)):
+    additional = [Permission(action, resource) for action, resource in checks]
+    yield from additional
+    if key := parts.kms._resolve_key(request.headers.get(KMS_KEY_HEADER)):
         yield Permission("kms:GenerateDataKey", key["Arn"])
-    for permission in (call, *further):
+    for permission in (call, *additional):
         if permission.action == "s3:GetObject" and request.method != "HEAD":
             bucket, _, name = permission.resource.removeprefix("arn:aws:s3:::").partition("/")
             stored = (parts.s3._buckets.get(bucket) or {}).get("objects", {}).get(name, {})
-            if key := parts.kms._resolve_key(stored.get("preserved_headers", {}).get(KMS_KEY)):
+            if key := parts.kms._resolve_key(stored.get("preserved_headers", {}).get(KMS_KEY_HEADER)):
                 yield replace(permission, action="kms:Decrypt", resource=key["Arn"])
 
 
 async def _send_denial(request: Request, message: str, receive: Receive, send: Send) -> None:
-    """Answer with the service's own error. The body is read first, or an upload would end with a broken pipe."""
+    """Respond with the service's own access error.
+
+    The request body is read first, because an upload would otherwise fail with a broken pipe.
+    """
     while (await receive()).get("more_body"):
         pass
     codes = {"ec2": "UnauthorizedOperation", "ssm": "AccessDeniedException"}
@@ -237,14 +244,14 @@ def _find_region_header(bucket: str) -> dict[str, str]:
     return {}
 
 
-async def _read_body(receive: Receive) -> tuple[Receive, bytes]:
-    """Return a `receive` that yields the same messages again, and the whole body."""
+async def _buffer_request_body(receive: Receive) -> tuple[Receive, bytes]:
+    """Read the whole request body, and return it after a `receive` callable that replays its messages."""
     messages = [await receive()]
     while messages[-1].get("more_body"):
         messages.append(await receive())
     replay = iter(messages)
 
-    async def receive_again() -> Message:
+    async def replay_receive() -> Message:
         return next(replay, None) or await receive()
 
-    return receive_again, b"".join(message.get("body", b"") for message in messages)
+    return replay_receive, b"".join(message.get("body", b"") for message in messages)

@@ -1,37 +1,40 @@
-"""Orders: files in the folder `control/`, with which a test causes faults while the local AWS runs.
+"""Read the control files, with which a test injects faults while the local AWS runs.
 
-Orders change what happens around a stack, but never a decision of the tested code. These can also be in
-`control/<stack>/`, for one stack and its nested stacks:
+The files are in the folder `control/`. They change what happens around a stack, but never a decision of the code
+under test. The following files can also be in `control/<stack>/`, where they apply to one stack and its nested stacks:
 
-    hold              lines like `Update Custom::EtcdCluster`: such an event waits while its line is in the file
-    lose              a line like that: the next answer to such an event is lost. Then the file is deleted
-    at-most           how many functions can run at the same time. Further events wait, as at Lambda's concurrency limit
-    retries           pauses in seconds: Lambda runs a failed event again after each pause (on AWS 60 and 120)
-    copies            for each line, one more copy of each event is sent at the same time
-    idle              the next event fails, as after weeks without one, unless a schedule calls the function. Then the
-                      file is deleted
-    time-out          the waiting event fails, as if its ServiceTimeout had passed. Then the file is deleted
-    scheduled-events  in each line an instance, a code like `instance-retirement`, and a time
+    hold                Lines such as `Update Custom::EtcdCluster`. A matching event waits while its line is present.
+    lose                A line as in `hold`. The next response to a matching event is lost, and the file is deleted.
+    at-most             How many functions can handle events at the same time. Further events wait.
+    retries             Delays in seconds. Lambda retries a failed event after each delay (on AWS, 60 and 120).
+    copies              For each line, one more copy of each event is sent at the same time.
+    idle                The next event fails as if its function had been idle for weeks, and the file is deleted.
+                        Functions that a schedule invokes are not affected.
+    time-out            The waiting event fails as if its ServiceTimeout had passed, and the file is deleted.
+    scheduled-events    Each line has an instance ID, an event code such as `instance-retirement`, and a time.
 
-These are for the whole account:
+The following files apply to the whole account:
 
-    zones             the number of availability zones, instead of three
-    not-offered       in each line an instance type or `lambda`, and the name of a zone that does not offer it
-    vcpus             the quota of vCPUs in each region, instead of 1000
-    lambda-memory     the most memory that a function can have in MB, instead of 10240
-    lambda-concurrency  how many invocations can run at the same time, instead of 1000. Further ones are throttled
-    launch-fails      in each line a nested stack, like `Member2`, whose new instance ends while it starts
-    image-sizes       in each line an image, and the GiB that its volume needs, instead of 8
-    company-dns       any line: the VPC's name servers are those of a company, which know no private zone
-    alarms            CloudWatch judges its alarms. The line can say by how many seconds its clock is ahead
-    throttle          in each line a function: its next invocation is answered with 429, and does not run. Then the line
-                      is deleted
-    unanswered        the same, but the function runs, and the connection ends without an answer
-    omit-optional     CloudFormation also omits the fields that AWS only calls optional: see `omissions.py`
-    cold              functions that get a new process for each event
-    published         a version of etcd that GitHub also has, and the version whose programs are in its archive
+    zones               The number of availability zones. The default is 3.
+    not-offered         Each line has an instance type or `lambda`, and the name of a zone that does not offer it.
+    vcpus               The vCPU quota of each region. The default is 1000.
+    lambda-memory       The maximum memory of a function in MB. The default is 10240.
+    lambda-concurrency  How many invocations can run at the same time before Lambda throttles. The default is 1000.
+    launch-fails        Each line names a nested stack, such as `Member2`, whose new instance terminates at launch.
+    image-sizes         Each line has an image ID, and the minimum size of its root volume in GiB. The default is 8.
+    company-dns         If the file has any line, the VPC uses custom name servers that resolve no private zone.
+    alarms              If the file has a line, CloudWatch evaluates its alarms. The line can give the number of
+                        seconds by which CloudWatch's clock is ahead.
+    throttle            Each line names a function. Its next invocation is rejected with status 429, and the line is
+                        deleted.
+    unanswered          Each line names a function. Its next invocation runs, but the connection closes without a
+                        response, and the line is deleted.
+    omit-optional       CloudFormation also omits the fields that AWS documents as optional. See `omissions.py`.
+    cold                The functions that get a new process for each event.
+    published           An additional etcd version that GitHub offers, and the version whose binaries are in its
+                        archive.
 
-`playground/machines/machines.py` has the orders for machines.
+`MachineManager` in `playground/machines/machines.py` describes the control files for machines.
 """
 
 from __future__ import annotations

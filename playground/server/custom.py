@@ -28,7 +28,10 @@ DEFAULT_TIMEOUT_SECONDS = 3600
 POLL_INTERVAL_SECONDS = 0.1
 """How often a waiting thread checks for cancellation. A response ends the wait immediately."""
 
-INACTIVE_FUNCTION_MESSAGE = "The operation cannot be performed at this time. The function is currently in the following state: Inactive"
+INACTIVE_FUNCTION_MESSAGE = (
+    "The operation cannot be performed at this time."
+    " The function is currently in the following state: Inactive"
+)
 """Lambda's error for the first invocation of a function that was idle for weeks. AWS does not document how
 CloudFormation handles it (https://docs.aws.amazon.com/lambda/latest/dg/functions-states.html)."""
 
@@ -172,7 +175,7 @@ def _ask(request: ResourceRequest, event: Record, token: str, control_files: Con
     try:
         timeout = int(request.properties.get("ServiceTimeout", DEFAULT_TIMEOUT_SECONDS))
     except ValueError:
-        return {"Status": "FAILED", "Reason": "ServiceTimeout is no number of seconds."}
+        return {"Status": "FAILED", "Reason": "ServiceTimeout must be a number of seconds."}
     record, config, _ = parts.find_function(event["ServiceToken"])
     if record is None or config is None:
         return {"Status": "FAILED", "Reason": f"Function not found: {event['ServiceToken']}"}
@@ -257,10 +260,10 @@ def _invoke_with_retries(
             if not failed:
                 return
         except Exception:
-            logger.exception("The function for %s ended badly", event["LogicalResourceId"])
+            logger.exception("Invoking the function for %s failed", event["LogicalResourceId"])
 
 
 def _generate_physical_id(request: ResourceRequest) -> str:
     """Generate the physical ID that CloudFormation assigns if the function never returned one."""
-    suffix = "".join(random.choices(string.ascii_uppercase + string.digits, k=12))  # noqa: S311 - a name, no secret
+    suffix = "".join(random.choices(string.ascii_uppercase + string.digits, k=12))  # noqa: S311 - the suffix is not a secret
     return f"{request.stack.name}-{request.logical_id}-{suffix}"

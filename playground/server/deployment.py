@@ -313,7 +313,7 @@ class Deployment:
         for delete in () if self.rolled_back else change.deferred_deletes:
             try:
                 delete()
-            except Exception as error:  # noqa: BLE001 - a clean-up goes on
+            except Exception as error:  # noqa: BLE001 - the cleanup continues after any failure
                 physical_id = change.old["PhysicalResourceId"] if change.old else ""
                 self.stack.add_event(
                     logical, change.type, "DELETE_FAILED", str(error) or repr(error), physical_id

@@ -99,7 +99,7 @@ class Ec2:
         self._mapped_subnet_octets: dict[str, int] = {}
         """The third octet of the machines' addresses, for each subnet outside the default VPC."""
 
-    def handlers(self) -> dict[str, Record]:
+    def build_resource_handlers(self) -> dict[str, Record]:
         """Return the CloudFormation handlers for each EC2 resource type, in ministack's format."""
         return {
             "AWS::EC2::NetworkInterface": _build_handler_entry(
@@ -351,7 +351,7 @@ class Ec2:
             "Status": "attached",
             "AttachTime": instance["LaunchTime"],
         }
-        _make_volumes(instance, properties.get("BlockDeviceMappings") or [])
+        _apply_block_device_mappings(instance, properties.get("BlockDeviceMappings") or [])
         stack_tag = {"Key": "aws:cloudformation:stack-name", "Value": stack}
         ec2._tags[instance_id] = [*(properties.get("Tags") or []), stack_tag]
         instance["Placement"]["AvailabilityZone"] = interface["AvailabilityZone"]
@@ -385,7 +385,8 @@ class Ec2:
         if f"{instance_type} {zone}" in limits.read_control_lines(self._control_dir, "not-offered"):
             raise Ec2Error(
                 "Unsupported",
-                f"Your requested instance type ({instance_type}) is not supported in your requested Availability Zone ({zone}).",
+                f"Your requested instance type ({instance_type}) is not supported in your requested"
+                f" Availability Zone ({zone}).",
             )
         if limits.count_used_vcpus() + limits.get_vcpu_count(instance_type) > (
             quota := limits.read_vcpu_quota(self._control_dir)
@@ -401,7 +402,8 @@ class Ec2:
             if mapping["DeviceName"] == images.root_device(image) and size < min_size:
                 raise Ec2Error(
                     "InvalidBlockDeviceMapping",
-                    f"Volume of size {size}GB is smaller than snapshot 'snap-0{image[4:]}', expect size >= {min_size}GB",
+                    f"Volume of size {size}GB is smaller than snapshot 'snap-0{image[4:]}',"
+                    f" expect size >= {min_size}GB",
                 )
 
     def update_instance(
@@ -463,9 +465,8 @@ class Ec2:
             "VpcId",
         )
         instance |= {**dict.fromkeys(cleared_fields, ""), "SecurityGroups": [], "BlockDeviceMappings": []}
-        instance["_terminated_at"] = (
-            time.time() + TERMINATED_VISIBILITY_SECONDS - 60
-        )  # ministack drops the instance one minute after this time.
+        # ministack drops the instance one minute after this time.
+        instance["_terminated_at"] = time.time() + TERMINATED_VISIBILITY_SECONDS - 60
         for interface_id, interface in list(ec2._network_interfaces.items()):
             if (interface["Attachment"] or {}).get("InstanceId") == instance_id:
                 interface["Attachment"] = None
@@ -489,7 +490,8 @@ class Ec2:
         changes = {attribute: value for attribute, value in requested.items() if value}
         if len(changes) != 1 or not set(changes) <= set(PROTECTIONS):
             raise Ec2Error(
-                "UnsupportedOperation", f"The playground modifies one of {', '.join(PROTECTIONS)}, UserData."
+                "UnsupportedOperation",
+                f"The playground can only modify one of {', '.join(PROTECTIONS)}, UserData.",
             )
         for attribute, value in changes.items():
             self._protect(instance, attribute, protected=_parse_bool(value))
@@ -567,7 +569,7 @@ def modify_interface_attribute(parameters: Parameters) -> Response:
         )
     public = _first(parameters, "AssociatePublicIpAddress")
     if not public:
-        raise Ec2Error("UnsupportedOperation", "The playground modifies AssociatePublicIpAddress.")
+        raise Ec2Error("UnsupportedOperation", "The playground can only modify AssociatePublicIpAddress.")
     interface["_public"] = _parse_bool(public)
     instance = ec2._instances.get((interface["Attachment"] or {}).get("InstanceId"))
     if instance:
@@ -690,7 +692,7 @@ def _describe_instance_types(parameters: Parameters) -> Response:
     return response
 
 
-def _make_volumes(instance: Record, mappings: list[Record]) -> None:
+def _apply_block_device_mappings(instance: Record, mappings: list[Record]) -> None:
     """Apply an instance's block device mappings: configure the root volume, and create all other volumes."""
     root_device = images.root_device(instance["ImageId"])
     (root_volume,) = (

@@ -135,7 +135,7 @@ class Engine:
 
     def report_internal_error(self, name: str, operation: str, error: Exception) -> None:
         """Mark an operation as failed after an error in the engine, so that clients do not wait until they time out."""
-        logger.error("The %s of stack %s broke", operation, name, exc_info=error)
+        logger.error("The %s of stack %s failed with an internal error", operation, name, exc_info=error)
         self._get_stack(name).set_status(f"{operation}_FAILED", f"Internal failure: {error!r}")
 
     def _get_stack(self, name: str) -> Stack:

@@ -21,33 +21,34 @@ LONG_SESSION_TOKEN = base64.b64encode(hashlib.shake_128(b"session").digest(3072)
 """A session token of 4,096 characters that compresses no better than a real one."""
 TYPICAL_TOKEN_LENGTH = 1200
 """The typical length of Lambda's session tokens. Releases up to 0.5 do not work with much longer tokens."""
-ROLE_PREFIX = 16
+ROLE_PREFIX_LENGTH = 16
 """How many characters at the start of a token identify its role."""
 
-_roles: dict[str, str] = {}
+_role_by_token: dict[str, str] = {}
 """The ARN of the role of each token that was issued."""
 
 
 def find_role(token: str) -> str | None:
     """Return the ARN of the role that a session token belongs to, or None if no function has received the token."""
-    return _roles.get(token)
+    return _role_by_token.get(token)
 
 
 def issue_session_token(role: str, code: bytes, event: object = None) -> str:
-    """Return the role's session token for an event. Functions and templates of earlier releases get the usual length.
+    """Return the session token of a role for an event.
 
-    ``code``: the function's zip file, which has the names of its modules as plain text.
+    The token is long, unless the function or the template belongs to release 0.5 or earlier. The release is detected
+    from ``code``, the function's zip file, which contains the names of its modules as plain text.
     """
-    earlier = b"user_data_parts.py" not in code
+    is_legacy = b"user_data_parts.py" not in code
     if isinstance(event, dict) and event.get("ResourceType") == "Custom::EtcdMember":
-        earlier |= any(
+        is_legacy |= any(
             stack.get("StackId") == event.get("StackId")
             and "UserData1" not in stack["_template"]["Resources"]
             for stack in list(parts.stacks._data.values())
         )
-    prefix = base64.b64encode(hashlib.sha256(role.encode()).digest()).decode()[:ROLE_PREFIX]
-    token = prefix + LONG_SESSION_TOKEN[ROLE_PREFIX : TYPICAL_TOKEN_LENGTH if earlier else None]
-    _roles[token] = role
+    prefix = base64.b64encode(hashlib.sha256(role.encode()).digest()).decode()[:ROLE_PREFIX_LENGTH]
+    token = prefix + LONG_SESSION_TOKEN[ROLE_PREFIX_LENGTH : TYPICAL_TOKEN_LENGTH if is_legacy else None]
+    _role_by_token[token] = role
     return token
 
 

@@ -51,7 +51,7 @@ def walk_graph(graph: Graph, visit: Callable[[str], bool]) -> bool:
     def run_visit(node: str) -> None:
         try:
             succeeded = visit(node)
-        except BaseException as error:  # noqa: BLE001 - raised by `walk` itself, in the caller's thread
+        except BaseException as error:  # noqa: BLE001 - re-raised below, in the caller's thread
             errors.append(error)
             succeeded = False
         finished.put((node, succeeded))

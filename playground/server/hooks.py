@@ -47,7 +47,7 @@ END_OF_LOG_MARKER = "\x1e"
 END_OF_LOG_SETUP_CODE = f"""
 import sys
 
-class Answers:
+class ResponseStream:
     def __init__(self, stream):
         self.flush, self._write = stream.flush, stream.write
 
@@ -56,7 +56,7 @@ class Answers:
             print({END_OF_LOG_MARKER!r}, file=sys.__stderr__, flush=True)
         self._write(text)
 
-sys.stdout = Answers(sys.stdout)
+sys.stdout = ResponseStream(sys.stdout)
 """
 LOG_LINE_TIMEOUT_SECONDS = 0.25
 """How long to wait for each further log line after a function has responded."""
@@ -106,7 +106,7 @@ def install_engine(engine: Engine) -> None:
     _rewrite_template_urls()
     _patch_name_truncation()
     service_roles.install_service_roles()
-    boundaries.install()
+    boundaries.install_permissions_boundaries()
     _enable_long_polling_for_waiters()
 
 
@@ -136,7 +136,7 @@ class _EngineAdapter:
         previous = previous_stack if is_update else None
         if imports:
             self._engine.report_internal_error(
-                stack_name, verb, NotImplementedError("the playground imports no resources")
+                stack_name, verb, NotImplementedError("the playground cannot import resources")
             )
             return
         if _fail_if_invalid(record, template, param_values, previous):
@@ -182,7 +182,7 @@ class _EngineAdapter:
         """Run an engine operation in its own thread, and fail the stack if the operation raises an exception."""
         try:
             await parts.run_reentrant(operation, thread_name=f"stack-{stack_name}")
-        except Exception as error:  # noqa: BLE001 - else the stack would be in progress for ever
+        except Exception as error:  # noqa: BLE001 - the stack must not stay in progress forever
             self._engine.report_internal_error(stack_name, verb, error)
 
 
@@ -378,7 +378,8 @@ def _check_network_parameters(declared: Record, resolved: Record) -> None:
         for resource_id in [value] if parameter_type == element_type else value.split(","):
             if resource_id.strip() not in getattr(parts.ec2, EC2_TABLE_BY_PARAMETER_TYPE[element_type]):
                 raise ValueError(
-                    f"Parameter validation failed: parameter value {resource_id} for parameter name {name} does not exist"
+                    f"Parameter validation failed: parameter value {resource_id} for parameter name {name}"
+                    " does not exist"
                 )
 
 
@@ -419,7 +420,8 @@ def _patch_name_truncation() -> None:
         if len(full_name) <= max_len:
             return full_name
         resource = full_name[len(stack) + 1 :][: min(len(logical), MAX_LOGICAL_ID_LENGTH)]
-        return f"{full_name[: max_len - len(resource) - RANDOM_SUFFIX_LENGTH - 2]}-{resource}-{full_name[-RANDOM_SUFFIX_LENGTH:]}"
+        prefix = full_name[: max_len - len(resource) - RANDOM_SUFFIX_LENGTH - 2]
+        return f"{prefix}-{resource}-{full_name[-RANDOM_SUFFIX_LENGTH:]}"
 
     parts.provisioners._physical_name = generate_truncated_name
 
@@ -459,10 +461,10 @@ def _is_stack_in_progress(name_or_id: str) -> bool:
 
 def install_ec2(ec2: Ec2, control_dir: Path) -> None:
     """Make CloudFormation and the EC2 API use the handlers in `ec2.py`, `nat.py` and `vpc.py`."""
-    for resource_type, handler in ec2.handlers().items():
+    for resource_type, handler in ec2.build_resource_handlers().items():
         parts.provisioners._RESOURCE_HANDLERS[resource_type] = handler
         parts.provisioners._REPLACING_PROPERTIES[resource_type] = REPLACING_PROPERTIES[resource_type]
-    parts.provisioners._RESOURCE_HANDLERS.update(nat.handlers())
+    parts.provisioners._RESOURCE_HANDLERS.update(nat.build_resource_handlers())
     parts.provisioners._RESOURCE_HANDLERS["AWS::EC2::SecurityGroup"]["delete"] = delete_security_group
     for resource_type in ("AWS::EC2::Instance", "AWS::EC2::NetworkInterface", "AWS::EC2::VPCEndpoint"):
         parts.provisioners._STACK_TAG_PROPERTY[resource_type] = ("Tags", "list")
@@ -471,14 +473,14 @@ def install_ec2(ec2: Ec2, control_dir: Path) -> None:
     original_actions = dict(actions)
     actions.update(
         ec2.actions(original_actions)
-        | vpc.actions(original_actions, control_dir)
-        | nat.actions(original_actions)
+        | vpc.build_api_actions(original_actions, control_dir)
+        | nat.build_api_actions(original_actions)
     )
 
 
 def install_hosted_zones() -> None:
     """Add support for Route 53 private hosted zones to CloudFormation."""
-    parts.provisioners._RESOURCE_HANDLERS.update(zones.handlers())
+    parts.provisioners._RESOURCE_HANDLERS.update(zones.build_resource_handlers())
     parts.provisioners._REPLACING_PROPERTIES.update(zones.REPLACING_PROPERTIES)
 
 
@@ -525,7 +527,7 @@ def install_name_server(wrapper_path: Path, command_prefix: list[str]) -> None:
         binary, worker = detect(runtime)
         in_vpc_line = f'[ -z "$IN_VPC" ] || exec {shlex.join([*command_prefix, binary])} "$@"'
         script = f'#!/bin/sh\n{in_vpc_line}\nexec {shlex.quote(binary)} "$@"\n'
-        # Another function may be using it.
+        # Rewrite the script only if it has changed, because another function may be running it.
         if not wrapper_path.exists() or wrapper_path.read_text(encoding="utf-8") != script:
             wrapper_path.write_text(script, encoding="utf-8")
             wrapper_path.chmod(0o755)
@@ -576,7 +578,7 @@ def show_ssm_parameter_names() -> None:
 
 
 def _add_resolved_values(body: bytes, stack: Record) -> bytes:
-    """Add the values that the stack's SSM parameters had at its last update to an answer of DescribeStacks."""
+    """Add the values that the stack's SSM parameters had at its last update to a DescribeStacks response."""
     before, identity, rest = body.partition(f"<StackId>{stack['StackId']}</StackId>".encode())
     for name, parameter in stack.get("_resolved_params", {}).items():
         if "SsmName" in parameter:
@@ -685,10 +687,8 @@ def restrict_function_networks(cold_start_file: Path) -> None:
     spawn, invoke = worker._spawn, worker.invoke
 
     def spawn_with_environment(process: Any) -> None:
-        config, process.environment = (
-            process.config,
-            function_environment.build_network_variables(process.config),
-        )
+        config = process.config
+        process.environment = function_environment.build_network_variables(config)
         function_variables = config.get("Environment", {}).get("Variables", {})
         process.token = getattr(process, "token", None) or function_environment.issue_session_token(
             config["Role"], process.code_zip

@@ -89,14 +89,14 @@ class Failed(Exception):
 class ResourceHandler:
     """The base class of the handlers that create, update and delete one kind of resource.
 
-    `old_record` is ministack's record of the existing resource. `old_properties` are the properties that were last
-    sent to the service.
+    `old` and `old_record` are ministack's record of the existing resource. `old_properties` are the properties that
+    were last sent to the service.
     """
 
     reverts_failed_updates = False
     """Whether a rollback also reverts failed updates, because they may have changed something."""
 
-    def unchanged(self, request: ResourceRequest, old_record: Record, old_properties: Record) -> bool:  # noqa: ARG002 - the nested kind looks at `old`
+    def unchanged(self, request: ResourceRequest, old_record: Record, old_properties: Record) -> bool:  # noqa: ARG002 - the handler of nested stacks needs the record
         """Return whether an update would leave the resource unchanged."""
         return request.properties == old_properties
 
@@ -217,9 +217,8 @@ class Function(MinistackHandler):
                 "Error occurred while GetObject. S3 Error Code: NoSuchKey. S3 Error Message: The specified key does"
                 " not exist. (Service: Lambda, Status Code: 400)"
             )
-        _store_vpc_config(
-            request, old["PhysicalResourceId"]
-        )  # Do this before ministack starts new processes.
+        # Store the configuration before ministack starts new processes.
+        _store_vpc_config(request, old["PhysicalResourceId"])
         result = super().update(request, old, old_properties)
         _store_vpc_config(request, result.physical_id)
         self._record_left_groups(
@@ -241,14 +240,14 @@ class SecurityGroupHandler(MinistackHandler):
     """The handler for security groups, which cannot be deleted while a function's interfaces use them."""
 
     def __init__(self, function_handler: Function) -> None:
-        self._functions = function_handler
+        self._function_handler = function_handler
 
     def delete(self, request: ResourceRequest, physical: str) -> None:
         """Delete the security group after Lambda has deleted its network interfaces.
 
         If the function's role no longer exists, the first attempt raises Failed.
         """
-        if role := self._functions.cleanup_role_by_group.pop(physical, ""):
+        if role := self._function_handler.cleanup_role_by_group.pop(physical, ""):
             time.sleep(INTERFACE_CLEANUP_SECONDS)
             if role not in parts.iam._roles:
                 raise Failed(

@@ -1,7 +1,9 @@
-"""Enforce Lambda's quotas for memory and concurrency. The orders `lambda-memory` and `lambda-concurrency` lower them.
+"""Enforce Lambda's quotas for memory and concurrency.
 
-At the concurrency limit, Lambda answers a synchronous invocation with status 429. It keeps an asynchronous event, such
-as one from CloudFormation or from a schedule, and retries it with exponential backoff
+The control files `lambda-memory` and `lambda-concurrency` lower these quotas.
+
+At the concurrency limit, Lambda rejects a synchronous invocation with status 429. It queues an asynchronous event,
+such as one from CloudFormation or from a schedule, and retries it with exponential backoff
 (https://docs.aws.amazon.com/lambda/latest/dg/invocation-async-error-handling.html).
 """
 
@@ -16,35 +18,36 @@ from typing import Any
 from playground.server import limits, parts
 from playground.server.stack import Record
 
-USUAL_MEMORY_MB, USUAL_CONCURRENCY = 10240, 1000
-USUAL_UNRESERVED = 100
+DEFAULT_MAX_MEMORY_MB, DEFAULT_CONCURRENCY_QUOTA = 10240, 1000
+MIN_UNRESERVED_CONCURRENCY = 100
 """The concurrency that must stay unreserved. An account with a lower quota cannot reserve any."""
-FIRST_BACKOFF_SECONDS, LONGEST_BACKOFF_SECONDS, EVENT_AGE_SECONDS = 1.0, 300.0, 6 * 3600
+FIRST_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS, MAX_EVENT_AGE_SECONDS = 1.0, 300.0, 6 * 3600
 
 is_synchronous: ContextVar[bool] = ContextVar("is_synchronous", default=False)
-"""Whether a caller waits for the current invocation. `invocations.py` sets this for each request."""
+"""Whether a caller waits for the current invocation. `lambda_faults.py` sets this for each request."""
 
 
-def install(control: Path) -> None:
-    """Make Lambda's API and CloudFormation's functions obey the orders in this folder."""
-    _limit_configuration(control)
-    _limit_concurrency(control)
+def install_quotas(control_dir: Path) -> None:
+    """Enforce the quotas from the control files, both in Lambda's API and for functions that a stack deploys."""
+    _limit_configuration(control_dir)
+    _limit_concurrency(control_dir)
 
 
-def _read_concurrency(control: Path) -> int:
-    return limits.read_number(control, "lambda-concurrency", USUAL_CONCURRENCY)
+def _read_concurrency_quota(control_dir: Path) -> int:
+    return limits.read_control_number(control_dir, "lambda-concurrency", DEFAULT_CONCURRENCY_QUOTA)
 
 
-def _find_violation(control: Path, name: str, configuration: Record) -> tuple[str, str] | None:
+def _find_quota_violation(control_dir: Path, name: str, configuration: Record) -> tuple[str, str] | None:
     """Return AWS's error code and message if the account does not allow this configuration of a function."""
-    most = limits.read_number(control, "lambda-memory", USUAL_MEMORY_MB)
-    if int(configuration.get("MemorySize", 0)) > most:
-        return (
-            "ValidationException",
-            f"'MemorySize' value failed to satisfy constraint: Member must have value less than or equal to {most}",
+    max_memory = limits.read_control_number(control_dir, "lambda-memory", DEFAULT_MAX_MEMORY_MB)
+    if int(configuration.get("MemorySize", 0)) > max_memory:
+        message = (
+            "'MemorySize' value failed to satisfy constraint:"
+            f" Member must have value less than or equal to {max_memory}"
         )
-    quota = _read_concurrency(control)
-    minimum = min(quota, USUAL_UNRESERVED)
+        return "ValidationException", message
+    quota = _read_concurrency_quota(control_dir)
+    minimum = min(quota, MIN_UNRESERVED_CONCURRENCY)
     functions = parts.lambda_svc._functions.items()
     reserved = sum(int(function.get("concurrency") or 0) for other, function in functions if other != name)
     requested = int(configuration.get("ReservedConcurrentExecutions", 0))
@@ -57,8 +60,8 @@ def _find_violation(control: Path, name: str, configuration: Record) -> tuple[st
     return None
 
 
-def _limit_configuration(control: Path) -> None:
-    """Refuse too much memory and too much reserved concurrency, when a function is created and when it is updated."""
+def _limit_configuration(control_dir: Path) -> None:
+    """Reject the creation or update of a function whose memory or reserved concurrency exceeds the quota."""
     service = parts.lambda_svc
     handler = parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
     create, update = handler["create"], handler["update"]
@@ -66,47 +69,47 @@ def _limit_configuration(control: Path) -> None:
     def guard_action(action: Callable[..., Any]) -> Callable[..., Any]:
         def run_if_allowed(*arguments: Any) -> Any:
             *name, configuration = arguments
-            violation = _find_violation(control, "".join(name), configuration)
+            violation = _find_quota_violation(control_dir, "".join(name), configuration)
             return service.error_response_json(*violation, 400) if violation else action(*arguments)
 
         return run_if_allowed
 
     def validate(name: str, properties: Record) -> None:
-        if violation := _find_violation(control, name, properties):
+        if violation := _find_quota_violation(control_dir, name, properties):
             raise ValueError(f"{violation[1]} (Service: Lambda, Status Code: 400)")
 
     def create_if_allowed(logical: str, properties: Record, stack: str) -> Any:
         validate("", properties)
         return create(logical, properties, stack)
 
-    def update_if_allowed(physical: str, old: Record, properties: Record, *others: Any, **named: Any) -> Any:
+    def update_if_allowed(physical: str, old: Record, properties: Record, *args: Any, **kwargs: Any) -> Any:
         validate(physical, properties)
-        return update(physical, old, properties, *others, **named)
+        return update(physical, old, properties, *args, **kwargs)
 
     handler |= {"create": create_if_allowed, "update": update_if_allowed}
     for action in ("_create_function", "_update_config", "_put_function_concurrency"):
         setattr(service, action, guard_action(getattr(service, action)))
 
 
-def _limit_concurrency(control: Path) -> None:
-    """Give ministack the quota, and retry throttled asynchronous events, which ministack would drop."""
+def _limit_concurrency(control_dir: Path) -> None:
+    """Apply the concurrency quota, and retry throttled asynchronous events, which ministack would drop."""
     service = parts.lambda_svc
     execute, describe_account = service._execute_function, service._get_account_settings
 
     def execute_within_quota(function: Record, event: object) -> Record:
-        deadline, backoff = time.monotonic() + EVENT_AGE_SECONDS, FIRST_BACKOFF_SECONDS
+        deadline, backoff = time.monotonic() + MAX_EVENT_AGE_SECONDS, FIRST_BACKOFF_SECONDS
         while True:
-            service._ACCOUNT_CONCURRENCY_CAP = _read_concurrency(control)
+            service._ACCOUNT_CONCURRENCY_CAP = _read_concurrency_quota(control_dir)
             result: Record = execute(function, event)
             if not result.get("throttle"):
                 return result
             if is_synchronous.get() or time.monotonic() + backoff > deadline:
                 return {**result, "body": {**result["body"], "message": "Rate Exceeded."}}
             time.sleep(backoff)
-            backoff = min(2 * backoff, LONGEST_BACKOFF_SECONDS)
+            backoff = min(2 * backoff, MAX_BACKOFF_SECONDS)
 
     def describe_account_with_quota() -> Any:
-        service._ACCOUNT_CONCURRENCY_CAP = _read_concurrency(control)
+        service._ACCOUNT_CONCURRENCY_CAP = _read_concurrency_quota(control_dir)
         return describe_account()
 
     service._execute_function, service._get_account_settings = (

@@ -16,10 +16,10 @@ DEFAULT_VCPU_QUOTA = 1000
 DEFAULT_IMAGE_SIZE_GIB = 8
 GET_SERVICE_QUOTA_TARGET = b"ServiceQuotasV20190624.GetServiceQuota"
 VCPUS_BY_INSTANCE_SIZE = {"xlarge": 4, "2xlarge": 8, "4xlarge": 16}
-"""The vCPUs by the size of an instance type. The smaller ones have two, but a medium that is not burstable has one."""
+"""The number of vCPUs by instance size. Smaller sizes have two, except that a non-burstable medium has one."""
 
 launch_lock = threading.Lock()
-"""Held from the check of the quota to the launch, so that parallel launches cannot exceed the quota together."""
+"""The lock that is held from the quota check to the launch, so that parallel launches cannot exceed the quota."""
 
 
 def read_control_lines(control_dir: Path, file_name: str) -> list[str]:
@@ -32,12 +32,12 @@ def read_control_lines(control_dir: Path, file_name: str) -> list[str]:
 
 def read_vcpu_quota(control_dir: Path) -> int:
     """Return how many vCPUs may run in one region."""
-    return read_number(control_dir, "vcpus", DEFAULT_VCPU_QUOTA)
+    return read_control_number(control_dir, "vcpus", DEFAULT_VCPU_QUOTA)
 
 
-def read_number(control: Path, order: str, default: int) -> int:
-    """Return the number in an order for the whole account, or the default if there is no such order."""
-    return int("".join(read_control_lines(control, order)[:1]) or default)
+def read_control_number(control_dir: Path, file_name: str, default: int) -> int:
+    """Return the number in an account-wide control file, or the default if the file does not exist."""
+    return int("".join(read_control_lines(control_dir, file_name)[:1]) or default)
 
 
 def get_vcpu_count(instance_type: str) -> int:

@@ -23,7 +23,7 @@ ENDPOINT_FIELD_BY_FILTER = {
 """The field of a VPC endpoint that each filter compares."""
 
 
-def handlers() -> dict[str, Record]:
+def build_resource_handlers() -> dict[str, Record]:
     """Return the CloudFormation handlers for each resource type, in ministack's format."""
     return {
         "AWS::EC2::EIP": {"create": allocate_address, "delete": release_address},
@@ -76,7 +76,7 @@ def create_vpc_endpoint(logical: str, properties: Record, stack: str) -> tuple[s
     return endpoint
 
 
-def actions(
+def build_api_actions(
     original_actions: dict[str, Callable[[Parameters], Response]],
 ) -> dict[str, Callable[[Parameters], Response]]:
     """Return the API actions that override ministack's own, which are passed as `original_actions`."""

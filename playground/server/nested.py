@@ -35,7 +35,7 @@ class Nested(ResourceHandler):
         self._registry = registry
         self._journal = journal
 
-    def unchanged(self, request: ResourceRequest, old_record: Record, old_properties: Record) -> bool:  # noqa: ARG002 - the child's record says more
+    def unchanged(self, request: ResourceRequest, old_record: Record, old_properties: Record) -> bool:  # noqa: ARG002 - the child's own record is compared instead
         """Return whether the template, parameters and tags of the child and all its descendants are unchanged."""
         child = Stack.find(old_record["PhysicalResourceId"], self._journal)
         if child is None or child.state.startswith("DELETE_"):
@@ -105,8 +105,8 @@ class Nested(ResourceHandler):
     def _register_child_stack(self, request: ResourceRequest) -> Stack:
         """Register a new, empty child stack with a generated name, in the status CREATE_IN_PROGRESS."""
         revision = _build_revision(request.properties)
-        suffix_length = random.randint(*NAME_SUFFIX_LENGTH_RANGE)  # noqa: S311 - a name, no secret
-        suffix = "".join(random.choices(string.ascii_uppercase + string.digits, k=suffix_length))  # noqa: S311 - the same
+        suffix_length = random.randint(*NAME_SUFFIX_LENGTH_RANGE)  # noqa: S311 - the suffix is not a secret
+        suffix = "".join(random.choices(string.ascii_uppercase + string.digits, k=suffix_length))  # noqa: S311 - the suffix is not a secret
         name = f"{request.stack.name}-{request.logical_id}-{suffix}"
         arn = f"arn:aws:cloudformation:{parts.get_region()}:{parts.get_account_id()}:stack/{name}/{parts.new_uuid()}"
         record = {

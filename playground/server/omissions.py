@@ -1,7 +1,7 @@
-"""Removes the fields from ministack's responses that AWS omits. ministack sends them as empty elements.
+"""Remove the fields that AWS omits from ministack's responses, which contain them as empty elements.
 
-Some fields are optional in AWS's API reference, but it does not say when they are absent. The order `omit-optional`
-removes these, too. That is not the default, because the commands of earlier releases need them.
+AWS's API reference marks some more fields as optional, without saying when they are absent. The control file
+`omit-optional` removes these too. That is not the default, because the commands of earlier releases need them.
 """
 
 from __future__ import annotations
@@ -28,26 +28,30 @@ OMITTED_IF_EMPTY = {
 """The XML elements that AWS leaves out if they have no value, by API action."""
 
 
-def install(control: Path) -> None:
-    """Wrap the API actions of EC2 and CloudFormation. `control` is the folder of the orders."""
+def install_response_filters(control_dir: Path) -> None:
+    """Wrap the API actions of EC2 and CloudFormation, so that their responses omit the same fields as on AWS."""
     ec2, cloudformation = parts.ec2._ACTION_MAP, parts.handlers._ACTION_HANDLERS
     for name, elements in OMITTED_IF_EMPTY.items():
         actions = ec2 if name in ec2 else cloudformation
-        actions[name] = _omit(actions[name], _match_empty(elements))
+        actions[name] = _wrap_to_omit_elements(actions[name], _compile_empty_element_pattern(elements))
     optional = {
-        "DescribeStackEvents": _match_empty(["PhysicalResourceId"]),
+        "DescribeStackEvents": _compile_empty_element_pattern(["PhysicalResourceId"]),
         "GetTemplateSummary": re.compile(rb"<ResourceTypes>.*?</ResourceTypes>"),
     }
     for name, pattern in optional.items():
-        cloudformation[name] = _omit(cloudformation[name], pattern, (control / "omit-optional").exists)
+        cloudformation[name] = _wrap_to_omit_elements(
+            cloudformation[name], pattern, (control_dir / "omit-optional").exists
+        )
 
 
-def _match_empty(elements: Sequence[str]) -> re.Pattern[bytes]:
+def _compile_empty_element_pattern(elements: Sequence[str]) -> re.Pattern[bytes]:
     return re.compile(rf"<({'|'.join(elements)})(?:/>|></\1>)".encode())
 
 
-def _omit(action: Action, pattern: re.Pattern[bytes], applies: Callable[[], bool] = lambda: True) -> Action:
-    """Return an action whose responses lack the elements that match the pattern."""
+def _wrap_to_omit_elements(
+    action: Action, pattern: re.Pattern[bytes], applies: Callable[[], bool] = lambda: True
+) -> Action:
+    """Wrap an API action, so that the matching elements are removed from its responses while `applies` is true."""
 
     def respond(parameters: dict[str, Any]) -> tuple[int, dict[str, str], bytes]:
         status, headers, body = action(parameters)

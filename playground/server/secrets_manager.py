@@ -1,4 +1,4 @@
-"""Makes ministack's Secrets Manager answer as AWS does for secrets without a value, deleted ones, and version IDs.
+"""Make ministack's Secrets Manager treat empty secrets, deleted secrets and version IDs as AWS does.
 
 The sources are the API reference of CreateSecret and PutSecretValue, and https://github.com/boto/boto3/issues/2794.
 """
@@ -12,23 +12,23 @@ from typing import Any
 from playground.server import parts
 from playground.server.stack import Record
 
-NAME = re.compile(r"[A-Za-z0-9/_+=.@-]{1,512}")
+SECRET_NAME_PATTERN = re.compile(r"[A-Za-z0-9/_+=.@-]{1,512}")
 VALUE_FIELDS = ("SecretString", "SecretBinary")
 
 
-def install() -> None:
+def install_secret_actions() -> None:
     """Replace ministack's CreateSecret and PutSecretValue."""
     service = parts.secretsmanager
     create, put = service._create_secret, service._put_secret_value
 
     def create_secret(request: Record) -> Any:
-        if not NAME.fullmatch(request.get("Name", "")):
-            return _refuse(
+        if not SECRET_NAME_PATTERN.fullmatch(request.get("Name", "")):
+            return _build_error_response(
                 "ValidationException", "Invalid name. It may have only letters, digits and /_+=.@-"
             )
         _, existing = parts.find_secret(request.get("Name"))
         if existing and existing.get("DeletedDate"):
-            return _refuse(
+            return _build_error_response(
                 "InvalidRequestException",
                 "You can't create this secret because a secret with this name is already scheduled for deletion.",
             )
@@ -51,7 +51,7 @@ def install() -> None:
             return put(request)
         version = secret["Versions"][version_id]
         if any(version.get(field) != request.get(field) for field in VALUE_FIELDS):
-            return _refuse(
+            return _build_error_response(
                 "ResourceExistsException",
                 "You can't modify an existing version, you can only create a new version.",
             )
@@ -61,5 +61,5 @@ def install() -> None:
     service._create_secret, service._put_secret_value = create_secret, put_secret_value
 
 
-def _refuse(code: str, message: str) -> Any:
+def _build_error_response(code: str, message: str) -> Any:
     return parts.secretsmanager.error_response_json(code, message, HTTPStatus.BAD_REQUEST.value)

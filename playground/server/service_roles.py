@@ -27,7 +27,7 @@ from playground.server.stack import Record
 ROLE_ARN_KEY = "RoleARN"
 CLOUDFORMATION_PRINCIPAL = "cloudformation.amazonaws.com"
 EXPIRING_TOKEN_PATTERN = re.compile(r"until-(\d+)")
-EXPIRED_TOKEN_MESSAGE = "The security token included in the request is expired"
+EXPIRED_TOKEN_MESSAGE = "The security token included in the request is expired"  # noqa: S105 - not a token
 REQUIRED_PERMISSIONS = json.loads(Path(__file__).with_name("permissions.json").read_text(encoding="utf-8"))
 """The permissions that CloudFormation needs for each resource type. ``make role`` generates the file."""
 NESTED_STACK_TYPE, FUNCTION_TYPE = "AWS::CloudFormation::Stack", "AWS::Lambda::Function"

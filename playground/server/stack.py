@@ -19,7 +19,7 @@ Record = dict[str, Any]
 
 STACK_TYPE = "AWS::CloudFormation::Stack"
 
-SECRET_REFERENCE_PREFIX = "{{resolve:secretsmanager:"  # noqa: S105 - how a reference to one begins
+SECRET_REFERENCE_PREFIX = "{{resolve:secretsmanager:"  # noqa: S105 - this is the prefix of a reference, not a secret
 REVISION_KEYS = (
     "_template",
     "_template_body",
@@ -127,7 +127,7 @@ class Revision:
     def resolve_properties(self, logical: str, old: Record | None) -> tuple[Record, Record]:
         """Return a resource's properties with all references resolved, and the values of its dynamic references.
 
-        `old_record` is the record of the existing resource. If only a secret has changed, the resource keeps the
+        `old` is the record of the existing resource. If only a secret has changed, the resource keeps the
         old value until another property changes too. Secrets are masked in the journal. Raise ValueError if a
         reference cannot be resolved.
 

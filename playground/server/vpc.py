@@ -61,7 +61,7 @@ def get_zone_id(zone: str) -> str:
     return f"{ec2._az_id_prefix(zone[:-1])}-az{ZONE_LETTERS_BY_ID.index(zone[-1]) + 1}"
 
 
-def actions(
+def build_api_actions(
     original_actions: dict[str, Callable[[Parameters], Response]], control_dir: Path
 ) -> dict[str, Callable[[Parameters], Response]]:
     """Return the API actions that override ministack's own, which are passed as `original_actions`."""

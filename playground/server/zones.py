@@ -34,7 +34,7 @@ _busy_until: dict[str, float] = {}
 """The time at which Route 53 finishes the latest change, by zone ID."""
 
 
-def handlers() -> dict[str, Record]:
+def build_resource_handlers() -> dict[str, Record]:
     """Return the CloudFormation handlers for each Route 53 resource type, in ministack's format.
 
     This function also patches the Route 53 API, so that it rejects concurrent changes in the same way.

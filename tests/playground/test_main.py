@@ -67,7 +67,7 @@ def up(tmp_path: Path, others: None) -> Iterator[subprocess.Popen[str]]:
     printed: list[str] = []
     for text in process.stdout:
         printed.append(text)
-        if "Ctrl-C ends everything" in text:
+        if "Ctrl-C stops everything" in text:
             break
     else:
         pytest.fail("".join(printed))
@@ -138,7 +138,7 @@ def test_down_cleans_up_after_an_up_that_was_killed(up: subprocess.Popen[str], t
     assert (tmp_path / "page").stat().st_mode & 0o077 == 0
 
     second = run_playground_command("up", "--directory", tmp_path, "--port", find_free_port())
-    assert (second.returncode, "runs in" in second.stderr) == (1, True)
+    assert (second.returncode, "is already running in" in second.stderr) == (1, True)
 
     up.kill()
     up.wait()
@@ -146,7 +146,7 @@ def test_down_cleans_up_after_an_up_that_was_killed(up: subprocess.Popen[str], t
     assert run_playground_command("down", "--directory", tmp_path).stdout == "The playground is down.\n"
     assert read_start_time(machine.pid) is None
     assert read_start_time(cloud_pid) is None
-    assert "No playground runs in" in run_playground_command("status", "--directory", tmp_path).stderr
+    assert "No playground is running in" in run_playground_command("status", "--directory", tmp_path).stderr
 
 
 @pytest.mark.ci
@@ -166,13 +166,13 @@ def test_ctrl_c_stops_all_processes(up: subprocess.Popen[str], tmp_path: Path) -
 
 def test_an_error_is_one_sentence(tmp_path: Path) -> None:
     result = run_playground_command("status", "--directory", tmp_path)
-    assert (result.returncode, result.stderr) == (1, f"No playground runs in {tmp_path}.\n")
+    assert (result.returncode, result.stderr) == (1, f"No playground is running in {tmp_path}.\n")
 
 
 def test_a_network_must_be_loopback(tmp_path: Path) -> None:
     result = run_playground_command("up", "--directory", tmp_path, "--network", "10.0")
     assert result.returncode == 1
-    assert "The network 10.0 is not like 127.77" in result.stderr
+    assert "The network 10.0 is invalid. Give the first two octets of a loopback address" in result.stderr
 
 
 def test_reused_process_id_is_not_signalled(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ Further environment variables:
 - IN_VPC is set for a function that has subnets.
 - ETCD_ARCHIVE is the etcd version of new clusters, with the SHA-256 checksum of its archive.
 - SESSION_TOKEN is renamed to AWS_SESSION_TOKEN, which ministack does not allow to be set directly.
-"""  # noqa: INP001 - no package: Python looks for this name on PYTHONPATH
+"""  # noqa: INP001 - Python finds this module on PYTHONPATH, so it is not in a package
 
 import errno
 import ipaddress
@@ -68,7 +68,7 @@ class GrpcImportBlocker(MetaPathFinder):
     def find_spec(self, name: str, _path: Sequence[str] | None, _target: ModuleType | None = None) -> None:
         """Raise ImportError for the grpc module, and leave all other modules to the remaining finders."""
         if name == "grpc":
-            raise ImportError("this function is outside the VPC, and reaches no member")
+            raise ImportError("this function is outside the VPC, so it cannot reach the members")
 
 
 class ArchiveChecksumPatcher(MetaPathFinder):
@@ -123,8 +123,8 @@ def block_networks(networks: Sequence[ipaddress.IPv4Network]) -> None:
 if archive := os.environ.get("ETCD_ARCHIVE"):
     sys.meta_path.insert(0, ArchiveChecksumPatcher(archive))
 
-if far := os.environ.get("OUT_OF_REACH"):
-    block_networks([ipaddress.IPv4Network(network) for network in far.split()])
+if blocked_networks := os.environ.get("OUT_OF_REACH"):
+    block_networks([ipaddress.IPv4Network(network) for network in blocked_networks.split()])
     if not os.environ.get("IN_VPC"):
         sys.meta_path.insert(0, GrpcImportBlocker())
 

@@ -39,7 +39,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-import playground.client.functions.sitecustomize  # noqa: F401 - Python imports one module of this name, and that is this one
+import playground.client.functions.sitecustomize  # noqa: F401 - Python itself imports only the first sitecustomize
 
 FUNCTION_NAME = os.environ.get("AWS_LAMBDA_FUNCTION_NAME", "")
 CONTROL_DIRECTORY = Path(os.environ.get("FAULTS_ORDERS", "/nonexistent")) / re.sub(
@@ -209,7 +209,7 @@ def patch_certificate_lifetime(module: ModuleType) -> None:
 
 def patch_response_sender(module: ModuleType) -> None:
     """Drop or duplicate responses to CloudFormation, and add injection points around sending them."""
-    put = module._put_response  # noqa: SLF001 - one try on the network is what must be broken
+    put = module._put_response  # noqa: SLF001 - the fault must hit a single HTTP attempt
 
     def put_with_faults(*arguments: Any) -> int:
         for rule in read_control_file("answers") if b'"LogicalResourceId": "Cluster"' in arguments[1] else ():
@@ -283,9 +283,9 @@ def patch_aws_calls(module: ModuleType) -> None:
 
 def build_access_denied_response(url: str) -> Any:
     """Build the response that S3 or EC2 sends to a caller without permission."""
-    from botocore.awsrequest import AWSResponse  # noqa: PLC0415 - there is no botocore before it is asked for
+    from botocore.awsrequest import AWSResponse  # noqa: PLC0415 - botocore must not be imported at startup
 
-    error = "<Error><Code>AccessDenied</Code><Message>ordered by a test</Message></Error>"
+    error = "<Error><Code>AccessDenied</Code><Message>injected by a test</Message></Error>"
     # A path with a bucket and a key is an S3 request.
     if "/" in url.removeprefix("https://").partition("/")[2]:
         return AWSResponse(url, 403, {"content-type": "application/xml"}, ResponseBody(error))
@@ -327,15 +327,15 @@ class PatchingFinder(importlib.abc.MetaPathFinder):
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> importlib.machinery.ModuleSpec | None:
         """Return the module's normal spec with a loader that applies the patch, or None if there is no patch."""
-        change = PATCHES_BY_MODULE.get(fullname)
-        spec = importlib.machinery.PathFinder.find_spec(fullname, path, target) if change else None
-        if change is None or spec is None or spec.loader is None:
+        patch = PATCHES_BY_MODULE.get(fullname)
+        spec = importlib.machinery.PathFinder.find_spec(fullname, path, target) if patch else None
+        if patch is None or spec is None or spec.loader is None:
             return None
         load = spec.loader.exec_module
 
         def load_and_patch(module: ModuleType) -> None:
             load(module)
-            change(module)
+            patch(module)
 
         spec.loader.exec_module = load_and_patch  # type: ignore[method-assign]
         return spec

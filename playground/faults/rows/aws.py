@@ -85,7 +85,7 @@ def delete_stack_with_denied_snapshot(world: FaultWorld, _: ResponseMailbox) -> 
         for pair in rule["UserIdGroupPairs"]
         if pair["GroupId"] == group["GroupId"] and f" {world.stack}" in group["Description"]
     ]
-    world.expect(peer_rules, "the members may not reach each other any more")
+    world.expect(peer_rules, "the security group no longer lets the members reach each other")
     world.playground.unprotect_instances(*(machine.instance for machine in protected))
     world.try_delete()
     world.try_delete("FORCE_DELETE_STACK")
@@ -106,7 +106,7 @@ MEMBER_OBJECTS, SNAPSHOT_OBJECTS, DESCRIBE_INSTANCES_CALL = (
 FAULTS = (
     _build_fault(
         "EC2 cannot be reached before a grow",
-        "refused before anything is made",
+        "refused before anything is created",
         1,
         2,
         build_failing_calls_scenario(
@@ -196,7 +196,7 @@ FAULTS = (
     ),
     _build_fault(
         "S3 refuses what a member is made of",
-        "refused before an instance is made",
+        "refused before an instance is created",
         1,
         2,
         build_failing_calls_scenario(2, MEMBER_OBJECTS, "refuse", UPDATE_ROLLBACK_COMPLETE, "in the bucket"),
@@ -210,7 +210,7 @@ FAULTS = (
     ),
     _build_fault(
         "S3 refuses the state after the add",
-        "rolled back: the learner is out",
+        "rolled back: the learner is removed",
         1,
         2,
         build_denied_state_scenario(2, "after-add"),
@@ -224,7 +224,7 @@ FAULTS = (
     ),
     _build_fault(
         "S3 refuses the snapshot",
-        "refused, nobody has left",
+        "refused, no member was removed",
         2,
         1,
         build_failing_calls_scenario(1, SNAPSHOT_OBJECTS, "refuse", UPDATE_ROLLBACK_COMPLETE, "cannot store"),
@@ -233,7 +233,7 @@ FAULTS = (
         "S3 refuses the last snapshot of a stack",
         "aws",
         "S3 refuses the snapshot with which the deletion of a stack begins",
-        "the instances stay and serve, a snapshot by hand has every key, and then the stack deletes",
+        "the instances keep serving, a manual snapshot has every key, and then the stack can be deleted",
         2,
         0,
         delete_stack_with_denied_snapshot,

@@ -41,7 +41,9 @@ def expire_certificate_while_off(world: FaultWorld, _: ResponseMailbox) -> None:
         world.renew_certificates()
         time.sleep(LIFETIME_SECONDS / 8)
     world.restart(3)
-    world.expect(not world.has_healthy_voters(3), "a member with an expired certificate was let in")
+    world.expect(
+        not world.has_healthy_voters(3), "a member with an expired certificate was accepted by its peers"
+    )
     _restore_normal_lifetime(world)
 
 
@@ -54,7 +56,7 @@ def kill_function_during_renewal(world: FaultWorld, _: ResponseMailbox) -> None:
         world.renew_certificates()
         world.wait_for_point(point)
         _restore_normal_lifetime(world)
-    world.expect(_read_earliest_expiry(world) >= before, "a member still shows a certificate that ends soon")
+    world.expect(_read_earliest_expiry(world) >= before, "a member still has a short-lived certificate")
 
 
 def kill_function_during_ca_rotation(world: FaultWorld, _: ResponseMailbox) -> None:
@@ -69,7 +71,9 @@ def _restore_normal_lifetime(world: FaultWorld) -> None:
     """Renew all certificates with their normal lifetime of three years."""
     world.remove_control_files("lives")
     world.renew_certificates()
-    wait_until(lambda: world.has_healthy_voters(world.size), "all members take each other's certificates", 30)
+    wait_until(
+        lambda: world.has_healthy_voters(world.size), "all members accept each other's certificates", 30
+    )
 
 
 def _read_earliest_expiry(world: FaultWorld) -> float:
@@ -84,11 +88,14 @@ def _build_fault(name: str, cause: str, expected_outcome: str, run: object) -> F
 
 FAULTS = (
     _build_fault(
-        "are renewed ten times", f"each lives for {LIFETIME_SECONDS} s", "nobody notices", renew_repeatedly
+        "are renewed ten times",
+        f"each is valid for {LIFETIME_SECONDS} s",
+        "no member restarts or becomes unhealthy",
+        renew_repeatedly,
     ),
     _build_fault(
         "expire while an instance is off",
-        "its own is over when it comes back",
+        "the instance's certificate has expired when it starts again",
         "the next renewal brings it back",
         expire_certificate_while_off,
     ),

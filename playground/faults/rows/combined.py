@@ -10,7 +10,7 @@ from playground.faults.mailbox import ResponseMailbox
 from playground.faults.rows.resizes import UPDATE_COMPLETE, UPDATE_ROLLBACK_COMPLETE
 from playground.faults.world import FaultWorld
 
-SECRET = "faults/resizer"  # noqa: S105 - its name
+SECRET_NAME = "faults/resizer"  # noqa: S105 - this is only the name of a secret
 SMALLEST_INSTANCE_PARAMETERS = {"InstanceType": "t4g.nano"}
 LARGE_VALUE, WRITE_COUNT = "-" * 200_000, 2000
 
@@ -45,8 +45,8 @@ def enable_auth_during_resize(world: FaultWorld, _: ResponseMailbox) -> None:
 
     Writes fail meanwhile, because the clients of a fault run do not log in.
     """
-    world.playground.client("secretsmanager").create_secret(Name=SECRET, SecretString="secret")
-    world.resize(2, EtcdUser="resizer", EtcdPasswordSecret=SECRET)
+    world.playground.client("secretsmanager").create_secret(Name=SECRET_NAME, SecretString="secret")
+    world.resize(2, EtcdUser="resizer", EtcdPasswordSecret=SECRET_NAME)
     for user in ("root", "resizer"):
         world.run_etcdctl("user", "add", f"{user}:secret")
         world.run_etcdctl("user", "grant-role", user, "root")
@@ -81,7 +81,7 @@ def _build_fault(
 FAULTS = (
     _build_fault(
         "its state is deleted",
-        "somebody deletes state.json before the new member joins",
+        "state.json is deleted before the new member joins",
         "no member is changed, and the rollback succeeds when the object is back",
         3,
         delete_state_during_resize,

@@ -31,7 +31,7 @@ def check_defragmentation_waits(world: FaultWorld, _: ResponseMailbox) -> None:
     defragmented = [text.partition(" ")[0] for text in _run_auto_defragment(world).split("; ")]
     world.expect(
         len(defragmented) > 1 and defragmented[-1] == leader,
-        f"defragmented {defragmented}, and {leader} leads",
+        f"defragmented {defragmented}, and the leader is {leader}",
     )
     world.expect(_run_auto_defragment(world) == NOTHING_DEFRAGMENTED, "defragmented again at once")
 
@@ -43,7 +43,9 @@ def _fragment_database(world: FaultWorld) -> None:
             client.put(f"/holes/{number}", LARGE_VALUE)
         client.delete_prefix("/holes/")
         client.compact(client.get_response("/holes/").header.revision, physical=True)
-    wait_until(lambda: all(map(_is_fragmented, world.read_view().members)), "the members have deleted it")
+    wait_until(
+        lambda: all(map(_is_fragmented, world.read_view().members)), "all members have freed the space"
+    )
 
 
 def _is_fragmented(member: Member) -> bool:
@@ -61,7 +63,7 @@ FAULTS = (
         "half of the database is free when a resize begins and a member dies",
         "upkeep",
         "110 MB are deleted; a resize is under way; then a member is down",
-        "defragmented only when nobody resizes and all members serve, the leader last",
+        "defragmented only when no resize runs and all members are healthy, the leader last",
         2,
         2,
         check_defragmentation_waits,

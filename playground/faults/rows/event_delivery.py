@@ -40,7 +40,7 @@ def build_lost_response_scenario(resize: Resize) -> Callable[[FaultWorld, Respon
         resize.make_leaving_member_leader(world)
         world.write_control_file("answers", "lose")
         with world.resize_in_background(resize.size, **resize.build_parameters(world)):
-            wait_until(lambda: not world.read_control_file("answers"), "an answer was lost")
+            wait_until(lambda: not world.read_control_file("answers"), "a response was lost")
             world.time_out_event()
         resize.expect_outcome(world, UPDATE_ROLLBACK_COMPLETE)
 
@@ -78,7 +78,7 @@ def replay_past_events(world: FaultWorld, mailbox: ResponseMailbox) -> None:
         world.replay_event(event)
     creation = next(event for event in grow_events if event["ResourceType"] == MEMBER_RESOURCE_TYPE)
     first, second = (world.send_event(mailbox, creation).get("Data", {}) for _ in range(2))
-    world.expect(first and first == second, "the same Create was answered in two ways")
+    world.expect(first and first == second, "the same Create got two different responses")
     world.expect(_read_members(world) == before, "a repeated event of a grow has changed the members")
     shrink_events = _resize_and_record_events(world, 1)
     after_shrink = _read_members(world)
@@ -87,7 +87,7 @@ def replay_past_events(world: FaultWorld, mailbox: ResponseMailbox) -> None:
         *(event for event in grow_events if event["ResourceType"] == CLUSTER_RESOURCE_TYPE),
     ):
         world.replay_event(event)
-    world.expect(_read_members(world) == after_shrink, "an event that came again has changed the members")
+    world.expect(_read_members(world) == after_shrink, "a repeated event has changed the members")
 
 
 def delete_nonexistent_resources(world: FaultWorld, mailbox: ResponseMailbox) -> None:
@@ -96,7 +96,9 @@ def delete_nonexistent_resources(world: FaultWorld, mailbox: ResponseMailbox) ->
     for event in _build_delete_events(_resize_and_record_events(world, 2), cluster="nobody", stack=""):
         _expect_no_deletion(world, mailbox, event)
     world.deploy(1)
-    world.expect(_read_members(world) == before, "a Delete for what never was has changed the members")
+    world.expect(
+        _read_members(world) == before, "a Delete for a nonexistent resource has changed the members"
+    )
 
 
 def send_events_from_another_stack(world: FaultWorld, mailbox: ResponseMailbox) -> None:
@@ -176,7 +178,7 @@ FAULTS = (
     *(
         _build_fault(
             f"answer lost in {resize.name}",
-            "the answer of Cluster never arrives",
+            "the response for the resource Cluster never arrives",
             OUTCOME_DESCRIPTIONS[UPDATE_ROLLBACK_COMPLETE],
             resize.initial_size,
             resize.choose_next_size(UPDATE_ROLLBACK_COMPLETE),
@@ -185,7 +187,7 @@ FAULTS = (
         for resize in (GROW, SHRINK, REPLACE)
     ),
     _build_fault(
-        "answers twice", "every answer is sent twice", "both updates complete", 1, 2, duplicate_responses
+        "answers twice", "every response is sent twice", "both updates complete", 1, 2, duplicate_responses
     ),
     *(
         _build_fault(
@@ -200,15 +202,15 @@ FAULTS = (
     ),
     _build_fault(
         "events one after the other",
-        "each event of a grow comes again, also when a shrink has followed",
-        "the same answers or none, no change of the members",
+        "each event of a grow is delivered again, even after a later shrink",
+        "the same responses or none, and the membership does not change",
         1,
         2,
         replay_past_events,
     ),
     _build_fault(
         "Delete for what never was",
-        "Deletes for a cluster unheard of",
+        "Delete events arrive for an unknown cluster",
         "nothing changes",
         1,
         2,
@@ -217,7 +219,7 @@ FAULTS = (
     _build_fault(
         "events of another stack",
         "another stack deletes this stack's member and cluster, and lists its members",
-        "nothing changes, and the list is refused",
+        "nothing changes, and the other stack's member list is refused",
         1,
         1,
         send_events_from_another_stack,

@@ -27,7 +27,7 @@ def add_foreign_learner(world: FaultWorld, _: ResponseMailbox) -> None:
     world.expect_status("UPDATE_ROLLBACK_COMPLETE")
     world.expect_error_message("is still a learner, and etcd allows only one at a time")
     world.expect(
-        world.read_view().find_member_by_url(FOREIGN_PEER_URL), "the stranger's learner was taken away"
+        world.read_view().find_member_by_url(FOREIGN_PEER_URL), "the other client's learner was removed"
     )
     _remove_member(world, FOREIGN_PEER_URL)
 
@@ -119,7 +119,7 @@ def _remove_member(world: FaultWorld, peer_url: str) -> None:
                     etcd.remove(member)
         return world.read_view().find_member_by_url(peer_url) is None
 
-    wait_until(try_remove, f"somebody else removes {peer_url}", 20)
+    wait_until(try_remove, f"the member at {peer_url} is removed", 20)
 
 
 def _build_fault(
@@ -130,7 +130,11 @@ def _build_fault(
 
 FAULTS = (
     _build_fault(
-        "somebody adds a learner", "refused; the stranger's learner is left alone", 1, 2, add_foreign_learner
+        "somebody adds a learner",
+        "refused; the other client's learner is left alone",
+        1,
+        2,
+        add_foreign_learner,
     ),
     _build_fault(
         "somebody adds a learner and takes it away",

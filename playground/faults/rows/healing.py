@@ -32,7 +32,7 @@ def heal_terminated_instance(world: FaultWorld, _: ResponseMailbox) -> None:
         terminated_instance = _terminate_member_instance(world, 2)
         wait_until(
             lambda: _is_replaced(world, 2, terminated_instance),
-            "another instance has its place",
+            "the instance is replaced",
             SCHEDULE_TIMEOUT_SECONDS + 60,
         )
         _expect_completed_update(world)
@@ -46,8 +46,11 @@ def heal_hanging_instance(world: FaultWorld, _: ResponseMailbox) -> None:
         world.playground.pause(world.get_machine(2))
         _wait_until_reported_unhealthy(world)
         response = _advance_clock(world, HEALING_GRACE_SECONDS)
-        world.expect(response.startswith(f"restart {hanging}"), f"it was not restarted: {response}")
-        world.expect("is replaced after" in _run_health_report(world), "it was not waited for")
+        world.expect(response.startswith(f"restart {hanging}"), f"the instance was not restarted: {response}")
+        world.expect(
+            "is replaced after" in _run_health_report(world),
+            "the function did not wait for the restarted instance",
+        )
         _trigger_replacement(world)
         world.write_control_file("machines")
         _expect_completed_update(world)
@@ -65,10 +68,10 @@ def revive_member_during_healing(world: FaultWorld, _: ResponseMailbox) -> None:
         world.wait_for_point("at-remove")
         world.write_control_file("machines")
         world.playground.client("ec2").reboot_instances(InstanceIds=[machine.instance])
-        wait_until(lambda: _is_serving(world, machine), "it serves again")
+        wait_until(lambda: _is_serving(world, machine), "the member serves again")
         world.write_control_file("go-on")
         _expect_completed_update(world)
-        world.expect(_is_replaced(world, 2, machine.instance), "it was not replaced")
+        world.expect(_is_replaced(world, 2, machine.instance), "the member was not replaced")
 
 
 def heal_isolated_member(world: FaultWorld, _: ResponseMailbox) -> None:
@@ -80,7 +83,7 @@ def heal_isolated_member(world: FaultWorld, _: ResponseMailbox) -> None:
             _trigger_replacement(world)
             world.wait_until_idle()
         _expect_completed_update(world)
-        world.expect(_is_replaced(world, 2, machine.instance), "it was not replaced")
+        world.expect(_is_replaced(world, 2, machine.instance), "the member was not replaced")
 
 
 def heal_with_concurrent_reports(world: FaultWorld, _: ResponseMailbox) -> None:
@@ -108,9 +111,9 @@ def deploy_during_healing(world: FaultWorld, _: ResponseMailbox) -> None:
         except ClientError as error:
             world.expect("IN_PROGRESS" in str(error), str(error))
         else:
-            world.expect(condition=False, message="two updates at the same time")
+            world.expect(condition=False, message="two updates ran at the same time")
         _expect_completed_update(world)
-        world.expect(_is_replaced(world, 2, terminated_instance), "it was not replaced")
+        world.expect(_is_replaced(world, 2, terminated_instance), "the member was not replaced")
         world.deploy(4)
         world.expect_status(UPDATE_COMPLETE)
         world.wait_for_healthy_voters(4)
@@ -128,16 +131,19 @@ def check_no_healing_without_quorum(world: FaultWorld, _: ResponseMailbox) -> No
         ec2.stop_instances(InstanceIds=original_instances[1:])
         wait_until(lambda: not world.has_quorum(), "the quorum is lost")
         response = _advance_clock(world, HEAL_AFTER_MINUTES * 60 + HEALING_GRACE_SECONDS)
-        world.expect("the cluster has no quorum: 1 of 3" in response, f"it did not say why: {response}")
+        world.expect(
+            "the cluster has no quorum: 1 of 3" in response,
+            f"the report does not give the reason: {response}",
+        )
         states = {machine.instance: machine.state for machine in world.machines}
         world.expect(
             [states[instance] for instance in original_instances[1:]] == ["stopped"] * 2,
-            f"somebody was started: {states}",
+            f"a stopped instance was started: {states}",
         )
         ec2.start_instances(InstanceIds=original_instances[1:])
         world.wait_for_healthy_voters(3)
         world.expect(
-            [machine.instance for machine in world.machines] == original_instances, "one was replaced"
+            [machine.instance for machine in world.machines] == original_instances, "an instance was replaced"
         )
 
 
@@ -150,7 +156,7 @@ def check_no_healing_with_two_dead(world: FaultWorld, _: ResponseMailbox) -> Non
         for _poll in range(3):
             world.expect(
                 "must be healthy before" in _run_health_report(world),
-                f"it did not wait: {_run_health_report(world)}",
+                f"the function did not wait: {_run_health_report(world)}",
             )
         world.expect_status(UPDATE_COMPLETE)
         world.deploy(5, **world.build_replacement_parameters(2, 4))
@@ -164,14 +170,15 @@ def check_failed_healing_is_not_retried(world: FaultWorld, _: ResponseMailbox) -
         world.write_control_file("never-boot")
         _terminate_member_instance(world, 3)
         wait_until(
-            lambda: world.status == UPDATE_ROLLBACK_COMPLETE or not _run_health_report(world), "it was tried"
+            lambda: world.status == UPDATE_ROLLBACK_COMPLETE or not _run_health_report(world),
+            "the replacement was attempted",
         )
         world.wait_until_idle()
         world.expect_status(UPDATE_ROLLBACK_COMPLETE)
         for _poll in range(3):
             world.expect(
                 "until an update succeeds" in _run_health_report(world),
-                f"it did not wait: {_run_health_report(world)}",
+                f"the function did not wait: {_run_health_report(world)}",
             )
         world.expect_status(UPDATE_ROLLBACK_COMPLETE)
         world.remove_control_files("never-boot")
@@ -189,7 +196,7 @@ def announce_instance_retirement(world: FaultWorld, _: ResponseMailbox) -> None:
         )
         wait_until(
             lambda: _is_replaced(world, 1, old_instance) or not _run_health_report(world),
-            "another instance has its place",
+            "the instance is replaced",
         )
         _expect_completed_update(world)
 
@@ -223,7 +230,10 @@ def _run_health_report(world: FaultWorld) -> str:
 
 
 def _wait_until_reported_unhealthy(world: FaultWorld) -> None:
-    wait_until(lambda: "has not been healthy" in _run_health_report(world), "it is seen to be down")
+    wait_until(
+        lambda: "has not been healthy" in _run_health_report(world),
+        "the health report shows the member as unhealthy",
+    )
 
 
 def _advance_clock(world: FaultWorld, seconds: float) -> str:
@@ -308,14 +318,14 @@ FAULTS = (
     ),
     _build_fault(
         "a dead member comes back",
-        "it serves again when the update is about to remove it",
+        "the member serves again when the update is about to remove it",
         "the member is replaced",
         3,
         revive_member_during_healing,
     ),
     _build_fault(
         "a member is cut off",
-        "its address leads nowhere, and its etcd runs",
+        "its address is unreachable, but its etcd runs",
         "the member is replaced",
         3,
         heal_isolated_member,
@@ -353,14 +363,14 @@ FAULTS = (
     _build_fault(
         "two of five are dead",
         "EC2 terminates two",
-        "nothing is changed until a person replaces both",
+        "nothing is changed until an operator replaces both",
         5,
         check_no_healing_with_two_dead,
     ),
     _build_fault(
         "the replacement fails",
         "EC2 terminates an instance, and no other boots",
-        "rolled back, and not tried again before a person has",
+        "rolled back, and not retried until an operator's update succeeds",
         3,
         check_failed_healing_is_not_retried,
     ),

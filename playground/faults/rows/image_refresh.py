@@ -40,7 +40,7 @@ def publish_image_and_wait(world: FaultWorld, _: ResponseMailbox) -> None:
         _publish_image(world, NEWER_IMAGE)
         wait_until(
             lambda: _get_machine_images(world) == {NEWER_IMAGE},
-            "all have the newer image",
+            "all instances have the newer image",
             SCHEDULE_TIMEOUT_SECONDS + REPLACEMENT_TIMEOUT_SECONDS,
         )
         _expect_completed_update(world)
@@ -62,7 +62,7 @@ def refresh_with_concurrent_reports(world: FaultWorld, _: ResponseMailbox) -> No
             f"updated more than once: {responses}",
         )
         _expect_completed_update(world)
-        world.expect(_get_machine_images(world) == {NEWER_IMAGE}, "somebody has the old image")
+        world.expect(_get_machine_images(world) == {NEWER_IMAGE}, "an instance still has the old image")
 
 
 def refresh_with_member_down(world: FaultWorld, _: ResponseMailbox) -> None:
@@ -73,15 +73,15 @@ def refresh_with_member_down(world: FaultWorld, _: ResponseMailbox) -> None:
         for _poll in range(3):
             world.expect(
                 "must be healthy before" in _run_health_report(world),
-                f"it did not wait: {_run_health_report(world)}",
+                f"the function did not wait: {_run_health_report(world)}",
             )
-        world.expect(_get_machine_images(world) == {OLD_IMAGE}, "somebody was replaced")
+        world.expect(_get_machine_images(world) == {OLD_IMAGE}, "a member was replaced")
         world.restart(2)
         world.wait_for_healthy_voters(3)
         _run_health_report(world)
         wait_until(
             lambda: _get_machine_images(world) == {NEWER_IMAGE},
-            "all have the newer image",
+            "all instances have the newer image",
             REPLACEMENT_TIMEOUT_SECONDS,
         )
         _expect_completed_update(world)
@@ -99,27 +99,29 @@ def refresh_to_unbootable_image(world: FaultWorld, _: ResponseMailbox) -> None:
             lambda: (
                 _run_health_report(world).startswith("replace") or world.status == UPDATE_ROLLBACK_COMPLETE
             ),
-            "it was tried",
+            "the refresh was attempted",
             REPLACEMENT_TIMEOUT_SECONDS,
         )
         world.wait_until_idle()
         world.expect_status(UPDATE_ROLLBACK_COMPLETE)
         world.expect(
             "until an update succeeds" in _run_health_report(world),
-            f"it did not wait: {_run_health_report(world)}",
+            f"the function did not wait: {_run_health_report(world)}",
         )
         world.remove_control_files("never-boot")
         world.deploy(3, SnapshotRetentionDays="15", RefreshHour=get_current_refresh_hour())
         world.expect_status(UPDATE_COMPLETE)
         for _poll in range(3):
             response = _run_health_report(world)
-            world.expect(f"get the image {NEWER_IMAGE} before" in response, f"it was tried again: {response}")
-        world.expect(_get_machine_images(world) == {OLD_IMAGE}, "somebody was replaced")
+            world.expect(
+                f"get the image {NEWER_IMAGE} before" in response, f"the image was tried again: {response}"
+            )
+        world.expect(_get_machine_images(world) == {OLD_IMAGE}, "a member was replaced")
         _publish_image(world, NEWEST_IMAGE)
         _run_health_report(world)
         wait_until(
             lambda: _get_machine_images(world) == {NEWEST_IMAGE},
-            "all have the newest image",
+            "all instances have the newest image",
             REPLACEMENT_TIMEOUT_SECONDS,
         )
         _expect_completed_update(world)
@@ -190,7 +192,7 @@ FAULTS = (
     _build_fault(
         "and the newer one does not boot",
         "SSM names another image, and no instance boots",
-        "rolled back, and not tried again before there is another image",
+        "rolled back, and not retried until there is another image",
         refresh_to_unbootable_image,
     ),
 )

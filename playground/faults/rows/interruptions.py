@@ -92,7 +92,7 @@ def cancel_update_at_point(world: FaultWorld, _: ResponseMailbox, *, resize: Res
         return
     world.wait_for_healthy_voters(resize.initial_size)
     has_left = resize != GROW and point in POINTS_AFTER_REMOVAL
-    world.expect(has_left or read_member_ids(world) == original_ids, "a member is another one than before")
+    world.expect(has_left or read_member_ids(world) == original_ids, "the member IDs have changed")
 
 
 def _build_kill_fault(resize: Resize, point: str, *, retried: bool) -> Fault:
@@ -130,10 +130,10 @@ def _build_cancel_fault(resize: Resize, point: str) -> Fault:
     return Fault(
         name=f"cancelled {point} in {resize.name}",
         group="cancels",
-        cause=f"the update is cancelled {point}; the old function goes on when the rollback has ended",
+        cause=f"the update is cancelled {point}; the old function resumes when the rollback has ended",
         after=OUTCOME_DESCRIPTIONS[UPDATE_ROLLBACK_COMPLETE]
         if point != "at-remove"
-        else "the old function removes one more, and the next resize repairs it",
+        else "the old function removes one more member, and the next resize repairs it",
         size=resize.initial_size,
         next_size=resize.choose_next_size(UPDATE_ROLLBACK_COMPLETE),
         run=partial(cancel_update_at_point, resize=resize, point=point),

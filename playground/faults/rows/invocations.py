@@ -30,7 +30,7 @@ def fail_proxy_invocations(
         proxy_line = f"{world.stack}-etcd-inside\n"
         (world.playground.control_dir / control_file).write_text(proxy_line * times, encoding="utf-8")
     resize.expect_outcome(world, UPDATE_COMPLETE)
-    world.expect(len(read_member_ids(world)) == resize.size, "something was done twice")
+    world.expect(len(read_member_ids(world)) == resize.size, "a membership change was applied twice")
 
 
 def _build_fault(resize: Resize, point: str, control_file: str, times: int = 1) -> Fault:

@@ -61,7 +61,7 @@ def resize_with_skewed_machine_clock(world: FaultWorld, _: ResponseMailbox) -> N
 def _read_member_clock(world: FaultWorld, number: int) -> float:
     """Return the time in the Date header of a member's HTTP response, in seconds since the epoch."""
     url = build_client_url(world.get_machine(number).address, tls=world.tls)
-    with urllib.request.urlopen(f"{url}/health", timeout=5, context=world.create_ssl_context()) as response:  # noqa: S310 - http or https
+    with urllib.request.urlopen(f"{url}/health", timeout=5, context=world.create_ssl_context()) as response:  # noqa: S310 - the scheme is http or https
         return parsedate_to_datetime(response.headers["Date"]).timestamp()
 
 
@@ -74,7 +74,7 @@ def resize_with_skewed_function_clock(world: FaultWorld, _: ResponseMailbox) -> 
 
 
 def _get_tmpfs_skip_reason() -> str:
-    return "" if os.geteuid() == 0 else "a small disk of its own for one machine needs root (unshare, tmpfs)"
+    return "" if os.geteuid() == 0 else "giving a machine its own small disk needs root (unshare, tmpfs)"
 
 
 def _build_fault(
@@ -92,7 +92,7 @@ FAULTS = (
     _build_fault(
         "the instance never boots",
         "its image does not come up",
-        "rolled back with the sentence, etcd is not touched",
+        "rolled back with an error message, etcd is not touched",
         2,
         build_broken_instance_scenario(
             "never-boot", "", UPDATE_ROLLBACK_COMPLETE, "{name} does not answer yet"
@@ -101,7 +101,7 @@ FAULTS = (
     _build_fault(
         "the instance cannot install etcd",
         "apt-get does not find the package",
-        "rolled back with apt-get's words, etcd is not touched",
+        "rolled back with apt-get's error message, etcd is not touched",
         2,
         build_broken_instance_scenario(
             "install-fails",
@@ -120,7 +120,7 @@ FAULTS = (
     _build_fault(
         "the instance is too late",
         f"etcd is installed after {STACK_TIMEOUT_SECONDS + 6} s of {STACK_TIMEOUT_SECONDS}",
-        "rolled back with the sentence, etcd is not touched",
+        "rolled back with an error message, etcd is not touched",
         2,
         build_broken_instance_scenario(
             "boot-seconds",
@@ -132,7 +132,7 @@ FAULTS = (
     _build_fault(
         "etcd never starts",
         "it is told to join, and hangs",
-        "rolled back with the sentence, no learner was added",
+        "rolled back with an error message, no learner was added",
         2,
         build_broken_instance_scenario(
             "machines", "{name} never", UPDATE_ROLLBACK_COMPLETE, "{name} cannot reach the other members"
@@ -156,7 +156,7 @@ FAULTS = (
     Fault(
         "a machine's clock is an hour off",
         "machines",
-        "one hour ahead, then one behind, while it leads",
+        "one hour ahead, then one behind, while its member is the leader",
         "every resize works",
         1,
         2,

@@ -142,7 +142,7 @@ def restart_member_without_data(world: FaultWorld, _: ResponseMailbox) -> None:
     data.rename(data.with_name("elsewhere"))
     machines.restart(first)
     time.sleep(DOWNTIME_SECONDS)
-    world.expect(not data.exists(), "no etcd starts without its data")
+    world.expect(not data.exists(), "etcd started without its data")
     world.restart(2, 3)
     world.deploy(3, **world.build_replacement_parameters(1))
     world.expect_status(UPDATE_COMPLETE)
@@ -236,7 +236,7 @@ def build_partitioned_replacement_scenario(
 
 def get_isolation_skip_reason() -> str:
     """Return why machines cannot be isolated on this host, or an empty string if they can."""
-    return "" if os.geteuid() == 0 else "to cut an address off needs root (ip route)"
+    return "" if os.geteuid() == 0 else "isolating a machine needs root (ip route)"
 
 
 def _build_machine_failure_fault(
@@ -549,7 +549,7 @@ FAULTS = (
     # The cluster loses its quorum.
     _build_fault(
         "no quorum before a grow",
-        "refused with the sentence; it works when the quorum is back",
+        "refused with an error message; it works when the quorum is back",
         GROW.size,
         3,
         build_dead_members_scenario(
@@ -593,7 +593,7 @@ FAULTS = (
     ),
     _build_fault(
         "the second of two dies as it is promoted",
-        "no quorum until its instance, which is kept, is back; the next resize takes it out",
+        "no quorum until the retained instance is back; the next resize removes it",
         1,
         2,
         build_death_after_promotion_scenario(kill_function=False),
@@ -601,7 +601,7 @@ FAULTS = (
     ),
     _build_fault(
         "the second of two dies as it is promoted, and the function with it",
-        "the same: the instance was protected before the promotion",
+        "the instance is kept, because it was protected before the promotion",
         1,
         2,
         build_death_after_promotion_scenario(kill_function=True),

@@ -9,7 +9,7 @@ from playground.faults.world import FaultWorld
 UPDATE_COMPLETE, UPDATE_ROLLBACK_COMPLETE = "UPDATE_COMPLETE", "UPDATE_ROLLBACK_COMPLETE"
 OUTCOME_DESCRIPTIONS = {
     UPDATE_COMPLETE: "the update completes",
-    UPDATE_ROLLBACK_COMPLETE: "rolled back to the members from before",
+    UPDATE_ROLLBACK_COMPLETE: "rolled back to the previous members",
 }
 
 

@@ -25,8 +25,8 @@ def upgrade_with_v2_key(
     ``serves_v2`` tells whether the member still serves the v2 API when the upgrade begins.
     """
     _restart_with_environment(world, "ETCD_ENABLE_V2=true")
-    request = urllib.request.Request(f"{world.endpoints[0]}/v2/keys/old", b"value=1", method="PUT")  # noqa: S310 - a member
-    urllib.request.urlopen(request, timeout=5, context=world.create_ssl_context()).close()  # noqa: S310 - the same
+    request = urllib.request.Request(f"{world.endpoints[0]}/v2/keys/old", b"value=1", method="PUT")  # noqa: S310 - a member's client URL
+    urllib.request.urlopen(request, timeout=5, context=world.create_ssl_context()).close()  # noqa: S310 - a member's client URL
     if not serves_v2:
         with world.connect() as client:
             (member,) = client.observe_cluster().voters
@@ -41,7 +41,7 @@ def upgrade_with_v2_key(
     )
     world.expect_status(UPDATE_ROLLBACK_COMPLETE)
     world.expect_error_message(error_message)
-    world.expect(read_member_ids(world) == original_ids, "the members are not those from before")
+    world.expect(read_member_ids(world) == original_ids, "the member IDs have changed")
     voters = {
         member.id for _, view, _ in world.observations for member in view.members if not member.is_learner
     }

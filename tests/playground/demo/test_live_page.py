@@ -55,11 +55,8 @@ def test_rows_pair_machines_with_members_and_list_members_without_machine_last()
     view = ClusterView(
         1, (build_member(9), build_member(2, is_learner=True), build_member(1)), has_quorum=True
     )
-    instances = [
-        build_machine(2),
-        build_machine(3, pid=None, state="stopped"),
-        build_machine(1),
-    ]  # Ordered by address, as after a replacement.
+    # The machines are ordered by address, as after a replacement.
+    instances = [build_machine(2), build_machine(3, pid=None, state="stopped"), build_machine(1)]
     table_rows = live_page.build_machine_rows(
         view, instances, {"i-2"}, lambda candidate: candidate.instance == "i-1"
     )
@@ -101,7 +98,7 @@ def test_stack_status_is_logged_but_api_call_is_not() -> None:
 class FakePlayground:
     """A fake playground that records the commands that it receives.
 
-    A deployment blocks until ``finish_deploy`` is set, which ``end_commands`` also does.
+    A deployment blocks until ``finish_deploy`` is set, which ``terminate_commands`` also does.
     """
 
     kind = "process"
@@ -117,10 +114,10 @@ class FakePlayground:
     def list_machines(self) -> list[Machine]:
         return [build_machine(1, pid=None)]
 
-    def kill(self, one: Machine) -> None:
-        self.received.append(("kill", one.instance))
+    def kill(self, machine: Machine) -> None:
+        self.received.append(("kill", machine.instance))
 
-    def cut_off(self, one: Machine) -> None:
+    def cut_off(self, machine: Machine) -> None:
         raise MachineError("Only a container is cut off.")
 
     restart = pause = resume = heal = kill
@@ -146,7 +143,7 @@ def page(fake: FakePlayground) -> Iterator[LivePage]:
 
 
 def send_request(
-    page: LivePage, method: str, path: str, order: object = None, **headers: str
+    page: LivePage, method: str, path: str, command: object = None, **headers: str
 ) -> tuple[int, str, Mapping[str, str]]:
     """Send an HTTP request to the page, and return the status, body and headers of the response.
 
@@ -156,7 +153,7 @@ def send_request(
     connection = http.client.HTTPConnection(url.netloc, timeout=5)
     try:
         full_path = path if path.startswith("/") else url.path + path
-        connection.request(method, full_path, None if order is None else json.dumps(order), headers)
+        connection.request(method, full_path, None if command is None else json.dumps(command), headers)
         response = connection.getresponse()
         return response.status, response.read().decode(), dict(response.headers)
     finally:
@@ -197,7 +194,7 @@ def test_foreign_origin_can_neither_read_events_nor_send_commands(
 
 
 @pytest.mark.parametrize(
-    ("order", "said"),
+    ("command", "message"),
     [
         ([], "short JSON object"),
         ({"do": "x" * live_page.MAX_COMMAND_BYTES}, "short JSON object"),
@@ -207,9 +204,9 @@ def test_foreign_origin_can_neither_read_events_nor_send_commands(
         *(({"do": "deploy", "size": size}, "from 1 to 7") for size in (None, 0, 8, "3", 3.0, True)),
     ],
 )
-def test_invalid_command_is_refused_with_one_sentence(page: LivePage, order: object, said: str) -> None:
-    status, text, _ = send_request(page, "POST", "orders", order)
-    assert (status, said in text) == (409, True), text
+def test_invalid_command_is_refused_with_one_sentence(page: LivePage, command: object, message: str) -> None:
+    status, text, _ = send_request(page, "POST", "orders", command)
+    assert (status, message in text) == (409, True), text
 
 
 def test_only_one_deployment_runs_at_a_time_and_its_result_is_reported(
@@ -283,7 +280,8 @@ class Browser:
         browser_input, self._write = os.pipe()
         self._read, browser_output = os.pipe()
         # Chromium reads commands from descriptor 3 and responds on 4. A shell connects the pipes to them.
-        shell = f"exec {program} {' '.join(CHROMIUM_OPTIONS)} --user-data-dir={profile} 3<&{browser_input} 4>&{browser_output}"
+        redirections = f"3<&{browser_input} 4>&{browser_output}"
+        shell = f"exec {program} {' '.join(CHROMIUM_OPTIONS)} --user-data-dir={profile} {redirections}"
         with (profile.parent / "chromium.log").open("wb") as log:
             self._process = subprocess.Popen(
                 ["bash", "-c", shell],

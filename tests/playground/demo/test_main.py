@@ -50,7 +50,7 @@ def test_options_are_parsed_and_have_defaults() -> None:
         ("--steps 1,x", "not a list of numbers"),
         ("--steps 0", "between 1 and 7"),
         ("--steps 1,8", "between 1 and 7"),
-        ("--demo upgrade --etcd e", "an upgrade has several"),
+        ("--demo upgrade --etcd e", "--etcd cannot be used for an upgrade"),
     ],
 )
 def test_invalid_options_are_refused(options: str, message: str, capsys: pytest.CaptureFixture[str]) -> None:
@@ -119,7 +119,7 @@ def test_a_process_machine_without_an_archive_runs_the_etcd_of_its_image(tmp_pat
     expected = {
         image: require_etcd(debian.etcd_version)
         for debian in images.DEBIAN_RELEASES
-        for image in debian.images
+        for image in debian.image_ids
     }
     assert Playground(tmp_path)._prepare_image_sources() == expected
 
@@ -139,7 +139,7 @@ def test_a_second_interrupt_does_not_disturb_the_clean_up(capsys: pytest.Capture
         return 0
 
     assert main([], run=raise_repeated_signals) == 130
-    assert "everything that was started has been ended" in capsys.readouterr().out
+    assert "everything that was started has been stopped" in capsys.readouterr().out
 
 
 def test_a_missing_tool_is_reported_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:

@@ -54,21 +54,36 @@ ONE_MEMBER_CLUSTER, TWO_MEMBER_CLUSTER = (
     [
         (build_resize_step(1, 2), SUCCESSFUL_DEPLOYMENT, TWO_MEMBER_CLUSTER, WRITE_STATISTICS, ""),
         (build_resize_step(2, 0), SUCCESSFUL_DEPLOYMENT, build_cluster_view(), WriteStatistics(), ""),
-        (build_resize_step(1, 2), SUCCESSFUL_DEPLOYMENT, TWO_MEMBER_CLUSTER, WriteStatistics(), "No write was acknowledged during the step 'grow 1 → 2'."),
         (
-            build_resize_step(1, 2), SUCCESSFUL_DEPLOYMENT, build_cluster_view(build_member(1), build_member(2, is_learner=True)), WRITE_STATISTICS,
+            build_resize_step(1, 2),
+            SUCCESSFUL_DEPLOYMENT,
+            TWO_MEMBER_CLUSTER,
+            WriteStatistics(),
+            "No write was acknowledged during the step 'grow 1 → 2'.",
+        ),
+        (
+            build_resize_step(1, 2),
+            SUCCESSFUL_DEPLOYMENT,
+            build_cluster_view(build_member(1), build_member(2, is_learner=True)),
+            WRITE_STATISTICS,
             "there should be 2 healthy voters, but the cluster was: etcd-1 voter, leader, healthy; etcd-2 learner",
         ),
         (
-            Step(1, 1, "upgrade", version="3.6.17"), SUCCESSFUL_DEPLOYMENT, ONE_MEMBER_CLUSTER, WRITE_STATISTICS,
+            Step(1, 1, "upgrade", version="3.6.17"),
+            SUCCESSFUL_DEPLOYMENT,
+            ONE_MEMBER_CLUSTER,
+            WRITE_STATISTICS,
             "After the step 'upgrade' there is a member of etcd 3.5.16.",
         ),
         (
-            build_resize_step(0, 1), DeploymentResult(ok=False, status="", reason="", seconds=1.0, output="x\nError: no VPC\ny\n"),
-            build_cluster_view(), WriteStatistics(), "The step 'create the stack with 1' failed: Error: no VPC",
+            build_resize_step(0, 1),
+            DeploymentResult(ok=False, status="", reason="", seconds=1.0, output="x\nError: no VPC\ny\n"),
+            build_cluster_view(),
+            WriteStatistics(),
+            "The step 'create the stack with 1' failed: Error: no VPC",
         ),
     ],
-)  # fmt: skip
+)
 def test_each_problem_of_a_step_is_one_sentence(
     step: Step, deployment: DeploymentResult, view: ClusterView, figures: WriteStatistics, problem: str
 ) -> None:

@@ -114,7 +114,7 @@ def test_a_failed_deployment_ends_the_run_and_remaining_machines_are_reported(ru
     ]
     assert result["problems"] == [
         "The step 'grow 1 → 3' failed: etcd-2 never started",
-        "1 of 4 steps were not made.",
+        "1 of 4 steps were not run.",
         "The machine etcd-1 is still there (running, and protected).",
     ]
     assert result["writes"]["lost"] == 0, "the acknowledged keys are read back nevertheless"

@@ -1,3 +1,5 @@
+"""Test that the journal records, masks and follows the playground's events."""
+
 from __future__ import annotations
 
 from pathlib import Path

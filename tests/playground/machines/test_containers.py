@@ -365,9 +365,8 @@ def test_an_instance_is_a_container(cloud: StackClient, of_stack: Machine) -> No
     playground.restart(machine)
     wait_until_healthy(machine)
     (second,) = playground.list_machines()
-    containers.run_in_container(
-        second.pid or 0, "systemctl", "reboot", check=False
-    )  # the machine reboots itself
+    # The machine reboots itself.
+    containers.run_in_container(second.pid or 0, "systemctl", "reboot", check=False)
     wait_until(
         lambda: playground.list_machines()[0].pid not in (second.pid, None), "it boots again", TIMEOUT_SECONDS
     )
@@ -500,5 +499,5 @@ def test_process_machine_cannot_be_disconnected(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("wrong", ["127.77", "8.8", "10", "x.y"])
 def test_a_network_of_containers_must_be_private(wrong: str, tmp_path: Path) -> None:
-    with pytest.raises(PlaygroundError, match=f"The network {wrong} is not like 10.77"):
+    with pytest.raises(PlaygroundError, match=f"The network {wrong} is invalid.*such as 10.77"):
         Playground(tmp_path, kind="container", network=wrong).start()

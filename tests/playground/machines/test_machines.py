@@ -195,7 +195,7 @@ def test_machine_does_not_boot_if_user_data_lacks_the_stack_part(cloud: StackCli
     cloud.create("strict", SINGLE_MEMBER_TEMPLATE, **cloud.build_single_member_parameters() | foreign)
     machine = get_only_machine(cloud)
     assert machine.state == "never-booted"
-    assert "its last part is not that of a stack" in (machine.folder / "etcd.log").read_text()
+    assert "was not written by a stack" in (machine.folder / "etcd.log").read_text()
     assert cloud.delete("strict") == "DELETE_COMPLETE"
 
 

@@ -95,7 +95,7 @@ def test_rootfs_name_depends_on_recipe_release_and_architecture(monkeypatch: pyt
 
 
 def test_an_unknown_release_is_refused() -> None:
-    with pytest.raises(rootfs.RootfsError, match="no tree of sid, only of bookworm, trixie"):
+    with pytest.raises(rootfs.RootfsError, match=r"sid is not supported\. Choose one of bookworm, trixie"):
         rootfs.ensure_rootfs("sid")
 
 
@@ -124,7 +124,7 @@ def test_missing_tools_are_reported_with_install_command(
     assert rootfs.describe_missing_requirement().endswith(
         ": apt-get install systemd-container debootstrap iproute2 util-linux debian-archive-keyring"
     )
-    with pytest.raises(rootfs.RootfsError, match="there is no apt-get to get them"):
+    with pytest.raises(rootfs.RootfsError, match="apt-get is not available"):
         rootfs.install_host_packages()
 
 

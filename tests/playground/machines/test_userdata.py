@@ -70,8 +70,8 @@ def test_no_program_of_a_member_uses_files_outside_of_its_machine(data: bytes) -
 @pytest.mark.parametrize(
     ("data", "sentence"),
     [
-        (b"#cloud-config\npackages: [jq]\n", "its last part is not that of a stack: '#cloud-config"),
-        (b"#!/bin/sh\n", "its last part is not that of a stack: '#!/bin/sh"),
+        (b"#cloud-config\npackages: [jq]\n", "was not written by a stack: '#cloud-config"),
+        (b"#!/bin/sh\n", "was not written by a stack: '#!/bin/sh"),
         (gzip.compress(CLOUD_INIT_USER_DATA)[:40], "neither text nor gzipped text"),
     ],
     ids=["cloud-config", "script", "damaged"],

@@ -1,3 +1,5 @@
+"""Test the parallel walk through a dependency graph."""
+
 from __future__ import annotations
 
 import threading

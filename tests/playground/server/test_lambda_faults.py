@@ -74,7 +74,7 @@ def function(playground: Playground, request: pytest.FixtureRequest) -> Iterator
 
 
 @pytest.fixture
-def order(playground: Playground) -> Iterator[Callable[[str, str], None]]:
+def write_control_file(playground: Playground) -> Iterator[Callable[[str, str], None]]:
     """Yield a function that writes a control file of the playground. The files are removed after the test."""
     written = []
 
@@ -141,8 +141,10 @@ def test_running_invocation_survives_a_function_update_and_then_exits(
     assert invoke(api, function)["count"] == 2
 
 
-def test_a_throttled_invocation_does_not_run(api: Any, function: str, order: Callable[..., None]) -> None:
-    order("throttle", f"{function}\nanother\n{function}\n")
+def test_a_throttled_invocation_does_not_run(
+    api: Any, function: str, write_control_file: Callable[..., None]
+) -> None:
+    write_control_file("throttle", f"{function}\nanother\n{function}\n")
     for _ in range(2):
         with pytest.raises(api.exceptions.TooManyRequestsException):
             invoke(api, function)
@@ -150,20 +152,20 @@ def test_a_throttled_invocation_does_not_run(api: Any, function: str, order: Cal
 
 
 def test_response_is_dropped_after_the_function_has_run(
-    api: Any, function: str, order: Callable[..., None]
+    api: Any, function: str, write_control_file: Callable[..., None]
 ) -> None:
-    order("unanswered", function)
+    write_control_file("unanswered", function)
     with pytest.raises(ConnectionClosedError):
         invoke(api, function)
     assert invoke(api, function)["count"] == 2
 
 
 def test_cold_start_control_file_gives_each_invocation_a_new_process(
-    api: Any, function: str, order: Callable[..., None]
+    api: Any, function: str, write_control_file: Callable[..., None]
 ) -> None:
     first = invoke(api, function)
     assert invoke(api, function) == first | {"count": 2}
-    order("cold", function)
+    write_control_file("cold", function)
     assert [invoke(api, function)["count"] for _ in range(2)] == [1, 1]
 
 
@@ -190,7 +192,7 @@ def test_new_account_refuses_more_memory_and_reserved_concurrency(
 
 
 def test_concurrency_limit_refuses_a_synchronous_invocation_and_delays_an_event(
-    api: Any, function: str, playground: Playground, order: Callable[..., None], tmp_path: Path
+    api: Any, function: str, playground: Playground, write_control_file: Callable[..., None], tmp_path: Path
 ) -> None:
     logs, group = playground.client("logs"), {"logGroupName": f"/aws/lambda/{function}"}
     logs.create_log_group(**group)
@@ -198,7 +200,7 @@ def test_concurrency_limit_refuses_a_synchronous_invocation_and_delays_an_event(
     def count_runs() -> int:
         return [event["message"] for event in logs.filter_log_events(**group)["events"]].count("first")
 
-    order("lambda-concurrency", "1")
+    write_control_file("lambda-concurrency", "1")
     marker = tmp_path / "runs"
     marker.touch()
     try:

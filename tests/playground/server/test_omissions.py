@@ -1,4 +1,4 @@
-"""The playground omits the fields that AWS omits, and the command copes with it."""
+"""Test that the playground omits the same fields as AWS, and that the command handles their absence."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ def test_a_failed_creation_is_explained_without_optional_fields(
     )
     assert any("ResourceStatusReason" not in event for event in cloud.list_stack_events("sparse"))
 
-    order = World(cloud.playground, "sparse").inject_fault("omit-optional")
-    with order, mock.patch.dict(os.environ, cloud.playground.environment):
+    omit_optional = World(cloud.playground, "sparse").inject_fault("omit-optional")
+    with omit_optional, mock.patch.dict(os.environ, cloud.playground.environment):
         assert "ResourceTypes" not in cloud.cloudformation.get_template_summary(StackName="sparse")
         assert any("PhysicalResourceId" not in event for event in cloud.list_stack_events("sparse"))
         command.main(["--stack", "sparse", "why"])

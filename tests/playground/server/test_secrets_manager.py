@@ -1,4 +1,4 @@
-"""What Secrets Manager answers according to AWS's documentation, and how ``--secret`` relies on that."""
+"""Test that Secrets Manager responds as AWS documents, and that ``--secret`` works with these responses."""
 
 from __future__ import annotations
 
