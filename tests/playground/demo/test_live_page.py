@@ -426,7 +426,7 @@ def test_browser_shows_members_and_events_and_controls_a_machine(
         press("start")
         wait_until(lambda: playground.list_machines()[0].state == "running", "the machine is back")
         browser.wait("document.querySelector('article.leader .good')")
-    browser.wait(f"{PAGE_TEXT_SCRIPT}.includes('it has ended')")
+    browser.wait(f"{PAGE_TEXT_SCRIPT}.includes('it has stopped')")
     assert {url.removesuffix("events").removesuffix("orders") for url in browser.requests} <= {
         page.address,
         "about:blank",
