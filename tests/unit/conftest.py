@@ -31,7 +31,7 @@ class SynchronousExecutor(Executor):
 
 
 @pytest.fixture(autouse=True, scope="module")
-def _quick() -> Iterator[None]:
+def _speed_up_tests() -> Iterator[None]:
     """Lengthen the poll interval, cache the rendered UserData, and run the proxy function without threads."""
     with (
         patch("etcd_resize.engine.executor.POLL_INTERVAL_SECONDS", 2.0),

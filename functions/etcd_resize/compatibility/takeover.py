@@ -53,7 +53,9 @@ def write_migrated_state(services: Services, prefix: str, state: State, version:
     try:
         services.state_store.write_state(prefix, state, version)
     except Overtaken as error:
-        raise Refused("another update is changing the cluster", "deploy again when it has ended") from error
+        raise Refused(
+            "another update is changing the cluster", "deploy again when it has finished"
+        ) from error
 
 
 def get_legacy_cluster_size(records: LegacyRecords, stack_id: str) -> int:

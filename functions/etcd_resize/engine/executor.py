@@ -67,7 +67,7 @@ WAIT_LOG_INTERVAL_SECONDS = 10.0
 
 logger = logging.getLogger(__name__)
 
-Sight = TypeVar("Sight")
+ObservationT = TypeVar("ObservationT")
 StepHandler: TypeAlias = Callable[[Any], None]
 
 
@@ -87,7 +87,9 @@ class ControlLoop:
     _healthy_since: float | None = None
     _last_logged_plan: str = ""
 
-    def run(self, observe: Callable[[], Sight], plan: Callable[[Sight, Progress], Plan]) -> Sight:
+    def run(
+        self, observe: Callable[[], ObservationT], plan: Callable[[ObservationT, Progress], Plan]
+    ) -> ObservationT:
         """Observe, plan and apply steps until the plan is empty, and return the last observation.
 
         ``observe`` raises Retryable if no member responds, and is then retried. Raises Refused, GaveUp or
@@ -359,8 +361,11 @@ class StepExecutor:
         return ControlLoop(locked_handlers, self.stack.services.clock, self.deadline)
 
     def run_loop(
-        self, loop: ControlLoop, observe: Callable[[], Sight], plan: Callable[[Sight, Progress], Plan]
-    ) -> Sight:
+        self,
+        loop: ControlLoop,
+        observe: Callable[[], ObservationT],
+        plan: Callable[[ObservationT, Progress], Plan],
+    ) -> ObservationT:
         """Run the loop until its plan is empty, and return the last observation.
 
         If the time runs out and Lambda will retry the event, this raises Unfinished, and the next attempt
@@ -450,15 +455,15 @@ class StepExecutor:
 
         The source is empty for an empty cluster, and the token is empty unless this is a recovery.
         """
-        restoration, token, bump = recovery.snapshot, "", ""
+        snapshot, token, bump = recovery.snapshot, "", ""
         if recovery.number:
             token = build_cluster_token(self.stack.cluster, self.request.stack_id, recovery.number)
             bump = f" {recovery.revision_bump}"
         else:
-            restoration = self.stack.stored_settings.restore_snapshot
-        if restoration:
+            snapshot = self.stack.stored_settings.restore_snapshot
+        if snapshot:
             return (
-                f"{self.stack.services.snapshots.presign_get(restoration.uri)} {restoration.sha256}{bump}",
+                f"{self.stack.services.snapshots.presign_get(snapshot.uri)} {snapshot.sha256}{bump}",
                 token,
             )
         return f"{OWN_DATA_SOURCE}{bump}" if recovery.number else "", token

@@ -25,7 +25,9 @@ from etcd_resize.planning.users import find_login_error
 
 BCRYPT_MAX_BYTES = 72
 """bcrypt ignores everything in a password after this many bytes."""
-WRONG_PASSWORD_REMEDY = "put that one into the secret again. If the cluster works, first change it there, too"
+LOGIN_MISMATCH_REMEDY = (
+    "store the snapshot's password in the secret. If the cluster is working, first set it in etcd, too"
+)
 """The remedy if EtcdUser has a different password in the snapshot. A working cluster must accept that password
 before it can be restored."""
 
@@ -44,17 +46,17 @@ class RestoreSources:
     version: str
     """The version of the etcd that will read the data."""
     leases: str
-    """What happens to the leases: one of ``LEASES``."""
+    """What happens to the leases: one of ``LEASE_POLICIES``."""
     summarize: bool = False
     """Whether the full summary of the leases is needed, for which all keys are read."""
 
     def prepare_snapshot(
-        self, uri: str, password_remedy: str = "set EtcdPasswordSecret to a secret with that one"
+        self, uri: str, login_remedy: str = "set EtcdPasswordSecret to a secret with the snapshot's password"
     ) -> tuple[RestoreSnapshot, LeaseSummary]:
         """Check that a snapshot can be restored, and return it prepared, together with a summary of its leases.
 
         The snapshot must fit the quota and the etcd version, and the functions must be able to log in to it.
-        ``password_remedy`` is the remedy if EtcdUser has a different password in the snapshot.
+        ``login_remedy`` is the remedy if EtcdUser has a different password in the snapshot.
         """
         settings, description = self.settings, self.services.restore_folder.describe_snapshot(uri)
         version_parameter = (
@@ -65,7 +67,7 @@ class RestoreSources:
             or releases.find_data_version_conflict(self.version, description.version, version_parameter)
             or find_login_error(description.admins, settings.user, tls=settings.tls_settings is not None)
             or (
-                self._find_password_mismatch(description, password_remedy)
+                self._find_password_mismatch(description, login_remedy)
                 if description.admins and settings.user
                 else None
             )
@@ -80,29 +82,29 @@ class RestoreSources:
         The snapshot is recognized by its members, because the bucket has a record of every member that was ever
         added.
         """
-        restoration, lease_summary = self.prepare_snapshot(uri, WRONG_PASSWORD_REMEDY)
+        snapshot, lease_summary = self.prepare_snapshot(uri, LOGIN_MISMATCH_REMEDY)
         members = [
             Identity(self.settings.cluster, name, host)
-            for name, _, host in (text.partition("@") for text in restoration.members)
+            for name, _, host in (text.partition("@") for text in snapshot.members)
         ]
         if not any(map(self.services.state_store.read_member_record, members)):
             names = ", ".join(member.name for member in members)
             raise Refused(
-                f"{uri} is of another cluster, whose members are {names}",
-                "bring it into a new stack, with --stack and another name",
+                f"{uri} is a snapshot of another cluster, whose members are {names}",
+                "restore it into a new stack, with --stack and another name",
             )
-        return restoration, lease_summary
+        return snapshot, lease_summary
 
     def prepare_parts(self, parts: Sequence[str]) -> tuple[RestoreSnapshot, LeaseSummary]:
         """Prepare the data in these S3 objects without further checks, and return it with a summary of its leases.
 
         Data that a member has uploaded needs no checks, because the cluster has already worked with it.
         """
-        restoration, lease_summary = self.services.restore_folder.prepare_snapshot(
+        snapshot, lease_summary = self.services.restore_folder.prepare_snapshot(
             self.settings.cluster, parts, self.leases, summarize=self.summarize
         )
         logger.info("leases in the data: %d are revoked, %d stay", lease_summary.revoked, lease_summary.kept)
-        return replace(restoration, passwords=()), lease_summary
+        return replace(snapshot, passwords=()), lease_summary
 
     def choose_newest(
         self, members: Iterable[RecoverySource], last_recovery: RecoveryRecord
@@ -140,7 +142,7 @@ class RestoreSources:
                 return [source, *others], None, None
             try:
                 if not source.problem:
-                    return [source, *others], *self.prepare_snapshot(source.uri, WRONG_PASSWORD_REMEDY)
+                    return [source, *others], *self.prepare_snapshot(source.uri, LOGIN_MISMATCH_REMEDY)
             except Refused as reason:
                 sources[index] = replace(source, problem=reason.full_message)
         if unusable := [source for source in sources if source.uri != last_recovery.snapshot_uri]:
@@ -170,12 +172,12 @@ class RestoreSources:
                 "", uri, complete_until=parse_snapshot_time(uri), problem=reason.full_message
             )
 
-    def _find_password_mismatch(self, restoration: RestoreSnapshot, remedy: str) -> Refused | None:
+    def _find_password_mismatch(self, snapshot: RestoreSnapshot, remedy: str) -> Refused | None:
         """Return an error if EtcdUser's password in the snapshot differs from the one in the secret, or else None."""
         import bcrypt  # noqa: PLC0415 - few events need it
 
         password = self.services.secrets.read_password(self.settings.secret).encode()
-        password_hash = dict(restoration.passwords)[self.settings.user].encode()
+        password_hash = dict(snapshot.passwords)[self.settings.user].encode()
         if password_hash and bcrypt.checkpw(password[:BCRYPT_MAX_BYTES], password_hash):
             return None
         return Refused(f"its user {self.settings.user} has another password", remedy)

@@ -41,7 +41,7 @@ class Services:
     secrets: Secrets
     clock: Clock
     find_published_releases: Callable[[str], ArchiveChecksums]
-    """Returns the newer patch releases of an etcd version. See ``published.newer_of_last_hour``."""
+    """Returns the newer patch releases of an etcd version. See ``published.fetch_newer_releases_cached``."""
     download: Callable[[str, Iterable[str]], bytes] = download_verified
     """Returns the content of an internet URL if its SHA-256 is in the list. Raises OSError or ValueError."""
     open_copy_bucket: Callable[[str], CopyBucket] = CopyBucket

@@ -43,7 +43,7 @@ def is_rollback_request(
     try:
         return "ROLLBACK" in services.stacks.describe(request.stack_id).status
     except Refused as reason:
-        logger.warning("whether the stack is rolled back is not known: %s", reason)
+        logger.warning("cannot check whether the stack is rolling back: %s", reason)
         return current_settings is not None and current_settings.previous_properties == request.raw_properties
 
 
@@ -66,7 +66,6 @@ class Stack:
         self.cluster, self.name = prefix.partition("/")[0], prefix.rpartition("/")[2]
         if settings:
             self.settings = settings
-            """Return the parsed settings of the stack."""
 
     @cached_property
     def stored_settings(self) -> StoredSettings:
@@ -77,7 +76,7 @@ class Stack:
 
     @cached_property
     def settings(self) -> Settings:
-        """The same, parsed."""
+        """Return the stack's settings, parsed from ``stored_settings``."""
         stored = self.stored_settings
         return with_published_releases(
             parse_stored_settings(dict(stored.properties), stored.documents), stored.published_releases
@@ -119,8 +118,8 @@ class Stack:
         if locked_until > now or not store.write_restart_lock(self.prefix, now + seconds):
             minutes = math.ceil((locked_until - now if locked_until > now else seconds) / 60)
             raise Refused(
-                "another command restarts the members",
-                f"run this again after it, in at most {minutes} minutes",
+                "another command is restarting the members",
+                f"run this again when it has finished, in at most {minutes} minutes",
             )
         try:
             yield
@@ -137,15 +136,13 @@ class Stack:
     @cached_property
     def authority(self) -> CertificateAuthority | None:
         """Return the certificate authority of the cluster, or None without TLS."""
-        services, trust = self.services, self.settings.tls_settings
-        return (
-            CertificateAuthority(services.key_store, services.clock, self.cluster, trust) if trust else None
-        )
+        services, tls = self.services, self.settings.tls_settings
+        return CertificateAuthority(services.key_store, services.clock, self.cluster, tls) if tls else None
 
     def connect(self, state: State, *extra_endpoints: str, renew: bool = False) -> Gateway:
         """Return a gateway to the stack's members and ``extra_endpoints``.
 
-        If none of the stack's members responds, the gateway uses the members that others have in the cluster. Those
+        If none of the stack's members responds, the gateway uses the cluster's members outside this stack. Those
         can leave without an event, and another cluster may then reuse their addresses, so the cluster ID is checked
         first.
         """
@@ -193,7 +190,8 @@ class Stack:
             raise Missing(*missing_keys)
         if state.recovery.unfinished and not is_recovery:
             raise Refused(
-                "the cluster was stopped to bring it back, and that has not ended", "run etcd-resize repair"
+                "the cluster was stopped for a repair or restore, which has not finished",
+                "run etcd-resize repair",
             )
         return state
 
@@ -234,7 +232,7 @@ class Lock:
         """Take the lock over from the event that holds it.
 
         Raises Overtaken if this event has already lost the lock to a later one. Raises Missing for an Update if the
-        state was deleted, because the cluster's members would then look like members of others.
+        state was deleted, because the cluster's members would then seem to belong to another stack.
         """
         self._state_store, self._prefix = state_store, request.prefix
         while True:
@@ -265,7 +263,7 @@ class Lock:
         if not version:
             raise Missing(f"{self._prefix}/state.json")
         if version != self._version:
-            raise Overtaken(f"a later event changes the cluster of {self._prefix} now")
+            raise Overtaken(f"a later event has taken over the lock of {self._prefix}")
 
     def write_state(self, state: State) -> None:
         """Store the state. Raises Overtaken, and writes nothing, if another event holds the lock."""
@@ -288,7 +286,7 @@ def build_next_lock_record(previous: LockRecord, event: str, now: float) -> Lock
     Raises Overtaken if the event has already lost the lock to a later one.
     """
     if event in previous.previous_event_ids:
-        raise Overtaken("this event was replaced by a later one before")
+        raise Overtaken("this event was already superseded by a later one")
     if event == previous.event_id:
         return replace(previous, attempt=previous.attempt + 1, ended=False)
     past = (

@@ -165,11 +165,11 @@ class EtcdProxy:
             response = {"answer": self._execute(event)}
         except (Refused, Retryable) as error:
             response = _serialize_error(error)
-        except Exception as bug:  # noqa: BLE001 - its text may have a secret in it
+        except Exception as bug:  # noqa: BLE001 - its message may contain a secret
             location = " < ".join(
                 f"{frame.name}:{frame.lineno}" for frame in traceback.extract_tb(bug.__traceback__)
             )
-            logger.error("a defect: %s in %s", type(bug).__name__, location)  # noqa: TRY400
+            logger.error("a bug: %s in %s", type(bug).__name__, location)  # noqa: TRY400
             text = f"a defect of the function inside the VPC, {type(bug).__name__}"
             response = _serialize_error(Refused(text, f"{REPORT_BUG_REMEDY} inside"))
         if self._etcd:
@@ -188,11 +188,9 @@ class EtcdProxy:
             return self.agent_client.send_command(
                 from_dict(Identity, arguments["identity"]), arguments["text"]
             )
-        return (
-            self.check_urls_reachable(arguments["urls"])
-            if action == "reach"
-            else self.can_resolve(arguments["name"])
-        )
+        if action == "reach":
+            return self.check_urls_reachable(arguments["urls"])
+        return self.can_resolve(arguments["name"])
 
     def _get_instance_statuses(self, identities: Iterable[Event]) -> list[InstanceStatus]:
         parsed = [from_dict(Identity, identity) for identity in identities]
@@ -244,7 +242,9 @@ class EtcdProxy:
             change = self._drain_member if action == "drain" else self._drain_and_remove
             return change(etcd, event, parsed["member"], from_dict(Identity, drain))
         if action == "drain":
-            raise Retryable(f"{parsed['member'].label} cannot restart now: it leads, or one is down")
+            raise Retryable(
+                f"{parsed['member'].label} cannot restart now: it is the leader, or a member is down"
+            )
         if action == "copy":
             return stream_snapshot_to_bucket(etcd, self.upload_snapshot, **parsed)
         return _ALLOWED_ETCD_METHODS[action](etcd)(**parsed)
@@ -257,7 +257,9 @@ class EtcdProxy:
                 identity, agent.build_drain_command(credentials["certificate"] if credentials else "")
             )
         except Retryable as reason:
-            logger.warning("%s may keep its clients: %s", member.label, reason)
+            logger.warning(
+                "%s could not be drained, so its clients may stay connected: %s", member.label, reason
+            )
         else:
             self._wait_until(lambda: not etcd.is_responding(member))
             self.clock.sleep(DRAIN_GRACE_SECONDS)
@@ -332,11 +334,11 @@ def _check_quorum_after_change(view: ClusterView, action: str, member: Member) -
     ]
     if action == "remove":
         voters = [voter for voter in voters if voter.id != member.id]
-    healthy_count = sum(member.health.serving for member in voters)
+    healthy_count = sum(voter.health.serving for voter in voters)
     if healthy_count < compute_quorum_size(len(voters)):
         raise Retryable(
-            f"cannot {action} {member.label}: the cluster would have no quorum, as {healthy_count} of {len(voters)} voting members"
-            " would answer",
+            f"cannot {action} {member.label}: the cluster would have no quorum,"
+            f" as {healthy_count} of {len(voters)} voting members would answer",
             f"run {REPAIR_COMMAND}",
         )
 

@@ -53,14 +53,14 @@ def check_cluster_health(
     read_only: bool = False,
     check_memory_mb: int = 0,
 ) -> HealthReport | None:
-    """The report of a stack's cluster; None before the stack is complete.
+    """Check the stack's cluster, and return its health report, or None if the cluster is not complete yet.
 
-    ``snapshot_limit``: seconds that the newest snapshot may be old, None for any; ``check_limit``: the same of the last
-    check of a snapshot. ``read_only``: members are only read, and no write shows whether they accept one.
+    ``max_snapshot_age`` and ``max_check_age`` are the maximum ages, in seconds, of the newest snapshot and of the last
+    snapshot check. None means that there is no limit. With ``read_only``, the test write is skipped.
     ``check_memory_mb`` is the current memory size of the function that checks snapshots.
 
-    Raises Refused when the bucket cannot be read, and Unreached if the function inside the VPC does not answer. A
-    cluster that does not answer is a report.
+    Raises Refused if the bucket cannot be read, and Unreached if the proxy function does not respond. A cluster that
+    does not respond is not an error, and is described in the report.
     """
     services, cluster, state = stack.services, stack.cluster, stack.reload()
     if not state.reconciled_member_lists:
@@ -80,8 +80,8 @@ def check_cluster_health(
         certificate_expiry=read_function_certificate_expiry(services.key_store, cluster),
         quota=stack.settings.quota,
     )
-    if trust := stack.settings.tls_settings:
-        observed = replace(observed, clients=_read_clients_or_problem(stack), authorities=trust.authorities)
+    if tls := stack.settings.tls_settings:
+        observed = replace(observed, clients=_read_clients_or_problem(stack), authorities=tls.authorities)
     if bucket := stack.settings.copy_bucket:
         observed = replace(observed, copy_status=services.state_store.read_copy_status(stack.prefix, bucket))
     observed = _add_member_tests(stack.connect(state), observed, "" if read_only else HEALTH_KEY)
@@ -196,7 +196,7 @@ def _add_member_tests(gateway: Gateway, observed: Observations, key: str) -> Obs
     view = result.view
     if observed.state.cluster_id != view.cluster_id:
         own_id, other_id = format_hex_id(observed.state.cluster_id), format_hex_id(view.cluster_id)
-        difference = f"the cluster {other_id} answers, but {observed.cluster} is {own_id} by the stored state"
+        difference = f"the cluster {other_id} answers, but the stored ID of {observed.cluster} is {own_id}"
         return replace(observed, problem=Problem("foreign", difference))
     voter_tests = {voter_test.member_id: voter_test for voter_test in result.voter_checks}
     login_problem = Problem("login", result.permission_error) if result.permission_error else None

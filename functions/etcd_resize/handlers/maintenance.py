@@ -66,7 +66,7 @@ ACTIONS: dict[str, Callable[[MaintenanceContext], dict[str, Any]]] = {
     "snapshot": take_and_copy_snapshot,
     "defragment": defragment_all,
     "tidy": auto_defragment,
-    "upkeep": lambda of: {**take_and_copy_snapshot(of), **auto_defragment(of)},
+    "upkeep": lambda context: {**take_and_copy_snapshot(context), **auto_defragment(context)},
     "list-users": authentication.list_users,
     "add-user": authentication.add_user,
     "remove-user": authentication.remove_user,

@@ -1,4 +1,4 @@
-"""The Lambda handler of ``NetworkProvider``: the custom resources for the network, which change no cluster.
+"""Implement the Lambda function ``NetworkProvider``, which handles the custom resources for the network.
 
     Custom::EtcdVpcGuard           refuses to move the stack to another VPC
     Custom::EtcdS3Endpoint         shares the gateway endpoint for S3 of the VPC with other stacks
@@ -7,7 +7,7 @@
     Custom::EtcdNetworkDefaults    remembers the defaults of the release that created the stack
     Custom::EtcdPublicAddress      gives the network interface of one member a public address, or none
 
-It needs only Python's own library and boto3, so it has no layer.
+None of these resources changes the cluster. The function needs only the standard library and boto3, so it has no layer.
 """
 
 from __future__ import annotations
@@ -44,8 +44,9 @@ SUBNET_DEFAULT = "subnet"
 LEGACY_ID_PREFIX, NEW_STACK_ID = "network/earlier/", "network/new"
 """The physical IDs of ``Custom::EtcdNetworkDefaults``. A stack gets the legacy prefix if it had members before it
 had this resource. The replacement markers of those members follow the prefix."""
-CHECK_MEMORY = "/check-memory-"
-"""If a release after 0.6 created the stack, ``NEW`` is followed by this and the default of SnapshotCheckMemory."""
+CHECK_MEMORY_SEPARATOR = "/check-memory-"
+"""If a release after 0.6 created the stack, ``NEW_STACK_ID`` is followed by this separator and by the default of
+SnapshotCheckMemory."""
 
 Event: TypeAlias = dict[str, Any]
 
@@ -86,7 +87,7 @@ def handler(event: object, context: Any) -> None:
     response.respond_to_event(request, context, result.physical_id, problem, result.attributes, failed=failed)
 
 
-def guard_vpc(request: Event) -> ResourceResponse:
+def handle_vpc_guard_resource(request: Event) -> ResourceResponse:
     """Handle ``Custom::EtcdVpcGuard``, which raises Refused if ``VpcId`` changes.
 
     The physical ID remembers the VPC. A refused update keeps that ID, so its rollback is accepted.
@@ -147,10 +148,11 @@ def _add_stack_tags(step: EndpointStep | None, stack: str) -> EndpointStep | Non
 
 
 def handle_network_defaults_resource(request: Event) -> ResourceResponse:
-    """``Custom::EtcdNetworkDefaults``. Its ID never changes, so the stack keeps what its first members have.
+    """Handle ``Custom::EtcdNetworkDefaults``, which preserves the defaults of the release that created the stack.
 
-    Members that release 0.4 or earlier has created keep what their subnets give them, which may be their way to the
-    internet. A stack that release 0.6 or earlier has created keeps the memory of its snapshot check.
+    The defaults are recorded in the physical ID, which never changes. In a stack of release 0.4 or earlier, members
+    still get public addresses if their subnets assign them, because that may be their only internet access. A stack of
+    release 0.6 or earlier keeps the memory size of its snapshot check.
     """
     properties, physical_id = request["ResourceProperties"], request.get("PhysicalResourceId")
     if request["RequestType"] == "Delete":
@@ -163,10 +165,9 @@ def handle_network_defaults_resource(request: Event) -> ResourceResponse:
         physical_id = LEGACY_ID_PREFIX + ",".join(markers) if has_members else NEW_STACK_ID
         if physical_id == NEW_STACK_ID and not properties["PublicAddresses"]:
             _check_internet_access(properties["Internet"], properties["SubnetIds"])
-        if (
-            physical_id == NEW_STACK_ID and "NewSnapshotCheckMemory" in properties
-        ):  # the template of 0.6 lacks it
-            physical_id += CHECK_MEMORY + properties["NewSnapshotCheckMemory"]
+        # The template of release 0.6 lacks this property.
+        if physical_id == NEW_STACK_ID and "NewSnapshotCheckMemory" in properties:
+            physical_id += CHECK_MEMORY_SEPARATOR + properties["NewSnapshotCheckMemory"]
     legacy_markers = (
         physical_id.removeprefix(LEGACY_ID_PREFIX).split(",")
         if physical_id.startswith(LEGACY_ID_PREFIX)
@@ -183,7 +184,7 @@ def handle_network_defaults_resource(request: Event) -> ResourceResponse:
         physical_id,
         {
             "PublicAddresses": properties["PublicAddresses"] or (SUBNET_DEFAULT if legacy_markers else "off"),
-            "SnapshotCheckMemory": physical_id.partition(CHECK_MEMORY)[2] or str(EARLIER_STACK_MB),
+            "SnapshotCheckMemory": physical_id.partition(CHECK_MEMORY_SEPARATOR)[2] or str(EARLIER_STACK_MB),
             **dns_records.get_dns_record_owners(markers, existing_resources),
         },
     )
@@ -200,7 +201,7 @@ def _check_domain_available(zone: str, domain: str, provider: str) -> None:
         members = retry_while_refused(lambda: HostedZone(zone).list_members(domain))
         providers = retry_while_refused(lambda: interfaces.find_providers(members))
     except Refused as reason:  # The service role of an earlier release forbids the call.
-        logger.warning("whether another cluster has the domain is not known: %s", reason.full_message)
+        logger.warning("cannot check whether another cluster uses the domain: %s", reason.full_message)
         return
     if providers and provider not in providers:
         names = ", ".join(sorted(members.values()))
@@ -219,9 +220,8 @@ def _check_internet_access(dependency: str, subnets: Sequence[str]) -> None:
     ):
         raise Refused(
             f"BaseUserData needs the internet ({dependency}), and the members have no public address",
-            "set PublicAddresses=on,"
-            " or set SubnetIds to private subnets with a NAT gateway. If the members can do without, set"
-            " PublicAddresses=off",
+            "set PublicAddresses=on, or set SubnetIds to private subnets with a NAT gateway."
+            " If the members need no internet access, set PublicAddresses=off",
         )
 
 
@@ -258,7 +258,7 @@ def handle_zone_resource(request: Event) -> ResourceResponse:
     try:
         retry_while_refused(HostedZone(zone).check_empty)
     except Refused as reason:  # CloudFormation deletes the zone next, or reports why it cannot.
-        logger.warning("the hosted zone %s may still have names: %s", zone, reason.full_message)
+        logger.warning("the hosted zone %s may still have DNS records: %s", zone, reason.full_message)
     return ResourceResponse(zone)
 
 
@@ -281,7 +281,7 @@ def handle_public_address_resource(request: Event) -> ResourceResponse:
 
 
 HANDLERS: Mapping[str, Callable[[Event], ResourceResponse]] = {
-    "Custom::EtcdVpcGuard": guard_vpc,
+    "Custom::EtcdVpcGuard": handle_vpc_guard_resource,
     "Custom::EtcdNames": handle_names_resource,
     "Custom::EtcdZone": handle_zone_resource,
     "Custom::EtcdS3Endpoint": handle_s3_endpoint_resource,

@@ -88,7 +88,7 @@ def _route_to_resource(services: Services, request: Request, budget: float) -> A
             # A rollback adds no new member, so it needs only the state and the settings.
             stack.reload()
         return cluster.handle_cluster_resource(services, request, budget)
-    logger.info("nothing to delete: its member left when the list of members was made true")
+    logger.info("nothing to delete: the member was already removed during reconciliation")
     return {}
 
 
@@ -102,7 +102,7 @@ def _is_change_allowed(stack: Stack, request: Request) -> bool:
     except Refused as reason:
         if not is_rollback_request(stack.services, request, None):
             raise
-        logger.warning("the rollback goes on, although %s", reason)
+        logger.warning("the rollback continues, although %s", reason)
         return False
     return True
 
@@ -218,7 +218,7 @@ def handle_resource_event(event: dict[str, Any], context: Any) -> str:
         budget = get_time_budget(context)
         helper.Data.update(dispatch_request(create_services(), request, budget))
     except (Overtaken, Unfinished) as reason:
-        logger.info("not answered: %s", reason)
+        logger.info("no response is sent: %s", reason)
         helper.no_response_reason = reason
         raise
     except EtcdResizeError as reason:

@@ -73,7 +73,7 @@ class Limits:
     """The number of keys in the snapshot, or 0 if it is unknown. It determines how much memory is recommended."""
 
     def build_error(self, resource: str) -> Refused:
-        """Build the error which says that ``resource`` did not suffice, and which parameter to raise."""
+        """Build the error for running out of ``resource`` ("time" or "memory"). It names the parameter to increase."""
         return Refused.from_problem(check_memory.describe_shortage(resource, self.memory_mb, self.keys))
 
     def check_deadline(self) -> None:
@@ -96,7 +96,12 @@ def check_disk_space(folder: Path, size: int) -> None:
     if size > max_size:
         text = f"it has {size} bytes, and only {max_size} can be restored here"
         raise Refused.from_problem(
-            Problem("snapshot", text, f"Lambda has no larger disk, so run {_TURN_OFF}", _TURN_OFF)
+            Problem(
+                "snapshot",
+                text,
+                f"Lambda has no larger disk, so run {_DISABLE_CHECK_COMMAND}",
+                _DISABLE_CHECK_COMMAND,
+            )
         )
 
 
@@ -136,7 +141,7 @@ class RestoredEtcd:
         return document
 
     def read_contents(self, revision: int) -> KeyspaceSummary:
-        """Return the contents at that revision, or at the last one if that is lower.
+        """Return the key summary at ``revision``, or at the latest revision if that is lower or ``revision`` is 0.
 
         The hash covers every key and value. The keys are only counted, because etcd would load their values into
         memory to list them.
@@ -153,7 +158,7 @@ class RestoredEtcd:
             count_only=True,
             serializable=True,
         )
-        key_count = int(counted.get("count", 0))  # etcd's JSON omits a field that is 0
+        key_count = int(counted.get("count", 0))  # etcd's JSON omits a field that is 0.
         return KeyspaceSummary(
             read_revision,
             key_count,
@@ -176,9 +181,9 @@ def _parse_error_message(body: bytes) -> str:
 
 @contextmanager
 def run_etcd_on_snapshot(snapshot: Path, bin_dir: Path, limits: Limits) -> Iterator[RestoredEtcd]:
-    """Run an etcd on the snapshot until the end of the block. The file of the snapshot is deleted.
+    """Restore the snapshot, and run a temporary etcd on it until the block ends. The snapshot file is deleted.
 
-    Raises Refused with etcd's own words, or with the parameter to raise if the ``limits`` do not suffice.
+    Raises Refused with etcd's error message. If the ``limits`` are exceeded, the error names the parameter to increase.
     """
     data_dir, log = snapshot.with_suffix(".restored"), snapshot.with_suffix(".log")
     _restore_snapshot(
@@ -195,7 +200,7 @@ def run_etcd_on_snapshot(snapshot: Path, bin_dir: Path, limits: Limits) -> Itera
         f"--advertise-client-urls=http://{_HOST}:{port}",
     ]
     command += [f"--listen-peer-urls=http://{_HOST}:{peer_port}", f"--quota-backend-bytes={_QUOTA_BYTES}"]
-    with log.open("wb") as output, _start_limited(command, output, limits) as process:
+    with log.open("wb") as output, _start_with_memory_limit(command, output, limits) as process:
         try:
             client = RestoredEtcd(port, limits.deadline)
             _wait_until_healthy(process, client, log, limits.deadline)
@@ -208,12 +213,12 @@ def run_etcd_on_snapshot(snapshot: Path, bin_dir: Path, limits: Limits) -> Itera
             process.kill()
 
 
-def _start_limited(
+def _start_with_memory_limit(
     command: Sequence[str | Path], output: BinaryIO, limits: Limits
 ) -> subprocess.Popen[bytes]:
     """Start one of etcd's programs so that it fails before it exhausts the function's memory.
 
-    Otherwise, Lambda would kill the whole function, and nobody would learn why. The limit of the data segment does not
+    Otherwise, Lambda would kill the whole function, and no reason would be reported. The data segment limit does not
     count the database, which etcd maps from its file.
     """
     limit = check_memory.compute_etcd_limit(limits.memory_mb)
@@ -227,7 +232,7 @@ def _start_limited(
 
 def _restore_snapshot(command: Sequence[str | Path], log: Path, limits: Limits) -> None:
     """Run etcdutl within the limits. Raises Refused if it fails."""
-    with log.open("wb") as output, _start_limited(command, output, limits) as etcdutl:
+    with log.open("wb") as output, _start_with_memory_limit(command, output, limits) as etcdutl:
         try:
             status = etcdutl.wait(max(0.0, limits.deadline - time.monotonic()))
         except subprocess.TimeoutExpired as problem:
@@ -272,7 +277,7 @@ def _find_free_ports() -> list[int]:
 
 
 _SEE_DOCS_REMEDY = "see docs/operations.md#snapshot-check-fails"
-_TURN_OFF = "etcd-resize deploy SnapshotCheck=off"
+_DISABLE_CHECK_COMMAND = "etcd-resize deploy SnapshotCheck=off"
 
 logger = logging.getLogger(__name__)
 
@@ -301,9 +306,8 @@ def check_newest_snapshot(stack: Stack, budget: float, memory_mb: int) -> Attrib
             )
     except EtcdResizeError as error:
         failure = error
-        if (
-            error.problem.kind == "snapshot"
-        ):  # The function has hit a limit, so it would fail in the same way again.
+        # The function has hit a limit, so it would fail in the same way again.
+        if error.problem.kind == "snapshot":
             result = replace(result, command=error.problem.command)
     seconds = round(services.clock.monotonic() - started_at, 1)
     result = replace(result, finished_at=services.clock.time(), problem=str(failure or ""), seconds=seconds)
@@ -319,11 +323,8 @@ def _verify_and_count_keys(stack: Stack, stored: StoredSnapshot, limits: Limits)
 
     Raises Refused with what is wrong with the snapshot.
     """
-    services, settings, expected = (
-        stack.services,
-        stack.get_settings_with_latest_releases(stored.version),
-        stored.contents,
-    )
+    services, expected = stack.services, stored.contents
+    settings = stack.get_settings_with_latest_releases(stored.version)
     release = releases.choose_release_for_snapshot(
         stored.version, settings.version, userdata.RENDERERS[settings.dialect].install_method
     )
@@ -362,11 +363,11 @@ def _read_prefix_usage(services: Services, uri: str, limits: Limits) -> dict[str
 
 def enforce_limits(entries: Iterable[_T], limits: Limits) -> Iterator[_T]:
     """Yield the entries, and raise Refused before this process runs out of time or memory."""
-    most = (limits.memory_mb - _HEADROOM_MB) * check_memory.MEGABYTE
+    max_bytes = (limits.memory_mb - _HEADROOM_MB) * check_memory.MEGABYTE
     for number, entry in enumerate(entries):
         if number % _REVISIONS_PER_LIMIT_CHECK == 0:
             limits.check_deadline()
-            if _measure_own_memory() > most:
+            if _measure_own_memory() > max_bytes:
                 raise limits.build_error("memory")
         yield entry
 

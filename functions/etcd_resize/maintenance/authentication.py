@@ -51,7 +51,7 @@ def list_users(context: MaintenanceContext) -> dict[str, Any]:
             users.skip_key_prefix(key, end) for key, (_, end) in zip(keys, ranges, strict=True) if key
         ]
         unowned += [prefix for prefix, _ in remainders]
-        ranges = [keys_behind for _, keys_behind in remainders]
+        ranges = [remaining_range for _, remaining_range in remainders]
     return {
         "Authentication": "enabled" if context.gateway.asks_for_users() else "disabled",
         "Users": {account.name: account.access_description for account in accounts},
@@ -129,7 +129,7 @@ def enable_authentication(context: MaintenanceContext) -> Attributes:
             ("AuthDisable", {}), changes=False
         )
         raise error.with_context(
-            "authentication is disabled again, because the functions were refused"
+            "authentication is disabled again, because etcd rejected the functions"
         ) from error
     context.stack.services.clock.sleep(LOGIN_GRACE_SECONDS)
     # A leftover user is harmless, because its password is random and is not stored.

@@ -136,9 +136,8 @@ def _issue_certificate(stack: Stack, authority: CertificateAuthority, request: C
     )
 
     def add_certificate(clients: ClientRegistry) -> ClientRegistry:
-        check_and_get_previous(
-            clients
-        )  # Check again, because another command may have added or revoked the name.
+        # Check again, because another command may have added or revoked the name.
+        check_and_get_previous(clients)
         return decisions.add_certificate(clients, issued, now)
 
     renewal.update_client_records(stack, add_certificate)
@@ -216,8 +215,8 @@ def _disconnect_clients(stack: Stack, authority: CertificateAuthority, budget: f
     rotation, restarted = renewal.AuthorityRotation(stack, authority, gateway), dict[int, str]()
     attempts = Counter[int]()
     busy_error = Refused(
-        "the members cannot restart while the stack is changed or repaired",
-        "run the same command again when etcd-resize status no longer says so",
+        "the members cannot restart while the stack is being updated or repaired",
+        "run the same command again when etcd-resize status shows that this has finished",
     )
     if state.recovery.unfinished or services.stacks.describe(stack.name).status.endswith("_IN_PROGRESS"):
         raise busy_error

@@ -1,6 +1,6 @@
 """Replace a dead member, or all members when their images are old, by having the stack update itself.
 
-The health function calls this module every minute, and ``planning.replacing`` makes the decisions.
+The health function calls this module every minute, and ``planning.replacement`` makes the decisions.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from etcd_resize.planning.replacement import (
 )
 
 logger = logging.getLogger(__name__)
-HANDLED_BY_ANOTHER_RUN = Wait("another", "another report has just looked after this")
+HANDLED_BY_ANOTHER_RUN = Wait("another", "another health check has just handled this")
 
 
 def _run_automation(
@@ -45,7 +45,7 @@ def _run_automation(
     """
     if report.observed.state.recovery.unfinished:
         return AutomationStatus(
-            Wait("recovery", "etcd-resize repair has not ended, so nothing is done automatically")
+            Wait("recovery", "etcd-resize repair has not finished, so nothing is done automatically")
         )
     if report.view is None:
         return AutomationStatus(Wait("nobody", "no member answers, so nothing is done automatically"))

@@ -80,11 +80,8 @@ def copy_snapshot(stack: Stack, snapshot: str) -> None:
 
     A failure is recorded for the health report and is not raised, because the snapshot itself is good.
     """
-    services, bucket_name, started_at = (
-        stack.services,
-        stack.settings.copy_bucket,
-        stack.services.clock.time(),
-    )
+    services, bucket_name = stack.services, stack.settings.copy_bucket
+    started_at = services.clock.time()
     if not bucket_name:
         return
     key = f"{get_stack_folder(stack.stored_settings.stack_id)}{SNAPSHOTS_PREFIX}{snapshot.rpartition('/')[2]}"

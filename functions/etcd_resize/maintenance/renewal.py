@@ -48,7 +48,7 @@ def renew_all_stacks(services: Services) -> Attributes:
             _maintain_client_records(stack)
             _update_offsite_copy(stack)
         except EtcdResizeError as error:
-            logger.warning("the certificates of %s are not renewed or not copied: %s", prefix, error)
+            logger.warning("cannot renew or copy the certificates of %s: %s", prefix, error)
             errors.append(error)
     if errors:
         raise errors[0]
@@ -69,7 +69,7 @@ def try_update_offsite_copy(stack: Stack) -> bool:
     try:
         _update_offsite_copy(stack)
     except EtcdResizeError as error:
-        logger.warning("the authorities and the clients are not copied yet: %s", error)
+        logger.warning("cannot copy the certificate authorities and the client records yet: %s", error)
         return False
     return True
 
@@ -81,7 +81,7 @@ def _renew_member_certificates(stack: Stack) -> list[str]:
     if not state.members or state.deleting:
         return []
     if not state.settled and services.clock.time() - state.lock.started_at < CLUSTER_EVENT_TIMEOUT_SECONDS:
-        logger.info("%s is being changed: its certificates are for the next hour", prefix)
+        logger.info("%s is being updated, so certificate renewal is postponed for an hour", prefix)
         return []
     if not (authority := stack.authority):
         return []
@@ -117,7 +117,8 @@ def record_shared_bundle(
     """Add the current shared bundle to the record of client certificates, and return the record.
 
     Each bundle is recorded because clients keep using it after the bucket has a newer one. With ``everywhere``, the
-    user replaces all earlier bundles, so those are dropped from the record. See ``with_shared``.
+    user replaces all earlier bundles, so those are dropped from the record. See
+    ``planning.clients.add_shared_certificate``.
     """
     bundle, now = authority.read_shared_certificate(), stack.services.clock.time()
     return update_client_records(
@@ -176,7 +177,7 @@ def distribute_crl(stack: Stack, authority: CertificateAuthority, *, is_new: boo
     uncopied = not try_update_offsite_copy(stack) and before.crl_copy_pending
 
     def record_crl_delivery(clients: ClientRegistry) -> ClientRegistry:
-        """Record who still lacks the list, unless a later revocation has happened, which records that itself."""
+        """Record which members still lack the list, unless a later revocation has happened, which does that itself."""
         is_latest = clients.revoked_serials.keys() <= before.revoked_serials.keys()
         return (
             replace(clients, members_missing_crl=missed, crl_copy_pending=uncopied) if is_latest else clients
@@ -209,7 +210,7 @@ def revoke_removed_members(stack: Stack, gateway: Gateway, view: ClusterView) ->
         _send_certificates(services, crl, _fetch_current_certificates(services, members))
         gateway.publish(CRL_ETCD_KEY, crl)
     except (Refused, Retryable) as reason:
-        logger.warning("not every member knows yet whose certificates are revoked: %s", reason)
+        logger.warning("the revocation list has not reached every member yet: %s", reason)
 
 
 def build_member_identity(cluster: str, member: Member) -> Identity:
@@ -246,7 +247,7 @@ def _send_certificates(services: Services, crl: str, certificates: Mapping[Ident
         try:
             services.proxy.send_command(identity, certificate + crl)
         except Retryable as reason:
-            logger.warning("%s; the next try is within the hour", reason)
+            logger.warning("%s; the next attempt is within the hour", reason)
         else:
             received.append(identity)
     return received
@@ -258,11 +259,11 @@ def rotate_authority(executor: StepExecutor) -> None:
     A rollback is never refused. If it leaves the rotation unfinished, the next update completes it.
     """
     stack, lock = executor.stack, executor.stack.lock
-    trust, authority, state = stack.settings.tls_settings, stack.authority, lock.state
+    tls, authority, state = stack.settings.tls_settings, stack.authority, lock.state
     if (
-        trust is None
+        tls is None
         or authority is None
-        or (trust.authorities == state.authorities and not state.ca_rotation_pending)
+        or (tls.authorities == state.authorities and not state.ca_rotation_pending)
     ):
         return
     lock.write_state(replace(state, settled=False, ca_rotation_pending=True))
@@ -285,14 +286,14 @@ def rotate_authority(executor: StepExecutor) -> None:
     except OutOfTime:
         raise
     except Refused as reason:
-        if trust.authorities != state.authorities and not is_rollback_request(
+        if tls.authorities != state.authorities and not is_rollback_request(
             stack.services, executor.request, None
         ):
             raise
-        logger.warning("the rollback leaves some members with other authorities: %s", reason)
+        logger.warning("the rollback leaves some members with different certificate authorities: %s", reason)
         return
     lock.write_state(
-        replace(lock.state, settled=True, authorities=trust.authorities, ca_rotation_pending=False)
+        replace(lock.state, settled=True, authorities=tls.authorities, ca_rotation_pending=False)
     )
     try_update_offsite_copy(stack)
 
@@ -312,11 +313,11 @@ class AuthorityRotation:
         expected_authorities = self._authority.get_ca_bundle()
         return view, {
             member: MemberTrust(
-                not self._authority.needs_renewal(certificate.certificate),
-                certificate.authorities == expected_authorities,
+                not self._authority.needs_renewal(status.certificate),
+                status.authorities == expected_authorities,
             )
             for member, identity in members.items()
-            if (certificate := statuses[identity]).certificate
+            if (status := statuses[identity]).certificate
         }
 
     def send_new_certificate(self, step: RenewCertificate) -> None:

@@ -246,7 +246,7 @@ def _find_snapshot_warnings(observed: Observations) -> Iterable[Problem]:
     if (_compute_snapshot_age_ratio(observed) or 0) > 1:
         summary = "there is no snapshot" if observed.snapshot_at is None else "the newest snapshot is too old"
         yield Problem(
-            "snapshot", f"{summary}, and one of the last {hours:g} hours is wanted", "", SNAPSHOT_COMMAND
+            "snapshot", f"{summary}; there should be one from the last {hours:g} hours", "", SNAPSHOT_COMMAND
         )
     if copy_status and copy_status.problem:
         yield Problem("snapshot", f"the newest snapshot was not copied: {copy_status.problem}")
@@ -269,7 +269,10 @@ def _find_snapshot_check_problem(observed: Observations) -> str:
 
 
 def _choose_check_command(observed: Observations) -> str:
-    """Return the command that lifts the limit of the last check, or that repeats the check once it has more memory."""
+    """Return the command that fixes a failed snapshot check.
+
+    If the check hit a limit that is still in place, the command raises the limit. Otherwise, it repeats the check.
+    """
     last = observed.last_check
     if last and last.command and observed.check_memory_mb <= last.memory_mb:
         return last.command
@@ -301,9 +304,9 @@ def build_report(observed: Observations) -> HealthReport:
     )
     recorded_members = (managed.desired for managed in state.members)
     missing_members = tuple(
-        own
-        for own in recorded_members
-        if view and view.has_quorum and not view.find_member_by_url(own.identity.peer_url)
+        desired
+        for desired in recorded_members
+        if view and view.has_quorum and not view.find_member_by_url(desired.identity.peer_url)
     )
     problems = [*_find_majority_data_loss(observed), *_find_cluster_problems(observed, members)]
     for leftover in unexpected:
@@ -317,10 +320,8 @@ def build_report(observed: Observations) -> HealthReport:
         problems = [Problem("size", f"{size} members are wanted, and {len(own)} are there")]
     is_serving = view.has_quorum if view else observed.locked_out
     verdict = UNAVAILABLE if not is_serving else DEGRADED if problems else HEALTHY
-    snapshot_age_ratio, warnings = (
-        _compute_snapshot_age_ratio(observed),
-        tuple(_find_warnings(members, observed)),
-    )
+    snapshot_age_ratio = _compute_snapshot_age_ratio(observed)
+    warnings = tuple(_find_warnings(members, observed))
     return HealthReport(
         observed,
         verdict,
@@ -342,10 +343,8 @@ def _get_function_certificate_days(observed: Observations) -> float | None:
 
 def _build_member_report(member: Member, observed: Observations, view: ClusterView) -> MemberReport:
     health = member.health
-    managed, voter_test = (
-        _find_managed_member(observed.state, member),
-        observed.voter_tests.get(member.id, VoterCheck(member.id)),
-    )
+    managed = _find_managed_member(observed.state, member)
+    voter_test = observed.voter_tests.get(member.id, VoterCheck(member.id))
     problem = health.problem or voter_test.problem
     if data_gone := bool(managed and managed.identity in observed.members_without_data):
         problem = "its data is gone, so etcd does not start: mount the volume again, or replace the member"
@@ -405,7 +404,8 @@ def _find_warnings(members: Sequence[MemberReport], observed: Observations) -> I
         if member.quota_used >= NEARLY_FULL_FRACTION and _has_outdated_quota(member, observed)
     ]
     if nearly_full:
-        text = f"the quota of {format_member_labels(member.member for member in nearly_full)} is smaller than QuotaBackendBytes"
+        labels = format_member_labels(member.member for member in nearly_full)
+        text = f"the quota of {labels} is smaller than QuotaBackendBytes"
         yield Problem("outdated", text, "replace all members", REPLACE_ALL_COMMAND)
     managed_by_name = {managed.name: managed for managed in observed.state.members}
     if slow_members := [
@@ -551,7 +551,7 @@ def _format_image_ages(members: Iterable[MemberReport]) -> Iterator[str]:
     for member in members:
         if member.image_days is not None or member.newer_image:
             days = member.image_days
-            age = "its owner has withdrawn" if days is None else f"is {days:.0f} days old"
+            age = "has been deregistered" if days is None else f"is {days:.0f} days old"
             newer = f", and {member.newer_image} is newer" if member.newer_image else ""
             yield f"{member.member.label} has the image {member.image}, which {age}{newer}"
 

@@ -137,7 +137,8 @@ class _RecoveryProcedure:
             and services.clock.time() - last_recovery.last_heartbeat < HEARTBEAT_TIMEOUT_SECONDS
         ):
             raise Refused(
-                "another etcd-resize repair or restore runs, or has just ended", "run this again in a minute"
+                "another etcd-resize repair or restore is running, or has just ended",
+                "run this again in a minute",
             )
         _check_no_foreign_members(settings.endpoints, has_quorum=True)
         self._initial_state = state
@@ -151,10 +152,11 @@ class _RecoveryProcedure:
         )
         self._stopped_instances = set(last_recovery.paused_instances)
         """The instances whose etcd was running until this recovery, or the interrupted one, stopped it."""
-        self.restoration: RestoreSnapshot | None = None
+        self._requested_snapshot: RestoreSnapshot | None = None
+        """The prepared snapshot of a restore, or None for a repair."""
         self._lease_summary: LeaseSummary | None = None
         if request.snapshot:
-            self.restoration, self._lease_summary = self._restore_sources.prepare_own_snapshot(
+            self._requested_snapshot, self._lease_summary = self._restore_sources.prepare_own_snapshot(
                 request.snapshot
             )
 
@@ -168,12 +170,12 @@ class _RecoveryProcedure:
         try:
             view, survivors = self._observe_and_check(state)
         except _WorksElsewhere:
-            if self.restoration:
+            if self._requested_snapshot:
                 raise
             return to_dict({"Outlook": RecoveryPreview(has_quorum=True)})
         is_working = bool(view and view.has_quorum)
         preview = RecoveryPreview(self._lease_summary, is_working, survivors.legacy_member_names)
-        if not self.restoration:
+        if not self._requested_snapshot:
             can_resume = is_working or state.recovery.paused_instances
             return to_dict(
                 {
@@ -188,9 +190,11 @@ class _RecoveryProcedure:
             if is_working
             else self._stack.settings.user
         )
-        users = "replaced" if self.restoration.admins else "disabled" if auth_enabled else ""
+        users = "replaced" if self._requested_snapshot.admins else "disabled" if auth_enabled else ""
         preview = replace(preview, has_quorum=bool(view and has_quorum_without_unreachable(view, survivors)))
-        return to_dict({"Revision": str(self.restoration.revision), "Users": users, "Outlook": preview})
+        return to_dict(
+            {"Revision": str(self._requested_snapshot.revision), "Users": users, "Outlook": preview}
+        )
 
     def _observe_and_check(self, state: State) -> tuple[ClusterView | None, SurvivingMembers]:
         """Return the view of the cluster and the status of its instances.
@@ -199,65 +203,72 @@ class _RecoveryProcedure:
         """
         view, survivors = self._read_own_cluster_view(state), self._read_instance_statuses(state)
         is_working = bool(view and view.has_quorum)
-        if (self.restoration or not is_working) and (
+        if (self._requested_snapshot or not is_working) and (
             obstacle := find_old_release_error(survivors.responding_members, has_quorum=is_working)
         ):
             raise obstacle
-        if self.restoration and is_working:
+        if self._requested_snapshot and is_working:
             self._stack.connect_to_endpoints(state.endpoints).authorize()
         return view, survivors
 
-    def _check_upload(self, last: RecoveryRecord, remains: SurvivingMembers, *, has_quorum: bool) -> None:
+    def _check_upload_allowed(
+        self, last_recovery: RecoveryRecord, survivors: SurvivingMembers, *, has_quorum: bool
+    ) -> None:
         """Raise Refused if S3 would deny an upload without which this request cannot succeed."""
-        if self.restoration:
-            self._check_upload_for_restore(last, remains, has_quorum=has_quorum)
+        if self._requested_snapshot:
+            self._check_upload_for_restore(last_recovery, survivors, has_quorum=has_quorum)
         else:
-            self._check_upload_for_repair(remains)
+            self._check_upload_for_repair(survivors)
 
     def _check_upload_for_restore(
-        self, last: RecoveryRecord, remains: SurvivingMembers, *, has_quorum: bool
+        self, last_recovery: RecoveryRecord, survivors: SurvivingMembers, *, has_quorum: bool
     ) -> None:
-        """Raise Refused if the restore requires a last snapshot, and S3 would deny its upload.
+        """Raise Refused if the restore requires a final snapshot, and S3 would deny its upload.
 
         That snapshot is optional if the cluster had already lost its quorum when the restore began. If a working
         cluster has members that cannot upload, the snapshot comes from etcd instead.
         """
-        is_resumed = last.unfinished and last.snapshot == self.restoration
-        is_required = not remains.legacy_member_names if has_quorum else bool(last.paused_instances)
+        is_resumed = last_recovery.unfinished and last_recovery.snapshot == self._requested_snapshot
+        is_required = (
+            not survivors.legacy_member_names if has_quorum else bool(last_recovery.paused_instances)
+        )
         can_upload = any(
-            remains.get_instance_status(managed).upload for managed in remains.responding_members
+            survivors.get_instance_status(managed).upload for managed in survivors.responding_members
         )
         if is_required and can_upload and not is_resumed:
             self._services.restore_folder.check_writable(self._stack.cluster)
 
-    def _check_upload_for_repair(self, remains: SurvivingMembers) -> None:
+    def _check_upload_for_repair(self, survivors: SurvivingMembers) -> None:
         """Raise Refused if the repair must upload a member's data to revoke its leases, and S3 would deny that."""
         if self._recovery_request.leases == LEASES_KEEP:
             return
         try:
             self._services.restore_folder.check_writable(self._stack.cluster)
         except Refused as denial:
-            sources, _ = self._rank_sources(remains)  # This can be slow, so it is done only after a denial.
+            sources, _ = self._rank_sources(survivors)  # This can be slow, so it is done only after a denial.
             newest = sources[0].member if sources else ""
-            if newest and newest not in {self._recovery_request.keep_data_of, *remains.legacy_member_names}:
+            if newest and newest not in {self._recovery_request.keep_data_of, *survivors.legacy_member_names}:
                 remedy = f"{denial.problem.remedy}. With --leases keep, a repair needs no upload"
                 raise Refused.from_problem(replace(denial.problem, remedy=remedy)) from denial
 
-    def _rank_sources(self, remains: SurvivingMembers) -> tuple[list[RecoverySource], LeaseSummary | None]:
-        """Return the data that a repair can use, newest first, and the survey of the newest if that is a snapshot."""
-        members, sources = self._find_members_with_data(remains), list[RecoverySource]()
+    def _rank_sources(self, survivors: SurvivingMembers) -> tuple[list[RecoverySource], LeaseSummary | None]:
+        """Rank the sources that a repair can use, and return them with the newest first.
+
+        The second value is the lease summary of the newest source if that is a snapshot, and otherwise None.
+        """
+        members, sources = self._find_members_with_data(survivors), list[RecoverySource]()
         for name, member in members.items():
-            status = remains.statuses[member.identity]
+            status = survivors.statuses[member.identity]
             try:
                 revision = self._member_data.read_revision(member) if status.upload else status.revision
                 if revision or not status.upload:
                     sources.append(RecoverySource(name, revision=revision))
             except Refused as reason:
                 sources.append(RecoverySource(name, problem=reason.full_message))
-        sources, _, survey = self._restore_sources.choose_newest(
+        sources, _, lease_summary = self._restore_sources.choose_newest(
             sources, self._get_last_recovery(self._initial_state)
         )
-        return sources, survey
+        return sources, lease_summary
 
     def _preview_repair_sources(self, survivors: SurvivingMembers) -> RecoveryPreview:
         """Compare the data of the members and the snapshots, and return which one a repair would start from.
@@ -316,7 +327,7 @@ class _RecoveryProcedure:
         try:
             self._observe_and_check(self._initial_state)
         except _WorksElsewhere as reason:
-            if self.restoration:
+            if self._requested_snapshot:
                 raise
             foreign_view = reason.view
         request = self._build_cluster_request(self._initial_state, ())
@@ -354,20 +365,20 @@ class _RecoveryProcedure:
         lock = self._stack.lock
         last_recovery = self._get_last_recovery(lock.state)
         # A restore was interrupted before its bootstrap.
-        if last_recovery.paused_instances and not self.restoration and self._try_undo():
+        if last_recovery.paused_instances and not self._requested_snapshot and self._try_undo():
             return {"Replace": self._format_members_to_replace(self._read_own_cluster_view(lock.state))}
         view, survivors = self._observe_and_check(lock.state)
         is_working = bool(view and view.has_quorum)
-        if is_working and not self.restoration and not last_recovery.unfinished:
+        if is_working and not self._requested_snapshot and not last_recovery.unfinished:
             return {"Replace": self._format_members_to_replace(view)}
-        is_resumed = last_recovery.unfinished and last_recovery.snapshot == self.restoration
+        is_resumed = last_recovery.unfinished and last_recovery.snapshot == self._requested_snapshot
         # The cluster is up, but other members must still join.
-        if is_working and (is_resumed or not self.restoration):
+        if is_working and (is_resumed or not self._requested_snapshot):
             self._write_state_with_heartbeat(replace(lock.state, cluster_id=view.cluster_id))  # type: ignore[union-attr]
             return self._join_members(self._find_responding_members())
         if self._recovery_request.lossless:
             raise Refused("the cluster has just lost its quorum", "run etcd-resize repair again")
-        self._check_upload(last_recovery, survivors, has_quorum=is_working)
+        self._check_upload_allowed(last_recovery, survivors, has_quorum=is_working)
         if view and is_working and survivors.legacy_member_names:
             take_snapshot(self._stack, self._connect(), choose_snapshot_source(view), last=True)
         elif is_working:
@@ -389,7 +400,7 @@ class _RecoveryProcedure:
         self._write_state_with_heartbeat(replace(lock.state, recovery=started_recovery, settled=False))
         survivors = self._stop_all_members()
         stopped_at = self._services.clock.monotonic()
-        if self.restoration and not is_resumed and not (is_working and survivors.legacy_member_names):
+        if self._requested_snapshot and not is_resumed and not (is_working and survivors.legacy_member_names):
             try:
                 self._take_final_snapshot(survivors, view.leader.name if view and view.leader else "")
             except (Refused, Retryable) as reason:
@@ -486,13 +497,10 @@ class _RecoveryProcedure:
         """
         failed_members = list[DesiredMember]()
         while True:
-            stopped_members, restoration, owner = (
-                sort_stopped_members_by_revision(survivors),
-                self.restoration,
-                None,
-            )
-            if not restoration:
-                source, restoration, owner = self._choose_repair_source(survivors, failed_members)
+            stopped_members = sort_stopped_members_by_revision(survivors)
+            snapshot, owner = self._requested_snapshot, None
+            if not snapshot:
+                source, snapshot, owner = self._choose_repair_source(survivors, failed_members)
                 if not source or (
                     self._recovery_request.min_revision is None
                     and not self._find_members_with_data(survivors)
@@ -509,7 +517,7 @@ class _RecoveryProcedure:
                 if owner
                 else [desired for desired in stopped_members if desired not in failed_members]
             )
-            self._record_bootstrap(survivors, restoration, candidates[:1])
+            self._record_bootstrap(survivors, snapshot, candidates[:1])
             if not stopped_members:
                 return {"Replace": "all"}
             try:
@@ -522,7 +530,7 @@ class _RecoveryProcedure:
                 failed_members.append(candidates[0])
                 if len(failed_members) == len(stopped_members) or self._stack.state.cluster_id:
                     raise
-                logger.warning("%s, so another member begins", reason)
+                logger.warning("%s, so another member bootstraps the cluster", reason)
             survivors = self._stop_all_members()
 
     def _choose_repair_source(
@@ -539,12 +547,12 @@ class _RecoveryProcedure:
             for name, member in members.items()
             if member not in failed_members or name not in survivors.legacy_member_names
         ]
-        sources, restoration, _ = self._restore_sources.choose_newest(
+        sources, snapshot, _ = self._restore_sources.choose_newest(
             candidates, self._get_last_recovery(self._initial_state)
         )
         if not sources and failed_members:
             raise Refused(
-                f"{failed_members[-1].identity.name} cannot begin with its data, and there is no other",
+                f"{failed_members[-1].identity.name} cannot start from its data, and there is no other data",
                 "see docs/lost-quorum.md",
             )
         if (sources[0].revision if sources else 0) < (request.min_revision or 0):
@@ -552,40 +560,40 @@ class _RecoveryProcedure:
                 f"the data of revision {request.min_revision} is no longer there",
                 "run etcd-resize repair again",
             )
-        if not sources or restoration:
-            return next(iter(sources), None), restoration, None
+        if not sources or snapshot:
+            return next(iter(sources), None), snapshot, None
         name = sources[0].member
         owner = members[name]
         if owner in failed_members or not (
             name in {request.keep_data_of, *survivors.legacy_member_names} or request.leases == LEASES_KEEP
         ):
-            restoration, lease_summary = self._restore_sources.prepare_parts(
+            snapshot, lease_summary = self._restore_sources.prepare_parts(
                 self._member_data.upload_database(owner)
             )
             if owner in failed_members or lease_summary.revoked:
-                return sources[0], restoration, None
+                return sources[0], snapshot, None
         return sources[0], None, owner
 
     def _record_bootstrap(
-        self, survivors: SurvivingMembers, restoration: RestoreSnapshot | None, first: list[DesiredMember]
+        self, survivors: SurvivingMembers, snapshot: RestoreSnapshot | None, first: list[DesiredMember]
     ) -> None:
         """Record which member bootstraps the cluster, before its command is sent, so that two members never do."""
         state = self._stack.state
-        source_revision = (
-            restoration.revision if restoration else survivors.statuses[first[0].identity].revision
-        )
+        source_revision = snapshot.revision if snapshot else survivors.statuses[first[0].identity].revision
         revisions = (status.revision for status in survivors.statuses.values())
         revision = max(*revisions, state.recovery.revision, source_revision) + REVISION_BUMP
-        discarded = state.quotas.keys() if self.restoration else self._initial_state.recovery.stale_addresses
+        discarded = (
+            state.quotas.keys() if self._requested_snapshot else self._initial_state.recovery.stale_addresses
+        )
         recovery = RecoveryRecord(
             state.recovery.number + 1,
-            restoration,
+            snapshot,
             revision,
             revision - source_revision,
             self._recovery_request.run_id,
             unfinished=bool(first),
             started_at=self._services.clock.time(),
-            snapshot_uri=restoration.uri if restoration else "",
+            snapshot_uri=snapshot.uri if snapshot else "",
             stale_addresses=tuple(sorted({*discarded} - {desired.identity.address for desired in first})),
         )
         self._write_state_with_heartbeat(
@@ -615,7 +623,7 @@ class _RecoveryProcedure:
         except Refused as reason:
             if not self._stack.state.cluster_id:
                 raise
-            logger.warning("the cluster works, but not all have joined: %s", reason)
+            logger.warning("the cluster is working, but not all members have joined: %s", reason)
         state = self._stack.state
         absent_members = tuple(
             managed for managed in previous_state.members if managed.desired not in desired_members
@@ -662,11 +670,13 @@ class _RecoveryProcedure:
         """Return the status of each member's instance, and EC2's state of the instances that do not respond."""
         members, instances = state.members, self._services.instances
         statuses = self._services.proxy.get_instance_statuses(managed.identity for managed in members)
-        silent = [managed.desired for managed in members if statuses[managed.identity].state == UNREACHABLE]
+        unreachable = [
+            managed.desired for managed in members if statuses[managed.identity].state == UNREACHABLE
+        ]
         return SurvivingMembers(
             members,
             statuses,
-            {desired.instance: instances.get_condition(desired.instance).state for desired in silent},
+            {desired.instance: instances.get_condition(desired.instance).state for desired in unreachable},
         )
 
     def _find_responding_members(self) -> tuple[DesiredMember, ...]:
@@ -701,7 +711,8 @@ class _RecoveryProcedure:
             }
             if foreign_members and not serving_hosts & state.quotas.keys():
                 raise _WorksElsewhere(
-                    f"others have members in this cluster ({', '.join(foreign_members)}): it works with its newest data",
+                    f"the cluster has members outside this stack ({', '.join(foreign_members)}),"
+                    " and is working with its newest data",
                     "run etcd-resize repair",
                     view,
                 )
@@ -714,8 +725,8 @@ class _RecoveryProcedure:
     def _get_snapshot_endpoints(self) -> list[str]:
         """Return the client URLs of the members listed in the snapshot to restore, or else in the newest snapshot."""
         members = (
-            self.restoration.members
-            if self.restoration
+            self._requested_snapshot.members
+            if self._requested_snapshot
             else self._restore_sources.read_newest_snapshot_members()
         )
         tls = self._stack.settings.tls_settings is not None
@@ -774,9 +785,9 @@ class _RecoveryProcedure:
 def _check_no_foreign_members(foreign_members: Collection[str], *, has_quorum: bool) -> None:
     """Raise Refused if ``foreign_members``, the members that do not belong to this stack, is not empty."""
     if foreign_members:
-        remedy = "remove them from it first"
+        remedy = "remove them from the cluster first"
         if not has_quorum:
             remedy = (
                 "start them again, or restore the newest snapshot with --stack and the name of a new stack"
             )
-        raise Refused(f"others have members in this cluster ({', '.join(foreign_members)})", remedy)
+        raise Refused(f"the cluster has members outside this stack ({', '.join(foreign_members)})", remedy)

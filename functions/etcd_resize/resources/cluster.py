@@ -121,7 +121,7 @@ def _check_not_deleted_by_update(executor: StepExecutor) -> None:
     except Forbidden:
         raise
     except Refused as reason:
-        logger.warning("whether the whole stack is deleted is not known: %s", reason)
+        logger.warning("cannot check whether the whole stack is being deleted: %s", reason)
         return
     if status == UPDATE_CLEANUP_STATUS:
         raise Refused(
@@ -177,7 +177,7 @@ def _check_no_stopped_instances(stack: Stack) -> None:
     except Forbidden as reason:
         raise reason.with_context("cannot take the last snapshot, and instances may be stopped") from reason
     except Refused as reason:
-        logger.warning("whether instances are stopped is not known: %s", reason)
+        logger.warning("cannot check whether instances are stopped: %s", reason)
         return
     if stopped := ", ".join(
         instance for instance, state in states.items() if state in {"stopping", "stopped"}
@@ -207,7 +207,7 @@ def _may_have_quorum(gateway: Gateway) -> bool:
     try:
         return gateway.view().has_quorum
     except Unreached:
-        return True  # unknown, and this is the safe answer
+        return True  # The answer is unknown, and True is the safe assumption.
     except Retryable:
         return False
 
@@ -264,7 +264,7 @@ class ClusterReconciler:
         try:
             view = self._stack.connect(state).view()
         except Retryable:
-            return True  # unknown, and this is the safe answer
+            return True  # The answer is unknown, and True is the safe assumption.
         return not view.has_quorum or any(not member.hosts & state.quotas.keys() for member in view.members)
 
     def reconcile(self) -> Attributes:
@@ -277,7 +277,7 @@ class ClusterReconciler:
         state, desired_entries = self._stack.state, tuple(map(str, self._desired_members))
         # This must be a rollback. The recovery that stopped the members continues.
         if state.recovery.unfinished:
-            logger.warning("the rollback leaves the cluster as it is: it has not begun anew yet")
+            logger.warning("the rollback leaves the cluster as it is: its repair or restore has not finished")
             return self._build_response_attributes()
         shrinks = {*desired_entries} < {str(managed.desired) for managed in state.members}
         # A return to the previous list of members is usually a rollback. The exception is a smaller list, which the
@@ -382,7 +382,7 @@ class ClusterReconciler:
             raise
         except GaveUp as reason:
             raise Refused(
-                reason.problem.text + self._describe_silent_console(), reason.problem.remedy
+                reason.problem.text + self._format_console_hint(), reason.problem.remedy
             ) from reason
         if observed.view:  # The view is None if there is no cluster.
             revoke_removed_members(self._stack, gateway, observed.view)
@@ -445,18 +445,17 @@ class ClusterReconciler:
             for identity, member in members.items()
             if not member or (member.is_learner and not member.health.serving)
         ]
-        pending.sort(key=lambda desired: not members[desired])  # Put a learner first.
+        pending.sort(key=lambda identity: not members[identity])  # Put a learner first.
         # A status from the time when the member was healthy is outdated.
         unpolled = (
             pending
             if is_poll_due and view is None
-            else [desired for desired in pending if desired not in self._pending_members]
+            else [identity for identity in pending if identity not in self._pending_members]
         )
         self.executor.statuses |= self._services.proxy.get_instance_statuses(unpolled)
-        self._pending_members, self._statuses_polled_at = (
-            pending,
-            now if is_poll_due else self._statuses_polled_at,
-        )
+        self._pending_members = pending
+        if is_poll_due:
+            self._statuses_polled_at = now
         return ObservedState(view, self.executor.statuses)
 
     def _read_cluster_view(self, gateway: Gateway, identities: Iterable[Identity]) -> ClusterView | None:
@@ -485,19 +484,19 @@ class ClusterReconciler:
             )
         return view
 
-    def _describe_silent_console(self) -> str:
+    def _format_console_hint(self) -> str:
         """Return a suffix for an error message with the last console line of an instance that never responded.
 
         The console is the only place that can show why the instance is silent.
         """
-        silent_members = [
+        unreachable_members = [
             desired
             for desired in self._desired_members
             if self.executor.statuses.get(desired.identity, InstanceStatus("")).state == UNREACHABLE
         ]
         lines = [
             (desired.name, self._services.instances.read_last_console_line(desired.instance))
-            for desired in silent_members[:1]
+            for desired in unreachable_members[:1]
         ]
         return "".join(f"; the last line of {name}'s console is: {line}" for name, line in lines if line)
 
@@ -547,8 +546,9 @@ class ClusterReconciler:
                 and bool(domain)
                 and self._services.proxy.can_resolve(domain)
             )
-        except (
-            Retryable
-        ) as reason:  # The membership is correct, so this failure must not roll back the update.
-            logger.warning("the outputs have addresses until the next update: %s", reason)
+        except Retryable as reason:
+            # The membership is correct, so this failure must not roll back the update.
+            logger.warning(
+                "the outputs have IP addresses instead of DNS names until the next update: %s", reason
+            )
             return False

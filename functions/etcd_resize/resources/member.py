@@ -96,7 +96,7 @@ def _create_member_record(stack: Stack, request: Request, properties: MemberProp
     if request.action == "Update" and state.cluster_id and not state.reconciled_member_lists:
         raise Refused(
             "an update to another release cannot replace members",
-            "deploy it with the old colours first, then replace them",
+            "first deploy the release without replacing members, then replace them",
         )
     stored, settings = stack.stored_settings, stack.settings
     identity = replace(properties.identity, cluster=stack.cluster, tls=settings.tls_settings is not None)

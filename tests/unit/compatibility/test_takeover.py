@@ -162,7 +162,7 @@ def test_replacement_in_first_update_is_refused() -> None:
     world.send_settings_event(action="Create")
     old = world.machines[next(iter(world.machines))].identity
     properties = events.build_member_properties(Identity("etcd", old.name, "10.0.0.77"))
-    with pytest.raises(Refused, match=r"cannot replace members: deploy it with the old colours"):
+    with pytest.raises(Refused, match=r"cannot replace members: first deploy the release without replacing"):
         world.dispatch_event(
             events.build_event("Update", MEMBER_RESOURCE_TYPE, properties, physical_id=str(old))
         )

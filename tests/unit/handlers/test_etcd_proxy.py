@@ -251,6 +251,6 @@ def test_logs_and_errors_contain_no_secrets(caplog: pytest.LogCaptureFixture) ->
         pytest.raises(Refused, match=r"a defect of the function .* ValueError") as refusal,
     ):
         gateway.view()
-    assert "a defect: ValueError in " in caplog.text
+    assert "a bug: ValueError in " in caplog.text
     assert "hidden" not in caplog.text + str(refusal.value)
     assert "hidden" not in repr(gateway) + repr(room.members)

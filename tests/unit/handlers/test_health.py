@@ -141,7 +141,7 @@ def test_foreign_cluster_at_same_addresses_is_reported_as_unavailable(world: Mon
     world.change_state(cluster_id=0xABC)
     report = world.build_health_report()
     assert report.state == "unavailable"
-    assert "is abc by the stored state" in format_problems(report.problems)[0]
+    assert "the stored ID of etcd is abc" in format_problems(report.problems)[0]
 
 
 def test_member_that_is_not_desired_is_reported_as_unexpected(world: MonitoredStack) -> None:
@@ -298,14 +298,17 @@ def test_overdue_or_missing_snapshot_causes_warning(world: MonitoredStack) -> No
     world.clock.now = created_at + 7200
     assert read_age_and_warnings() == (100, ())
     world.clock.now += 72
-    assert read_age_and_warnings() == (101, ("there is no snapshot, and one of the last 2 hours is wanted",))
+    assert read_age_and_warnings() == (
+        101,
+        ("there is no snapshot; there should be one from the last 2 hours",),
+    )
     world.bucket.snapshots.append("etcd/20260101T000000Z")
     world.bucket.stored_at = world.clock.now
     assert read_age_and_warnings() == (0, ())
     world.clock.now += 3 * 3600
     assert read_age_and_warnings() == (
         150,
-        ("the newest snapshot is too old, and one of the last 2 hours is wanted",),
+        ("the newest snapshot is too old; there should be one from the last 2 hours",),
     )
     assert "SnapshotAgeUsed" not in world.collect_cluster_metrics()
 
@@ -505,7 +508,14 @@ def test_status_command_changes_nothing(
         monkeypatch.setattr(members, name, lambda *_, **__: [])
     written = dict(world.etcd.written)
     with monkeypatch.context() as forbidden:
-        for name in ("write_outages", "write_refresh", "write_settings", "write_state", "write", "replace"):
+        for name in (
+            "write_outages",
+            "write_last_refresh",
+            "write_settings",
+            "write_state",
+            "write",
+            "replace",
+        ):
             forbidden.delattr(FakeBucket, name)
         capsys.readouterr()
         for _ in range(2):

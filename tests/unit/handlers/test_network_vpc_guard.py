@@ -27,16 +27,16 @@ def fake_account(monkeypatch: pytest.MonkeyPatch, vpcs: set[str], resources: Col
 
 def test_another_vpc_is_refused_and_the_rollback_is_accepted() -> None:
     with pytest.raises(Refused, match=REFUSAL):
-        network.guard_vpc(build_request("Update", "vpc-new"))
-    assert network.guard_vpc(build_request("Update", "vpc-old")).physical_id == "vpc-old"
-    assert network.guard_vpc(build_request("Delete", "vpc-new")).physical_id == "vpc-old"
+        network.handle_vpc_guard_resource(build_request("Update", "vpc-new"))
+    assert network.handle_vpc_guard_resource(build_request("Update", "vpc-old")).physical_id == "vpc-old"
+    assert network.handle_vpc_guard_resource(build_request("Delete", "vpc-new")).physical_id == "vpc-old"
 
 
 def test_the_update_that_adds_the_guard_cannot_change_the_vpc(monkeypatch: pytest.MonkeyPatch) -> None:
     fake_account(monkeypatch, {"vpc-old"}, ["MemberSecurityGroup"])
     with pytest.raises(Refused, match=REFUSAL):
-        network.guard_vpc(build_request("Create", "vpc-new"))
-    assert network.guard_vpc(build_request("Create", "vpc-old")).physical_id == "vpc-old"
+        network.handle_vpc_guard_resource(build_request("Create", "vpc-new"))
+    assert network.handle_vpc_guard_resource(build_request("Create", "vpc-old")).physical_id == "vpc-old"
 
 
 @pytest.mark.parametrize("vpcs", [set(), {"vpc-old"}])
@@ -44,4 +44,4 @@ def test_a_new_stack_ignores_instances_of_a_deleted_namesake(
     monkeypatch: pytest.MonkeyPatch, vpcs: set[str]
 ) -> None:
     fake_account(monkeypatch, vpcs, ["NetworkProvider"])
-    assert network.guard_vpc(build_request("Create", "vpc-new")).physical_id == "vpc-new"
+    assert network.handle_vpc_guard_resource(build_request("Create", "vpc-new")).physical_id == "vpc-new"

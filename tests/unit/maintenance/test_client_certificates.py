@@ -300,7 +300,7 @@ def test_disconnect_is_refused_while_member_is_down_or_stack_is_updating() -> No
     assert "etcd-3" in invoke_action(world, "disconnect")["Refused"]
     world.restart(3)
     world.stacks.stack = replace(world.stacks.stack, status="UPDATE_IN_PROGRESS")
-    assert "while the stack is changed" in invoke_action(world, "disconnect")["Refused"]
+    assert "while the stack is being updated" in invoke_action(world, "disconnect")["Refused"]
     assert not any(line.startswith("restart") for line in world.etcd.history)
 
 
@@ -310,7 +310,7 @@ def test_disconnect_stops_when_an_update_begins() -> None:
         "restart etcd-2",
         lambda: world.bucket.write_state(STATE_PREFIX, *world.bucket.read_state(STATE_PREFIX)),
     )
-    assert "while the stack is changed" in invoke_action(world, "disconnect")["Refused"]
+    assert "while the stack is being updated" in invoke_action(world, "disconnect")["Refused"]
     assert world.etcd.history == ["restart etcd-2"]
 
 
@@ -318,7 +318,7 @@ def test_a_second_disconnect_is_refused_while_the_first_one_runs() -> None:
     world, answers = TlsCluster(), []
     world.call_after_change("restart etcd-2", lambda: answers.append(invoke_action(world, "disconnect")))
     assert len(invoke_action(world, "disconnect")["Restarted"]) == 3
-    assert ["another command restarts the members" in answer["Refused"] for answer in answers] == [True]
+    assert ["another command is restarting the members" in answer["Refused"] for answer in answers] == [True]
     world.etcd.history = []
     assert len(invoke_action(world, "disconnect")["Restarted"]) == 3
 

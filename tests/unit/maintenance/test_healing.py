@@ -337,7 +337,7 @@ def test_only_one_of_two_concurrent_reports_acts(
 
     monkeypatch.setattr(ward.stacks, "describe", describe_during_concurrent_check)
     first = ward.run_health_checks()
-    assert first.step_text == "wait: another report has just looked after this"
+    assert first.step_text == "wait: another health check has just handled this"
     assert second[0].step_text.startswith("restart")
     assert ward.ec2.power_actions == [f"restart {ward.find_instance_id(2)}"]
 

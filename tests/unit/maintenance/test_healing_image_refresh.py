@@ -271,7 +271,7 @@ def test_only_one_of_two_concurrent_reports_acts(
 
     fleet.run_refresh_check()
     monkeypatch.setattr(fleet.stacks, "describe", describe_during_concurrent_check)
-    assert fleet.run_refresh_check(hours=1).step_text == "wait: another report has just looked after this"
+    assert fleet.run_refresh_check(hours=1).step_text == "wait: another health check has just handled this"
     assert second[0].step_text.startswith("replace all members")
     assert fleet.stacks.updates == [{"AutomaticReplacement": "1-all"}]
 
@@ -385,7 +385,7 @@ def test_the_report_says_that_an_image_was_withdrawn(fleet: OutdatedCluster) -> 
     assert report
     label = fleet.world.etcd.members[0].label
     assert (
-        f"{label} has the image {OLD_IMAGE}, which its owner has withdrawn, and {NEW_IMAGE} is newer"
+        f"{label} has the image {OLD_IMAGE}, which has been deregistered, and {NEW_IMAGE} is newer"
         in format_report_lines(report)
     )
 

@@ -263,7 +263,7 @@ def test_instance_that_rejects_certificate_does_not_block_renewal(
         "etcd-2",
         "etcd-3",
     }
-    assert "cannot configure etcd-1: no answer in time; the next try is within the hour" in caplog.text
+    assert "cannot configure etcd-1: no answer in time; the next attempt is within the hour" in caplog.text
     monkeypatch.undo()
     world.advance_and_renew(3600)
     assert world.read_certificates()["etcd-1"] != before["etcd-1"]

@@ -153,7 +153,7 @@ def test_cluster_with_foreign_members_is_not_stopped() -> None:
         Member(number, f"more-{number}", (f"http://10.9.9.{number}:2380",), (f"http://10.9.9.{number}:2379",))
         for number in (1, 2)
     ]
-    reason = "others have members in this cluster (more-1"
+    reason = "the cluster has members outside this stack (more-1"
     assert request_recovery(world, snapshot=SNAPSHOT_URI, check=True)["Refused"].startswith(reason)
     assert request_recovery(world, snapshot=SNAPSHOT_URI)["Refused"].startswith(reason)
     address = next(iter(world.bucket.members)).partition("@")[2]
@@ -303,7 +303,7 @@ def test_same_snapshot_is_restored_again_if_last_attempt_crashed_before_stopping
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"members": ("orders-1@10.9.9.9",)}, "is of another cluster, whose members are orders-1"),
+        ({"members": ("orders-1@10.9.9.9",)}, "is a snapshot of another cluster, whose members are orders-1"),
         ({"version": "3.7.0"}, "3.7"),
         ({"size": 10**10}, "QuotaBackendBytes"),
         ({"admins": ("root",), "passwords": (("root", ""),)}, "it has authentication enabled"),
@@ -325,7 +325,7 @@ def test_snapshot_with_another_password_is_refused() -> None:
         password: bcrypt.hashpw(password.encode(), bcrypt.gensalt(4)).decode() for password in ("now", "then")
     }
     add_readable_snapshot(world, admins=("root",), passwords=(("root", hashes["then"]),))
-    reason = "its user root has another password: put that one into the secret again"
+    reason = "its user root has another password: store the snapshot's password in the secret"
     assert reason in request_recovery(world, snapshot=SNAPSHOT_URI)["Refused"]
     add_readable_snapshot(world, admins=("root",), passwords=(("root", hashes["now"]),))
     assert request_recovery(world, snapshot=SNAPSHOT_URI) == {"Replace": ""}
@@ -352,7 +352,7 @@ def test_second_repair_is_refused_until_the_first_has_ended() -> None:
     state, version = world.bucket.states[events.STATE_PREFIX]
     unfinished = replace(state.recovery, unfinished=True, run_id="run-1", last_heartbeat=world.clock.time())
     world.bucket.states[events.STATE_PREFIX] = (replace(state, recovery=unfinished), version)
-    assert "another etcd-resize repair or restore runs" in request_recovery(world, "run-2")["Refused"]
+    assert "another etcd-resize repair or restore is running" in request_recovery(world, "run-2")["Refused"]
     world.clock.sleep(procedure.HEARTBEAT_TIMEOUT_SECONDS)
     assert request_recovery(world, "run-2") == {"Replace": "etcd-1, etcd-3"}
 
@@ -463,6 +463,6 @@ def test_nothing_is_replaced_automatically_during_a_repair() -> None:
     world.bucket.states[events.STATE_PREFIX] = (unfinished, version)
     report = health.check_cluster_health(world.stack())
     assert report
-    waits = "etcd-resize repair has not ended"
+    waits = "etcd-resize repair has not finished"
     assert waits in healing.heal_dead_member(world.stack(), report, 300).step_text
     assert waits in healing.refresh_old_members(world.stack(), report, 30, "Tue-03:00").step_text

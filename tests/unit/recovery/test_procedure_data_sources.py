@@ -278,7 +278,7 @@ FOREIGN_MEMBER = Member(1, "more-1", ("http://10.9.9.1:2380",), ("http://10.9.9.
 REFUSALS: dict[str, tuple[bool, Callable[[FakeStack], object]]] = {
     "run etcd-resize replace --all first": (True, mark_members_as_release_0_4),
     "cannot read": (True, lambda world: world.bucket.restorations.clear()),
-    "is of another cluster": (
+    "is a snapshot of another cluster": (
         True,
         lambda world: add_readable_snapshot(world, members=("other-1@10.9.9.9",)),
     ),
@@ -286,7 +286,7 @@ REFUSALS: dict[str, tuple[bool, Callable[[FakeStack], object]]] = {
     "QuotaBackendBytes": (True, lambda world: add_readable_snapshot(world, size=10**10)),
     "asks for a user": (True, lambda world: setattr(world.etcd, "root", User("root", "other"))),
     "needs the role root": (True, lambda world: setattr(world.etcd, "forbidden", "needs the role root")),
-    "others have members": (True, lambda world: world.etcd.members.append(FOREIGN_MEMBER)),
+    "has members outside this stack": (True, lambda world: world.etcd.members.append(FOREIGN_MEMBER)),
     "unchanged: cannot take the last snapshot": (False, set_on_all_instances("unsendable")),
     "unchanged: etcd-3 cannot restore": (False, set_on_all_instances("unrestorable")),
 }
