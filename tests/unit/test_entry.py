@@ -56,14 +56,14 @@ def send_member_event(action: str, physical_id: str | None = None) -> dict[str, 
     )
     process = invoke_without_packages("provider", request)
     assert process.returncode == 0, process.stderr
-    answered: dict[str, str] = json.loads(process.stdout)
-    assert answered.pop("url") == request["ResponseURL"]
-    assert {name: answered[name] for name in ("StackId", "RequestId", "LogicalResourceId")} == {
+    response: dict[str, str] = json.loads(process.stdout)
+    assert response.pop("url") == request["ResponseURL"]
+    assert {name: response[name] for name in ("StackId", "RequestId", "LogicalResourceId")} == {
         name: request[name] for name in ("StackId", "RequestId", "LogicalResourceId")
     }
-    assert EXPECTED_MESSAGE in answered["Reason"]
-    assert answered["Reason"] in process.stderr  # the function's log
-    return answered
+    assert EXPECTED_MESSAGE in response["Reason"]
+    assert response["Reason"] in process.stderr  # the function's log
+    return response
 
 
 def test_create_fails_and_following_delete_succeeds() -> None:
@@ -76,8 +76,8 @@ def test_create_fails_and_following_delete_succeeds() -> None:
 
 @pytest.mark.parametrize("action", ["Update", "Delete"])
 def test_existing_member_is_neither_updated_nor_deleted(action: str) -> None:
-    answered = send_member_event(action, str(IDENTITY))
-    assert (answered["Status"], answered["PhysicalResourceId"]) == ("FAILED", str(IDENTITY))
+    response = send_member_event(action, str(IDENTITY))
+    assert (response["Status"], response["PhysicalResourceId"]) == ("FAILED", str(IDENTITY))
 
 
 def test_event_with_foreign_response_url_is_not_answered() -> None:

@@ -150,78 +150,78 @@ class ProxyEnvironment:
 
 
 def test_connection_is_reused_until_idle() -> None:
-    room = ProxyEnvironment()
-    gateway = room.create_gateway()
+    environment = ProxyEnvironment()
+    gateway = environment.create_gateway()
     for _ in range(5):
         gateway.view()
-        room.clock.now += 20
-    assert room.connection_count == 1
-    room.clock.now += 20  # 40 s without a call: Lambda may have frozen the function
+        environment.clock.now += 20
+    assert environment.connection_count == 1
+    environment.clock.now += 20  # 40 s without a call: Lambda may have frozen the function
     gateway.view()
-    assert room.connection_count == 2
-    room.create_gateway(User("root", "another")).view()
-    assert room.connection_count == 3
+    assert environment.connection_count == 2
+    environment.create_gateway(User("root", "another")).view()
+    assert environment.connection_count == 3
 
 
 def test_late_change_is_refused() -> None:
-    room = ProxyEnvironment()
-    gateway = room.create_gateway()
+    environment = ProxyEnvironment()
+    gateway = environment.create_gateway()
     view = gateway.view()
-    real = room.members.invoke
+    real = environment.members.invoke
 
     def invoke_late(event: Mapping[str, Any], seconds: float) -> Mapping[str, Any]:
-        room.clock.now += CHANGE_START_TIMEOUT_SECONDS + 0.1
+        environment.clock.now += CHANGE_START_TIMEOUT_SECONDS + 0.1
         return real(event, seconds)
 
-    room.members.invoke = invoke_late
+    environment.members.invoke = invoke_late
     with pytest.raises(Retryable, match="it is too late to remove, so nothing was changed"):
         gateway.remove(view.members[2])
-    assert room.etcd.history == []
+    assert environment.etcd.history == []
 
 
 def test_removal_is_refused_if_remaining_member_hangs() -> None:
     """etcd still considers the hanging member connected, so it would allow a removal that loses the quorum."""
-    room = ProxyEnvironment()
-    gateway = room.create_gateway()
+    environment = ProxyEnvironment()
+    gateway = environment.create_gateway()
     view = gateway.view()
-    room.etcd.hidden = {view.members[0].id}
+    environment.etcd.hidden = {view.members[0].id}
     with pytest.raises(
         Retryable,
         match=r"cannot remove m3 .*: the cluster would have no quorum, as 1 of 2 voting members would answer",
     ):
         gateway.remove(view.members[2])
-    assert room.etcd.history == []
-    room.etcd.hidden = set()
+    assert environment.etcd.history == []
+    environment.etcd.hidden = set()
     gateway.remove(view.members[2])
-    assert room.etcd.history == ["remove m3"]
+    assert environment.etcd.history == ["remove m3"]
 
 
 def test_hanging_learner_is_not_promoted() -> None:
-    room = ProxyEnvironment()
-    gateway = room.create_gateway()
+    environment = ProxyEnvironment()
+    gateway = environment.create_gateway()
     gateway.add_learner("http://10.0.0.4:2380")
-    room.etcd.start_member("10.0.0.4", "m4")
+    environment.etcd.start_member("10.0.0.4", "m4")
     learner = gateway.view().learners[0]
-    room.etcd.hidden = {learner.id, room.etcd.members[0].id}
-    room.clock.now += 1
+    environment.etcd.hidden = {learner.id, environment.etcd.members[0].id}
+    environment.clock.now += 1
     with pytest.raises(
         Retryable,
         match=r"cannot promote m4 .*: the cluster would have no quorum, as 2 of 4 voting members would answer",
     ):
         gateway.promote(learner)
-    room.etcd.hidden = {room.etcd.members[0].id}
+    environment.etcd.hidden = {environment.etcd.members[0].id}
     gateway.promote(learner)
-    assert len(room.etcd.voters) == 4
+    assert len(environment.etcd.voters) == 4
 
 
 def test_clock_skew_between_functions_is_tolerated() -> None:
-    room = ProxyEnvironment()
-    ahead = FakeClock(now=room.clock.now - 7200)
-    gateway = ProxyClient(room.members.invoke, ahead).connect(
-        [room.etcd.members[0].client_urls[0]], None, None
+    environment = ProxyEnvironment()
+    ahead = FakeClock(now=environment.clock.now - 7200)
+    gateway = ProxyClient(environment.members.invoke, ahead).connect(
+        [environment.etcd.members[0].client_urls[0]], None, None
     )
     gateway.remove(gateway.view().members[2])
-    assert room.etcd.history == ["remove m3"]
+    assert environment.etcd.history == ["remove m3"]
 
 
 def test_permanently_throttled_function_is_reported() -> None:
@@ -237,13 +237,13 @@ def test_permanently_throttled_function_is_reported() -> None:
 
 
 def test_logs_and_errors_contain_no_secrets(caplog: pytest.LogCaptureFixture) -> None:
-    room = ProxyEnvironment()
+    environment = ProxyEnvironment()
 
     def raise_with_arguments(*arguments: Any) -> Any:
         raise ValueError(f"{arguments}")
 
-    room.proxy.connect = raise_with_arguments
-    gateway = room.members.connect(
+    environment.proxy.connect = raise_with_arguments
+    gateway = environment.members.connect(
         ["https://10.0.0.1:2379"], Credentials("a", "b", "hidden"), User("root", "hidden")
     )
     with (
@@ -253,4 +253,4 @@ def test_logs_and_errors_contain_no_secrets(caplog: pytest.LogCaptureFixture) ->
         gateway.view()
     assert "a bug: ValueError in " in caplog.text
     assert "hidden" not in caplog.text + str(refusal.value)
-    assert "hidden" not in repr(gateway) + repr(room.members)
+    assert "hidden" not in repr(gateway) + repr(environment.members)

@@ -513,8 +513,8 @@ def test_status_command_changes_nothing(
             "write_last_refresh",
             "write_settings",
             "write_state",
-            "write",
-            "replace",
+            "write_document",
+            "replace_document",
         ):
             forbidden.delattr(FakeBucket, name)
         capsys.readouterr()

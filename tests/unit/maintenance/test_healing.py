@@ -71,67 +71,67 @@ class HealingCluster:
 
 
 @pytest.fixture
-def ward() -> HealingCluster:
+def cluster() -> HealingCluster:
     return HealingCluster()
 
 
-def test_healthy_cluster_is_left_alone(ward: HealingCluster) -> None:
-    assert ward.run_health_checks() == AutomationStatus()
-    assert STATE_PREFIX not in ward.world.bucket.stored_outages
+def test_healthy_cluster_is_left_alone(cluster: HealingCluster) -> None:
+    assert cluster.run_health_checks() == AutomationStatus()
+    assert STATE_PREFIX not in cluster.world.bucket.stored_outages
 
 
 # --- starting and restarting an instance ---
 
 
-def test_stopped_instance_is_started_once(ward: HealingCluster) -> None:
-    ward.stop_instance(2)
-    steps = [ward.run_health_checks().step_text for _ in range(4)]
-    assert ward.ec2.power_actions == [f"start {ward.find_instance_id(2)}"]
-    assert steps[2] == f"start {ward.find_instance_id(2)}, {INSTANCE_OF} etcd-2"
+def test_stopped_instance_is_started_once(cluster: HealingCluster) -> None:
+    cluster.stop_instance(2)
+    steps = [cluster.run_health_checks().step_text for _ in range(4)]
+    assert cluster.ec2.power_actions == [f"start {cluster.find_instance_id(2)}"]
+    assert steps[2] == f"start {cluster.find_instance_id(2)}, {INSTANCE_OF} etcd-2"
     assert steps[3] == "wait: etcd-2 has not been healthy for 3 minutes, and is replaced after 10"
-    ward.recover_member(2)
-    assert ward.run_health_checks() == AutomationStatus()
-    assert ward.read_outages() == ()
-    assert ward.stacks.updates == []
+    cluster.recover_member(2)
+    assert cluster.run_health_checks() == AutomationStatus()
+    assert cluster.read_outages() == ()
+    assert cluster.stacks.updates == []
 
 
-def test_unresponsive_instance_is_rebooted_once(ward: HealingCluster) -> None:
-    ward.hang_member(3)
-    ward.run_health_checks()
-    since = ward.world.clock.now
+def test_unresponsive_instance_is_rebooted_once(cluster: HealingCluster) -> None:
+    cluster.hang_member(3)
+    cluster.run_health_checks()
+    since = cluster.world.clock.now
     for _ in range(8):
-        ward.run_health_checks()
-    assert ward.ec2.power_actions == [f"restart {ward.find_instance_id(3)}"]
-    assert ward.read_outages() == (Outage(ward.find_instance_id(3), since, restart_attempted=True),)
+        cluster.run_health_checks()
+    assert cluster.ec2.power_actions == [f"restart {cluster.find_instance_id(3)}"]
+    assert cluster.read_outages() == (Outage(cluster.find_instance_id(3), since, restart_attempted=True),)
 
 
-def test_failed_restart_is_not_retried(ward: HealingCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_restart_is_not_retried(cluster: HealingCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The function may crash right after the restart, so it records the restart first."""
 
     def crash(_: str) -> None:
         raise KeyboardInterrupt
 
-    ward.hang_member(3)
-    ward.run_health_checks()
-    monkeypatch.setattr(ward.ec2, "reboot", crash)
+    cluster.hang_member(3)
+    cluster.run_health_checks()
+    monkeypatch.setattr(cluster.ec2, "reboot", crash)
     with pytest.raises(KeyboardInterrupt):
-        ward.run_health_checks(2)
+        cluster.run_health_checks(2)
     monkeypatch.undo()
-    ward.run_health_checks()
-    assert ward.ec2.power_actions == []
+    cluster.run_health_checks()
+    assert cluster.ec2.power_actions == []
 
 
 @pytest.mark.parametrize("size", [1, 2, 3])
 def test_no_healing_without_quorum(size: int) -> None:
     """An operator may have stopped the instance to rebuild the cluster, so starting it could create a second one."""
-    ward = HealingCluster(size)
+    cluster = HealingCluster(size)
     for number in range(1, size // 2 + 2):
-        ward.stop_instance(number)
-    ward.stacks.stack = StackDescription("UPDATE_COMPLETE")
-    step = ward.run_health_checks(60).step_text
-    assert (ward.ec2.power_actions, ward.stacks.updates, ward.read_outages()) == ([], [], ())
+        cluster.stop_instance(number)
+    cluster.stacks.stack = StackDescription("UPDATE_COMPLETE")
+    step = cluster.run_health_checks(60).step_text
+    assert (cluster.ec2.power_actions, cluster.stacks.updates, cluster.read_outages()) == ([], [], ())
     if size == 3:
-        down = f"{ward.find_member(1).label}, {ward.find_member(2).label}"
+        down = f"{cluster.find_member(1).label}, {cluster.find_member(2).label}"
         assert step == (
             f"wait: the cluster has no quorum: 1 of 3 voting members answer, and 2 must; start {down}"
         )
@@ -142,62 +142,62 @@ def test_no_healing_without_quorum(size: int) -> None:
 # --- replacing a member ---
 
 
-def test_dead_member_is_replaced_after_heal_timeout(ward: HealingCluster) -> None:
-    ward.hang_member(2)
-    ward.run_health_checks()
+def test_dead_member_is_replaced_after_heal_timeout(cluster: HealingCluster) -> None:
+    cluster.hang_member(2)
+    cluster.run_health_checks()
     for _ in range(9):
-        assert ward.run_health_checks().step_text.startswith(("wait", "restart"))
-    assert ward.stacks.updates == []
-    assert ward.run_health_checks().step_text == "replace etcd-2"
-    assert ward.stacks.updates == [{"AutomaticReplacement": "1-2"}]
+        assert cluster.run_health_checks().step_text.startswith(("wait", "restart"))
+    assert cluster.stacks.updates == []
+    assert cluster.run_health_checks().step_text == "replace etcd-2"
+    assert cluster.stacks.updates == [{"AutomaticReplacement": "1-2"}]
 
 
-def test_member_of_terminated_instance_is_replaced_at_once(ward: HealingCluster) -> None:
-    ward.terminate_instance(3)
-    ward.run_health_checks()
-    assert ward.stacks.updates == [{"AutomaticReplacement": "1-3"}]
-    assert ward.ec2.power_actions == []
+def test_member_of_terminated_instance_is_replaced_at_once(cluster: HealingCluster) -> None:
+    cluster.terminate_instance(3)
+    cluster.run_health_checks()
+    assert cluster.stacks.updates == [{"AutomaticReplacement": "1-3"}]
+    assert cluster.ec2.power_actions == []
 
 
-def test_instance_scheduled_for_retirement_is_replaced_early(ward: HealingCluster) -> None:
-    ward.ec2.scheduled_stops[ward.find_instance_id(1)] = "2026-12-30"
-    healing = ward.run_health_checks()
+def test_instance_scheduled_for_retirement_is_replaced_early(cluster: HealingCluster) -> None:
+    cluster.ec2.scheduled_stops[cluster.find_instance_id(1)] = "2026-12-30"
+    healing = cluster.run_health_checks()
     assert healing.step_text == "replace etcd-1"
     assert format_problems(healing.warnings) == (
-        f"AWS stops {ward.find_instance_id(1)}, {INSTANCE_OF} etcd-1, on 2026-12-30",
+        f"AWS stops {cluster.find_instance_id(1)}, {INSTANCE_OF} etcd-1, on 2026-12-30",
     )
 
 
-def test_dead_member_is_replaced_before_retiring_one(ward: HealingCluster) -> None:
-    ward.ec2.scheduled_stops[ward.find_instance_id(1)] = "2026-12-30"
-    ward.terminate_instance(2)
-    ward.run_health_checks()
-    assert ward.stacks.updates == [{"AutomaticReplacement": "1-2"}]
+def test_dead_member_is_replaced_before_retiring_one(cluster: HealingCluster) -> None:
+    cluster.ec2.scheduled_stops[cluster.find_instance_id(1)] = "2026-12-30"
+    cluster.terminate_instance(2)
+    cluster.run_health_checks()
+    assert cluster.stacks.updates == [{"AutomaticReplacement": "1-2"}]
 
 
 # --- conditions that prevent healing ---
 
 
 def test_two_dead_members_are_not_replaced() -> None:
-    ward = HealingCluster(5)
-    ward.terminate_instance(2)
-    ward.terminate_instance(4)
-    step = ward.run_health_checks(60).step_text
-    assert ward.stacks.updates == []
-    label = ward.find_member(4).label
+    cluster = HealingCluster(5)
+    cluster.terminate_instance(2)
+    cluster.terminate_instance(4)
+    step = cluster.run_health_checks(60).step_text
+    assert cluster.stacks.updates == []
+    label = cluster.find_member(4).label
     assert (
         step == f"wait: {label} must be healthy before etcd-2 is replaced: start it, or replace both yourself"
     )
 
 
-def test_no_healing_during_stack_update(ward: HealingCluster) -> None:
+def test_no_healing_during_stack_update(cluster: HealingCluster) -> None:
     """This also protects the new member of a replacement, whose instance is still booting."""
-    ward.stop_instance(2)
-    ward.run_health_checks()
-    ward.stacks.stack = replace(ward.stacks.stack, status="UPDATE_COMPLETE_CLEANUP_IN_PROGRESS")
-    step = ward.run_health_checks(60).step_text
+    cluster.stop_instance(2)
+    cluster.run_health_checks()
+    cluster.stacks.stack = replace(cluster.stacks.stack, status="UPDATE_COMPLETE_CLEANUP_IN_PROGRESS")
+    step = cluster.run_health_checks(60).step_text
     assert step == "wait: the stack is being changed (UPDATE_COMPLETE_CLEANUP_IN_PROGRESS)"
-    assert (ward.ec2.power_actions, ward.stacks.updates) == ([], [])
+    assert (cluster.ec2.power_actions, cluster.stacks.updates) == ([], [])
 
 
 @pytest.mark.parametrize(
@@ -210,77 +210,79 @@ def test_no_healing_during_stack_update(ward: HealingCluster) -> None:
     ],
 )
 def test_missing_replacement_capability_is_reported_early(
-    ward: HealingCluster, stack: StackDescription, reason: str
+    cluster: HealingCluster, stack: StackDescription, reason: str
 ) -> None:
-    ward.stacks.stack = stack
-    (warning,) = ward.run_health_checks().warnings
+    cluster.stacks.stack = stack
+    (warning,) = cluster.run_health_checks().warnings
     assert reason in warning.text
-    ward.terminate_instance(2)
-    assert ward.run_health_checks() == AutomationStatus(Wait("stack", str(warning)), (warning,), alarm=True)
-    assert ward.stacks.updates == []
+    cluster.terminate_instance(2)
+    assert cluster.run_health_checks() == AutomationStatus(
+        Wait("stack", str(warning)), (warning,), alarm=True
+    )
+    assert cluster.stacks.updates == []
 
 
-def test_instances_are_started_without_service_role(ward: HealingCluster) -> None:
-    ward.stacks.stack = StackDescription("UPDATE_COMPLETE")
-    ward.stop_instance(2)
-    ward.run_health_checks()
-    ward.run_health_checks(2)
-    assert ward.ec2.power_actions == [f"start {ward.find_instance_id(2)}"]
+def test_instances_are_started_without_service_role(cluster: HealingCluster) -> None:
+    cluster.stacks.stack = StackDescription("UPDATE_COMPLETE")
+    cluster.stop_instance(2)
+    cluster.run_health_checks()
+    cluster.run_health_checks(2)
+    assert cluster.ec2.power_actions == [f"start {cluster.find_instance_id(2)}"]
 
 
-def test_no_replacement_without_recent_snapshot(ward: HealingCluster) -> None:
-    ward.terminate_instance(2)
+def test_no_replacement_without_recent_snapshot(cluster: HealingCluster) -> None:
+    cluster.terminate_instance(2)
     assert (
-        ward.run_health_checks(snapshot_used=1.1).step_text
+        cluster.run_health_checks(snapshot_used=1.1).step_text
         == "wait: the newest snapshot is too old to replace etcd-2"
     )
-    ward.run_health_checks(snapshot_used=None)
-    assert ward.stacks.updates == [{"AutomaticReplacement": "1-2"}]
+    cluster.run_health_checks(snapshot_used=None)
+    assert cluster.stacks.updates == [{"AutomaticReplacement": "1-2"}]
 
 
-def test_no_replacement_during_alarm_or_member_change(ward: HealingCluster) -> None:
-    ward.terminate_instance(2)
-    ward.world.etcd.alarms = ("NOSPACE on etcd-1",)
-    assert "etcd has raised the alarm NOSPACE" in ward.run_health_checks().step_text
-    ward.world.etcd.alarms = ()
-    ward.world.etcd.members.append(Member(7, "x", ("http://10.9.9.9:2380",), is_learner=True))
-    assert "is still a learner" in ward.run_health_checks().step_text
-    assert ward.stacks.updates == []
+def test_no_replacement_during_alarm_or_member_change(cluster: HealingCluster) -> None:
+    cluster.terminate_instance(2)
+    cluster.world.etcd.alarms = ("NOSPACE on etcd-1",)
+    assert "etcd has raised the alarm NOSPACE" in cluster.run_health_checks().step_text
+    cluster.world.etcd.alarms = ()
+    cluster.world.etcd.members.append(Member(7, "x", ("http://10.9.9.9:2380",), is_learner=True))
+    assert "is still a learner" in cluster.run_health_checks().step_text
+    assert cluster.stacks.updates == []
 
 
-def test_manually_removed_member_is_not_healed(ward: HealingCluster) -> None:
-    gateway = ward.world.etcd.connect(ward.find_member(1).client_urls)
-    ward.terminate_instance(2)
-    gateway.remove(ward.find_member(2))
-    assert ward.run_health_checks(60) == AutomationStatus()
+def test_manually_removed_member_is_not_healed(cluster: HealingCluster) -> None:
+    gateway = cluster.world.etcd.connect(cluster.find_member(1).client_urls)
+    cluster.terminate_instance(2)
+    gateway.remove(cluster.find_member(2))
+    assert cluster.run_health_checks(60) == AutomationStatus()
 
 
-def test_aws_error_during_healing_is_reported(ward: HealingCluster) -> None:
-    ward.terminate_instance(2)
-    ward.stacks.broken = "cannot update the stack etcd: AccessDenied"
-    refusal = Problem("refused", ward.stacks.broken)
-    assert ward.run_health_checks() == AutomationStatus(refusal, (refusal,), alarm=True)
+def test_aws_error_during_healing_is_reported(cluster: HealingCluster) -> None:
+    cluster.terminate_instance(2)
+    cluster.stacks.broken = "cannot update the stack etcd: AccessDenied"
+    refusal = Problem("refused", cluster.stacks.broken)
+    assert cluster.run_health_checks() == AutomationStatus(refusal, (refusal,), alarm=True)
 
 
-def test_recovered_member_resets_heal_timer(ward: HealingCluster) -> None:
-    ward.hang_member(2)
-    ward.run_health_checks()
-    ward.run_health_checks(9)
-    ward.recover_member(2)
-    ward.run_health_checks()
-    ward.hang_member(2)
-    ward.run_health_checks(10)
-    assert ward.ec2.power_actions == [f"restart {ward.find_instance_id(2)}"] * 2
-    assert ward.stacks.updates == []
+def test_recovered_member_resets_heal_timer(cluster: HealingCluster) -> None:
+    cluster.hang_member(2)
+    cluster.run_health_checks()
+    cluster.run_health_checks(9)
+    cluster.recover_member(2)
+    cluster.run_health_checks()
+    cluster.hang_member(2)
+    cluster.run_health_checks(10)
+    assert cluster.ec2.power_actions == [f"restart {cluster.find_instance_id(2)}"] * 2
+    assert cluster.stacks.updates == []
 
 
-def test_unobserved_downtime_does_not_count(ward: HealingCluster) -> None:
+def test_unobserved_downtime_does_not_count(cluster: HealingCluster) -> None:
     """The health check did not run for an hour, so the member may have been healthy until a moment ago."""
-    ward.hang_member(2)
-    ward.run_health_checks(9)
-    ward.world.clock.now += 3600
+    cluster.hang_member(2)
+    cluster.run_health_checks(9)
+    cluster.world.clock.now += 3600
     assert (
-        ward.run_health_checks().step_text
+        cluster.run_health_checks().step_text
         == "wait: etcd-2 has not been healthy for 0 minutes, and is replaced after 10"
     )
 
@@ -288,43 +290,43 @@ def test_unobserved_downtime_does_not_count(ward: HealingCluster) -> None:
 # --- network partitions ---
 
 
-def test_leader_unreachable_only_for_function_is_not_restarted(ward: HealingCluster) -> None:
+def test_leader_unreachable_only_for_function_is_not_restarted(cluster: HealingCluster) -> None:
     """The leader is healthy, because the others follow it."""
-    ward.world.etcd.hidden = {ward.world.etcd.leader}
-    assert "does not reach the leader" in ward.run_health_checks(60).step_text
-    assert (ward.ec2.power_actions, ward.stacks.updates, ward.read_outages()) == ([], [], ())
+    cluster.world.etcd.hidden = {cluster.world.etcd.leader}
+    assert "does not reach the leader" in cluster.run_health_checks(60).step_text
+    assert (cluster.ec2.power_actions, cluster.stacks.updates, cluster.read_outages()) == ([], [], ())
 
 
 def test_no_healing_if_function_reaches_no_majority() -> None:
-    ward = HealingCluster(5)
-    leader = ward.world.etcd.leader
-    followers = [voter.id for voter in ward.world.etcd.voters if voter.id != leader]
-    ward.world.etcd.hidden = set(followers[:3])
-    assert "does not reach the leader and a majority" in ward.run_health_checks(60).step_text
-    ward.world.etcd.hidden = {leader, *followers}
-    assert "no member answers" in ward.run_health_checks(60).step_text
-    assert (ward.ec2.power_actions, ward.stacks.updates, ward.read_outages()) == ([], [], ())
+    cluster = HealingCluster(5)
+    leader = cluster.world.etcd.leader
+    followers = [voter.id for voter in cluster.world.etcd.voters if voter.id != leader]
+    cluster.world.etcd.hidden = set(followers[:3])
+    assert "does not reach the leader and a majority" in cluster.run_health_checks(60).step_text
+    cluster.world.etcd.hidden = {leader, *followers}
+    assert "no member answers" in cluster.run_health_checks(60).step_text
+    assert (cluster.ec2.power_actions, cluster.stacks.updates, cluster.read_outages()) == ([], [], ())
 
 
-def test_brief_connection_loss_keeps_heal_timer(ward: HealingCluster) -> None:
-    ward.hang_member(2)
-    ward.run_health_checks(5)
-    ward.world.etcd.hidden = {ward.world.etcd.leader}
-    ward.run_health_checks(3)
-    ward.world.etcd.hidden = set()
-    assert ward.run_health_checks(3).step_text == "replace etcd-2"
+def test_brief_connection_loss_keeps_heal_timer(cluster: HealingCluster) -> None:
+    cluster.hang_member(2)
+    cluster.run_health_checks(5)
+    cluster.world.etcd.hidden = {cluster.world.etcd.leader}
+    cluster.run_health_checks(3)
+    cluster.world.etcd.hidden = set()
+    assert cluster.run_health_checks(3).step_text == "replace etcd-2"
 
 
 # --- concurrent health checks and updates ---
 
 
 def test_only_one_of_two_concurrent_reports_acts(
-    ward: HealingCluster, monkeypatch: pytest.MonkeyPatch
+    cluster: HealingCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Both health checks have read that the instance has not been restarted yet."""
-    ward.hang_member(2)
-    ward.run_health_checks(2)
-    read = ward.stacks.describe
+    cluster.hang_member(2)
+    cluster.run_health_checks(2)
+    read = cluster.stacks.describe
     size = [read]  # the report looks up the size of the stack first
     second: list[AutomationStatus] = []
 
@@ -332,20 +334,20 @@ def test_only_one_of_two_concurrent_reports_acts(
         if size:
             return size.pop()(name)
         monkeypatch.undo()
-        second.append(ward.run_health_checks())
+        second.append(cluster.run_health_checks())
         return read(name)
 
-    monkeypatch.setattr(ward.stacks, "describe", describe_during_concurrent_check)
-    first = ward.run_health_checks()
+    monkeypatch.setattr(cluster.stacks, "describe", describe_during_concurrent_check)
+    first = cluster.run_health_checks()
     assert first.step_text == "wait: another health check has just handled this"
     assert second[0].step_text.startswith("restart")
-    assert ward.ec2.power_actions == [f"restart {ward.find_instance_id(2)}"]
+    assert cluster.ec2.power_actions == [f"restart {cluster.find_instance_id(2)}"]
 
 
-def test_dead_learner_is_restarted_but_not_replaced(ward: HealingCluster) -> None:
-    etcd, dead = ward.world.etcd, ward.find_member(3)
+def test_dead_learner_is_restarted_but_not_replaced(cluster: HealingCluster) -> None:
+    etcd, dead = cluster.world.etcd, cluster.find_member(3)
     etcd.members[etcd.members.index(dead)] = replace(dead, is_learner=True)
     etcd.down.add(dead.id)
-    assert "is still a learner" in ward.run_health_checks(60).step_text
-    assert ward.ec2.power_actions == [f"restart {ward.find_instance_id(3)}"]
-    assert ward.stacks.updates == []
+    assert "is still a learner" in cluster.run_health_checks(60).step_text
+    assert cluster.ec2.power_actions == [f"restart {cluster.find_instance_id(3)}"]
+    assert cluster.stacks.updates == []

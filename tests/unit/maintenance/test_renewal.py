@@ -82,7 +82,7 @@ def test_certificates_are_renewed_after_a_year() -> None:
     for name in (*(f"etcd/client/{file}" for file in CLIENT_BUNDLE_FILES[1:]), "etcd/pki/function"):
         assert world.bucket.key_store[name] != objects_before[name], name
     assert world.bucket.key_store["etcd/client/ca.pem"] == objects_before["etcd/client/ca.pem"]
-    assert world.etcd.history == history, "nobody has left, and no leader was moved"
+    assert world.etcd.history == history, "no member has left, and no leader was moved"
 
 
 def test_client_bundle_with_common_name_is_replaced_hourly() -> None:

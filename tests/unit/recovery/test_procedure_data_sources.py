@@ -115,8 +115,8 @@ def test_repair_never_undoes_a_restore(stored_by: str) -> None:
     add_readable_snapshot(world, world.bucket.snapshots[-1], revision=100)
     if stored_by != "0.6":
         now, version = world.bucket.states[events.STATE_PREFIX]
-        seen = 0.0 if "refusal" in stored_by else now.recovery.last_heartbeat
-        earlier = replace(now.recovery, started_at=0.0, snapshot_uri="", last_heartbeat=seen)
+        heartbeat = 0.0 if "refusal" in stored_by else now.recovery.last_heartbeat
+        earlier = replace(now.recovery, started_at=0.0, snapshot_uri="", last_heartbeat=heartbeat)
         world.bucket.states[events.STATE_PREFIX] = (replace(now, recovery=earlier), version)
     terminate_members(world, 1, 2)
     get_member_machine(world, 3).revision = 55

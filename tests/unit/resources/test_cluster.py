@@ -106,7 +106,7 @@ def test_delete_takes_last_snapshot_and_unprotects_instances() -> None:
     assert world.instances.protected == set()
 
 
-@pytest.mark.parametrize(("dead", "seconds"), [(3, 10), (2, 40)], ids=["nobody answers", "no quorum"])
+@pytest.mark.parametrize(("dead", "seconds"), [(3, 10), (2, 40)], ids=["no member answers", "no quorum"])
 def test_stack_of_dead_cluster_can_be_deleted(dead: int, seconds: float) -> None:
     world = FakeStack()
     members = world.create_cluster(3)

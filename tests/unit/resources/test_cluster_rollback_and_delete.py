@@ -266,7 +266,7 @@ def test_removals_are_spaced_by_stabilization_time() -> None:
     world.clock.ticks.append(lambda: since.setdefault(len(world.etcd.voters), world.clock.now))
     world.send_cluster_event(members[:1], "shrink")
     assert since[2] - since[3] >= 5
-    assert world.clock.now - since[2] < 10, "nobody waits after the last removal"
+    assert world.clock.now - since[2] < 10, "there is no wait after the last removal"
 
 
 def test_missing_state_refuses_changes() -> None:

@@ -370,7 +370,7 @@ class ResizeStateMachine(RuleBasedStateMachine):
                 self._assert_dead_member_is_replaced()
                 before = {*self.members}
                 self.publish_newer_image()
-                assert not before & {*self.members}, "somebody has the old image"
+                assert not before & {*self.members}, "a member has the old image"
 
     def _recover_all_members(self) -> None:
         self.world.etcd.down.clear()
