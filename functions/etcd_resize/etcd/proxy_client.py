@@ -172,7 +172,9 @@ class Gateway:
         self._last_client_urls = tuple(url for member in view.members for url in member.client_urls)
         return view
 
-    def look(self, identities: Iterable[Identity]) -> tuple[ClusterView, dict[Identity, InstanceStatus]]:
+    def view_with_statuses(
+        self, identities: Iterable[Identity]
+    ) -> tuple[ClusterView, dict[Identity, InstanceStatus]]:
         """Return the current view of the cluster and the status of these instances, which are queried concurrently."""
         targets = tuple(identities)
         if not targets:
@@ -260,26 +262,35 @@ class Gateway:
         arguments = {"cluster": cluster, "begin": begin, "source": source, "comparable": comparable}
         return str(self._call_once("copy", seconds=SNAPSHOT_TIMEOUT_SECONDS, **arguments))
 
-    def _call_once(self, do: str, *, seconds: float = REQUEST_TIMEOUT_SECONDS, **arguments: Any) -> Any:
+    def _call_once(
+        self, operation: str, *, seconds: float = REQUEST_TIMEOUT_SECONDS, **arguments: Any
+    ) -> Any:
         """Send a request that has a deadline, and that is not retried after a lost response."""
-        return self._call(do, seconds=seconds, changes=True, **arguments)
+        return self._call(operation, seconds=seconds, changes=True, **arguments)
 
-    def _call(self, do: str, **arguments: Any) -> Any:
+    def _call(self, operation: str, **arguments: Any) -> Any:
         """Send a request. If etcd rejects the login and the password has changed, retry once with the new password."""
         try:
-            return self._send(do, **arguments)
+            return self._send(operation, **arguments)
         except LockedOut:
             user = self._reload_user()
             if user is None or user == self._access["user"]:
                 raise
             self._access = {**self._access, "user": user}
-            return self._send(do, **arguments)
+            return self._send(operation, **arguments)
 
     def _send(
-        self, do: str, *, seconds: float = REQUEST_TIMEOUT_SECONDS, changes: bool = False, **arguments: Any
+        self,
+        operation: str,
+        *,
+        seconds: float = REQUEST_TIMEOUT_SECONDS,
+        changes: bool = False,
+        **arguments: Any,
     ) -> Any:
         """Send one request with the connection details, update the removed members, and return the result."""
         connection = {"access": {**self._access, "endpoints": self._endpoints}, "left": self._removed_members}
-        response = self._proxy.send_request(do, arguments, connection, seconds=seconds, changes=changes)
+        response = self._proxy.send_request(
+            operation, arguments, connection, seconds=seconds, changes=changes
+        )
         self._removed_members = response.get("left", self._removed_members)
         return unwrap_response(response)

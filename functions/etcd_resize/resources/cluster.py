@@ -466,7 +466,7 @@ class ClusterReconciler:
         """
         state = self._stack.state
         try:
-            view, statuses = gateway.look(identities)
+            view, statuses = gateway.view_with_statuses(identities)
         except Unreached:
             raise
         except Retryable:
