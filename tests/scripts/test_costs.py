@@ -94,7 +94,13 @@ def test_health_report_makes_as_many_requests_as_the_cost_model_assumes(
     stack = FakeStack(settings={"Tls": "on"})
     stack.create_cluster(3)
     requests: Counter[str] = Counter()
-    for name in ("state", "settings", "checked", "newest", "read"):
+    for name in (
+        "read_state",
+        "read_settings",
+        "read_snapshot_check",
+        "find_newest_snapshot",
+        "read_document",
+    ):
         real = getattr(FakeBucket, name)
 
         def count_request(self: FakeBucket, *arguments: str, name: str = name, real: object = real) -> object:
@@ -103,6 +109,6 @@ def test_health_report_makes_as_many_requests_as_the_cost_model_assumes(
 
         monkeypatch.setattr(FakeBucket, name, count_request)
     assert check_cluster_health(stack.stack(), max_check_age=1.0)
-    assert requests["newest"] == model.LISTS_PER_REPORT
-    assert requests["read"] == model.DECRYPTS_PER_REPORT
+    assert requests["find_newest_snapshot"] == model.LISTS_PER_REPORT
+    assert requests["read_document"] == model.DECRYPTS_PER_REPORT
     assert requests.total() == model.GETS_PER_REPORT + model.LISTS_PER_REPORT

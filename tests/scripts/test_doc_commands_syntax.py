@@ -55,7 +55,17 @@ def find_commands(*words: str) -> list[tuple[str, str]]:
 
 
 MAKE_TARGETS = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(encoding="utf-8"), re.MULTILINE))
-MAKE_VARIABLES = {"PORT", "PYTHON", "ETCD_VERSION", "MACHINES", "DEMO", "FILE", "DIALECT", "EtcdVersion"}
+MAKE_VARIABLES = {
+    "ACCOUNT",
+    "PORT",
+    "PYTHON",
+    "ETCD_VERSION",
+    "MACHINES",
+    "DEMO",
+    "FILE",
+    "DIALECT",
+    "EtcdVersion",
+}
 
 
 def test_make_commands_use_existing_targets_and_variables() -> None:
