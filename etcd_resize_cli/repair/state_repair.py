@@ -16,7 +16,7 @@ from typing import Any
 
 from etcd_resize.aws import find_instances
 from etcd_resize.aws.queries import SECRET_KEY_SEPARATOR, extract_password, list_stack_resources, parse_image
-from etcd_resize.cloudformation.request import parse_stored_settings
+from etcd_resize.cloudformation.request import omit_default_properties, parse_stored_settings
 from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
 from etcd_resize.instance import base_user_data
 from etcd_resize.model import snapshot_names
@@ -408,7 +408,7 @@ class StoredState:
         image = parse_image(described[0])
         settings = StoredSettings(
             self._stack.id,
-            tuple(sorted(properties.items())),
+            omit_default_properties(properties),
             version=self._stack.get_output("EtcdVersion"),
             root_device=image.root_device,
             architecture=image.architecture,

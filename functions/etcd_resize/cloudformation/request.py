@@ -590,11 +590,11 @@ def parse_request(event: Mapping[str, Any]) -> Request:
         previous_physical_id=event.get("PhysicalResourceId", ""),
         response_url=event["ResponseURL"],
         properties=None if action == "Delete" else parse_properties(resource_type, raw),
-        raw_properties=_omit_default_properties(raw) if isinstance(raw, Mapping) else (),
+        raw_properties=omit_default_properties(raw) if isinstance(raw, Mapping) else (),
     )
 
 
-def _omit_default_properties(raw: Mapping[str, Any]) -> tuple[tuple[str, Any], ...]:
+def omit_default_properties(raw: Mapping[str, Any]) -> tuple[tuple[str, Any], ...]:
     """Return the properties sorted by name, without the newer ones that have their default values.
 
     The result is what gets stored. After a failed upgrade, the previous release reads the stored properties, and

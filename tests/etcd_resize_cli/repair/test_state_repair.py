@@ -39,6 +39,7 @@ from etcd_resize_cli.repair.state_rebuild import (
     rebuild_member_record,
     rebuild_state,
 )
+from etcd_resize_cli.repair.state_repair import StoredState
 from etcd_resize_cli.templates import TemplateEvaluator
 from tests.support import events
 from tests.support.fake_stack import FakeStack
@@ -104,6 +105,18 @@ def test_settings_are_rebuilt_from_template_and_stack_parameters() -> None:
     assert settings.domain == "etcd.internal"
     assert properties["ServiceToken"] == events.FUNCTION_ARN
     assert all(isinstance(value, str) for value in properties.values())
+
+
+def test_rebuilt_settings_omit_the_defaults_that_the_function_omits() -> None:
+    """Otherwise, the function would not recognize a rollback to these settings."""
+    image = {"RootDeviceName": "/dev/xvda", "Architecture": "arm64"}
+    stored_state = Mock(_settings_properties=build_deployed_template().evaluate_settings())
+    stored_state._stack = Mock(id=events.STACK_ID, get_output=lambda _: "3.6.17")
+    stored_state._account.client("ec2").describe_images.return_value = {"Images": [image]}
+    stored_state._download_base_user_data.return_value = ()
+    StoredState._rebuild_settings(stored_state)
+    written = dict(stored_state._write_json.call_args.args[1]["properties"])
+    assert "RestoreLeases" in stored_state._settings_properties.keys() - written.keys()
 
 
 def test_rebuilt_member_records_and_state_match_the_originals() -> None:
