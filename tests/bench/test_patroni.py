@@ -26,10 +26,10 @@ def test_renewal_gap_is_attributed_to_the_phase_in_which_it_ends() -> None:
     ]
     records.append({"at": 36, "cluster": "db-0", "node": "db-0-0", "what": "demoted", "mode": "offline"})
     assert summarize_phase("a", 20, 31.5, records) == PhaseResult(
-        "a", 11.5, 2, 4, gap=25, late=0, regained=0, demotions=1
+        "a", 11.5, 2, 4, longest_gap=25, longest_loop_delay=0, regained=0, demotions=1
     )
     assert summarize_phase("b", 37, 38, records) == PhaseResult(
-        "b", 1, 0, 0, gap=0, late=0, regained=0, demotions=0
+        "b", 1, 0, 0, longest_gap=0, longest_loop_delay=0, regained=0, demotions=0
     )
 
 
