@@ -16,7 +16,7 @@ DEFAULT_VCPU_QUOTA = 1000
 DEFAULT_IMAGE_SIZE_GIB = 8
 GET_SERVICE_QUOTA_TARGET = b"ServiceQuotasV20190624.GetServiceQuota"
 VCPUS_BY_INSTANCE_SIZE = {"xlarge": 4, "2xlarge": 8, "4xlarge": 16}
-"""The number of vCPUs by instance size. Smaller sizes have two, except that a non-burstable medium has one."""
+"""The number of vCPUs by instance size. Smaller sizes have one or two."""
 
 launch_lock = threading.Lock()
 """The lock that is held from the quota check to the launch, so that parallel launches cannot exceed the quota."""
@@ -43,7 +43,8 @@ def read_control_number(control_dir: Path, file_name: str, default: int) -> int:
 def get_vcpu_count(instance_type: str) -> int:
     """Return the number of vCPUs of an instance type."""
     family, _, size = instance_type.partition(".")
-    if size == "medium" and not family.startswith("t"):
+    is_small_t2 = family == "t2" and size in {"nano", "micro", "small"}
+    if is_small_t2 or (size == "medium" and not family.startswith("t")):
         return 1
     return VCPUS_BY_INSTANCE_SIZE.get(size, 2)
 
