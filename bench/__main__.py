@@ -18,8 +18,8 @@ from rich.console import Console
 
 from bench.commands import measure_resize_commands
 from bench.page import render_tables
-from bench.results import summarize_commands, summarize_growths
-from bench.rounds import measure_growths
+from bench.results import summarize_command_measurements, summarize_growth_measurements
+from bench.rounds import measure_cluster_growths
 from playground.client import commands
 from playground.client.local import Playground
 from playground.host import tools
@@ -34,7 +34,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def run_benchmark(options: argparse.Namespace, console: Console) -> int:
-    """Take the measurements, write the result file, print the tables, and return the exit status."""
+    """Measure the resize commands and the growth of clusters, write the result file, and print the tables.
+
+    The working directory is deleted before and after the run. Return 0 if every performance goal is reached, and 1
+    otherwise.
+    """
     echo = make_progress_printer(console)
     shutil.rmtree(options.directory, ignore_errors=True)
     growths: list[dict[str, Any]] = []
@@ -47,16 +51,16 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
             echo(RESIZE_LINE.format(**resize))
         if options.rounds:
             playground.package()
-        for growth in measure_growths(playground, options.directory, dict(options.rounds), echo):
+        for growth in measure_cluster_growths(playground, options.directory, dict(options.rounds), echo):
             growths.append(growth)
             echo(GROWTH_LINE.format(**growth))
         etcd = playground.default_etcd_version
-    output = summarize_growths(growths) | {
+    output = summarize_growth_measurements(growths) | {
         "day": time.strftime("%Y-%m-%d"),
-        "machine": describe_machine(),
+        "machine": describe_host_hardware(),
         "etcd": etcd,
     }
-    output["commands"] = summarize_commands(resizes) if resizes else None
+    output["commands"] = summarize_command_measurements(resizes) if resizes else None
     options.result.parent.mkdir(parents=True, exist_ok=True)
     options.result.write_text(json.dumps(output, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
     shutil.rmtree(options.directory)
@@ -77,7 +81,7 @@ def make_progress_printer(console: Console) -> Callable[[str], None]:
     return print_progress
 
 
-def describe_machine() -> str:
+def describe_host_hardware() -> str:
     """Return a description of this machine's cores, CPU model and memory."""
     cpu_info = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
     models = (line.partition(": ")[2] for line in cpu_info if line.startswith("model name"))

@@ -66,7 +66,7 @@ class Writers:
 
 @contextmanager
 def run_writers(urls: Sequence[str], client_bundle: ClientBundleLoader) -> Iterator[Writers]:
-    """Let clients write to a cluster during the ``with`` block."""
+    """Start several clients that write to a cluster continuously, and stop them at the end of the ``with`` block."""
     with closing(Connections(client_bundle)) as connections:
         writers = Writers(urls, connections)
         try:

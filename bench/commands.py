@@ -18,9 +18,10 @@ TARGET_SIZES = ("2", "1")
 
 
 def measure_resize_commands(playground: Playground, rounds: int) -> Iterator[dict[str, Any]]:
-    """Yield the time that each command takes to resize to all ``TARGET_SIZES``, once per round.
+    """Measure how long `sam deploy` and `etcd-resize resize` each take to grow a cluster to two members and back.
 
-    The playground must have a build that has not been packaged yet.
+    Yield one measurement for each command in each round. The function creates its own stack, and deletes that stack
+    at the end. The playground must have a build that has not been packaged yet.
     """
     created = playground.deploy(STACK_NAME, {"ClusterSize": TARGET_SIZES[-1]})
     if not created.ok:
@@ -43,6 +44,9 @@ def measure_resize_commands(playground: Playground, rounds: int) -> Iterator[dic
 
 
 def _get_child_cpu_seconds() -> float:
-    """Return the CPU time of the child processes that have exited. This excludes the playground, which still runs."""
+    """Return the total CPU time of the child processes that have exited.
+
+    The playground's server is not included, because it is still running.
+    """
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime

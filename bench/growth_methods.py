@@ -41,8 +41,11 @@ class GrowthMethod(Protocol):
         """Remove the members that ``grow`` has added."""
 
 
-def wait_for_cluster(gateway: EtcdClient, condition: Callable[[ClusterView], bool]) -> None:
-    """Poll the cluster until its view satisfies ``condition``, ignoring retryable errors."""
+def wait_for_cluster_condition(gateway: EtcdClient, condition: Callable[[ClusterView], bool]) -> None:
+    """Poll the etcd cluster until its state satisfies ``condition``, and ignore retryable errors meanwhile.
+
+    Raise TimeoutError after ``STEP_TIMEOUT_SECONDS``.
+    """
 
     def is_condition_met() -> bool:
         with suppress(Retryable):

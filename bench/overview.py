@@ -42,7 +42,10 @@ class ResponseReplayer:
         self._calls: list[tuple[float, float]] = []
 
     def replay_response(self, session: URLLib3Session, request: Any) -> AWSResponse:
-        """Return the recorded response to a request after the delay, and record it first if the request is new."""
+        """Return the recorded response to an AWS request after the simulated network delay.
+
+        A request that has not been seen before is sent to the playground, and its response is recorded.
+        """
         begin, key = time.monotonic(), (request.method, request.url, request.body)
         if key not in self._responses:
             response = self._send(session, request)
@@ -55,7 +58,11 @@ class ResponseReplayer:
         )
 
     def measure_command(self, subcommand: str, delay: float, clusters: int = 1) -> SimpleNamespace:
-        """Run a subcommand, and return its duration, its number of API calls, and the longest sequential chain."""
+        """Run an ``etcd-resize`` subcommand against recorded AWS responses that each take ``delay`` seconds.
+
+        Return the duration, the number of API calls, and the length of the longest chain of calls that do not
+        overlap in time. Raise RuntimeError if the subcommand fails.
+        """
         self._delay, self._calls, list_stacks = delay, [], stacks.list_stacks
         with (
             patch.object(URLLib3Session, "send", autospec=True, side_effect=self.replay_response),
@@ -73,7 +80,10 @@ class ResponseReplayer:
 
 
 def main() -> int:
-    """Print the measurements. Return 1 if listing ten clusters takes more than twice as long as listing one."""
+    """Measure ``etcd-resize list`` and ``etcd-resize status`` with simulated network latency, and print the results.
+
+    Return 1 if listing ten clusters takes more than twice as long as listing one.
+    """
     with Playground(tools.ROOT / ".playground/overview", network="127.94", port=0) as playground:
         playground.build()
         playground.package()

@@ -33,7 +33,7 @@ GROWTH_TABLE_HEADER = (
 
 
 def render_growth_table(result: Mapping[str, Any]) -> list[str]:
-    """Return the Markdown lines of the table that compares the stack with the script."""
+    """Return a Markdown table that compares adding members through a stack update with adding them by a bare script."""
     rows = [
         (
             f"{row['megabytes']} MB",
@@ -50,7 +50,7 @@ def render_growth_table(result: Mapping[str, Any]) -> list[str]:
 
 
 def render_command_table(result: Mapping[str, Any]) -> list[str]:
-    """Return the Markdown lines of the table that compares the two resize commands."""
+    """Return a Markdown table that compares the durations of `sam deploy` and `etcd-resize resize`."""
     commands = result["commands"]
     rows = [
         (f"`{tool}`", str(commands["rounds"]), f"{row['seconds']:.1f}", f"{row['processor_seconds']:.1f}")
@@ -73,7 +73,10 @@ def _render_table(
 
 
 def render_tables(result: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Return the lines of each table that has measurements, by the marker that precedes the table on the page."""
+    """Render the benchmark results as Markdown tables, keyed by the HTML comment that marks each table's position.
+
+    A table without measurements is left out.
+    """
     sections = (
         (GROWTH_TABLE_MARKER, "growths", render_growth_table),
         (COMMAND_TABLE_MARKER, "commands", render_command_table),
@@ -91,7 +94,7 @@ def replace_between_markers(
 
 
 def main() -> int:
-    """Replace the tables in docs/bench.md, and leave the rest of the page unchanged."""
+    """Replace the tables in docs/bench.md with the results of the last benchmark run."""
     text = PAGE_FILE.read_text(encoding="utf-8")
     for marker, table in render_tables(json.loads(RESULT_FILE.read_text(encoding="utf-8"))).items():
         text = replace_between_markers(text, table, marker)

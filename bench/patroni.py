@@ -27,7 +27,7 @@ from typing import IO, Any, TypeAlias
 import yaml
 from rich.console import Console
 
-from bench.__main__ import describe_machine, make_progress_printer
+from bench.__main__ import describe_host_hardware, make_progress_printer
 from playground.client import commands
 from playground.client.account import PlaygroundError
 from playground.client.local import Playground
@@ -96,7 +96,10 @@ class PhaseResult:
 def summarize_phase(
     name: str, started_at: float, finished_at: float, records: Sequence[Record]
 ) -> PhaseResult:
-    """Compute the measurements of one change from the Patroni records since ``started_at``."""
+    """Compute the statistics of Patroni's lock renewals and demotions during one change to the etcd cluster.
+
+    All Patroni log records since ``started_at`` count, including those after the change has finished.
+    """
     recent = [record for record in records if record["at"] >= started_at]
     attempts = [record for record in recent if "seconds" in record]
     event_counts = Counter(record["what"] for record in recent)
@@ -202,7 +205,10 @@ class PatroniLoad:
         return self._records
 
     def wait_for_lock_renewals(self, seconds: float = SETTLE_TIMEOUT_SECONDS) -> bool:
-        """Wait until every cluster has renewed its lock once more. Return False after the timeout."""
+        """Wait until every Patroni cluster has renewed its leader lock once more.
+
+        Return True on success, or False if ``seconds`` pass first.
+        """
         record_count = len(self.read_records())
 
         def have_all_renewed() -> bool:
@@ -232,12 +238,12 @@ class Scenario:
     def __init__(self, playground: Playground, folder: Path) -> None:
         self.playground, self._bundle = playground, folder / "etcd-client"
         self._world = World(playground, "etcd")  # Use the stack name from docs/clients.md.
-        self._version = playground.format_etcd_version(tools.SUPPORTED_ETCD_VERSIONS[0])
+        self._version = playground.format_etcd_version_parameter(tools.SUPPORTED_ETCD_VERSIONS[0])
         self._world.resize(1, EtcdVersion=self._version, **PRODUCTION_PARAMETERS)
         self.download_client_bundle()
 
     def download_client_bundle(self) -> None:
-        """Download the client bundle into the files that Patroni reads for each new connection."""
+        """Download the current CA certificate, client certificate and key into the files that Patroni reads."""
         self._world.client_bundle = client_bundle.create_bundle_loader(self.playground, self._world.stack)
         if bundle := self._world.client_bundle():
             client_bundle.write_bundle_files(bundle, self._bundle)
@@ -248,13 +254,13 @@ class Scenario:
         return BY_NAME.replace(DOCUMENTED_BUNDLE_FOLDER, str(self._bundle))
 
     def invoke_maintenance(self, action: str, **event: str) -> None:
-        """Invoke the maintenance function with an action, as ``etcd-resize user`` and the schedule do."""
+        """Invoke the stack's maintenance Lambda function with an action, such as "add-user" or "defragment"."""
         self.playground.invoke_function(
             self._world.stack, "Watch/ClusterMaintenance", {"action": action, **event}
         )
 
     def enable_authentication(self, clusters: Sequence[str]) -> dict[str, dict[str, str]]:
-        """Add etcd users, enable authentication, and return the login of each cluster.
+        """Create etcd users, enable authentication, and return the user name and password for each Patroni cluster.
 
         A third of the clusters get their own user, and the others share one.
         """
@@ -267,7 +273,10 @@ class Scenario:
         return {cluster: logins.get(cluster, logins["shared"]) for cluster in clusters}
 
     def build_etcd3_settings(self, cluster: int, members: int) -> dict[str, Any]:
-        """Return one cluster's ``etcd3`` settings, with the hosts rotated to spread clusters over the members."""
+        """Return the ``etcd3`` section of Patroni's configuration for the Patroni cluster with this number.
+
+        The list of hosts is rotated, so that the Patroni clusters spread their connections over the etcd members.
+        """
         configuration: dict[str, Any] = yaml.safe_load(self.etcd3_yaml)["etcd3"]
         hosts, first = configuration["hosts"], cluster % members
         return {**configuration, "hosts": [*hosts[first:], *hosts[:first]]}
@@ -277,11 +286,14 @@ class Scenario:
         if len(self._fetch_health_report()["members"]) < members:
             self._world.resize(members)
 
-    def build_changes(self, settle: Callable[[], object]) -> dict[str, Callable[[], object]]:
-        """Return the functions that change etcd, by name. ``settle`` waits until all locks have been renewed."""
+    def build_etcd_operations(self, settle: Callable[[], object]) -> dict[str, Callable[[], object]]:
+        """Map the name of each etcd operation, such as a resize or an outage, to a function that runs it.
+
+        ``settle`` must wait until all Patroni clusters have renewed their leader locks.
+        """
         resize, (_, second, third) = (
             self._world.resize,
-            map(self.playground.format_etcd_version, tools.SUPPORTED_ETCD_VERSIONS),
+            map(self.playground.format_etcd_version_parameter, tools.SUPPORTED_ETCD_VERSIONS),
         )
 
         def rotate_ca() -> None:
@@ -290,7 +302,11 @@ class Scenario:
                 self.download_client_bundle()
 
         def freeze_and_restart_members(*numbers: int, seconds: int = 0) -> None:
-            """Freeze these members for ``seconds``, or else until all clusters have noticed, and restart them."""
+            """Freeze the etcd members with these numbers, restart them, and wait until the etcd cluster is healthy.
+
+            The members stay frozen for ``seconds``. If ``seconds`` is 0, they stay frozen until all Patroni
+            clusters have renewed their locks.
+            """
             lost = [self._world.get_machine(number) for number in numbers]
             for instance in lost:
                 self.playground.pause(instance)
@@ -302,7 +318,7 @@ class Scenario:
                 self.playground.restart(instance)
             wait_until(lambda: self._fetch_health_report()["state"] == "healthy", "etcd is healthy")
 
-        def lose_zone() -> None:
+        def simulate_zone_outage() -> None:
             leader = self._find_leader_number()
             freeze_and_restart_members(*((2, 5) if leader in {2, 5} else (1, 4)))
 
@@ -310,7 +326,7 @@ class Scenario:
             "nothing": settle,
             "1 → 3 members": partial(resize, 3),
             "3 → 5 members": partial(resize, 5),
-            "a zone with two of five members is lost": lose_zone,
+            "a zone with two of five members is lost": simulate_zone_outage,
             "5 → 3 members": partial(resize, 3),
             "all members are replaced": partial(resize, 3, Members="green"),
             "etcd 3.5 → 3.6": partial(resize, 3, Members="blue", EtcdVersion=second),
@@ -336,7 +352,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def run_benchmark(options: argparse.Namespace, console: Console) -> int:
-    """Apply the selected changes to etcd, print the measurements of each, and return the exit status."""
+    """Run Patroni clusters against an etcd stack, change that stack, and print how each change affects Patroni.
+
+    Return 1 if any PostgreSQL primary was demoted, and 0 otherwise.
+    """
     echo = make_progress_printer(console)
     shutil.rmtree(options.directory, ignore_errors=True)
     phases = list[PhaseResult]()
@@ -361,7 +380,7 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
             nodes[-1].start()
         dynamic = {**PATRONI_INTERVALS, "failsafe_mode": options.failsafe}
         names = options.changes or [
-            name for name in scenario.build_changes(print) if name != NO_QUORUM_CHANGE
+            name for name in scenario.build_etcd_operations(print) if name != NO_QUORUM_CHANGE
         ]
         for members in (1, 3):
             changes = [name for name in names if (name in SINGLE_MEMBER_CHANGES) == (members == 1)]
@@ -381,7 +400,7 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
             echo(f"{options.clusters} clusters are running")
             for name in changes:
                 started_at = time.time()
-                scenario.build_changes(load.wait_for_lock_renewals)[name]()
+                scenario.build_etcd_operations(load.wait_for_lock_renewals)[name]()
                 finished_at = time.time()
                 load.wait_for_lock_renewals()
                 phases.append(summarize_phase(name, started_at, finished_at, load.read_records()))
@@ -390,7 +409,7 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
         demoted = sum(node.was_demoted() for node in nodes)
     console.print(
         "",
-        describe_machine(),
+        describe_host_hardware(),
         "",
         *render_table(phases),
         "",

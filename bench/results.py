@@ -16,23 +16,29 @@ MAX_SAM_TO_COMMAND_RATIO = 1.35
 """sam may take at most this many times as long as ``etcd-resize``."""
 
 
-def summarize_growths(measurements: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """Return the summary of all growth measurements, for ``result.json`` and docs/bench.md.
+def summarize_growth_measurements(measurements: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Summarize how long adding members took with a stack update and with a bare script, for each amount of data.
 
-    The key ``growths`` compares the medians of both methods for each amount of data.
+    The key ``growths`` holds the medians of both methods, and ``measured`` holds the raw measurements. The summary
+    is used for ``result.json`` and docs/bench.md.
     """
     amounts = dict.fromkeys(growth["megabytes"] for growth in measurements)
     return {
         "growths": [
-            _compare_methods([growth for growth in measurements if growth["megabytes"] == megabytes])
+            _compare_stack_with_script(
+                [growth for growth in measurements if growth["megabytes"] == megabytes]
+            )
             for megabytes in amounts
         ],
         "measured": list(measurements),
     }
 
 
-def summarize_commands(measurements: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """Return the median times of both resize commands, their ratio, and whether the goal is reached."""
+def summarize_command_measurements(measurements: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return the median durations of `sam deploy` and `etcd-resize resize`, and the ratio between them.
+
+    The key ``reached`` tells whether the ratio is at most ``MAX_SAM_TO_COMMAND_RATIO``.
+    """
     medians = {
         tool: {
             field: round(
@@ -51,8 +57,12 @@ def summarize_commands(measurements: Sequence[Mapping[str, Any]]) -> dict[str, A
     }
 
 
-def _compare_methods(growths: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
-    """Return the medians of the script and the stack for one amount of data, and whether the goals are reached."""
+def _compare_stack_with_script(growths: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Compare the median duration and write latency of adding members by a stack update and by a bare script.
+
+    All measurements must be for the same amount of data. The key ``reached`` tells whether the stack update meets
+    its performance goals.
+    """
 
     def select_values(method: str, field: str) -> list[float]:
         return [growth[field] for growth in growths if growth["way"] == method]

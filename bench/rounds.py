@@ -19,10 +19,14 @@ from playground.load.world import World
 STACK_PARAMETERS = {"TimeoutSeconds": "600", "QuotaBackendBytes": str(4 * 1024**3)}
 
 
-def measure_growths(
+def measure_cluster_growths(
     playground: Playground, folder: Path, rounds: Mapping[int, int], echo: Callable[[str], None]
 ) -> Iterator[dict[str, Any]]:
-    """Yield each measurement as soon as it finishes. ``rounds`` maps megabytes of data to the number of rounds."""
+    """Grow a cluster from three to five members, alternately by a stack update and by a bare script.
+
+    Yield each measurement as soon as it finishes. ``rounds`` maps megabytes of data to the number of rounds. A new
+    stack is created for each amount of data.
+    """
     for megabytes, round_count in rounds.items():
         echo(f"creating a cluster with {megabytes} MB")
         world = World(playground, f"etcd-{megabytes}")

@@ -14,7 +14,7 @@ from bench.growth_methods import (
     STEP_TIMEOUT_SECONDS,
     TARGET_SIZE,
     GrowthMeasurement,
-    wait_for_cluster,
+    wait_for_cluster_condition,
 )
 from etcd_resize.certificates.authority import CA_DOCUMENT
 from etcd_resize.certificates.pki import CaKeyPair
@@ -41,7 +41,7 @@ class ScriptMethod:
         self._members: dict[Identity, EtcdProcess] = {}
 
     def grow(self) -> GrowthMeasurement:
-        """Add etcd processes until the cluster has ``TARGET_SIZE`` voters, and return the measurement."""
+        """Add etcd processes up to ``TARGET_SIZE`` voters under load, and measure the duration and write latency."""
         world = self._world
         with world.connect() as gateway, clients.run_writers(world.endpoints, world.client_bundle) as writers:
             # Each new etcd gets an initial cluster that ends with itself. It is not a member yet, so it exits as
@@ -60,7 +60,7 @@ class ScriptMethod:
             )
             for identity, member in self._members.items():
                 self._join_member(gateway, identity.peer_url, member)
-            wait_for_cluster(gateway, lambda view: has_healthy_voters(view, TARGET_SIZE))
+            wait_for_cluster_condition(gateway, lambda view: has_healthy_voters(view, TARGET_SIZE))
             return writers.finish_measurement()
 
     def shrink(self) -> None:
@@ -99,7 +99,7 @@ class ScriptMethod:
             member.process.terminate()
             member.process.wait()
             member.start()
-        wait_for_cluster(gateway, lambda view: _get_member_by_peer_url(view, url).health.serving)
+        wait_for_cluster_condition(gateway, lambda view: _get_member_by_peer_url(view, url).health.serving)
         _retry_until_accepted(gateway, lambda view: gateway.promote(_get_member_by_peer_url(view, url)))
 
 
@@ -108,14 +108,14 @@ def _remove_member(gateway: EtcdClient, url: str, view: ClusterView) -> None:
 
 
 def _read_etcd_environment(world: World) -> dict[str, str]:
-    """Return etcd's environment variables on the stack's first machine."""
+    """Return the ``ETCD_*`` and Go runtime environment variables of the etcd process on the stack's first machine."""
     environment = Path(f"/proc/{world.machines[0].pid}/environ").read_text(encoding="utf-8")
     variables = (line.partition("=") for line in environment.split("\0"))
     return {name: value for name, _, value in variables if name.startswith(("ETCD_", "GO"))}
 
 
 def _download_ca(world: World) -> CaKeyPair:
-    """Return the certificate authority of the stack's cluster."""
+    """Download the certificate and the private key of the cluster's CA from the stack's S3 bucket."""
     response = world.playground.client("s3").get_object(
         Bucket=get_bucket_name(world.playground, world.stack), Key=f"{world.stack}/{CA_DOCUMENT}"
     )
@@ -130,7 +130,7 @@ def _retry_until_accepted(gateway: EtcdClient, change: Callable[[ClusterView], N
         change(view)
         return True
 
-    wait_for_cluster(gateway, try_change)
+    wait_for_cluster_condition(gateway, try_change)
 
 
 def _get_member_by_peer_url(view: ClusterView, url: str) -> Member:

@@ -85,7 +85,7 @@ def write_keys(url: str, numbers: range, value_bytes: int) -> None:
 
 
 def sum_anonymous_memory(processes: Path) -> int:
-    """Return the bytes that the processes of a control group have allocated, without the page cache."""
+    """Return the total anonymous memory, in bytes, of the processes that a ``cgroup.procs`` file lists."""
     pages = 0
     for process in processes.read_text(encoding="ascii").split():
         with suppress(OSError):  # the process has just exited
@@ -94,8 +94,11 @@ def sum_anonymous_memory(processes: Path) -> int:
     return pages * os.sysconf("SC_PAGE_SIZE")
 
 
-def measure_check(snapshot: Path, version: str, memory_mb: int) -> tuple[int, float, str]:
-    """Check a snapshot in a new process. Return its peak memory in bytes, its CPU time, and its result."""
+def measure_snapshot_check(snapshot: Path, version: str, memory_mb: int) -> tuple[int, float, str]:
+    """Verify an etcd snapshot in a subprocess whose memory is limited to ``memory_mb``.
+
+    Return the peak memory in bytes, the CPU time in seconds, and the result message of the verification.
+    """
     from tests.support.memory_limit import create_memory_cgroup  # noqa: PLC0415 - the measured process must not load pytest
 
     command = [sys.executable, "-m", "bench.snapshot_check", f"--check={snapshot}"]
@@ -114,19 +117,25 @@ def measure_check(snapshot: Path, version: str, memory_mb: int) -> tuple[int, fl
 
 
 def check_snapshot(snapshot: Path, program: Path, memory_mb: int) -> str:
-    """Restore and read a copy of the snapshot as the function does, and describe the result."""
+    """Restore a copy of an etcd snapshot and read its keys, with the code of the snapshot check Lambda function.
+
+    Return a message with the number of keys, or with the reason why the check has failed.
+    """
     limits = snapshot_check.Limits(time.monotonic() + TIMEOUT_SECONDS, memory_mb)
     with tempfile.TemporaryDirectory(prefix="bench-") as folder:
         copy = Path(shutil.copy(snapshot, folder))
         try:
             with snapshot_check.run_etcd_on_snapshot(copy, program.parent, limits) as etcd:
-                return f"checked {etcd.read_contents(0).keys:,} keys"
+                return f"checked {etcd.read_keyspace_summary(0).keys:,} keys"
         except Refused as refusal:
             return str(refusal)
 
 
-def measure_series(version: str, memory_mb: int, value_bytes: int, counts: Sequence[int]) -> None:
-    """Print a row for each number of keys, up to the first one that cannot be checked."""
+def measure_growing_snapshots(version: str, memory_mb: int, value_bytes: int, counts: Sequence[int]) -> None:
+    """Fill an etcd to each of the key ``counts`` in turn, and measure the verification of a snapshot at each count.
+
+    Print a Markdown table row for each measurement. Stop after the first snapshot whose verification fails.
+    """
     program = tools.find_etcd(version)
     with tempfile.TemporaryDirectory(prefix="bench-") as folder, run_etcd(program, Path(folder)) as url:
         snapshot = Path(folder, "snapshot.db")
@@ -140,7 +149,7 @@ def measure_series(version: str, memory_mb: int, value_bytes: int, counts: Seque
                 str(snapshot),
             ]
             subprocess.run(save, check=True, capture_output=True)
-            peak, seconds, result = measure_check(snapshot, version, memory_mb)
+            peak, seconds, result = measure_snapshot_check(snapshot, version, memory_mb)
             print(
                 f"| {count:,} | {value_bytes:,} | {snapshot.stat().st_size / 1e9:.2f} | {peak / MEGABYTE:.0f}"
                 f" | {seconds:.0f} | {seconds * max(1, MB_PER_VCPU / memory_mb):.0f} | {result} |",
@@ -151,7 +160,10 @@ def measure_series(version: str, memory_mb: int, value_bytes: int, counts: Seque
 
 
 def main() -> None:
-    """Print the measurements as a Markdown table."""
+    """Measure the memory and CPU time that verifying snapshots of various sizes takes, and print a Markdown table.
+
+    With ``--check``, verify a single snapshot and print the result instead.
+    """
     parser = argparse.ArgumentParser(prog="python -m bench.snapshot_check", description=__doc__)
     parser.add_argument(
         "--etcd", default=tools.DEFAULT_ETCD_VERSION, help="the version of etcd (default: %(default)s)"
@@ -171,7 +183,9 @@ def main() -> None:
     print("| keys | bytes per value | snapshot, GB | peak memory, MB | CPU time, s | on Lambda, s | result |")
     print("| --- " * 7 + "|", flush=True)
     for value_bytes in [options.value_bytes] if options.value_bytes else SERIES:
-        measure_series(options.etcd, options.memory, value_bytes, options.keys or SERIES[value_bytes])
+        measure_growing_snapshots(
+            options.etcd, options.memory, value_bytes, options.keys or SERIES[value_bytes]
+        )
 
 
 if __name__ == "__main__":

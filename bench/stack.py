@@ -10,7 +10,7 @@ from bench.growth_methods import (
     STEP_TIMEOUT_SECONDS,
     TARGET_SIZE,
     GrowthMeasurement,
-    wait_for_cluster,
+    wait_for_cluster_condition,
 )
 from playground.client.account import PlaygroundError
 from playground.host.waiting import wait_until
@@ -31,7 +31,11 @@ class StackMethod:
         self._world = world
 
     def grow(self) -> GrowthMeasurement:
-        """Update the stack to ``TARGET_SIZE`` members, and return the measurement."""
+        """Update the stack to ``TARGET_SIZE`` members under load, and measure the duration and write latency.
+
+        The measurement starts when all new instances have installed etcd. Raise PlaygroundError if the update
+        fails.
+        """
         world = self._world
         with (
             world.inject_fault("boot-seconds", str(BOOT_SECONDS)),
@@ -40,14 +44,14 @@ class StackMethod:
         ):
             world.start_deploy(TARGET_SIZE)
             wait_until(
-                lambda: self._count_installed_machines() == TARGET_SIZE,
+                lambda: self._count_machines_with_etcd_installed() == TARGET_SIZE,
                 "all instances are ready",
                 STEP_TIMEOUT_SECONDS,
             )
             writers.start_measurement()
-            wait_for_cluster(gateway, lambda view: has_healthy_voters(view, TARGET_SIZE))
+            wait_for_cluster_condition(gateway, lambda view: has_healthy_voters(view, TARGET_SIZE))
             growth = writers.finish_measurement()
-        if (status := world.wait_until_idle()) != "UPDATE_COMPLETE":
+        if (status := world.wait_for_stack_operation()) != "UPDATE_COMPLETE":
             raise PlaygroundError(f"{world.stack} is in {status}: {world.failure_reason}")
         return growth
 
@@ -67,7 +71,7 @@ class StackMethod:
         for version in versions:
             s3.delete_object(Bucket=name, Key=version["Key"], VersionId=version["VersionId"])
 
-    def _count_installed_machines(self) -> int:
+    def _count_machines_with_etcd_installed(self) -> int:
         return sum(
             (machine.folder / "root" / CONFIG_DIR / "state").exists() for machine in self._world.machines
         )

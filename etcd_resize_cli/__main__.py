@@ -114,7 +114,10 @@ def build_parser() -> argparse.ArgumentParser:
     subcommands = root_parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
 
     def command(name: str, description: str) -> argparse.ArgumentParser:
-        """Add a subcommand. scripts/interface finds the subcommands by searching for calls of this function."""
+        """Add a subcommand to the parser, and return the subcommand's own parser.
+
+        Do not rename this function: scripts/interface searches the source for its calls to find the subcommands.
+        """
         subparser = _add_subparser(subcommands, common, name, description)
         subparser.set_defaults(command=name.replace("-", "_"))
         return subparser
@@ -243,10 +246,13 @@ def _add_list_options(list_parser: argparse.ArgumentParser) -> None:
     list_parser.add_argument("--json", action="store_true", help="print the list as JSON")
 
 
-def _make_action_adder(
+def _make_action_subparser_factory(
     command: argparse.ArgumentParser, common: argparse.ArgumentParser
 ) -> Callable[[str, str], argparse.ArgumentParser]:
-    """Return a function that adds an action, such as ``client add``, with the ``common`` options."""
+    """Give a subcommand a required ACTION argument, and return a function that adds one action's parser.
+
+    An example of an action is ``add`` in ``etcd-resize client add``. Each action accepts the ``common`` options.
+    """
     actions = command.add_subparsers(title="actions", metavar="ACTION", dest="action", required=True)
     return partial(_add_subparser, actions, common)
 
@@ -264,7 +270,7 @@ def _add_subparser(
 
 def _add_client_actions(client: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
     """Add the actions of ``etcd-resize client``."""
-    action = _make_action_adder(client, common)
+    action = _make_action_subparser_factory(client, common)
     add = action("add", "issue a certificate, and print the application's settings")
     add.add_argument(
         "--kubernetes",
@@ -285,10 +291,10 @@ def _add_client_actions(client: argparse.ArgumentParser, common: argparse.Argume
     for named_parser in (add, renew, revoke):
         named_parser.add_argument("client", metavar="NAME", help="like orders")
     for issuing_parser in (add, renew):
-        _add_destination_options(issuing_parser, "a secret in Secrets Manager for the files")
+        _add_credential_store_options(issuing_parser, "a secret in Secrets Manager for the files")
 
 
-def _add_destination_options(action: argparse.ArgumentParser, secret_help: str) -> None:
+def _add_credential_store_options(action: argparse.ArgumentParser, secret_help: str) -> None:
     """Add the mutually exclusive options ``--folder`` and ``--secret``, which choose where credentials are stored."""
     group = action.add_mutually_exclusive_group()
     group.add_argument(
@@ -301,7 +307,7 @@ def _add_destination_options(action: argparse.ArgumentParser, secret_help: str) 
 
 def _add_user_actions(user: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
     """Add the actions of ``etcd-resize user``."""
-    action = _make_action_adder(user, common)
+    action = _make_action_subparser_factory(user, common)
     add = action("add", "add a user, and print its settings for Patroni")
     add.add_argument("user", metavar="NAME", help="like orders")
     keys = add.add_mutually_exclusive_group(required=True)
@@ -312,7 +318,7 @@ def _add_user_actions(user: argparse.ArgumentParser, common: argparse.ArgumentPa
     add.add_argument(
         "--certificate", action="store_true", help="also issue a certificate, as client add does"
     )
-    _add_destination_options(
+    _add_credential_store_options(
         add, "a new or empty secret in Secrets Manager for the password, and the certificate's files"
     )
     action("list", "list the users, and what each can read and write")
@@ -348,7 +354,10 @@ def _add_tag_option(command: argparse.ArgumentParser) -> None:
 
 
 def _add_stack_change_options(command: argparse.ArgumentParser) -> None:
-    """Add the options that all commands which change the stack accept. Once set, they stay in effect on the stack."""
+    """Add the options of the commands that change a stack, such as ``--dry-run``, ``--role-arn`` and ``--tag``.
+
+    The role, the tags, the SNS topics and the termination protection remain set on the stack after the command.
+    """
     command.add_argument(
         "--dry-run", action="store_true", help="only print what would change, and what it would cost"
     )
@@ -378,7 +387,10 @@ def _parse_cluster_size(text: str) -> int:
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run a command line, by default that of this process, and return the exit status."""
+    """Run ``etcd-resize`` with the arguments ``argv`` or those of this process, and return the exit status.
+
+    If ``vpc`` or ``connect`` fails, also print a text to stdout that makes the calling shell command fail.
+    """
     if argv is None:
         # Let ``etcd-resize … | head`` end without an error.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
@@ -409,7 +421,10 @@ def _extract_command_name(command_line: Sequence[str]) -> str:
 
 
 def _parse_arguments(command_line: list[str]) -> argparse.Namespace:
-    """Parse the command line, and also accept ``NAME=VALUE`` arguments after an option, which argparse rejects."""
+    """Parse the command line, or exit with a usage error.
+
+    Unlike plain argparse, this function also accepts ``NAME=VALUE`` arguments that follow an option.
+    """
     root_parser = build_parser()
     arguments, unparsed = root_parser.parse_known_args(command_line)
     if unparsed and ("words" not in arguments or any(word.startswith("-") for word in unparsed)):
@@ -421,7 +436,11 @@ def _parse_arguments(command_line: list[str]) -> argparse.Namespace:
 
 
 def _run_command(arguments: argparse.Namespace, command_line: Sequence[str]) -> int:
-    """Run the subcommand and return its exit status. Print expected exceptions as messages without a traceback."""
+    """Run the subcommand, and return its exit status.
+
+    An expected exception is printed without a traceback, and results in the status 1. The commands in
+    ``RECORDED_COMMANDS`` are also recorded in the local command history.
+    """
     record_run: Callable[[str], None] = lambda _: None  # noqa: E731
     try:
         # These imports load boto3, which takes a second. --help and usage errors should not wait for it.

@@ -12,13 +12,13 @@ NON_OPTION_ATTRIBUTES = {"command", "snapshot", "words", "stack", "region", "pro
 """The attributes of the parsed arguments that are positional, or that ``format_global_options`` formats."""
 
 
-def format_with_parameters(arguments: Namespace, overrides: Mapping[str, str]) -> str:
+def format_command_with_parameters(arguments: Namespace, overrides: Mapping[str, str]) -> str:
     """Format the user's ``deploy`` or ``restore`` command with these stack parameters added or changed."""
     unchanged = [word for word in arguments.words if word.partition("=")[0].strip() not in overrides]
     return _format_command(arguments, [*unchanged, *(f"{name}={value}" for name, value in overrides.items())])
 
 
-def format_with_members(arguments: Namespace, members: Sequence[str]) -> str:
+def format_replace_command_for_members(arguments: Namespace, members: Sequence[str]) -> str:
     """Format the user's ``replace`` command so that it replaces only these members."""
     parameters = [word for word in arguments.words if "=" in word]
     return _format_command(Namespace(**{**vars(arguments), "all": False}), [*members, *parameters])

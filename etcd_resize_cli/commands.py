@@ -26,7 +26,7 @@ from etcd_resize_cli import release_files
 from etcd_resize_cli.access import client_certificates, connection, etcd_users
 from etcd_resize_cli.cloud import function_logs, networks, stacks, uploads
 from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stack_failures import find_last_failures, has_later_operation
+from etcd_resize_cli.cloud.stack_failures import find_last_failures, has_operation_after_failures
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
 from etcd_resize_cli.cloud.stacks import (
     ROLLBACK_FAILED_STATUS,
@@ -76,7 +76,10 @@ PARAMETERS_OMITTED_FROM_RESTORE = snapshot_copies.NON_TRANSFERABLE_PARAMETERS - 
 
 
 def status(account: Account, name: str, arguments: Namespace) -> int:
-    """Print the health of the cluster, a table of its members, and the command to run next."""
+    """Print the cluster's health, its members and the command to run next. Return 1 unless it is healthy.
+
+    The options ``--json``, ``--parameters`` and ``--by-prefix`` print other views instead.
+    """
     if arguments.parameters:
         changed = release_template.list_non_default_parameters(
             get_cluster_stack(account, name).parameters, ()
@@ -120,12 +123,15 @@ def status(account: Account, name: str, arguments: Namespace) -> int:
 
 
 def list_clusters(account: Account, _: str, arguments: Namespace) -> int:
-    """Print the clusters of one region, or of all regions."""
+    """Print the clusters of one or all regions. Return 1 if one is not healthy, or a region cannot be listed."""
     return 0 if cluster_list.print_clusters(account, arguments) else 1
 
 
 def record_command_run(account: Account, name: str, command_line: Sequence[str], error: str) -> None:
-    """Record a command line and its error in the history, so that ``status`` does not suggest it again in vain."""
+    """Record a command line and its error message in the stack's local command history.
+
+    ``etcd-resize status`` reads the history, so that it does not suggest a command again that did not help.
+    """
     with suppress(CommandError):  # No region is configured.
         CommandHistory(connection.get_config_folder(account, name)).record_run(command_line, error)
 
@@ -133,9 +139,9 @@ def record_command_run(account: Account, name: str, command_line: Sequence[str],
 def _print_problems_and_advice(
     account: Account, name: str, situation: Situation, arguments: Namespace
 ) -> int:
-    """Print the problems and the command to run next, and return the exit status.
+    """Print the cluster's problems and the command to run next. Return 0 if the cluster is healthy, or else 1.
 
-    If that command was run recently and did not help, print its outcome instead of suggesting it again.
+    If the suggested command was run recently and did not help, print its outcome instead of suggesting it again.
     """
     problems = findings.diagnose_problems(situation)
     for problem in problems:
@@ -151,7 +157,7 @@ def _print_problems_and_advice(
 
 def deploy(account: Account, name: str, arguments: Namespace) -> int:
     """Create the stack, or update it to the release that is installed with this command."""
-    _upload_and_deploy(_build_changer(account, name, arguments), arguments.words)
+    _upload_and_deploy(_build_stack_changer(account, name, arguments), arguments.words)
     return 0
 
 
@@ -173,7 +179,7 @@ def _upload_and_deploy(changer: StackChanger, assignments: Sequence[str]) -> Non
             changer.echo(outdated_notice)
 
 
-def _build_changer(account: Account, name: str, arguments: Namespace) -> StackChanger:
+def _build_stack_changer(account: Account, name: str, arguments: Namespace) -> StackChanger:
     """Build a ``StackChanger`` from the command line options."""
     return StackChanger(
         account,
@@ -189,8 +195,11 @@ def _build_changer(account: Account, name: str, arguments: Namespace) -> StackCh
 
 
 def _build_changer_with_role(account: Account, name: str, arguments: Namespace) -> StackChanger:
-    """Build a ``StackChanger`` from the command line options, and select the service role for the update."""
-    return service_roles.apply_service_role(_build_changer(account, name, arguments))[0]
+    """Build a ``StackChanger`` from the command line options, with the service role that the update should use.
+
+    Raise CommandError if that role is too old for the stack's release.
+    """
+    return service_roles.apply_service_role(_build_stack_changer(account, name, arguments))[0]
 
 
 def resize(account: Account, name: str, arguments: Namespace) -> int:
@@ -207,9 +216,10 @@ def resize(account: Account, name: str, arguments: Namespace) -> int:
 
 
 def _require_healthy_voters(account: Account, stack: Stack) -> None:
-    """Raise CommandError if a voting member is unhealthy, because no new member can join then.
+    """Wait briefly for all voting members to be healthy, and raise CommandError if one is not.
 
-    The provider function would refuse the resize too, but only after the new instances have booted.
+    No new member can join while a voter is unhealthy. The provider function would refuse the resize too, but only
+    after the new instances have booted. The check is skipped if there is no health report.
     """
     down: list[str] = []
 
@@ -278,7 +288,7 @@ def why(account: Account, name: str, _: Namespace) -> int:
     if (
         not stack.is_changing
         and not summary.is_failed_status(stack.status)
-        and has_later_operation(client, name, failures)
+        and has_operation_after_failures(client, name, failures)
     ):
         print("A later change has succeeded, so this failure is resolved:")
     print(failure_report.format_failures(failures) or "Nothing has failed.")
@@ -367,7 +377,7 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     repairs = state_diagnosis.repairs or tuple(
         cluster_repair.plan_cluster_repairs(account, stack, situations.observe_cluster(account, stack))
     )
-    repairs += tuple(cluster_repair.plan_renewal_retry(account, stack))
+    repairs += tuple(cluster_repair.plan_certificate_renewal_retry(account, stack))
     for repair_step in repairs:
         print(f"- {repair_step.description}")
     if state_diagnosis.permanent_loss:
@@ -384,14 +394,16 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
         lost_members = _build_recovery(account, stack, arguments).recover_quorum(health)
     _repair_stack(account, stack, lost_members)
     if recreated:
-        cluster_repair.resume_healing(account, stack, _create_console())
+        cluster_repair.trigger_automatic_replacement(account, stack, _create_console())
     has_acted = bool(
         missing or recreated or repairs or is_recovering or stack.status == ROLLBACK_FAILED_STATUS
     )
-    return _report_repair(account, stack, arguments, has_acted=has_acted)
+    return _print_status_after_repair(account, stack, arguments, has_acted=has_acted)
 
 
-def _report_repair(account: Account, stack: Stack, arguments: Namespace, *, has_acted: bool) -> int:
+def _print_status_after_repair(
+    account: Account, stack: Stack, arguments: Namespace, *, has_acted: bool
+) -> int:
     """Print the state of the cluster after a repair, and what to do next. Return the exit status."""
     name, situation = stack.name, situations.observe_cluster(account, get_cluster_stack(account, stack.id))
     if summary.is_cluster_healthy(situation.report) and not has_acted:
@@ -413,10 +425,11 @@ def _build_recovery(account: Account, stack: Stack, arguments: Namespace) -> Rec
 def _repair_missing_resources(
     account: Account, stack: Stack, inventory: resource_inventory.Inventory, *, needs_confirmation: bool
 ) -> Stack:
-    """Repair damaged resources and recreate deleted ones, and return the refreshed stack.
+    """Fix the stack's damaged resources and recreate its deleted ones, after confirmation. Return the new stack.
 
-    This runs first, because the other repairs need these resources. If only member stacks are missing, they are
-    recreated later, because new members need a quorum to join.
+    Raise CommandError if a damage cannot be repaired. This step runs first, because the other repairs need these
+    resources. If only member stacks are missing, they are recreated later, because new members need a quorum to
+    join.
     """
     for damage in inventory.damages:
         if not damage.problem.command:
@@ -445,7 +458,7 @@ def _repair_stack(account: Account, stack: Stack, lost_members: str) -> None:
     inventory, console = resource_inventory.take_inventory(account, stack), _create_console()
     if stack.status == ROLLBACK_FAILED_STATUS:
         _continue_rollback(
-            account, stack, missing_resources.find_resources_to_skip(account, inventory, stack)
+            account, stack, missing_resources.find_resources_to_skip_in_rollback(account, inventory, stack)
         )
     stack, replacement_parameters = get_cluster_stack(account, stack.name), dict[str, str]()
     if lost_members:
@@ -481,7 +494,7 @@ def snapshot(account: Account, name: str, arguments: Namespace) -> int:
     response = invoke_function(account, stack, "upkeep", {"action": "snapshot"})
     print(response.get("Snapshot") or " ".join(response.values()))
     if arguments.check:
-        _print_response(invoke_function(account, stack, "check", {}))
+        _print_function_response(invoke_function(account, stack, "check", {}))
     return 0
 
 
@@ -512,7 +525,7 @@ def restore(account: Account, name: str, arguments: Namespace) -> int:
             _repair_stack(account, stack, lost_members)
             print(f"{name} has the data of the snapshot.")
         return 0
-    changer = _build_changer(account, name, arguments)
+    changer = _build_stack_changer(account, name, arguments)
     assignments = [*arguments.words, *([f"RestoreLeases={arguments.leases}"] if arguments.leases else [])]
     assignments = snapshot_copies.build_restore_parameters(
         account, arguments.snapshot, assignments, changer.echo
@@ -527,20 +540,23 @@ def restore(account: Account, name: str, arguments: Namespace) -> int:
 
 def defragment(account: Account, name: str, _: Namespace) -> int:
     """Defragment the members one at a time, with the leader last."""
-    _print_response(
+    _print_function_response(
         invoke_function(account, get_cluster_stack(account, name), "upkeep", {"action": "defragment"})
     )
     return 0
 
 
-def _print_response(response: Mapping[str, object]) -> None:
+def _print_function_response(response: Mapping[str, object]) -> None:
     print(*(f"{key}: {value}" for key, value in response.items()), sep="\n")
 
 
-def _check_deletion(stack: Stack, health: findings.HealthReport, obstacle: str) -> None:
-    """Raise CommandError if other members would lose their quorum, or if the last snapshot cannot be taken.
+def _require_safe_deletion(stack: Stack, health: findings.HealthReport, obstacle: str) -> None:
+    """Raise CommandError if the stack cannot be deleted safely.
 
-    Such a deletion would fail halfway, after the Lambda functions that a retry needs have been deleted.
+    A deletion is unsafe if members of other stacks would lose their quorum, or if no last snapshot can be taken.
+
+    ``obstacle`` is the reason why the last snapshot cannot be taken, or empty. An unsafe deletion would fail
+    halfway, after CloudFormation has deleted the Lambda functions that a retry needs.
     """
     if (foreign_members := summary.list_foreign_voters(health)) and not stack.parameters.get(
         "ExistingEndpoints"
@@ -557,12 +573,16 @@ def _check_deletion(stack: Stack, health: findings.HealthReport, obstacle: str) 
 
 
 def delete(account: Account, name: str, arguments: Namespace) -> int:
-    """Delete the stack after confirmation. The provider function takes a last snapshot during the deletion."""
+    """Delete the stack after confirmation, and print the command that restores it from its newest snapshot.
+
+    The provider Lambda function takes a last snapshot during the deletion. ``--without-snapshot`` forces the
+    deletion of a stack that can take no snapshot.
+    """
     stack, console = require_deletable(get_cluster_stack(account, name)), _create_console()
     shares_s3_endpoint = stack.parameters.get("RouteTableIds")
     bucket = stack.outputs.get("SnapshotsBucket", "with the snapshots")
-    health, obstacle = last_snapshot.check_last_snapshot_possible(account, stack)
-    _check_deletion(stack, health, "" if arguments.without_snapshot else obstacle)
+    health, obstacle = last_snapshot.fetch_health_and_snapshot_obstacle(account, stack)
+    _require_safe_deletion(stack, health, "" if arguments.without_snapshot else obstacle)
 
     def try_snapshot() -> str:
         """Take a trial snapshot. Return the error message, or an empty string on success."""
@@ -596,7 +616,7 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
     if not arguments.yes:
         confirm_with_stack_name(name, "delete it", "nothing was deleted")
     if can_take_snapshot and not arguments.without_snapshot:
-        _check_deletion(stack, health, try_snapshot())
+        _require_safe_deletion(stack, health, try_snapshot())
     client = account.client("cloudformation")
     if arguments.without_snapshot:
         members.disable_instance_protection(
@@ -666,9 +686,9 @@ def terraform(account: Account, name: str, arguments: Namespace) -> int:
 
 
 def role(account: Account, name: str, arguments: Namespace) -> int:
-    """Create, update or delete the service role, or print its template.
+    """Create, update or delete CloudFormation's service role, or print its template.
 
-    After a creation or update, print the option for ``sam deploy $(etcd-resize role)``.
+    After a creation or an update, print ``--role-arn ARN``, for use in ``sam deploy $(etcd-resize role)``.
     """
     if arguments.template:
         print(release_files.read_template_text(service_roles.ROLE_TEMPLATE_NAME), end="")

@@ -31,7 +31,10 @@ def get_release_folder() -> Path:
 
 
 def _build_release_from_checkout() -> Path:
-    """Assemble the release from the checkout, reusing a current ``sam build``, and return its folder."""
+    """Build the templates, functions and layers from the source checkout, and return the output folder.
+
+    The output of ``sam build`` is reused if it is up to date. Raise CommandError if the build fails.
+    """
     from layers.build import BuildError  # noqa: PLC0415 - only a checkout has this module
     from scripts import release  # noqa: PLC0415 - only a checkout has this module
 
@@ -42,7 +45,7 @@ def _build_release_from_checkout() -> Path:
         if (built / MAIN_TEMPLATE_NAME).exists():
             release.write_artifacts(built, folder)
         else:
-            release.assemble_artifacts(folder)
+            release.build_and_write_artifacts(folder)
     except BuildError as error:
         raise CommandError(str(error)) from error
     return folder

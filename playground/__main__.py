@@ -25,7 +25,7 @@ from playground.client.account import (
     PlaygroundError,
 )
 from playground.client.local import Playground, destroy_machines, read_state, stop_server
-from playground.client.profiles import PROFILES, apply_profile
+from playground.client.profiles import PROFILES, apply_quota_profile
 from playground.host import tools
 from playground.host.addresses import parse_port
 from playground.host.processes import read_start_time
@@ -145,7 +145,10 @@ def _add_up_parser(subparsers: Subparsers, directory_parser: argparse.ArgumentPa
 
 
 def _run_up_command(options: argparse.Namespace) -> int:
-    """Start the playground, build the stack, and serve the live page until a signal requests a shutdown."""
+    """Start the playground, run `sam build`, and serve the web page that controls the cluster until shutdown.
+
+    SIGINT, SIGTERM and SIGHUP request the shutdown. Raise PlaygroundError if the local AWS exits by itself.
+    """
     # The live page already reports unreachable members.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     from playground.demo.live_page import LivePage  # noqa: PLC0415 - the other commands do not need etcd's and AWS's packages
@@ -162,7 +165,7 @@ def _run_up_command(options: argparse.Namespace) -> int:
         release=options.release,
     )
     print(f"starting the local AWS in {playground.directory} ...", flush=True)
-    with playground, apply_profile(playground.control_dir, options.account):
+    with playground, apply_quota_profile(playground.control_dir, options.account):
         print("building the stack with sam ...", flush=True)
         playground.build()
         _write_environment_file(playground)
@@ -187,7 +190,7 @@ def _write_environment_file(playground: Playground) -> None:
 
 
 def _write_page_url(directory: Path, url: str) -> None:
-    """Write the URL of the live page to a file that only its owner can read."""
+    """Write the URL of the playground's web page to a file that only the current user can read."""
     url_file = directory / PAGE_URL_FILE
     url_file.unlink(missing_ok=True)
     url_file.touch(mode=0o600)
@@ -209,14 +212,16 @@ def _build_shell_exports(playground: Playground) -> list[str]:
 def _format_instructions(playground: Playground, page_url: str) -> str:
     """Return the usage instructions that `up` prints when the playground is ready."""
     etcd_versions = "\n".join(
-        f"  {playground.format_etcd_version(version)}" for version in playground.etcd_binaries
+        f"  {playground.format_etcd_version_parameter(version)}" for version in playground.etcd_binaries
     )
     create_command = "etcd-resize deploy ClusterSize=1"
     # A new cluster gets the default version if EtcdVersion is empty.
     if tools.DEFAULT_ETCD_VERSION not in playground.etcd_binaries:
-        create_command += f" EtcdVersion={playground.format_etcd_version(playground.default_etcd_version)}"
+        create_command += (
+            f" EtcdVersion={playground.format_etcd_version_parameter(playground.default_etcd_version)}"
+        )
     in_vpc_prefix = "".join(
-        f"{shlex.quote(str(_make_relative(Path(program))))} " for program in playground.in_vpc_prefix[:1]
+        f"{shlex.quote(str(_relativize_path(Path(program))))} " for program in playground.in_vpc_prefix[:1]
     )
     return f"""
 The playground is up. To resize the cluster and kill machines, open this page in a browser on this computer:
@@ -225,7 +230,7 @@ The playground is up. To resize the cluster and kill machines, open this page in
 
 Or open another terminal in this folder. Point sam, aws and etcd-resize at the playground, and add etcdctl to PATH:
 
-  source {_make_relative(playground.directory / "environment")}
+  source {_relativize_path(playground.directory / "environment")}
 
 Then create a cluster, resize it, check it, write to it, print why a change failed, and delete it:
 
@@ -242,22 +247,22 @@ Machines can install these versions with etcd-resize deploy EtcdVersion=... For 
 
 {etcd_versions}
 
-Logs are in {_make_relative(playground.directory / "logs")} and in each machine's folder. Ctrl-C stops everything.
+Logs are in {_relativize_path(playground.directory / "logs")} and in each machine's folder. Ctrl-C stops everything.
 """
 
 
 def _format_dns_hint(playground: Playground) -> str:
-    """Return the paragraph of the instructions that explains how to resolve the members' DNS names."""
+    """Return the help text that explains how to resolve the members' DNS names, or why they have none."""
     if not playground.in_vpc_prefix:
         return "The members have no DNS names, because only root can open port 53. The outputs contain IP addresses."
-    shell = shlex.join([str(_make_relative(Path(playground.in_vpc_prefix[0]))), "bash"])
+    shell = shlex.join([str(_relativize_path(Path(playground.in_vpc_prefix[0]))), "bash"])
     example = f"{DEFAULT_STACK_NAME}-1.{DEFAULT_STACK_NAME}.internal"
     return f"""The members have DNS names, such as {example}. To resolve them, start this shell:
 
   {shell}"""
 
 
-def _make_relative(path: Path) -> Path:
+def _relativize_path(path: Path) -> Path:
     """Return the path relative to the working directory, or unchanged if it is outside that directory."""
     working_dir = Path.cwd()
     return path.relative_to(working_dir) if path.is_relative_to(working_dir) else path
@@ -324,7 +329,7 @@ def _add_maintain_parser(subparsers: Subparsers, directory_parser: argparse.Argu
 
 
 def _run_maintain_command(options: argparse.Namespace) -> int:
-    """Invoke a stack's maintenance function, and print its response."""
+    """Invoke a stack's maintenance function to take a snapshot or to defragment etcd, and print the response."""
     playground = Playground.attach(options.directory)
     response = playground.invoke_function(
         options.stack, "Watch/ClusterMaintenance", {"action": options.action}
@@ -374,7 +379,7 @@ def _run_down_command(options: argparse.Namespace) -> int:
     state = read_state(directory)
     if state and _is_process_alive(state["pid"], state["started"]):
         _send_signal(state["pid"], signal.SIGTERM)
-        _wait_for_exit(state["pid"], state["started"])
+        _wait_for_exit_or_kill(state["pid"], state["started"])
     if state and _is_process_alive(state["cloud_pid"], state["cloud_started"]):
         stop_server(
             state["cloud_pid"], lambda: not _is_process_alive(state["cloud_pid"], state["cloud_started"])
@@ -394,7 +399,11 @@ def _run_down_command(options: argparse.Namespace) -> int:
 
 
 def _run_trees_command(_options: argparse.Namespace) -> int:
-    """Build any missing root file systems for container machines, and print the paths of all of them."""
+    """Build the Debian root file systems that container machines boot, and print their paths.
+
+    Existing root file systems are not rebuilt. The Debian packages that the build needs are installed on the host
+    first.
+    """
     rootfs.install_host_packages()
     for release in rootfs.RELEASE_TITLES:
         print(rootfs.ensure_rootfs(release), flush=True)
@@ -407,11 +416,12 @@ def _is_process_alive(pid: int, started: str) -> bool:
 
 
 def _send_signal(pid: int, signal_number: signal.Signals) -> None:
+    """Send a signal to a process, and ignore the error if the process has already exited."""
     with contextlib.suppress(ProcessLookupError):  # The process has just exited.
         os.kill(pid, signal_number)
 
 
-def _wait_for_exit(pid: int, started: str) -> None:
+def _wait_for_exit_or_kill(pid: int, started: str) -> None:
     """Wait for a process to exit, and kill it if it takes longer than SHUTDOWN_TIMEOUT_SECONDS."""
     deadline = time.monotonic() + SHUTDOWN_TIMEOUT_SECONDS
     while _is_process_alive(pid, started):

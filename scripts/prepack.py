@@ -1,4 +1,4 @@
-"""Do once after ``sam build`` the work that every ``sam deploy`` would otherwise repeat.
+"""Zip the output of ``sam build`` and convert its templates to JSON, so that ``sam deploy`` runs faster.
 
     python -m scripts.prepack BUILT-TEMPLATE
 
@@ -23,20 +23,23 @@ FOLDER_PROPERTIES = ("CodeUri", "ContentUri")
 """The properties that name the folder of a function or a layer."""
 
 
-def prepack_template(template: Path) -> None:
-    """Rewrite a built template and its nested templates as JSON, with zip files in place of folders."""
+def zip_code_and_convert_templates_to_json(template: Path) -> None:
+    """Zip the code folders that ``sam build`` wrote, and rewrite its templates as JSON that names the zip files."""
     archives: dict[Path, Path] = {}
-    texts = _rewrite_templates(template, template.parent, archives)
+    texts = _render_templates_with_zip_paths(template, template.parent, archives)
     with ThreadPoolExecutor() as pool:
         list(pool.map(lambda archive: archive.write_bytes(zip_folder(archives[archive])), archives))
     for file, text in texts.items():
         file.write_text(text, encoding="utf-8")
 
 
-def _rewrite_templates(template: Path, build_dir: Path, archives: dict[Path, Path]) -> dict[Path, str]:
-    """Return the new text of a template and of its nested templates by path, with the nested ones first.
+def _render_templates_with_zip_paths(
+    template: Path, build_dir: Path, archives: dict[Path, Path]
+) -> dict[Path, str]:
+    """Return a template and its nested templates as JSON texts by path, with zip files in place of code folders.
 
-    Each zip file that must be created is added to ``archives``, with its source folder.
+    The nested templates come first. No file is written: each zip file that must be created is added to
+    ``archives``, with its source folder.
     """
     # sam does not write short forms.
     document = yaml.load(template.read_text(encoding="utf-8"), yaml.CSafeLoader)
@@ -47,7 +50,7 @@ def _rewrite_templates(template: Path, build_dir: Path, archives: dict[Path, Pat
             if not isinstance(value, str):
                 continue
             if name == "TemplateURL" and (template.parent / value).is_file():
-                texts |= _rewrite_templates(template.parent / value, build_dir, archives)
+                texts |= _render_templates_with_zip_paths(template.parent / value, build_dir, archives)
             elif name in FOLDER_PROPERTIES and (folder := template.parent / value).is_dir():
                 # Functions with the same code share one archive.
                 archive = build_dir.resolve() / f"{hash_files(folder)}.zip"
@@ -57,4 +60,4 @@ def _rewrite_templates(template: Path, build_dir: Path, archives: dict[Path, Pat
 
 
 if __name__ == "__main__":
-    prepack_template(Path(sys.argv[1]))
+    zip_code_and_convert_templates_to_json(Path(sys.argv[1]))

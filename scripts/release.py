@@ -108,7 +108,7 @@ def build_release(folder: Path) -> None:
     (folder / "SHA256SUMS").write_text(checksum_lines, encoding="utf-8")
 
 
-def assemble_artifacts(folder: Path) -> None:
+def build_and_write_artifacts(folder: Path) -> None:
     """Build the functions and layers, and write them and the templates into a folder.
 
     This is the part of the release that the wheel contains. Raise ``layers.build.BuildError`` if a build fails.
@@ -121,9 +121,10 @@ def assemble_artifacts(folder: Path) -> None:
 
 
 def write_artifacts(built: Path, folder: Path) -> None:
-    """Write the zip files, templates and accompanying files of a release into ``folder``, from finished builds.
+    """Zip the built functions and layers into ``folder``, and add the release's templates, notes and upload script.
 
-    ``built`` has one subfolder for each resource in ``ARCHIVE_PREFIXES``, as it does after ``sam build``.
+    The previous content of ``folder`` is deleted. ``built`` has one subfolder for each resource in
+    ``ARCHIVE_PREFIXES``, as it does after ``sam build``.
     """
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
@@ -145,9 +146,10 @@ def write_artifacts(built: Path, folder: Path) -> None:
 
 
 def hash_files(folder: Path, only: Sequence[Path] = ()) -> str:
-    """Return eight hexadecimal digits of a hash of the files in a folder, or of ``only`` those listed.
+    """Return the first eight hexadecimal digits of a SHA-256 over the paths and contents of a folder's files.
 
-    A hash of the zip file would differ between machines, because their versions of zlib differ.
+    If ``only`` lists files, the other files are ignored. A hash of the zip file would differ between machines,
+    because their versions of zlib differ.
     """
     digest = hashlib.sha256()
     for file in sorted(only) or _list_files(folder):
@@ -157,7 +159,11 @@ def hash_files(folder: Path, only: Sequence[Path] = ()) -> str:
 
 
 def zip_folder(folder: Path) -> bytes:
-    """Return a zip archive of a folder, which is reproducible on one machine and has the file modes that sam sets."""
+    """Return the content of a folder as a zip archive.
+
+    The archive is reproducible on the same machine. Its files have the mode 755, as in the archives that sam
+    creates.
+    """
     buffer = io.BytesIO()
     with zipfile.ZipFile(buffer, "w") as archive:
         for file in _list_files(folder):

@@ -29,7 +29,7 @@ class ReleaseHook(BuildHookInterface):  # type: ignore[misc]
         self._scratch = TemporaryDirectory(prefix="etcd-resize-")
         release_folder = Path(self._scratch.name, "release")
         try:
-            release.assemble_artifacts(release_folder)
+            release.build_and_write_artifacts(release_folder)
         except BuildError as error:
             sys.exit(str(error))
         checksum = Path(self._scratch.name, "checksum")

@@ -38,10 +38,11 @@ class FolderStore:
 
     @contextmanager
     def reserve(self, find_key_conflict: KeyCheck) -> Iterator[None]:
-        """Lock the folder during the ``with`` block, so that other commands that use it wait.
+        """Create the folder if necessary, and lock it against other commands during the ``with`` block.
 
-        Raise CommandError if the folder has a key that may be neither replaced nor moved, and OSError if the
-        folder is not writable.
+        If ``find_key_conflict`` reports that the folder has another client's private key, raise CommandError. With
+        ``moves_conflicts_aside``, move the files to a backup folder instead. Raise OSError if the folder is not
+        writable. A new folder that is still empty afterwards is removed.
         """
         is_new = not self.path.exists()
         with self._lock():
@@ -50,7 +51,7 @@ class FolderStore:
                 if KEY_FILE in (files := self._read_files()) and (conflict := find_key_conflict(files)):
                     if not self.moves_conflicts_aside:
                         raise CommandError(f"{self.path} has {conflict}: {self.remedy}")
-                    backup = self._move_aside(files)
+                    backup = self._move_files_to_backup_folder(files)
                     print(f"{self.path} had {conflict}. The old files are now in {backup}.", file=sys.stderr)
                 yield
             finally:
@@ -59,7 +60,10 @@ class FolderStore:
 
     @contextmanager
     def _lock(self) -> Iterator[None]:
-        """Create and lock the folder. Start again if the previous holder of the lock has removed it."""
+        """Create the folder, and hold an exclusive ``flock`` on it during the ``with`` block.
+
+        The previous holder of the lock may remove the folder. In that case, the folder is created and locked again.
+        """
         while True:
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
             try:
@@ -74,8 +78,8 @@ class FolderStore:
             finally:
                 os.close(descriptor)
 
-    def _move_aside(self, names: Iterable[str]) -> Path:
-        """Move these files into a new private folder next to this one, and return its path."""
+    def _move_files_to_backup_folder(self, names: Iterable[str]) -> Path:
+        """Move the named files into a new private sibling folder, and return the path of that backup folder."""
         backup = Path(mkdtemp(prefix=f"{self.path.name}.old-", dir=self.path.parent))
         for name in names:
             (self.path / name).rename(backup / name)
@@ -118,7 +122,10 @@ class FolderStore:
 def format_patroni_settings(
     endpoints: str, folder: Path = DEFAULT_INSTALL_PATH, user: str = "", password: str = ""
 ) -> Iterator[str]:
-    """Yield the YAML lines of Patroni's ``etcd3`` section. Pass an empty ``password`` to keep it out of the output."""
+    """Yield the YAML lines of the ``etcd3`` section of Patroni's configuration.
+
+    If there is a ``user`` but no ``password``, a comment takes the place of the password.
+    """
     urls = [urlsplit(url) for url in endpoints.split(",")]
     yield "etcd3:"
     yield f"  hosts: [{', '.join(url.netloc for url in urls)}]"
@@ -131,7 +138,7 @@ def format_patroni_settings(
     elif user:
         yield f"  # password: add that of {user}"
     if urls[0].scheme == "https":
-        yield from _format_file_settings("  ", ("cacert", "cert", "key"), folder)
+        yield from _format_certificate_path_settings("  ", ("cacert", "cert", "key"), folder)
 
 
 def format_kubeadm_settings(endpoints: str, folder: Path) -> Iterator[str]:
@@ -139,10 +146,10 @@ def format_kubeadm_settings(endpoints: str, folder: Path) -> Iterator[str]:
     yield "etcd:"
     yield "  external:"
     yield f"    endpoints: {json.dumps(endpoints.split(','))}"
-    yield from _format_file_settings("    ", ("caFile", "certFile", "keyFile"), folder)
+    yield from _format_certificate_path_settings("    ", ("caFile", "certFile", "keyFile"), folder)
 
 
-def _format_file_settings(indent: str, settings: tuple[str, ...], folder: Path) -> Iterator[str]:
+def _format_certificate_path_settings(indent: str, settings: tuple[str, ...], folder: Path) -> Iterator[str]:
     """Yield one YAML line each for the paths of the CA certificate, the client certificate and the key."""
     for setting, file in zip(settings, BUNDLE_FILE_NAMES.values(), strict=True):
         yield f"{indent}{setting}: {folder / file}"

@@ -22,7 +22,7 @@ from etcd_resize.planning.clients import format_date
 from etcd_resize_cli import formatting
 from etcd_resize_cli.access import bundles, connection
 from etcd_resize_cli.access.bundles import FolderStore
-from etcd_resize_cli.access.keys import CA_FILE, KEY_FILE, identify_key
+from etcd_resize_cli.access.keys import CA_FILE, KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack, invoke_function_or_require_upgrade
@@ -34,11 +34,13 @@ def run_client_command(account: Account, stack: Stack, arguments: Namespace) -> 
     application = Application(account, stack, getattr(arguments, "client", ""))
     match arguments.action:
         case "list":
-            _print_certificates(application.invoke_action("list")["Certificates"], as_json=arguments.json)
+            _print_certificates(
+                application.invoke_certificate_action("list")["Certificates"], as_json=arguments.json
+            )
         case "revoke":
             _revoke_certificates(application, only_old=arguments.old, disconnect=arguments.disconnect)
         case _:
-            _issue_and_print_settings(application, arguments)
+            _issue_certificate_and_print_settings(application, arguments)
 
 
 class Application:
@@ -47,10 +49,11 @@ class Application:
     def __init__(self, account: Account, stack: Stack, name: str) -> None:
         self.account, self.stack, self.name = account, stack, name
 
-    def invoke_action(self, action: str, **fields: object) -> dict[str, Any]:
-        """Send a certificate action to the provider function, and return the response.
+    def invoke_certificate_action(self, action: str, **fields: object) -> dict[str, Any]:
+        """Ask the stack's provider Lambda function to perform a certificate action, and return its response.
 
-        Raise CommandError if the function refuses the action.
+        The actions include ``add``, ``list``, ``renew`` and ``revoke``. Raise CommandError if the function refuses
+        the action.
         """
         stack = self.stack
         event = {"stack": stack.state_prefix, "action": action, "name": self.name, **fields}
@@ -61,14 +64,23 @@ class Application:
             raise CommandError(response["Refused"])
         return response
 
-    def check_can_issue(self, action: str, *, kubernetes: bool = False) -> dict[str, Any]:
-        """Raise CommandError if the provider function would refuse to issue the certificate. Change nothing."""
-        return self.invoke_action(action, check=True, kubernetes=kubernetes, proof=self._shared_key_checksum)
+    def check_can_issue_certificate(self, action: str, *, kubernetes: bool = False) -> dict[str, Any]:
+        """Ask the provider Lambda function for a dry run of issuing a certificate, and return its response.
 
-    def choose_store(self, arguments: Namespace, last_secret: str = "") -> FolderStore | SecretBundle:
-        """Return the folder or secret in which to store the certificate files, according to the options.
+        Raise CommandError if the function would refuse to issue the certificate.
+        """
+        return self.invoke_certificate_action(
+            action, check=True, kubernetes=kubernetes, proof=self._shared_key_checksum
+        )
 
-        ``last_secret`` is the secret that holds the previous certificate, if there is one.
+    def choose_certificate_store(
+        self, arguments: Namespace, last_secret: str = ""
+    ) -> FolderStore | SecretBundle:
+        """Return the local folder or the Secrets Manager secret in which to store the certificate files.
+
+        The options ``--folder`` and ``--secret`` take precedence. The next choice is ``last_secret``, which holds
+        the previous certificate. The default is a folder under the stack's local certificate folder, which is
+        created if necessary.
         """
         if arguments.folder:
             folder = arguments.folder.absolute()
@@ -81,16 +93,20 @@ class Application:
         return FolderStore(default, moves_conflicts_aside=True)
 
     def find_key_conflict(self, stored: Mapping[str, str]) -> str:
-        """Return whose private key the stored files contain, or an empty string if it is this client's.
+        """Describe the private key in the ``stored`` files if it may belong to another client.
 
-        The certificate's serial number decides, because another stack can have a client of the same name.
+        Return an empty string if the key belongs to this client, and can therefore be overwritten. The owner is
+        identified by the certificate's serial number, because another stack can have a client of the same name.
         """
         if self.name == SHARED_CLIENT_NAME and stored[KEY_FILE] == self._download_shared_file(KEY_FILE):
             return ""
-        certificate = identify_key(stored)
+        certificate = find_certificate_of_private_key(stored)
         if certificate is None:
             return "a private key without a matching certificate, which may be that of another client"
-        owners = {issued["serial"]: issued["name"] for issued in self.invoke_action("list")["Certificates"]}
+        owners = {
+            issued["serial"]: issued["name"]
+            for issued in self.invoke_certificate_action("list")["Certificates"]
+        }
         if owner := owners.get(certificate.serial):
             return "" if owner == self.name else f"the private key of the client {owner}"
         if self.name == SHARED_CLIENT_NAME and certificate.is_shared:
@@ -111,20 +127,23 @@ class Application:
         kubernetes: bool = False,
         extra_files: Mapping[str, str] = {},
     ) -> str:
-        """Issue a certificate, write it and ``extra_files`` to the store, and return a message for the user.
+        """Issue a certificate, write its files and ``extra_files`` to the store, and return a message for the user.
 
-        The caller must have reserved the store. A certificate that cannot be stored is revoked, because it would
-        otherwise count as the one that the client uses.
+        For the client that all applications share, the existing files are downloaded from the stack's bucket
+        instead.
+
+        The caller must have reserved the store. If a new certificate cannot be stored, it is revoked. Otherwise it
+        would count as the certificate that the client uses.
         """
         if self.name == SHARED_CLIENT_NAME:
             store.store_files(
                 {name: self._download_shared_file(name) for name in bundles.BUNDLE_FILE_NAMES.values()}
             )
-            self.invoke_action(action, proof=self._shared_key_checksum)
+            self.invoke_certificate_action(action, proof=self._shared_key_checksum)
             return f"Give the newest shared bundle to each client that has an earlier one. {store}"
         secret = store.name if isinstance(store, SecretBundle) else ""
         try:
-            response = self.invoke_action(
+            response = self.invoke_certificate_action(
                 action, kubernetes=kubernetes, secret=secret, proof=self._shared_key_checksum
             )
         except (BotoCoreError, KeyboardInterrupt) as error:
@@ -136,15 +155,16 @@ class Application:
             store.store_files({**response["Files"], **extra_files})
         except BaseException:
             with suppress(BotoCoreError, ClientError, CommandError):
-                self.invoke_action("revoke", serial=response["Serial"])
+                self.invoke_certificate_action("revoke", serial=response["Serial"])
             raise
         return f"The certificate of {self.name} is valid until {format_date(response['Expires'])}. {store}"
 
     @cached_property
     def _shared_key_checksum(self) -> str:
-        """Return the SHA-256 of the shared client key, which proves that the user may read that key.
+        """Return the SHA-256 of the private key that all clients share, or an empty string if TLS is off.
 
-        Without TLS, return an empty string. The provider function refuses the request in that case.
+        The checksum proves to the provider function that the user may read that key. Without TLS, the function
+        refuses the request.
         """
         has_tls = self.stack.parameters.get("Tls") != "off"
         return hashlib.sha256(self._download_shared_file(KEY_FILE).encode()).hexdigest() if has_tls else ""
@@ -153,13 +173,15 @@ class Application:
         return connection.download_shared_bundle_file(self.account, self.stack, file).decode()
 
 
-def _issue_and_print_settings(application: Application, arguments: Namespace) -> None:
+def _issue_certificate_and_print_settings(application: Application, arguments: Namespace) -> None:
     """Issue or renew a certificate, and print the application's settings for Patroni or kubeadm."""
     action, name = arguments.action, application.name
     endpoints = application.stack.get_output("ClientEndpoints")
-    check_response = application.check_can_issue(action, kubernetes=getattr(arguments, "kubernetes", False))
+    check_response = application.check_can_issue_certificate(
+        action, kubernetes=getattr(arguments, "kubernetes", False)
+    )
     store, kubernetes = (
-        application.choose_store(arguments, check_response["Secret"]),
+        application.choose_certificate_store(arguments, check_response["Secret"]),
         check_response["Kubernetes"],
     )
     with store.reserve(application.find_key_conflict):
@@ -172,15 +194,18 @@ def _issue_and_print_settings(application: Application, arguments: Namespace) ->
         settings = bundles.format_kubeadm_settings(endpoints, store.install_path)
     else:
         authentication = check_response.get("Authentication", "unknown")  # Release 0.6 does not report it.
-        notes += _explain_login(name, authentication)
+        notes += _build_password_required_notes(name, authentication)
         user = name if authentication == "enabled" and name != SHARED_CLIENT_NAME else ""
         settings = bundles.format_patroni_settings(endpoints, store.install_path, user)
     print(*notes, sep="\n", file=sys.stderr)
     print(*settings, sep="\n")
 
 
-def _explain_login(name: str, authentication: str) -> list[str]:
-    """Explain that a certificate alone gives no access, unless etcd is known to have authentication disabled."""
+def _build_password_required_notes(name: str, authentication: str) -> list[str]:
+    """Return a note that the client also needs an etcd username and password, as a list of one string.
+
+    Return an empty list if etcd's authentication is known to be disabled.
+    """
     if authentication == "disabled":
         return []
     condition = (
@@ -221,13 +246,14 @@ def _print_certificates(certificates: list[dict[str, Any]], *, as_json: bool) ->
 
 
 def _revoke_certificates(application: Application, *, only_old: bool, disconnect: bool) -> None:
-    """Revoke a client's certificates, and optionally restart the members to close open connections.
+    """Revoke a client's certificates, and print the outcome.
 
-    With ``only_old``, the newest certificate stays valid.
+    With ``only_old``, the newest certificate stays valid. With ``disconnect``, the members restart one at a time,
+    which closes the open connections. Raise CommandError if the revocation has not taken effect on all members.
     """
     name, console = application.name, Console(stderr=True)
     with console.status("sending the revocation list to the members"):
-        response = application.invoke_action("revoke", old=only_old, disconnects=disconnect)
+        response = application.invoke_certificate_action("revoke", old=only_old, disconnects=disconnect)
     outcome = f"The {'older ' * only_old}certificates of {name} are revoked"
     if unfinished := response["Unfinished"]:
         retry_hint = "\nNo member was restarted: after that, run this command again." * disconnect
@@ -241,5 +267,5 @@ def _revoke_certificates(application: Application, *, only_old: bool, disconnect
         return
     print("The members restart one at a time, which closes the connections of all clients.", flush=True)
     with console.status("restarting"):
-        restarted = application.invoke_action("disconnect")["Restarted"]
+        restarted = application.invoke_certificate_action("disconnect")["Restarted"]
     print(f"Restarted {', '.join(restarted)}.")

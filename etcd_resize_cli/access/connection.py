@@ -12,7 +12,7 @@ from pathlib import Path
 from botocore.exceptions import ClientError
 
 from etcd_resize_cli.access.bundles import BUNDLE_FILE_NAMES, FolderStore
-from etcd_resize_cli.access.keys import KEY_FILE, identify_key
+from etcd_resize_cli.access.keys import KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
@@ -22,7 +22,10 @@ OWNER_FILE_NAME = "account"
 
 
 def prepare_etcdctl_environment(account: Account, stack: Stack) -> list[str]:
-    """Download the client certificate into a private folder, and return shell commands that configure etcdctl."""
+    """Return shell commands that set etcdctl's environment variables for the cluster.
+
+    If the cluster uses TLS, first download the shared client certificate into a private local folder.
+    """
     variables = {"ETCDCTL_ENDPOINTS": stack.get_output("ClientEndpoints")}
     if stack.parameters.get("Tls") != "off":
         folder = create_certificate_folder(account, stack)
@@ -42,18 +45,19 @@ def prepare_etcdctl_environment(account: Account, stack: Stack) -> list[str]:
 
 
 def _find_shared_key_conflict(bundle: Mapping[str, str], stored: Mapping[str, str]) -> str:
-    """Return why ``connect`` must not replace the stored key, or an empty string if it is that of a shared bundle.
+    """Describe the private key in the ``stored`` files if ``etcd-resize connect`` must not overwrite it.
 
-    The shared bundle may be from a deleted stack of the same name.
+    Return an empty string if the key belongs to the shared client certificate of any stack. That includes a deleted
+    stack of the same name.
     """
-    certificate = identify_key(stored)
+    certificate = find_certificate_of_private_key(stored)
     if stored[KEY_FILE] == bundle[KEY_FILE] or (certificate and certificate.is_shared):
         return ""
     return "a private key that is not known to be that of a shared bundle"
 
 
 def download_shared_bundle_file(account: Account, stack: Stack, file: str) -> bytes:
-    """Return the content of one file of the shared client bundle in the stack's bucket."""
+    """Download the CA certificate, the shared client certificate or its key from the stack's S3 bucket."""
     return bytes(account.client("s3").get_object(**_get_bundle_file_location(stack, file))["Body"].read())
 
 
@@ -97,10 +101,11 @@ def create_certificate_folder(account: Account, stack: Stack) -> Path:
 def _choose_certificate_folder(
     account: Account, stack: Stack, is_ca_of_stack: Callable[[bytes], bool]
 ) -> Path:
-    """Return the folder for a stack's certificates, keeping apart stacks of the same name in different accounts.
+    """Return the path of the local folder for a stack's client certificates.
 
-    The first account gets the folder ``NAME``, and other accounts get ``NAME@ACCOUNT``. Releases up to 0.5 did not
-    record the account, so for their folders ``is_ca_of_stack`` decides from the content of ``ca.pem``.
+    Stacks of the same name in different AWS accounts get different folders: ``NAME`` for the first account, and
+    ``NAME@ACCOUNT`` for the others. Releases up to 0.5 did not record the account in the folder. For such a folder,
+    ``is_ca_of_stack`` decides from the content of ``ca.pem``.
     """
     default_folder, account_folder = (
         get_config_folder(account, stack.name),
@@ -126,7 +131,10 @@ def _get_stack_account_id(stack: Stack) -> str:
 
 
 def is_current_or_former_ca(account: Account, stack: Stack, authorities: bytes) -> bool:
-    """Return whether the stack's ``ca.pem`` has this content, or had it before a CA rotation."""
+    """Return whether ``authorities`` equals the current or an earlier S3 version of the stack's ``ca.pem``.
+
+    Return False if the user may not read the versions.
+    """
     s3, location = account.client("s3"), _get_bundle_file_location(stack, BUNDLE_FILE_NAMES["ETCDCTL_CACERT"])
     with suppress(ClientError):  # The user may have permission to read only the current version.
         if s3.get_object(**location)["Body"].read() == authorities:

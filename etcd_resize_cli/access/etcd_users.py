@@ -42,7 +42,7 @@ def run_user_command(account: Account, stack: Stack, arguments: Namespace) -> No
 
 
 def _invoke_user_action(account: Account, stack: Stack, action: str, **event: str) -> dict[str, Any]:
-    """Send an action to the maintenance function, and return the response."""
+    """Send an action such as ``add-user`` to the stack's maintenance Lambda function, and return its response."""
     return invoke_function_or_require_upgrade(account, stack, "upkeep", {"action": action, **event})
 
 
@@ -71,15 +71,19 @@ def _add_user_and_print_settings(account: Account, stack: Stack, arguments: Name
 def _add_user_without_certificate(
     account: Account, stack: Stack, arguments: Namespace, password: str
 ) -> list[str]:
-    """Add a user, store its password in a new secret if the options name one, and return notes for the user."""
+    """Create an etcd user, and return the notes to print.
+
+    With ``--secret``, first store the password in Secrets Manager. That step is undone if the user cannot be
+    created.
+    """
     secret = Secret(account.client("secretsmanager"), arguments.secret) if arguments.secret else None
     if secret:  # Store the password first, so that it cannot be lost.
-        secret.claim(password)
+        secret.create_or_fill(password)
     try:
         return _create_etcd_user(account, stack, arguments, password)
     except CommandError:
         if secret:
-            secret.release()
+            secret.undo_create_or_fill()
         raise
 
 
@@ -91,8 +95,8 @@ def _add_user_with_certificate(
     Return the notes to print, and the folder from which the client reads its files.
     """
     application = Application(account, stack, arguments.user)
-    application.check_can_issue("add")
-    store = application.choose_store(arguments)
+    application.check_can_issue_certificate("add")
+    store = application.choose_certificate_store(arguments)
     with store.reserve(application.find_key_conflict):
         notes = _create_etcd_user(account, stack, arguments, password)
         try:

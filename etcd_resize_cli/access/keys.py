@@ -31,19 +31,25 @@ class Certificate:
     """Whether it is the certificate of a shared bundle, of any stack."""
 
 
-def identify_key(files: Mapping[str, str]) -> Certificate | None:
-    """Return the certificate of the private key among a client's files.
+def find_certificate_of_private_key(files: Mapping[str, str]) -> Certificate | None:
+    """Return the serial number and kind of the certificate that matches the private key in a client's files.
 
-    Return None if that is unknown, because a file is missing or malformed, or the certificate is for another key.
+    Return None if a file is missing or malformed, or if the certificate is for another key.
     """
     try:
         (certificate, *_) = _decode_pem(files.get(CERTIFICATE_FILE, ""), "CERTIFICATE")
         (private_key,) = _decode_pem(files.get(KEY_FILE, ""), "PRIVATE KEY")
-        (envelope,) = _split_der(certificate)
-        signed_part, _algorithm, _signature = _split_der(envelope)
-        _version, serial, _algorithm, _issuer, _validity, subject, key_info, *_ = _split_der(signed_part)
-        _algorithm, public_key = _split_der(key_info)
-        attributes = [tuple(_split_der(pair)) for part in _split_der(subject) for pair in _split_der(part)]
+        (envelope,) = _split_der_elements(certificate)
+        signed_part, _algorithm, _signature = _split_der_elements(envelope)
+        _version, serial, _algorithm, _issuer, _validity, subject, key_info, *_ = _split_der_elements(
+            signed_part
+        )
+        _algorithm, public_key = _split_der_elements(key_info)
+        attributes = [
+            tuple(_split_der_elements(pair))
+            for part in _split_der_elements(subject)
+            for pair in _split_der_elements(part)
+        ]
     except ValueError:
         return None
     # The functions generate elliptic curve keys, whose encoding ends with the public key.
@@ -57,7 +63,7 @@ def _decode_pem(text: str, label: str) -> list[bytes]:
     return [base64.b64decode(body) for name, body in _PEM_BLOCK_PATTERN.findall(text) if name.endswith(label)]
 
 
-def _split_der(data: bytes) -> list[bytes]:
+def _split_der_elements(data: bytes) -> list[bytes]:
     """Split consecutive DER elements, and return their contents. Raise ValueError if one is truncated."""
     contents = []
     while data:

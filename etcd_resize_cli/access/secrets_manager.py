@@ -34,10 +34,10 @@ class SecretVersion:
 
     @property
     def next_id(self) -> str:
-        """Derive the ID of the next version.
+        """Return the version ID for the next value of the secret, derived deterministically from this ID.
 
-        Secrets Manager refuses a second value for one ID. So of two commands that have read the same version, only one
-        can replace it: this is a compare-and-swap.
+        Secrets Manager refuses a second value for the same ID. If two commands have read the same version, only one
+        of them can therefore replace it. This implements a compare-and-swap.
         """
         return str(uuid.uuid5(uuid.NAMESPACE_URL, f"etcd-resize:{self.id}"))
 
@@ -51,7 +51,10 @@ class Secret:
         self._was_created = False
 
     def read(self) -> SecretVersion:
-        """Read the current version. AWS gives the same error for a missing secret and for one without a value."""
+        """Return the current version of the secret, or an empty version if the secret is missing or has no value.
+
+        AWS gives the same error in both cases. Raise CommandError if the secret is scheduled for deletion.
+        """
         try:
             response = self._manager.get_secret_value(SecretId=self.name)
         except ClientError as error:
@@ -61,8 +64,11 @@ class Secret:
             raise
         return SecretVersion(response["VersionId"], response.get("SecretString", ""))
 
-    def claim(self, text: str) -> SecretVersion:
-        """Create the secret with this value, or fill it if it is empty. Raise CommandError if it has a value."""
+    def create_or_fill(self, text: str) -> SecretVersion:
+        """Create the secret with the value ``text``, or write that value to an existing empty secret.
+
+        Return the new version. Raise CommandError if the secret already has a value.
+        """
         first = SecretVersion(SecretVersion().next_id, text)
         try:
             self._manager.create_secret(Name=self.name, SecretString=text, ClientRequestToken=first.id)
@@ -75,8 +81,11 @@ class Secret:
             self._claim, self._was_created = first, True
         return self._claim
 
-    def release(self) -> None:
-        """Undo ``claim``, unless the value has changed since. Only a secret that ``claim`` has created is deleted."""
+    def undo_create_or_fill(self) -> None:
+        """Delete the secret if ``create_or_fill`` created it, or empty the secret if that method only filled it.
+
+        Do nothing if the value has changed since. Errors are ignored.
+        """
         if self._claim is None:
             return
         # The caller reports the error that led here.
@@ -87,7 +96,10 @@ class Secret:
                 self._manager.delete_secret(SecretId=self.name, ForceDeleteWithoutRecovery=True)
 
     def compare_and_swap(self, current: SecretVersion, text: str) -> SecretVersion:
-        """Replace the version ``current``. Raise CommandError if another command has replaced it first."""
+        """Write ``text`` as the successor of the version ``current``, and return the new version.
+
+        Raise CommandError if another command has written a successor first.
+        """
         new = SecretVersion(current.next_id, text)
         try:
             self._manager.put_secret_value(SecretId=self.name, SecretString=text, ClientRequestToken=new.id)
@@ -104,7 +116,10 @@ class Secret:
         self._manager.put_secret_value(SecretId=self.name, SecretString=text)
 
     def _write_first_value(self, text: str, creation_error: ClientError) -> SecretVersion:
-        """Write the first value of an existing secret. Raise ``creation_error`` if there is no such secret."""
+        """Write ``text`` to an existing empty secret, and return the new version.
+
+        Raise CommandError if the secret has a value, and ``creation_error`` if the secret does not exist.
+        """
         current = self.read()
         if current.text != EMPTY_VALUE:
             raise CommandError(f"the secret {self.name} exists, and has a value: choose another name")
@@ -134,40 +149,46 @@ class SecretBundle:
     """Where the application reads the files."""
 
     def __init__(self, secret: Secret, owner: str) -> None:
-        """Wrap the secret for ``owner``, which names the stack and the client."""
+        """Wrap a secret that belongs to ``owner``, a string of the form ``<stack>/<client>``."""
         self._secret, self._owner, self.name = secret, owner, secret.name
         self._reserved = SecretVersion()
 
     @contextmanager
     def reserve(self, find_key_conflict: KeyCheck) -> Iterator[None]:
-        """Claim the secret, and release it after an error. Raise CommandError if it belongs to another client."""
+        """Reserve the secret for this client's files during the ``with`` block.
+
+        A missing or empty secret gets a placeholder value that names this client. The placeholder is removed if the
+        block raises an exception. Raise CommandError if the secret belongs to another client.
+        """
         self._reserved = self._secret.read()
         if self._reserved.text == EMPTY_VALUE:
-            self._reserved = self._secret.claim(
+            self._reserved = self._secret.create_or_fill(
                 json.dumps({OWNER_KEY: self._owner, CLAIM_KEY: str(uuid.uuid4())})
             )
-        elif KEY_FILE in (content := self._parse_own_content(self._reserved)) and (
+        elif KEY_FILE in (content := self._deserialize_and_verify_owner(self._reserved)) and (
             conflict := find_key_conflict(content)
         ):
             raise CommandError(f"the secret {self.name} has {conflict}: choose another name with --secret")
         try:
             yield
         except BaseException:
-            self._secret.release()
+            self._secret.undo_create_or_fill()
             raise
 
     def store_files(self, files: Mapping[str, str]) -> None:
         """Write the files into the reserved secret. Its other keys stay, such as the password."""
-        content = self._parse_own_content(self._reserved)
+        content = self._deserialize_and_verify_owner(self._reserved)
         if KEY_FILE in content:
             # No other client can take a secret that has a key. A swap would fail after a return to AWSPREVIOUS.
-            self._secret.overwrite(json.dumps({**self._parse_own_content(self._secret.read()), **files}))
+            self._secret.overwrite(
+                json.dumps({**self._deserialize_and_verify_owner(self._secret.read()), **files})
+            )
         else:
             content.pop(CLAIM_KEY, None)
             self._secret.compare_and_swap(self._reserved, json.dumps({**content, **files}))
 
-    def _parse_own_content(self, version: SecretVersion) -> dict[str, str]:
-        """Deserialize a version. Raise CommandError if it does not name this client as its owner."""
+    def _deserialize_and_verify_owner(self, version: SecretVersion) -> dict[str, str]:
+        """Deserialize the JSON in a version of the secret. Raise CommandError unless it names this client as owner."""
         with suppress(ValueError):
             if (
                 isinstance(content := json.loads(version.text), dict)

@@ -11,7 +11,7 @@ from typing import Any
 import boto3
 from botocore.config import Config
 
-from etcd_resize.aws import enable_tcp_keepalive, retry_throttled
+from etcd_resize.aws import enable_tcp_keepalive, get_throttling_retry_delay
 from etcd_resize_cli.errors import CommandError
 
 LAMBDA_READ_TIMEOUT_SECONDS = 930.0
@@ -53,7 +53,9 @@ class Account:
         chosen_region = region or self.region
         if service == "lambda":
             client = self._session.client(service, region_name=chosen_region, config=LAMBDA_CLIENT_CONFIG)
-            client.meta.events.register("needs-retry", retry_throttled)  # a throttled function has not run
+            client.meta.events.register(
+                "needs-retry", get_throttling_retry_delay
+            )  # a throttled function has not run
             return enable_tcp_keepalive(client)
         return self._session.client(service, region_name=chosen_region, config=RETRYING_CLIENT_CONFIG)
 

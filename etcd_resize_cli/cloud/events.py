@@ -46,7 +46,10 @@ def extract_error_message(event: StackEvent) -> str:
 
 
 def format_event(event: StackEvent, cluster: str, *, is_rolling_back: bool = False) -> str:
-    """Format a stack event as a progress line. Return an empty string if the event is not worth showing."""
+    """Format a stack event as a progress line, or return an empty string for an event that is not shown.
+
+    Shown are failures, rollbacks, the validation of the settings, and the creation and deletion of instances.
+    """
     status, resource_type, physical_id = (
         event["ResourceStatus"],
         event["ResourceType"],

@@ -36,12 +36,15 @@ class DeletedParameter:
 
     @property
     def can_be_recreated(self) -> bool:
-        """Return whether the value is known, and the account may create a parameter with this name."""
+        """Return whether the parameter's last value is known, and SSM allows the account to create its name."""
         return bool(self.image and CREATABLE_NAME_PATTERN.fullmatch(self.name))
 
     @property
     def problem(self) -> Problem:
-        """Return the problem. It has a command only if the parameter can be recreated."""
+        """Return a ``Problem`` that reports the deleted SSM parameter to the user.
+
+        It suggests ``etcd-resize repair`` if the parameter can be recreated.
+        """
         text = (
             f"the SSM parameter {self.name}, which is {IMAGE_ID}, does not exist, so CloudFormation can neither resize"
             " the cluster nor replace a member"
@@ -56,31 +59,35 @@ class DeletedParameter:
 
 
 def find_deleted_image_parameter(account: Account, stack: Stack) -> DeletedParameter | None:
-    """Return the stack's image parameter if SSM reports it as missing. Return None if it cannot be read."""
+    """Return the SSM parameter that the stack's ``ImageId`` names, if that parameter has been deleted.
+
+    Return None if the parameter exists, or if SSM cannot be queried.
+    """
     name = stack.parameters.get(IMAGE_ID, "")
     if not name or name.startswith("ami-"):  # A custom template may take the image ID directly.
         return None
     with suppress(BotoCoreError, ClientError):
         if account.client("ssm").get_parameters(Names=[name]).get("InvalidParameters"):
-            return DeletedParameter(name, _read_last_value(account, stack))
+            return DeletedParameter(name, _read_last_resolved_image_id(account, stack))
     return None
 
 
-def _read_last_value(account: Account, stack: Stack) -> str:
+def _read_last_resolved_image_id(account: Account, stack: Stack) -> str:
+    """Return the AMI ID to which CloudFormation last resolved ``ImageId``, or an empty string."""
     (described,) = account.client("cloudformation").describe_stacks(StackName=stack.id)["Stacks"]
     values = {entry["ParameterKey"]: entry.get("ResolvedValue") for entry in described.get("Parameters", ())}
     return str(values.get(IMAGE_ID) or "")
 
 
 def recreate_parameter(account: Account, parameter: DeletedParameter) -> None:
-    """Create the parameter with its last value. SSM refuses if it has been created in the meantime."""
+    """Recreate the deleted SSM parameter with its last AMI ID. Raise ClientError if the parameter exists."""
     account.client("ssm").put_parameter(
         Name=parameter.name, Type="String", Value=parameter.image, Tags=format_tags(PARAMETER_TAGS)
     )
 
 
 def require_image_parameter(account: Account, stack: Stack, requested: Mapping[str, str]) -> None:
-    """Raise CommandError with the remedy if an update would keep a parameter that is deleted."""
+    """Raise CommandError if ``ImageId`` names a deleted SSM parameter, unless the update changes ``ImageId``."""
     current = stack.parameters.get(IMAGE_ID)
     if requested.get(IMAGE_ID, current) == current and (
         deleted := find_deleted_image_parameter(account, stack)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from etcd_resize.planning.vpc import ROUTE_TABLES_TAG, check_vpc_unchanged
+from etcd_resize.planning.vpc import ROUTE_TABLES_TAG, find_vpc_change_problem
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import find_stack
 from etcd_resize_cli.errors import CommandError
@@ -97,16 +97,16 @@ def get_network_parameters_for_stack(
 
 
 def refuse_vpc_change(current: Mapping[str, str], requested: Mapping[str, str]) -> None:
-    """Raise CommandError if the requested parameters would move a stack with the ``current`` ones to another VPC."""
+    """Raise CommandError if the ``requested`` stack parameters have another ``VpcId`` than the ``current`` ones."""
     vpc = current.get("VpcId")
-    if vpc and (problem := check_vpc_unchanged(vpc, requested.get("VpcId", vpc))):
+    if vpc and (problem := find_vpc_change_problem(vpc, requested.get("VpcId", vpc))):
         raise CommandError(str(problem))
 
 
 def choose_zones_for_new_vpc(account: Account, name: str, instance_type: str) -> str:
-    """Return the ``Zones=…`` argument for network.yaml, with zones that offer the instance type.
+    """Return the parameter ``Zones=a,b,c`` for network.yaml, with availability zones that offer the instance type.
 
-    Return an empty string if the stack exists, because different zones would replace its subnets.
+    Return an empty string if the stack ``name`` exists, because different zones would replace its subnets.
     """
     if (stack := find_stack(account, name)) and stack.was_created:
         return ""
@@ -127,7 +127,10 @@ def choose_subnets(subnets: Iterable[Ec2Description], tables: Sequence[Ec2Descri
     ]
     best: dict[str, tuple[bool, str]] = {}
     for subnet in sorted(usable, key=lambda subnet: (subnet["AvailabilityZoneId"], subnet["SubnetId"])):
-        candidate = (_may_be_public(_find_route_table(subnet["SubnetId"], tables)), subnet["SubnetId"])
+        candidate = (
+            _may_route_to_internet(_find_route_table(subnet["SubnetId"], tables)),
+            subnet["SubnetId"],
+        )
         zone = subnet["AvailabilityZoneId"]
         best[zone] = min(best.get(zone, candidate), candidate, key=lambda group: group[0])
     return [subnet for _, subnet in list(best.values())[:ZONE_COUNT]]
@@ -136,10 +139,11 @@ def choose_subnets(subnets: Iterable[Ec2Description], tables: Sequence[Ec2Descri
 def find_route_tables_needing_endpoint(
     subnets: Iterable[str], tables: Sequence[Ec2Description], endpoints: Iterable[Ec2Description]
 ) -> list[str]:
-    """Return the route tables of the subnets that have no S3 gateway endpoint, or have the one that stacks share.
+    """Return the IDs of the subnets' route tables that need this project's S3 gateway endpoint.
 
-    A stack must name the route tables of the shared endpoint, so that deleting another stack does not delete the
-    endpoint.
+    A table is omitted if it has an S3 gateway endpoint that this project did not create. A table that already has
+    this project's endpoint is included. The stacks of a VPC share that endpoint, and each must name its tables, so
+    that deleting another stack does not delete the endpoint.
     """
     tables_with_endpoint = {
         table
@@ -162,8 +166,8 @@ def _find_route_table(subnet: str, tables: Sequence[Ec2Description]) -> Ec2Descr
     )
 
 
-def _may_be_public(table: Ec2Description | None) -> bool:
-    """Return whether the route table leads to an internet gateway, or is unknown."""
+def _may_route_to_internet(table: Ec2Description | None) -> bool:
+    """Return True if the route table has a route to an internet gateway, or if its routes are unknown."""
     if table is None or "Routes" not in table:
         return True
     return any(str(route.get("GatewayId", "")).startswith("igw-") for route in table["Routes"])

@@ -48,7 +48,7 @@ def find_last_failures(cloudformation: Any, stack: str) -> list[StackFailure]:
     return validation_failures
 
 
-def has_later_operation(cloudformation: Any, stack: str, last_failures: list[StackFailure]) -> bool:
+def has_operation_after_failures(cloudformation: Any, stack: str, last_failures: list[StackFailure]) -> bool:
     """Return whether another stack operation started after the failures that ``find_last_failures`` returned.
 
     Such an operation has not failed, because ``find_last_failures`` would have returned its failures instead.
@@ -64,12 +64,15 @@ def iter_operations(cloudformation: Any, stack: str) -> Iterator[tuple[datetime,
         events.append(event)
         if is_operation_start(event):
             operation_failures = _collect_failures(cloudformation, events, event["Timestamp"])
-            yield event["Timestamp"], operation_failures or _find_cancellations(events)
+            yield event["Timestamp"], operation_failures or _find_cancelled_updates(events)
             events = []
 
 
-def _find_cancellations(operation: Iterable[StackEvent]) -> list[StackFailure]:
-    """Return a placeholder failure for an update that rolled back although no resource failed."""
+def _find_cancelled_updates(operation: Iterable[StackEvent]) -> list[StackFailure]:
+    """Return an "update was cancelled" failure for each event in which the stack starts to roll back an update.
+
+    The caller uses this for an operation in which no resource has failed.
+    """
     return [
         StackFailure(event["Timestamp"], event["StackName"], "", UPDATE_CANCELLED_MESSAGE)
         for event in operation
@@ -81,7 +84,10 @@ def _find_cancellations(operation: Iterable[StackEvent]) -> list[StackFailure]:
 def _collect_failures(
     cloudformation: Any, operation: Iterable[StackEvent], since: datetime
 ) -> list[StackFailure]:
-    """Return the distinct failures of an operation. Replace that of a nested stack with the failures inside it."""
+    """Return the failures among the events of a stack operation, without duplicate messages.
+
+    If a nested stack has failed, read its events from ``since`` on, and return the failures among those instead.
+    """
     by_message: dict[str, StackFailure] = {}
     for event in sorted(filter_failure_events(operation), key=lambda failure: failure["Timestamp"]):
         child, nested_failures = event["PhysicalResourceId"], list[StackFailure]()

@@ -13,7 +13,7 @@ from botocore.exceptions import ClientError
 from rich.console import Console
 
 from etcd_resize.aws.queries import list_stack_events
-from etcd_resize.model.plan import PLAN_LOG_PREFIX, parse_first_step
+from etcd_resize.model.plan import PLAN_LOG_PREFIX, parse_first_step_from_log_line
 from etcd_resize_cli.cloud import events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.function_logs import fetch_log_events
@@ -61,7 +61,10 @@ class StackWatcher:
                 time.sleep(POLL_INTERVAL_SECONDS)
 
     def run_with_progress(self, call: Callable[[], Result]) -> Result:
-        """Run ``call`` in a thread, print the provider function's steps until it finishes, and return its result."""
+        """Run ``call`` in a thread, and return its result.
+
+        Meanwhile, print the new stack events and the steps that the stack's provider Lambda function logs.
+        """
         future = Future[Result]()
 
         def run() -> None:
@@ -82,7 +85,7 @@ class StackWatcher:
         return future.result()
 
     def _print_new_progress(self, *, is_rolling_back: bool) -> None:
-        """Print the new stack events and provider function steps in chronological order."""
+        """Print the new stack events and the steps that the provider Lambda function has logged, oldest first."""
         event_lines = [
             (
                 event["Timestamp"],
@@ -92,13 +95,16 @@ class StackWatcher:
             for event in self._iter_new_events(stack)
         ]
         for timestamp, text in sorted(
-            [*reversed(event_lines), *self._read_new_steps()], key=lambda entry: entry[0]
+            [*reversed(event_lines), *self._read_new_steps_from_provider_log()], key=lambda entry: entry[0]
         ):
             if text:
                 self._console.print(f"  {timestamp.astimezone():%H:%M:%S}  {text}")
 
     def _iter_new_events(self, stack: str) -> Iterator[events.StackEvent]:
-        """Yield the unseen events of a stack, newest first, and start following the nested stacks they name."""
+        """Yield the events of a stack that were not yielded before, newest first.
+
+        Also add the nested stacks in these events to the followed stacks, and note when the operation has started.
+        """
         for event in list_stack_events(self._account.client("cloudformation"), stack):
             if event["Timestamp"] < self._followed_stacks[stack] or event["EventId"] in self._seen_event_ids:
                 break
@@ -109,8 +115,12 @@ class StackWatcher:
                 self._followed_stacks.setdefault(child, event["Timestamp"])
             yield event
 
-    def _read_new_steps(self) -> list[tuple[datetime, str]]:
-        """Return the unseen steps in the provider function's log, or none if the user may not read the log."""
+    def _read_new_steps_from_provider_log(self) -> list[tuple[datetime, str]]:
+        """Return the time and text of each new step in the CloudWatch log of the provider Lambda function.
+
+        A step that only waits is not returned, but stored for the spinner. Return an empty list if the log cannot
+        be read.
+        """
         try:
             lines = [
                 *fetch_log_events(
@@ -129,7 +139,7 @@ class StackWatcher:
             if line_key in self._seen_event_ids:
                 continue
             self._seen_event_ids.add(line_key)
-            text, is_waiting = parse_first_step(line["message"])
+            text, is_waiting = parse_first_step_from_log_line(line["message"])
             self._wait_reason = text if is_waiting else ""
             if not is_waiting:
                 new_steps.append((datetime.fromtimestamp(line["timestamp"] / 1000, UTC), text))

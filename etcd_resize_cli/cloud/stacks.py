@@ -52,7 +52,7 @@ class Stack:
 
     @property
     def was_created(self) -> bool:
-        """Return whether the stack may hold data: it has more than a change set, and its creation did not roll back."""
+        """Return whether the stack may hold data, because its creation has started and was not rolled back."""
         return self.status not in {REVIEW_STATUS, *NEVER_CREATED_STATUSES}
 
     @property
@@ -71,7 +71,10 @@ class Stack:
         return f"{self.cluster_name}/stacks/{self.name}"
 
     def get_output(self, name: str) -> str:
-        """Return an output that exists since release 0.3. Raise CommandError if this stack lacks it."""
+        """Return a stack output. Raise CommandError if it is missing, or if the stack's creation was rolled back.
+
+        Use this only for outputs that all releases since 0.3 have.
+        """
         if name not in self.outputs or self.status in NEVER_CREATED_STATUSES:
             require_updatable(self)  # This raises a more helpful error for an incomplete stack.
             raise CommandError(
@@ -111,7 +114,10 @@ def list_stacks(account: Account) -> Iterator[Stack]:
 
 
 def find_deleted_failed_stack(account: Account, name: str) -> Stack | None:
-    """Return the most recent cluster stack of this name if its creation failed and it has been deleted."""
+    """Return the most recent cluster stack of this name if its creation failed and it has been deleted.
+
+    Otherwise, return None.
+    """
     failed = next(
         map(_parse_stack_description, iter_failed_creations(account.client("cloudformation"), name)), None
     )
@@ -194,7 +200,8 @@ def require_cluster_stack(account: Account, stack: Stack) -> None:
 def _list_resource_types(account: Account, stack: Stack) -> list[str]:
     """Return the resource types in the stack's template.
 
-    The summary needs fewer permissions than the template, but AWS can omit its types if the template has a transform.
+    Try GetTemplateSummary first, because it needs fewer permissions. AWS can omit the types from the summary if the
+    template has a transform. In that case, read the processed template.
     """
     summary = account.client("cloudformation").get_template_summary(StackName=stack.id)
     if types := summary.get("ResourceTypes"):
@@ -239,10 +246,10 @@ def invoke_function(account: Account, stack: Stack, name: str, event: Mapping[st
 def invoke_function_or_require_upgrade(
     account: Account, stack: Stack, name: str, event: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Invoke a Lambda function with an event that earlier releases do not support, and return the response.
+    """Invoke one of the stack's Lambda functions, and return its response.
 
-    If the function rejects the event as invalid, raise a CommandError that asks the user to deploy this release
-    first.
+    Use this for events that the functions of earlier releases reject as invalid. Such a rejection raises a
+    CommandError that tells the user to run ``etcd-resize deploy`` first.
     """
     try:
         return invoke_function(account, stack, name, event)

@@ -35,7 +35,10 @@ def upload_release(account: Account, release: Path, echo: Callable[[str], None])
 
 
 def upload_template(account: Account, template: str, echo: Callable[[str], None]) -> str:
-    """Upload a template that is not part of the release, and return its URL."""
+    """Upload the text of a single template to the account's upload bucket, and return its URL.
+
+    The bucket is created if it does not exist.
+    """
     return _put_template(account, _ensure_upload_bucket(account, echo), MAIN_TEMPLATE_NAME, template, echo)
 
 

@@ -35,7 +35,10 @@ _LEGACY_MESSAGE_PATTERNS: tuple[tuple[str, ProblemKind, str], ...] = (
 
 
 def parse_legacy_problems(report: Mapping[str, Any], *sections: str) -> list[Problem]:
-    """Return the problems in the named sections of a health report: ``problems``, ``warnings``, or both."""
+    """Convert the plain messages in a health report of release 0.5 or earlier into ``Problem`` objects.
+
+    ``sections`` names the parts of the report to read: ``problems``, ``warnings``, or both.
+    """
     steps = [
         f"{name}: {activity}"
         for name in ("healing", "refreshing")

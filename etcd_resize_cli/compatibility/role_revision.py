@@ -13,10 +13,13 @@ REVISION_OF_RELEASE = {"0.6.0": 20}
 
 
 def infer_role_revision(template: Mapping[str, Any]) -> int:
-    """Return the revision that the template's release needs, or 0 if it works with every revision."""
+    """Return the revision of the service role that a template needs, judging by the template's release.
+
+    Return 0 if that release works with every revision.
+    """
     return REVISION_OF_RELEASE.get(get_template_release(template), 0)
 
 
 def get_template_release(template: Mapping[str, Any]) -> str:
-    """Return the release that the template belongs to, or an empty string if it names none."""
+    """Return the etcd-resize version that a stack's template belongs to, or an empty string if it names none."""
     return str(template.get("Resources", {}).get("Settings", {}).get("Properties", {}).get("Release", ""))

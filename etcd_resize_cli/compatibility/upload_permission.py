@@ -13,7 +13,7 @@ from etcd_resize_cli.deployment.service_roles import (
     OUTDATED_ROLE_PROBLEM,
     ROLE_COMMAND,
     find_service_role,
-    get_declared_revision,
+    get_declared_role_revision,
 )
 from etcd_resize_cli.errors import CommandError
 
@@ -23,19 +23,22 @@ RELEASE_WITHOUT_UPLOAD_CHECK = "0.6.0"
 """The only release whose functions write there without testing the permission first."""
 
 
-def check_upload_allowed(account: Account, stack: Stack) -> None:
-    """Raise CommandError if the boundary denies uploads to ``restore/``, and the functions would notice too late.
+def check_last_snapshot_upload_allowed(account: Account, stack: Stack) -> None:
+    """Raise CommandError if a stack of release 0.6 lacks the permission to upload a snapshot before a restore.
 
-    The functions of release 0.6 find out only after they have stopped the members. Later releases test the permission
-    first, so the decision is left to them. If the role or the template cannot be read, nothing is raised.
+    An old permissions boundary denies the Lambda functions uploads to the S3 prefix ``restore/``. The functions of
+    release 0.6 find out only after they have stopped the members. Later releases test the permission first, so they
+    need no check here. If the role or the template cannot be read, nothing is raised.
     """
     with suppress(BotoCoreError, ClientError):
         role = find_service_role(account)
-        if not (role and role.limits_functions_of(stack) and role.revision < FIRST_REVISION_WITH_UPLOADS):
+        if not (
+            role and role.is_boundary_used_by_stack(stack) and role.revision < FIRST_REVISION_WITH_UPLOADS
+        ):
             return
         template = fetch_processed_template(account, stack.id)
         if (
-            not get_declared_revision(template)
+            not get_declared_role_revision(template)
             and get_template_release(template) == RELEASE_WITHOUT_UPLOAD_CHECK
         ):
             raise CommandError(

@@ -71,7 +71,7 @@ class StackChanger:
         refused deployment creates nothing. ``declared`` names the template's parameters. Raise CommandError if
         the deployment fails.
         """
-        stack = self._find_stack()
+        stack = self._find_deployable_stack()
         if stack and stack.was_created:
             image_parameter.require_image_parameter(self.account, stack, requested)
             self._run_preflight(requested, stack.parameters)
@@ -105,11 +105,11 @@ class StackChanger:
     def update(
         self, stack: Stack, requested: Mapping[str, str], assignments: Sequence[str] = (), *, plan: str = ""
     ) -> Stack | None:
-        """Change parameters but keep the template, so that the stack stays on its release.
+        """Update the stack's parameters, and keep its current template. Return the stack, or None after a dry run.
 
-        ``assignments`` are further parameters in the form ``NAME=VALUE``. ``plan`` is printed before the update
-        starts, provided that there is something to change and AWS accepts the change set. Return the updated stack,
-        or None after a dry run.
+        ``assignments`` are further parameters in the form ``NAME=VALUE``. The message ``plan`` is printed before
+        the update starts, provided that there is something to change and AWS accepts the change set. Raise
+        CommandError if a preflight check or the update fails.
         """
         summary = self.account.client("cloudformation").get_template_summary(StackName=stack.id)
         declared = {
@@ -133,8 +133,12 @@ class StackChanger:
             enforce_quota=self.enforce_quota,
         )
 
-    def _find_stack(self) -> Stack | None:
-        """Return the stack to update, or one whose creation failed, or None if there is no stack."""
+    def _find_deployable_stack(self) -> Stack | None:
+        """Return the existing stack if it can be updated or its creation has failed, or None if there is no stack.
+
+        Raise CommandError if the stack is not an etcd cluster, or if its status allows no deployment. A dry run
+        also raises CommandError for a stack whose creation has failed.
+        """
         stack = find_stack(self.account, self.name)
         if stack is None or stack.status == REVIEW_STATUS:
             return None
@@ -159,7 +163,11 @@ class StackChanger:
     def _merge_failed_stack_parameters(
         self, failed: Stack, requested: Mapping[str, str], declared: Collection[str]
     ) -> Mapping[str, str]:
-        """Return the parameters of a stack whose creation failed, overridden by the ``requested`` ones."""
+        """Return the parameters of a stack whose creation failed, overridden by the ``requested`` ones.
+
+        Print the parameters that are carried over. If the VPC changes, the parameters specific to the old VPC are
+        dropped.
+        """
         previous = {name: value for name, value in failed.parameters.items() if name in declared}
         if requested.get("VpcId", previous.get("VpcId")) != previous.get("VpcId"):
             previous = {
@@ -190,9 +198,10 @@ class StackChanger:
         template: Mapping[str, Any],
         plan: str = "",
     ) -> Stack | None:
-        """Create a change set, and execute or preview it.
+        """Create and execute a change set, wait for the result, and return the updated stack.
 
-        ``stack`` is None for a new stack. Return the resulting stack, or None after a dry run.
+        A dry run only prints a preview, and returns None. ``stack`` is None for a new stack. Raise CommandError if
+        the change fails.
         """
         client = self.account.client("cloudformation")
         request = {**template, **self._build_stack_options(stack.options if stack else template)}
@@ -259,7 +268,11 @@ class StackChanger:
             )
 
     def _build_stack_options(self, current_options: Mapping[str, Any]) -> dict[str, object]:
-        """Return the role, topics and tags that the user has set. CloudFormation preserves omitted options."""
+        """Return the ``RoleARN``, ``NotificationARNs`` and ``Tags`` arguments for CreateChangeSet.
+
+        Options that the user has not set are omitted, so that CloudFormation preserves them. New tags are merged
+        into the current ones.
+        """
         tags = format_tags({**parse_tags(current_options), **self.tags}) if self.tags else ()
         options = {"RoleARN": self.role, "NotificationARNs": [*self.topics], "Tags": tags}
         return {name: value for name, value in options.items() if value}

@@ -150,7 +150,7 @@ def estimate_monitoring_costs(
         for resource in watch_resources.values()
         if resource.get("Condition") not in false_conditions
     ]
-    metrics = build_metrics(build_healthy_report(size))
+    metrics = build_metrics(build_sample_health_report(size))
     yield _build_unit_cost_item(
         "custom metrics", METRIC_PRICE, len(metrics if all_metrics else select_alarm_metrics(metrics))
     )
@@ -185,7 +185,7 @@ def estimate_monitoring_costs(
     )
 
 
-def build_healthy_report(size: int) -> HealthReport:
+def build_sample_health_report(size: int) -> HealthReport:
     """Build a sample health report of a cluster with ``size`` members, no problems and no unknown values."""
     desired_members = [
         DesiredMember(Identity("etcd", f"etcd-{number}", f"10.0.0.{number}"), f"i-{number}")

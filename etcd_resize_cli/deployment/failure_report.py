@@ -23,10 +23,10 @@ def explain_last_failure(account: Account, stack: str) -> str:
 
 
 def describe_retained_bucket(account: Account, stack: str) -> str:
-    """Return advice on removing a bucket without snapshots that the last operation retained, or an empty string.
+    """Return advice on deleting an S3 bucket that the stack's last operation left behind.
 
-    A rollback retains the bucket because the provider function has already written to it, so deleting it would
-    fail.
+    Return an empty string if there is no such bucket, or if the bucket contains snapshots. A rollback retains the
+    bucket, because the provider function has already written to it, and deleting it would fail.
     """
     with suppress(ClientError):
         events = takewhile(

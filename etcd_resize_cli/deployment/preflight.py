@@ -38,10 +38,12 @@ def run_preflight_checks(
     arguments: Namespace | None = None,
     enforce_quota: bool = True,
 ) -> None:
-    """Raise CommandError with all problems that would make a change fail or do harm, and print the other findings.
+    """Check a stack change against the vCPU quota, the availability zones, the DNS zones and the image size.
 
-    ``before`` is empty for a new stack. ``arguments`` is the user's command line, from which the error derives a
-    corrected one. Without ``enforce_quota``, a shortage of vCPUs is only a warning.
+    Raise one CommandError with all problems that would make the change fail or do harm. Print the other findings.
+
+    ``before`` holds the current parameters, and is empty for a new stack. ``arguments`` is the user's command line,
+    from which the error derives a corrected one. Without ``enforce_quota``, a shortage of vCPUs is only a warning.
     """
     values = {**(before or get_parameter_defaults()), **requested}
     if not values.keys() >= REQUIRED_PARAMETERS:  # The stack uses a custom template.
@@ -63,9 +65,10 @@ def run_preflight_checks(
 
 
 def collect_preflight_warnings(account: Account, name: str, values: ParameterValues) -> list[str]:
-    """Run the checks for ``sam deploy`` if the stack is new, and return their findings as warnings.
+    """Check the quota, the image and the network for a stack that ``sam deploy`` will create, and return warnings.
 
-    The findings are not errors, because these checks assume default parameters, and the user may pass others to sam.
+    Return an empty list if the stack exists. The findings are not errors, because the checks assume default
+    parameters, and the user may pass others to sam.
     """
     with suppress(BotoCoreError, ClientError):
         if (stack := find_stack(account, name)) and stack.was_created:
@@ -94,7 +97,7 @@ def _run_checks(
     return messages
 
 
-def _has_any_changed(values: ParameterValues, before: ParameterValues, *names: str) -> bool:
+def _has_any_parameter_changed(values: ParameterValues, before: ParameterValues, *names: str) -> bool:
     return any(values[name] != before.get(name) for name in names)
 
 
@@ -107,14 +110,14 @@ def _check_vcpu_quota(
 ) -> Iterator[Problem]:
     """Yield a problem if the new instances of a change do not fit into the vCPU quota."""
     try:
-        demand = quota.compute_demand(before, values)
+        demand = quota.compute_instances_to_launch(before, values)
     except ValueError:  # CloudFormation refuses a malformed parameter, and says which one it is
         return
-    usage = quota.read_usage(account, name, demand) if demand.launched else None
+    usage = quota.read_usage(account, name, demand) if demand.launched_instance_count else None
     if usage and not quota.fits_into_quota(demand, usage):
         # An existing cluster may need its memory and processors, so only a new one is offered a smaller type.
         one_vcpu_type = None if before else quota.find_one_vcpu_type(account, values)
-        yield Problem("refused", quota.describe_shortage(demand, usage, one_vcpu_type, arguments))
+        yield Problem("refused", quota.describe_vcpu_shortage(demand, usage, one_vcpu_type, arguments))
 
 
 def _check_vcpu_headroom(
@@ -128,7 +131,7 @@ def _check_vcpu_headroom(
         return
     demand = quota.Demand(values["InstanceType"].strip(), size, previous_size, replaced=())
     usage = quota.read_usage(account, name, demand)
-    if usage and (warning := quota.describe_low_headroom(demand, usage, arguments)):
+    if usage and (warning := quota.describe_low_vcpu_headroom(demand, usage, arguments)):
         yield Problem("refused", warning)
 
 
@@ -136,15 +139,17 @@ def _check_instance_type_in_zones(
     account: Account, _: str, values: ParameterValues, before: ParameterValues
 ) -> Iterator[Problem]:
     """Yield a problem if a new member would be launched in a zone that does not offer the instance type."""
-    if not values["SubnetIds"] or not _has_any_changed(
+    if not values["SubnetIds"] or not _has_any_parameter_changed(
         values, before, "SubnetIds", "InstanceType", "ClusterSize"
     ):
         return
     ec2, instance_type = account.client("ec2"), values["InstanceType"].strip()
-    zones = quota.list_zones(account, instance_type)
+    zones = quota.list_zones_offering_instance_type(account, instance_type)
     size, current_size = int(values["ClusterSize"]), int(before.get("ClusterSize", 0))
     subnets = values["SubnetIds"].split(",")
-    first_new_index = 0 if _has_any_changed(values, before, "SubnetIds", "InstanceType") else current_size
+    first_new_index = (
+        0 if _has_any_parameter_changed(values, before, "SubnetIds", "InstanceType") else current_size
+    )
     used = sorted({subnets[number % len(subnets)].strip() for number in range(first_new_index, size)})
     described = ec2.describe_subnets(SubnetIds=used)["Subnets"] if used else []
     if unsupported_subnets := [subnet for subnet in described if subnet["AvailabilityZone"] not in zones]:
@@ -161,7 +166,7 @@ def _check_image_fits_volume(
     account: Account, _: str, values: ParameterValues, before: ParameterValues
 ) -> Iterator[Problem]:
     """Yield a problem if the image needs a larger volume than ``VolumeSize``."""
-    if _has_any_changed(values, before, "ImageId", "VolumeSize") and values["VolumeSize"].isdigit():
+    if _has_any_parameter_changed(values, before, "ImageId", "VolumeSize") and values["VolumeSize"].isdigit():
         image = account.client("ssm").get_parameter(Name=values["ImageId"])["Parameter"]["Value"]
         for described in account.client("ec2").describe_images(ImageIds=[image])["Images"]:
             yield from filter(
@@ -190,12 +195,15 @@ def _check_dns_conflicts(
             text = f"the stack's zone {domain[:-1]} would hide {hidden[0][:-1]} of the zone {apex[:-1]} from the VPC"
         else:
             continue
-        if not _belongs_to_failed_stack(account, name, zone["HostedZoneId"]):
+        if not _is_zone_of_failed_stack(account, name, zone["HostedZoneId"]):
             yield Problem("refused", text, f"set another Domain, like Domain=etcd.{domain[:-1]}")
 
 
-def _belongs_to_failed_stack(account: Account, name: str, zone_id: str) -> bool:
-    """Return whether a failed creation of the stack left this zone behind. It is deleted before the next attempt."""
+def _is_zone_of_failed_stack(account: Account, name: str, zone_id: str) -> bool:
+    """Return whether a hosted zone is left over from a failed creation of the stack ``name``.
+
+    Such a zone causes no conflict, because it is deleted before the stack is created again.
+    """
     stack = find_stack(account, name)
     if stack is None or stack.status not in NEVER_CREATED_STATUSES:
         return False

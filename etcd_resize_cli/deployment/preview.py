@@ -69,10 +69,10 @@ def format_cost_estimate(
     return f"estimated price of a month, without traffic: {' → '.join(totals)}"
 
 
-def find_replaced_members(
+def find_replaced_member_numbers(
     before: Mapping[str, str], after: Mapping[str, str], numbers: Collection[int]
 ) -> list[int]:
-    """Return the numbers of those existing members that a change of parameters replaces."""
+    """Return those member ``numbers`` whose instances are replaced when the stack's parameters change to ``after``."""
     replaced = {
         number
         for number in numbers
@@ -96,7 +96,7 @@ def _describe_member_changes(
         for change in changes
         if (match := MEMBER_LOGICAL_ID_PATTERN.fullmatch(change["LogicalResourceId"]))
     }
-    replaced_numbers = find_replaced_members(before, after, actions)
+    replaced_numbers = find_replaced_member_numbers(before, after, actions)
     numbers_by_change = {
         "joining": [number for number, action in actions.items() if action == "Add"],
         "leaving": [number for number, action in actions.items() if action == "Remove"],
@@ -113,7 +113,10 @@ def _describe_member_changes(
 
 
 def _get_replacement_triggers(parameters: Mapping[str, str], number: int) -> tuple[str, ...]:
-    """Return the values that replace a member when they change: its replacement markers and its subnet."""
+    """Return the parameter values whose change makes CloudFormation replace a member's instance.
+
+    These are the member's entry in ``Members``, its parameter ``Replace<number>``, and its subnet.
+    """
     markers = parameters.get("Members", DEFAULT_MARKER).split(",")
     subnets = parameters.get("SubnetIds", "").split(",")
     requested = markers[(number - 1) % len(markers)], parameters.get(f"Replace{number}", DEFAULT_MARKER)

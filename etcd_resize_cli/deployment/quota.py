@@ -47,14 +47,14 @@ class Demand:
     """The names of the members that get a new instance."""
 
     @property
-    def added(self) -> int:
-        """Count the members that the cluster gains."""
+    def added_member_count(self) -> int:
+        """Return the number of members that the change adds to the cluster."""
         return max(self.size - self.previous_size, 0)
 
     @property
-    def launched(self) -> int:
-        """Count the new instances."""
-        return self.added + len(self.replaced)
+    def launched_instance_count(self) -> int:
+        """Return the number of instances that the change launches, for added and for replaced members."""
+        return self.added_member_count + len(self.replaced)
 
 
 @dataclass(frozen=True)
@@ -69,27 +69,32 @@ class Usage:
     """The vCPUs of each new instance."""
 
     @property
-    def free(self) -> int:
-        """Count the vCPUs that new instances can use."""
+    def free_vcpus(self) -> int:
+        """Return the number of vCPUs of the quota that no instance uses."""
         return max(self.quota - self.by_cluster - self.by_others, 0)
 
 
-def compute_demand(before: Parameters, after: Parameters) -> Demand:
-    """Compute which instances a change of parameters launches. ``before`` is empty for a new stack.
+def compute_instances_to_launch(before: Parameters, after: Parameters) -> Demand:
+    """Return the type and the number of the EC2 instances that a change of stack parameters launches.
 
-    A new ``InstanceType`` alone launches nothing, because it applies only to new members.
+    ``before`` is empty for a new stack. A new ``InstanceType`` alone launches nothing, because it applies only to
+    new members.
     """
     size, previous_size = int(after["ClusterSize"]), int(before.get("ClusterSize", 0))
     staying = range(1, min(size, previous_size) + 1)
     cluster = after.get("ClusterName") or "etcd"
     replaced = tuple(
-        f"{cluster}-{number}" for number in preview.find_replaced_members(before, after, staying)
+        f"{cluster}-{number}" for number in preview.find_replaced_member_numbers(before, after, staying)
     )
     return Demand(after["InstanceType"].strip(), size, previous_size, replaced)
 
 
 def read_usage(account: Account, stack_name: str, demand: Demand) -> Usage | None:
-    """Read the quota and the running instances. Return None if the quota is unknown, or is not for this type."""
+    """Return the account's vCPU quota in the region, and the vCPUs that this cluster and other instances use.
+
+    Return None if AWS does not report these numbers, or if the new instances are of a type that counts towards
+    another quota.
+    """
     if not STANDARD_FAMILY_PATTERN.match(demand.instance_type):
         return None
     response = account.client("service-quotas").get_service_quota(ServiceCode="ec2", QuotaCode=QUOTA_CODE)
@@ -123,18 +128,18 @@ def read_usage(account: Account, stack_name: str, demand: Demand) -> Usage | Non
 
 def fits_into_quota(demand: Demand, usage: Usage) -> bool:
     """Return whether EC2 can launch all instances of the change."""
-    return demand.launched * usage.per_instance <= usage.free
+    return demand.launched_instance_count * usage.per_instance <= usage.free_vcpus
 
 
-def recommend_quota(demand: Demand, usage: Usage) -> int:
-    """Compute a quota that allows this change, and later the replacement of all members at once."""
+def compute_recommended_vcpu_quota(demand: Demand, usage: Usage) -> int:
+    """Return a vCPU quota that is large enough for this change, and for replacing all members at once later."""
     all_new = demand.size * usage.per_instance
-    cluster = max(usage.by_cluster + demand.added * usage.per_instance, all_new)
+    cluster = max(usage.by_cluster + demand.added_member_count * usage.per_instance, all_new)
     return usage.by_others + cluster + all_new
 
 
 def find_one_vcpu_type(account: Account, parameters: Parameters) -> str | None:
-    """Find a type with one vCPU that runs the image, and that the zones of the subnets offer.
+    """Return an instance type with one vCPU that fits the stack's image and is offered in all its subnets.
 
     Return None if there is no such type, or if the AWS calls fail.
     """
@@ -143,13 +148,13 @@ def find_one_vcpu_type(account: Account, parameters: Parameters) -> str | None:
         subnet_ids = [subnet.strip() for subnet in parameters["SubnetIds"].split(",") if subnet.strip()]
         subnets = ec2.describe_subnets(SubnetIds=subnet_ids)["Subnets"] if subnet_ids else []
         zones = {subnet["AvailabilityZone"] for subnet in subnets}
-        for candidate in ONE_VCPU_TYPES.get(_read_architecture(account, parameters["ImageId"]), ()):
-            if (offered := list_zones(account, candidate)) and zones <= {*offered}:
+        for candidate in ONE_VCPU_TYPES.get(_read_image_architecture(account, parameters["ImageId"]), ()):
+            if (offered := list_zones_offering_instance_type(account, candidate)) and zones <= {*offered}:
                 return candidate
     return None
 
 
-def list_zones(account: Account, instance_type: str) -> list[str]:
+def list_zones_offering_instance_type(account: Account, instance_type: str) -> list[str]:
     """List the availability zones that offer an instance type."""
     offerings = account.client("ec2").describe_instance_type_offerings(
         LocationType="availability-zone", Filters=[{"Name": "instance-type", "Values": [instance_type]}]
@@ -157,8 +162,8 @@ def list_zones(account: Account, instance_type: str) -> list[str]:
     return sorted(offering["Location"] for offering in offerings)
 
 
-def _read_architecture(account: Account, image_parameter: str) -> str:
-    """Return the architecture of the image as EC2 spells it, or an empty string if it is unknown."""
+def _read_image_architecture(account: Account, image_parameter: str) -> str:
+    """Return EC2's name for the architecture of the AMI in an SSM parameter, or an empty string if unknown."""
     if match := PUBLIC_IMAGE_PATTERN.match(image_parameter):
         return match[1].replace("amd64", "x86_64")
     image_id = account.client("ssm").get_parameter(Name=image_parameter)["Parameter"]["Value"]
@@ -166,56 +171,61 @@ def _read_architecture(account: Account, image_parameter: str) -> str:
     return str(images[0].get("Architecture", "")) if images else ""
 
 
-def describe_shortage(
+def describe_vcpu_shortage(
     demand: Demand, usage: Usage, one_vcpu_type: str | None, arguments: Namespace | None
 ) -> str:
-    """Explain why a change does not fit, and list the alternatives, with each command on a line of its own.
+    """Return a message that explains why a change exceeds the vCPU quota, and what the user can do instead.
 
-    ``arguments`` is the user's command line. It is None if another tool, like sam, will make the change.
+    Each suggested command is on a line of its own. ``arguments`` is the user's command line. It is None if another
+    tool, like sam, will make the change.
     """
     if not demand.previous_size:
         change = f"ClusterSize={demand.size} with {demand.instance_type}"
         alternative = _suggest_smaller_cluster(demand, usage, one_vcpu_type, arguments)
     elif demand.replaced:
-        growth = f"growing to ClusterSize={demand.size} and " if demand.added else ""
+        growth = f"growing to ClusterSize={demand.size} and " if demand.added_member_count else ""
         change = f"{growth}replacing {', '.join(demand.replaced)}"
-        alternative = _suggest_smaller_batch(demand, usage, arguments)
+        alternative = _suggest_replacing_fewer_members(demand, usage, arguments)
     else:
         change = f"ClusterSize={demand.size}"
-        room = usage.free // usage.per_instance
+        room = usage.free_vcpus // usage.per_instance
         alternative = f"There is room for ClusterSize={demand.previous_size + room}." if room else ""
-    needed = f"{demand.launched * usage.per_instance} {'more ' if demand.previous_size else ''}vCPUs"
+    needed = f"{demand.launched_instance_count * usage.per_instance} {'more ' if demand.previous_size else ''}vCPUs"
     reason = " The old instances run until the new ones have joined." if demand.replaced else ""
     shortage = (
-        f"{change} needs {needed}, and this account's quota in {usage.region} has {usage.free} of"
+        f"{change} needs {needed}, and this account's quota in {usage.region} has {usage.free_vcpus} of"
         f" {usage.quota} left.{reason}"
     )
     request = (
         f"{'Or request' if alternative else 'Request'} a quota that also allows later replacements and upgrades, and"
-        f" try again when AWS has granted it:\n  {_format_request(demand, usage, arguments)}"
+        f" try again when AWS has granted it:\n  {_format_quota_increase_command(demand, usage, arguments)}"
     )
     return "\n".join(filter(None, (shortage, alternative, request)))
 
 
-def describe_low_headroom(demand: Demand, usage: Usage, arguments: Namespace | None) -> str:
-    """Warn that the quota will not allow all members to be replaced at once. Return an empty string if it will."""
-    if recommend_quota(demand, usage) <= usage.quota:
+def describe_low_vcpu_headroom(demand: Demand, usage: Usage, arguments: Namespace | None) -> str:
+    """Return a warning if the vCPU quota is too small to replace all members at once, or else an empty string."""
+    if compute_recommended_vcpu_quota(demand, usage) <= usage.quota:
         return ""
     return (
         f"this account's quota of {usage.quota} vCPUs in {usage.region} leaves no room to replace all members at"
         " once, as upgrade, replace --all and RefreshDays do. To request enough, run:\n"
-        f"  {_format_request(demand, usage, arguments)}"
+        f"  {_format_quota_increase_command(demand, usage, arguments)}"
     )
 
 
 def _suggest_smaller_cluster(
     demand: Demand, usage: Usage, one_vcpu_type: str | None, arguments: Namespace | None
 ) -> str:
-    """Suggest parameters with which a new cluster fits: a smaller type and, only if necessary, fewer members."""
+    """Return a message that suggests parameters with which a new cluster fits into the vCPU quota.
+
+    It suggests a smaller instance type first, and fewer members only if necessary. Return an empty string if
+    nothing fits.
+    """
     overrides, description = {}, []
-    room = usage.free // usage.per_instance
+    room = usage.free_vcpus // usage.per_instance
     if one_vcpu_type and usage.per_instance > 1:
-        room = usage.free
+        room = usage.free_vcpus
         overrides["InstanceType"] = one_vcpu_type
         description.append(f"{one_vcpu_type}, which has one vCPU and 2 GiB of memory")
     if not room:
@@ -227,14 +237,17 @@ def _suggest_smaller_cluster(
         description.append(f"{size} members" if size > 1 else "one member, which tolerates no failure")
     introduction = f"The cluster fits with {', and with '.join(description)}"
     if arguments:
-        return f"{introduction}:\n  {command_line.format_with_parameters(arguments, overrides)}"
+        return f"{introduction}:\n  {command_line.format_command_with_parameters(arguments, overrides)}"
     words = " ".join(f"{name}={value}" for name, value in overrides.items())
     return f"{introduction}. Add {words} at the end of the parameters, unless you have chosen your own."
 
 
-def _suggest_smaller_batch(demand: Demand, usage: Usage, arguments: Namespace | None) -> str:
-    """Suggest replacing only as many members at a time as the quota allows."""
-    room = usage.free // usage.per_instance - demand.added
+def _suggest_replacing_fewer_members(demand: Demand, usage: Usage, arguments: Namespace | None) -> str:
+    """Return a message with a ``replace`` command for only as many members as the vCPU quota allows.
+
+    Return an empty string if no member fits, or if the user's command cannot be limited in this way.
+    """
+    room = usage.free_vcpus // usage.per_instance - demand.added_member_count
     if room <= 0 or not arguments or arguments.command != "replace":
         return ""
     if any(REPLACING_PARAMETER_PATTERN.match(word) for word in arguments.words):
@@ -242,15 +255,15 @@ def _suggest_smaller_batch(demand: Demand, usage: Usage, arguments: Namespace | 
     return (
         f"There is room to replace {room} at a time. Begin with this command, then replace"
         f" {', '.join(demand.replaced[room:])}:\n"
-        f"  {command_line.format_with_members(arguments, demand.replaced[:room])}"
+        f"  {command_line.format_replace_command_for_members(arguments, demand.replaced[:room])}"
     )
 
 
-def _format_request(demand: Demand, usage: Usage, arguments: Namespace | None) -> str:
-    """Format the command of the AWS CLI that requests the recommended quota."""
+def _format_quota_increase_command(demand: Demand, usage: Usage, arguments: Namespace | None) -> str:
+    """Return the AWS CLI command that requests an increase of the vCPU quota to the recommended value."""
     profile = getattr(arguments, "profile", "")
     return (
         f"aws service-quotas request-service-quota-increase --region {usage.region} --service-code ec2"
-        f" --quota-code {QUOTA_CODE} --desired-value {recommend_quota(demand, usage)}"
+        f" --quota-code {QUOTA_CODE} --desired-value {compute_recommended_vcpu_quota(demand, usage)}"
         + (f" --profile {shlex.quote(profile)}" if profile else "")
     )

@@ -69,8 +69,11 @@ class ServiceRole:
         """Return the region of the stack that contains the role."""
         return self.stack_id.split(":")[3]
 
-    def limits_functions_of(self, stack: Stack) -> bool:
-        """Return whether the stack's functions have the boundary that is updated together with this role."""
+    def is_boundary_used_by_stack(self, stack: Stack) -> bool:
+        """Return whether the stack's Lambda functions use the permissions boundary that role.yaml creates.
+
+        That boundary is updated together with this role.
+        """
         return (
             self.boundary.endswith(BOUNDARY_ARN_SUFFIX)
             and stack.parameters.get(BOUNDARY_PARAMETER) == self.boundary
@@ -143,11 +146,14 @@ def _describe_role(account: Account) -> Mapping[str, Any] | None:
 def apply_service_role(
     changer: StackChanger, requested: Mapping[str, str] | None = None
 ) -> tuple[StackChanger, dict[str, str]]:
-    """Return a changer that uses the right service role, and the parameters including those that the role requires.
+    """Choose the service role for a stack change, and return a ``StackChanger`` that uses it, and the parameters.
 
-    ``requested`` holds the parameters of a deploy, and is None for any other change. Before a deploy, an existing
-    stack first gets the role's permissions boundary in an update of its own. Raise CommandError if the role is older
-    than the release that the stack has after the change, because the role may lack permissions.
+    ``requested`` holds the parameters of a deploy, and is None for any other change. The returned parameters
+    include those that the role requires for a new stack.
+
+    Before a deploy, an existing stack that lacks the role's permissions boundary gets it in a separate stack
+    update. If no role can be used, print a warning. Raise CommandError if the role is older than the release that
+    the stack will have, because the role may lack permissions.
     """
     account, requested_values = changer.account, dict(requested or {})
     stack = find_stack(account, changer.name)
@@ -169,9 +175,9 @@ def apply_service_role(
         )
         if role and (
             role.arn == (choice.role or current_role)
-            or (created_stack and role.limits_functions_of(created_stack))
+            or (created_stack and role.is_boundary_used_by_stack(created_stack))
         ):
-            _require_current_role(account, role, created_stack if requested is None else None)
+            _require_up_to_date_role(account, role, created_stack if requested is None else None)
     if created_stack and choice.parameters and requested is not None and not changer.dry_run:
         changer.echo(
             f"{changer.name}: first, its functions get the boundary that the role {ROLE_NAME} requires."
@@ -188,47 +194,58 @@ def apply_service_role(
     }
 
 
-def _require_current_role(account: Account, role: ServiceRole, stack: Stack | None) -> None:
-    """Raise CommandError if the role is too old. Pass ``stack`` if it keeps its release, and None for a deploy."""
+def _require_up_to_date_role(account: Account, role: ServiceRole, stack: Stack | None) -> None:
+    """Raise CommandError if the service role's revision is older than the one that a stack change needs.
+
+    If ``stack`` is given, the needed revision is the one that its current template requires. For a deploy,
+    ``stack`` is None, and the needed revision is the one that is bundled with this command.
+    """
     if stack and _is_role_outdated(account, role, stack):
-        raise _make_outdated_error()
+        raise _build_outdated_role_error()
     if not stack and role.revision < get_bundled_role_revision():
         raise CommandError(
             f"the role {ROLE_NAME} is older than this release, and may lack permissions: run {ROLE_COMMAND}"
         )
 
 
-def get_required_revision(template: Mapping[str, Any]) -> int:
+def get_required_role_revision(template: Mapping[str, Any]) -> int:
     """Return the revision of the service role that a stack with this template needs."""
-    return get_declared_revision(template) or infer_role_revision(template)
+    return get_declared_role_revision(template) or infer_role_revision(template)
 
 
-def get_declared_revision(template: Mapping[str, Any]) -> int:
-    """Return the revision in the template's metadata, or 0 for release 0.6 and earlier, which declare none."""
+def get_declared_role_revision(template: Mapping[str, Any]) -> int:
+    """Return the revision of the service role that a template's metadata requires, or 0 if it declares none.
+
+    The templates of release 0.6 and earlier declare none.
+    """
     return int(template.get("Metadata", {}).get("EtcdResize", {}).get("ServiceRoleRevision") or 0)
 
 
 def _is_role_outdated(account: Account, role: ServiceRole, stack: Stack) -> bool:
-    """Return whether the stack is known to need a newer role. That is unknown if its template cannot be read."""
+    """Return whether the stack's template requires a newer revision of the service role.
+
+    Return False if the template cannot be read.
+    """
     with suppress(BotoCoreError, ClientError):
-        return role.revision < get_required_revision(fetch_processed_template(account, stack.id))
+        return role.revision < get_required_role_revision(fetch_processed_template(account, stack.id))
     return False
 
 
-def find_outdated_role(account: Account, stack: Stack) -> Problem | None:
-    """Return a problem if the stack uses the service role or its boundary, and its release needs a newer one.
+def find_outdated_role_problem(account: Account, stack: Stack) -> Problem | None:
+    """Return a ``Problem`` if the service role is older than the stack's template requires, or else None.
 
-    A role or a template that the user cannot read is unknown, and nothing is reported for it.
+    The role matters only if the stack uses it or its permissions boundary. Return None if the role or the template
+    cannot be read.
     """
     with suppress(BotoCoreError, ClientError):
         role = find_service_role(account)
-        is_used = role and (stack.options.get("RoleARN") == role.arn or role.limits_functions_of(stack))
+        is_used = role and (stack.options.get("RoleARN") == role.arn or role.is_boundary_used_by_stack(stack))
         if role and is_used and _is_role_outdated(account, role, stack):
             return OUTDATED_ROLE_PROBLEM
     return None
 
 
-def _make_outdated_error() -> CommandError:
+def _build_outdated_role_error() -> CommandError:
     return CommandError(
         f"{OUTDATED_ROLE_PROBLEM}, then run this command again",
         OUTDATED_ROLE_PROBLEM.kind,
@@ -237,7 +254,10 @@ def _make_outdated_error() -> CommandError:
 
 
 def get_missing_boundary_parameter(account: Account, name: str) -> dict[str, str]:
-    """Return the boundary parameter that a stack needs for the service role, or nothing if it does not need it."""
+    """Return the parameter ``PermissionsBoundary`` if the stack must set it before it can use the service role.
+
+    Otherwise, return an empty dictionary.
+    """
     with suppress(ClientError):  # A role that cannot be read is not used.
         stack = find_stack(account, name)
         return dict(choose_service_role(find_service_role(account), "", stack, {}).parameters)
@@ -245,10 +265,10 @@ def get_missing_boundary_parameter(account: Account, name: str) -> dict[str, str
 
 
 def get_deletion_role_option(account: Account, stack: Stack, console: Console) -> dict[str, str]:
-    """Return the ``RoleARN`` option for DeleteStack if the stack has no role of its own and the account has one.
+    """Return the ``RoleARN`` argument with which DeleteStack uses the account's service role.
 
-    The service role can delete any cluster, even one that was created without it. If there is no role, print a
-    warning.
+    The service role can delete any cluster, even one that was created without it. Return an empty dictionary if the
+    stack has its own role. If there is no role at all, also print a warning.
     """
     if stack.options.get("RoleARN"):
         return {}

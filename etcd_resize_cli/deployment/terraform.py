@@ -67,7 +67,11 @@ def generate_terraform_configuration(
 
 
 def _get_parameters_to_import(stack: Stack, vpc: str) -> dict[str, str]:
-    """Return ``ClusterSize`` and every parameter of the stack that Terraform would otherwise reset to its default."""
+    """Return the parameters that a Terraform configuration must set to import an existing stack unchanged.
+
+    These are ``ClusterSize`` and all parameters that differ from their defaults. Raise CommandError if the stack's
+    release does not support Terraform, or if ``vpc`` is not the stack's VPC.
+    """
     if hcl.MANAGED_BY_PARAMETER not in stack.parameters:
         raise CommandError(
             f"Terraform cannot read the template of {stack.name}, which is from an earlier release: run etcd-resize"

@@ -50,9 +50,10 @@ def check_v2_api_unused(
 
 
 def pin_version_checksum(account: Account, stack: Stack, version: str, echo: Callable[[str], None]) -> str:
-    """Return the ``EtcdVersion`` value for a release, with the published checksum appended if it is not built in.
+    """Return the value of the parameter ``EtcdVersion`` for an etcd version, with ``#sha256=…`` where needed.
 
-    Raise CommandError or Refused if no checksum can be found.
+    If the checksum is needed, but neither given nor built in, download it from etcd's release on GitHub. Raise
+    CommandError or Refused if no checksum can be found.
     """
     name = version.lstrip("vV")
     install_method = RENDERERS[stack.parameters.get("Dialect") or "cloud-init"].install_method

@@ -12,7 +12,10 @@ FULL_VERSION_PATTERN = r"[vV]?\d+\.\d+\.\d+"
 
 
 def plan_upgrade_steps(current: str, versions: Sequence[str]) -> list[str]:
-    """Return the ``EtcdVersion`` value for each stack update, or an empty list if the target is already running.
+    """Return the etcd versions to install one after the other to get from ``current`` to the target version.
+
+    Each entry is the ``EtcdVersion`` value for one stack update. The list is empty if the target is already
+    running.
 
     The last entry of ``versions`` is the target. Earlier entries are intermediate releases for which the user
     supplies a checksum, like ``3.7.5#sha256=…``. Raise CommandError if there is no upgrade path.

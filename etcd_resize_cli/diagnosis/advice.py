@@ -13,9 +13,10 @@ _MARKDOWN_LINK_PATTERN = re.compile(r"\[([^]]+)\]\(([^)#]*)(?:#[^)]*)?\)")
 
 
 def look_up_remedy(message: str, table: Iterable[Advice] = AWS_ERROR_ADVICE) -> Problem:
-    """Return an error message as a problem, with the advice whose matching pattern is longest.
+    """Look up an AWS error message in the table of advice, and return a ``Problem`` with the message and its remedy.
 
-    The remedy is plain text for the terminal. It is empty if no pattern matches.
+    If several patterns match, the longest one wins. The remedy is plain text for the terminal. It is empty if no
+    pattern matches.
     """
     line = " ".join(message.split())
     matches = [

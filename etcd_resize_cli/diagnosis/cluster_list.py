@@ -87,8 +87,12 @@ class Table:
         self._longest_region = max(regions, key=len)
         self._widths: list[int] = []
 
-    def render(self, rows: Sequence[ClusterRow], pending: Iterable[str]) -> list[str]:
-        """Render a batch. ``pending`` names the stacks that may follow. A row that does not fit gets a new heading."""
+    def render_rows(self, rows: Sequence[ClusterRow], pending: Iterable[str]) -> list[str]:
+        """Return the text lines for a batch of rows, preceded by the header if this is the first batch.
+
+        ``pending`` names the stacks that later batches may contain, so that the first column leaves room for them.
+        If a column must grow, the header is repeated.
+        """
         lines = [row.table_cells for row in rows]
         longest_name = max(pending, key=len, default="")
         spare = (longest_name, self._longest_region, "", "create-failed", "3.6.99", "", "119 minutes", "")
@@ -112,7 +116,7 @@ def print_clusters(account: Account, arguments: Namespace) -> bool:
     for batch in _iter_row_batches(account, regions, arguments, region_errors, names):
         rows += batch
         if batch and not arguments.json:
-            print(*table.render(batch, names), sep="\n", flush=True)
+            print(*table.render_rows(batch, names), sep="\n", flush=True)
     if arguments.json:
         print(json.dumps([*map(to_dict, sorted(rows))], indent=2))
     elif not rows and not region_errors:
@@ -125,10 +129,10 @@ def print_clusters(account: Account, arguments: Namespace) -> bool:
 def _iter_row_batches(
     account: Account, regions: Sequence[str], arguments: Namespace, region_errors: list[str], names: list[str]
 ) -> Iterator[list[ClusterRow]]:
-    """Yield the rows as they arrive.
+    """Query the clusters of the regions concurrently, and yield their table rows in sorted batches as they arrive.
 
-    Add a message to ``region_errors`` for each of several regions that does not respond, and add each stack to
-    ``names`` as soon as it is found.
+    The name of each stack is appended to ``names`` as soon as the stack is found. With ``--all-regions``, a message
+    is appended to ``region_errors`` for each region whose stacks cannot be listed.
     """
     deadline, ready = time.monotonic() + FIRST_BATCH_TIMEOUT_SECONDS, list[ClusterRow]()
     with ThreadPoolExecutor(MAX_THREADS) as pool:
@@ -169,7 +173,10 @@ def _iter_row_batches(
 
 
 def _fetch_cluster_row(account: Account, stack: stacks.Stack, arguments: Namespace) -> ClusterRow | None:
-    """Query a stack and return its row, or None if it is not a cluster, such as the parent stack of a cluster."""
+    """Query a stack's template and health, and return its row for ``etcd-resize list``.
+
+    Return None if the stack is not an etcd cluster. If a query fails, the row has the health ``unknown``.
+    """
     region = account.region if arguments.all_regions else getattr(arguments, "region", "")
     options = format_global_options(Namespace(**{**vars(arguments), "stack": stack.name, "region": region}))
     release, health = "", dict[str, Any]()

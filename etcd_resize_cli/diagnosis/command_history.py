@@ -42,10 +42,11 @@ class CommandHistory:
         self._save(self._advised_kinds, {**self._runs, command: (time.time(), error, self._advised_kinds)})
 
     def describe_failed_attempt(self, problems: Sequence[Problem]) -> str:
-        """Return a message if the suggested command for these problems was already run and did not help.
+        """Return a message if the user has recently run the command that these problems suggest, without success.
 
-        Return an empty string if the command was not run, or if it succeeded for different problems. Also record
-        for which kinds of problems the command is suggested now.
+        Return an empty string if the command was not run, or if it succeeded for different problems. As a side
+        effect, save the kinds of the current problems in the history file. If no problem suggests a command, clear
+        the history.
         """
         command = next((problem.command for problem in problems if problem.command), "")
         problem_kinds = sorted(problem.kind for problem in problems if problem.command == command)

@@ -124,7 +124,10 @@ class Situation:
 
 
 def list_affected_members(report: HealthReport, kind: ProblemKind) -> list[str]:
-    """Return the ``member`` field of each problem or warning of this kind in the report."""
+    """Return the ID or name of the affected member for each problem of this kind in the health report.
+
+    Warnings count too. The entry is an empty string for a problem that concerns no particular member.
+    """
     return [
         problem.member
         for problem in parse_report_problems(report, "problems", "warnings")
@@ -190,7 +193,10 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
 
 
 def _prepend_command(prerequisite: str, problem: Problem) -> Problem:
-    """Return the problem with ``prerequisite`` placed before its command, if it has a command."""
+    """Return a copy of the problem whose suggested shell command runs ``prerequisite`` first.
+
+    A problem that suggests no command is returned unchanged.
+    """
     commands = dict.fromkeys(filter(None, (prerequisite, *problem.command.split(" && "))))
     return replace(problem, command=" && ".join(commands)) if problem.command else problem
 
@@ -205,8 +211,11 @@ def choose_next_command(problems: Iterable[Problem], options: str = "") -> str:
     return re.sub(r"(?:^|(?<=&& ))etcd-resize ", f"etcd-resize {options} ", command) if options else command
 
 
-def find_slow_leader(report: HealthReport) -> str:
-    """Return the ID of a leader that has a majority although the cluster serves no reads, or an empty string."""
+def find_slow_leader_id(report: HealthReport) -> str:
+    """Return the leader's member ID if a majority has elected it, but the cluster still serves no reads.
+
+    Such a leader is considered too slow. In any other case, return an empty string.
+    """
     return str(report.get("elected", "")) if report.get("state") == "unavailable" else ""
 
 
@@ -235,7 +244,7 @@ def _diagnose_quorum(situation: Situation) -> Iterator[Problem]:
         yield Problem("quorum", text, command=REPAIR_COMMAND)
     if situation.report["state"] != "unavailable":
         return
-    if leader_id := find_slow_leader(situation.report):
+    if leader_id := find_slow_leader_id(situation.report):
         names = [format_member_label(member) for member in situation.members if member["id"] == leader_id]
         text = f"the leader {' '.join(names)} works too slowly, so clients cannot write"
         yield Problem("slow", f"{text}. Its volume may be slow", command=REPAIR_COMMAND)
@@ -253,7 +262,10 @@ def _diagnose_quorum(situation: Situation) -> Iterator[Problem]:
 
 
 def _diagnose_deleted_resources(situation: Situation) -> Iterator[Problem]:
-    """Yield the problems of deleted resources. They rank high, because the other remedies need those resources."""
+    """Yield the problems caused by stack resources that were deleted outside CloudFormation.
+
+    These problems rank high, because the remedies for other problems need those resources.
+    """
     yield from situation.resource_problems
 
 
@@ -313,9 +325,10 @@ def _diagnose_database_space(situation: Situation) -> Iterator[Problem]:
 
 
 def _suggest_larger_quota_parameters(situation: Situation, quota: int) -> Iterator[str]:
-    """Yield the ``NAME=VALUE`` parameters for a quota above ``quota``, with enough memory and volume space for it.
+    """Yield the ``NAME=VALUE`` stack parameters that raise etcd's database quota above ``quota`` bytes.
 
-    Yield nothing if the stack already has such parameters, and only its existing members use older values.
+    They include a larger instance type and a larger volume if the new quota needs them. A parameter whose current
+    value is sufficient is omitted, even if existing members still use an older value.
     """
     new_quota = int(situation.parameters.get("QuotaBackendBytes", str(quota)))
     if new_quota <= quota:
@@ -358,7 +371,7 @@ def _diagnose_blocked_functions(situation: Situation) -> Iterator[Problem]:
         yield Problem("automatic", text, command=REPAIR_COMMAND)
 
 
-def find_removable_members(situation: Situation) -> list[Mapping[str, Any]]:
+def find_removable_foreign_members(situation: Situation) -> list[Mapping[str, Any]]:
     """Return the unhealthy members that this stack did not add and that can safely be removed.
 
     If the stack has joined an existing cluster, a member that has run before is excluded, because its owner may
@@ -382,7 +395,7 @@ def _find_unhealthy_foreign_members(situation: Situation) -> list[Mapping[str, A
 
 def _diagnose_foreign_members(situation: Situation) -> Iterator[Problem]:
     """Yield a problem for each unhealthy member that this stack did not add."""
-    removable_members = find_removable_members(situation)
+    removable_members = find_removable_foreign_members(situation)
     voters = sum(not member["learner"] for member in situation.members)
     for member in _find_unhealthy_foreign_members(situation):
         text = (
@@ -407,7 +420,10 @@ def _diagnose_stack_status(situation: Situation) -> Iterator[Problem]:
 
 
 def _diagnose_outdated_role(situation: Situation) -> Iterator[Problem]:
-    """Yield a problem if the service role is outdated. It ranks above replacements, which need a current role."""
+    """Yield a problem if CloudFormation's service role is older than the stack's release requires.
+
+    This problem ranks above those that suggest replacing a member, because a replacement needs an up-to-date role.
+    """
     if situation.outdated_role:
         yield situation.outdated_role
 
@@ -422,10 +438,11 @@ def _diagnose_restartable_members(situation: Situation) -> Iterator[Problem]:
 
 
 def _describe_down_members(situation: Situation, *, lost: bool) -> dict[str, str]:
-    """Return the reason why each member is down, by member name.
+    """Return a sentence that explains the failure of each member that is down, by member name.
 
-    With ``lost``, select the members for which a restart cannot help or has not helped. Otherwise, select the
-    remaining ones. A member whose instance was just stopped counts as down, even if it still responds.
+    With ``lost=True``, include only the members that a restart cannot bring back, or has not brought back. With
+    ``lost=False``, include only the other members that are down. A member whose instance was just stopped counts as
+    down, even if it still responds.
     """
     reasons, slow = {}, find_slow_members(situation.report)
     min_seconds, max_seconds = RECENT_RESTART_RANGE_SECONDS
@@ -493,7 +510,7 @@ def _diagnose_version_mismatch(situation: Situation) -> Iterator[Problem]:
 
 
 def _list_retained_members(situation: Situation) -> list[Mapping[str, Any]]:
-    """Return the stack's own members that its next update will keep."""
+    """Return the members that belong to this stack, except those that should already have left the cluster."""
     unexpected_ids = list_affected_members(situation.report, "ghost")
     return [
         member
@@ -503,9 +520,10 @@ def _list_retained_members(situation: Situation) -> list[Mapping[str, Any]]:
 
 
 def _suggest_reconciling_command(situation: Situation) -> str:
-    """Return a command that makes the stack reconcile its members without affecting clients.
+    """Return an ``etcd-resize replace`` command that makes the stack reconcile etcd's membership.
 
-    The command replaces one member, preferably not the leader.
+    To spare the clients, the command replaces a single member, preferably not the leader. If the stack has no
+    member to keep, the command replaces all members.
     """
     names = [
         member["name"]
@@ -518,10 +536,10 @@ def _suggest_reconciling_command(situation: Situation) -> str:
 
 
 def find_orphaned_instances(situation: Situation) -> list[MemberInstance]:
-    """Return the instances without a member that a rollback could not delete, because they were still voting then.
+    """Return the stack's EC2 instances that no longer belong to any member of the cluster.
 
-    Nothing else deletes these instances. Return none while the cluster is unhealthy or changing, because their data
-    may be needed.
+    A rollback leaves such an instance behind if its member was still voting, and nothing else deletes it. Return an
+    empty list while the cluster is unhealthy or changing, because the data on these instances may be needed.
     """
     report = situation.report
     if report.get("state") != "healthy" or situation.is_changing:

@@ -25,7 +25,7 @@ from etcd_resize.aws import (
 )
 from etcd_resize.aws.queries import list_stack_resources
 from etcd_resize.errors import Missing
-from etcd_resize.etcd.releases import resolve_archive_url
+from etcd_resize.etcd.releases import substitute_architecture_in_url
 from etcd_resize.model.records import (
     AUTOMATIC_REPLACEMENT_PARAMETER,
     StoredSettings,
@@ -50,9 +50,11 @@ VOLUME_ATTACH_WINDOW = timedelta(minutes=1)
 def build_replacement_parameters(account: Account, stack: Stack, members: Iterable[str]) -> dict[str, str]:
     """Return the stack parameters that replace the named members, or all members if none is named.
 
-    Raise CommandError if a member does not exist. A later deploy with the previous parameters normally replaces no
-    member. It does replace them again if the stack runs release 0.4 or older, or if the user may not read the
-    bucket.
+    Raise CommandError if a member does not exist.
+
+    A later deploy with the previous parameters normally replaces no member. There are two exceptions, in which such
+    a deploy replaces the members again: the stack runs release 0.4 or older, or the user may not read the bucket
+    now.
     """
     requested, replace_values = {*members}, _parse_assignments(stack.get_output("ReplaceOne"))
     parameter_by_member = {
@@ -75,9 +77,9 @@ def build_replacement_parameters(account: Account, stack: Stack, members: Iterab
 
 
 def get_cpu_architecture(account: Account, stack: Stack) -> str:
-    """Return the CPU architecture of new members as etcd's archives name it, or an empty string if it is unknown."""
+    """Return the CPU architecture that new members get, ``amd64`` or ``arm64``, or an empty string if it is unknown."""
     settings = _read_stored_settings(account, stack)
-    return resolve_archive_url("{arch}", settings.architecture) if settings else ""
+    return substitute_architecture_in_url("{arch}", settings.architecture) if settings else ""
 
 
 def _read_stored_settings(account: Account, stack: Stack) -> StoredSettings | None:
@@ -104,10 +106,11 @@ def _parse_assignments(output: str) -> dict[str, str]:
 def list_instances(
     account: Account, stack: Stack, member: str = "", managed: Iterable[Mapping[str, str]] = ()
 ) -> list[MemberInstance]:
-    """Return the instances of the stack, or those of one member, which has two while it is being replaced.
+    """Return the EC2 instances of all members of the stack, or only those of ``member``.
 
-    Instances are found by the provider tag. The instances of the ``managed`` members from the health report are
-    always included, even if they have lost the tag or no longer exist.
+    A member has two instances while it is being replaced. Instances are found by the tag ``etcd-resize:provider``.
+    The instances of the ``managed`` members from the health report are always included, even if they have lost the
+    tag or no longer exist.
     """
     tags = {
         f"tag:{PROVIDER_TAG}": [stack.get_output("Provider")],
@@ -139,9 +142,10 @@ def list_instances(
 
 
 def list_owned_instance_ids(account: Account, stack: Stack, nested: str = "") -> list[str]:
-    """Return the IDs of the instances that are deleted with the stack, or with the ``nested`` stack of one member.
+    """Return the IDs of the instances that CloudFormation created for the stack's members.
 
-    The provider tag cannot identify them, because another stack may use the same Lambda functions and so the same
+    With ``nested``, return only the instances of the nested stack of that name. The tag ``etcd-resize:provider``
+    cannot identify the instances, because another stack may use the same Lambda functions, and therefore the same
     tag.
     """
     stack_filter = {"tag:aws:cloudformation:stack-name": [nested or f"{stack.name}-Member*"]}
@@ -177,7 +181,10 @@ def delete_orphaned_member_stacks(account: Account, stack: Stack, *, include_own
 
 
 def _find_orphaned_member_stacks(client: Any, stack: Stack, *, include_owned: bool) -> list[str]:
-    """Return the IDs of nested stacks in DELETE_FAILED, by default only those that the parent no longer owns."""
+    """Return the IDs of the stack's nested stacks whose deletion has failed.
+
+    A nested stack that is still a resource of the parent is included only with ``include_owned``.
+    """
     summaries = paginate(client, "list_stacks", "StackSummaries", StackStatusFilter=["DELETE_FAILED"])
     failed = [summary["StackId"] for summary in summaries]
     owned = {resource.get("PhysicalResourceId") for resource in list_stack_resources(client, stack.id)}
@@ -266,7 +273,10 @@ def _suspend_stop_protection(ec2: Any, instance: str) -> Iterator[None]:
 
 
 def _retry_on_error_codes(call: Callable[[], object], *codes: str) -> None:
-    """Retry an EC2 call while it fails with one of these codes, because a previous change has not taken effect yet."""
+    """Make an EC2 call, and retry it for up to a minute while it fails with one of these error codes.
+
+    EC2 returns such errors while a previous change has not taken effect yet.
+    """
     deadline = time.monotonic() + EC2_CHANGE_TIMEOUT_SECONDS
     while True:
         try:
@@ -299,7 +309,10 @@ def _is_protection_enabled(ec2: Any, instance: str, name: str) -> bool:
 
 
 def list_firing_alarms(account: Account, stack: Stack) -> dict[str, str]:
-    """Return the full names of the stack's firing alarms by short name, or none if the user may not list them."""
+    """Return the stack's CloudWatch alarms that are firing, as a mapping from logical ID to alarm name.
+
+    The mapping is empty if the user may not list alarms.
+    """
     prefix = f"{stack.name}-Watch-"
     query = {"AlarmNamePrefix": prefix, "StateValue": "ALARM"}
     names: list[str] = []
@@ -323,7 +336,7 @@ def list_disabled_schedules(account: Account, stack: Stack) -> list[str]:
 
 
 def list_snapshots(account: Account, stack: Stack) -> dict[str, str]:
-    """Return the formatted time and size of each snapshot in the bucket by its URI, oldest first."""
+    """Return a mapping from the S3 URI of each snapshot to a text with its time and size, oldest first."""
     bucket, prefix = stack.get_output("SnapshotsBucket"), f"{stack.cluster_name}/snapshots/"
     objects = paginate(account.client("s3"), "list_objects_v2", "Contents", Bucket=bucket, Prefix=prefix)
     sorted_objects = sorted((entry["LastModified"], entry["Key"], entry["Size"]) for entry in objects)

@@ -15,7 +15,11 @@ MAX_PREFIXES_SHOWN = 20
 
 
 def print_prefix_usage(account: Account, stack: Stack, *, as_json: bool) -> None:
-    """Print a table of the largest prefixes, or all prefixes as JSON."""
+    """Print how much of the database each etcd key prefix uses, as measured in the newest snapshot.
+
+    The table has only the largest prefixes, and the JSON has all of them. Raise CommandError if snapshots or their
+    checks are turned off.
+    """
     if "off" in (stack.parameters.get("SnapshotRate"), stack.parameters.get("SnapshotCheck")):
         raise CommandError(
             "--by-prefix reads snapshots: set SnapshotRate and SnapshotCheck, one of which is off"

@@ -25,7 +25,11 @@ WARM_UP_SECONDS = 10.0
 def observe_stack(
     account: Account, stack: Stack, *, brief: bool = False
 ) -> tuple[Situation, list[StackFailure]]:
-    """Return the situation of a stack, which may have no cluster, and the failures of its last operation, if any."""
+    """Collect the data for diagnosing a stack, and return it with the failures of the stack's last operation.
+
+    The list of failures is empty unless the stack's status shows a failure. For a stack without a cluster, the data
+    consist of that status alone. See ``observe_cluster`` for ``brief``.
+    """
 
     def observe() -> Situation:
         return (
@@ -44,10 +48,14 @@ def observe_stack(
 
 
 def build_json_status(account: Account, stack: Stack) -> findings.HealthReport:
-    """Return the health report for ``status --json``, with deleted resources under ``missing`` and in ``problems``."""
+    """Fetch the cluster's health report, and return the document that ``etcd-resize status --json`` prints.
+
+    Deleted stack resources are added under ``missing`` and ``problems``. An outdated service role is added under
+    ``warnings``.
+    """
     with ThreadPoolExecutor() as pool:
         report_future = pool.submit(fetch_health_report, account, stack, test_write=True)
-        role_future = pool.submit(service_roles.find_outdated_role, account, stack)
+        role_future = pool.submit(service_roles.find_outdated_role_problem, account, stack)
         resource_problems = resource_inventory.take_inventory(account, stack).list_problems(stack.status)
     health = {} if resource_problems and report_future.exception() else report_future.result()
     if texts := [*map(str, resource_problems)]:
@@ -72,14 +80,14 @@ def observe_cluster(account: Account, stack: Stack, *, brief: bool = False) -> S
         """Fetch the health report, and return whether the last two reports show no slow member."""
         nonlocal health
         health = fetch_health_report(account, stack)
-        poll_results.append(not (findings.find_slow_leader(health) or findings.find_slow_members(health)))
+        poll_results.append(not (findings.find_slow_leader_id(health) or findings.find_slow_members(health)))
         return all(poll_results[-2:])  # A member with a slow volume sometimes responds quickly.
 
     with ThreadPoolExecutor() as pool:
         instances_future = pool.submit(members.list_instances, account, stack)
         alarms_future = pool.submit(members.list_firing_alarms, account, stack)
         schedules_future = pool.submit(members.list_disabled_schedules, account, stack)
-        role_future = pool.submit(service_roles.find_outdated_role, account, stack)
+        role_future = pool.submit(service_roles.find_outdated_role_problem, account, stack)
         inventory_future = None if brief else pool.submit(resource_inventory.take_inventory, account, stack)
         try:
             poll_until(poll_health_is_steady, WARM_UP_SECONDS)

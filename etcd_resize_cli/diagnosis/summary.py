@@ -37,7 +37,10 @@ def drop_transient_problems(report: HealthReport) -> HealthReport:
 
 
 def is_login_rejected(report: HealthReport) -> bool:
-    """Return whether the cluster works but rejects the functions' etcd user, so the members' health is unknown."""
+    """Return whether etcd is running, but rejects the login of the stack's Lambda functions.
+
+    The health of the members is unknown in that case.
+    """
     return report.get("state") == "degraded" and not report["members"]
 
 
@@ -106,7 +109,10 @@ def format_member_table(report: HealthReport, instances: Collection[MemberInstan
 
 
 def _format_instance_cell(instance: MemberInstance) -> str:
-    """Return the instance ID, followed by the state only if it is not running, so that a row fits in 80 columns."""
+    """Return the instance ID for the member table, followed by the instance's state unless it is ``running``.
+
+    Omitting the usual state keeps a row within 80 columns.
+    """
     return instance.id if instance.state == "running" else f"{instance.id} {instance.state}"
 
 
@@ -122,7 +128,10 @@ def _format_member_cells(member: Mapping[str, Any]) -> tuple[str, str, str, str]
 
 
 def _format_image_age(member: Mapping[str, Any]) -> str:
-    """Format the age of a member's image. An image that has no age but has a successor was withdrawn."""
+    """Format the age of a member's AMI in days, and mention a newer AMI if there is one.
+
+    An AMI is shown as ``withdrawn`` if its age is unknown and a newer one exists.
+    """
     days, newer = member.get("image_days"), member.get("newer_image")
     age = f"{days:.0f} days" if days is not None else "withdrawn" if newer else "?"
     return f"{age}, newer exists" if newer else age
@@ -200,7 +209,10 @@ def list_foreign_voters(report: HealthReport) -> list[str]:
 
 
 def describe_bucket_after_deletion(report: HealthReport) -> str:
-    """Return the end of a sentence that says whether the bucket gets a last snapshot when the stack is deleted."""
+    """Return text for the deletion prompt that says whether a last snapshot will be written to the S3 bucket.
+
+    The text completes a sentence that begins with "The bucket NAME".
+    """
     if report.get("state") == "unavailable":
         return (
             "stays, but gets no last snapshot, because the cluster does not answer.\nIf you need its newest data, run"
@@ -210,9 +222,10 @@ def describe_bucket_after_deletion(report: HealthReport) -> str:
 
 
 def find_last_snapshot_obstacle(report: HealthReport, stopped: Sequence[str]) -> str:
-    """Return why the provider function would refuse to delete the cluster, with a remedy, or an empty string.
+    """Return why no last snapshot can be taken before the stack is deleted, or an empty string if one can.
 
-    ``stopped`` names the members whose instances are stopped.
+    The message includes a remedy. The provider function would refuse the deletion for the same reason. ``stopped``
+    names the members whose instances are stopped.
     """
     if report.get("recovering"):
         return "a repair or a restore has not finished. Run etcd-resize repair"

@@ -42,7 +42,7 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
         )
     for rule in situation.disabled_schedules:
         yield Repair(f"enable the schedule {rule}", partial(account.client("events").enable_rule, Name=rule))
-    if leader := findings.find_slow_leader(situation.report):
+    if leader := findings.find_slow_leader_id(situation.report):
         yield Repair(
             f"move the leadership away from {leader}, which is too slow",
             partial(_move_leadership_away, account, stack, leader),
@@ -67,7 +67,7 @@ def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> 
     """Yield the repairs that need a quorum: removing members, defragmenting, and renewing certificates."""
     removal_reasons = {
         member["id"]: f"{findings.format_member_label(member)} does not answer, and is not of this stack"
-        for member in findings.find_removable_members(situation)
+        for member in findings.find_removable_foreign_members(situation)
     }
     removal_reasons |= dict.fromkeys(
         filter(None, findings.list_affected_members(situation.report, "corrupt")), "its data differ"
@@ -91,7 +91,7 @@ def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> 
         )
 
 
-def plan_renewal_retry(account: Account, stack: Stack) -> Iterator[Repair]:
+def plan_certificate_renewal_retry(account: Account, stack: Stack) -> Iterator[Repair]:
     """Yield a repair that retries the certificate renewal if the provider function's error alarm is firing.
 
     If the renewal fails again, the repair raises the function's error message.
@@ -113,7 +113,10 @@ def plan_renewal_retry(account: Account, stack: Stack) -> Iterator[Repair]:
 def recreate_image_parameter(
     account: Account, stack: Stack, inventory: Inventory, *, needs_confirmation: bool
 ) -> bool:
-    """Create the deleted SSM parameter of the image again, if that is possible. Return whether it was created."""
+    """Recreate the SSM parameter that the stack's ``ImageId`` names, if it was deleted. Return True on success.
+
+    The user is asked first if ``needs_confirmation`` is set. An error from SSM is printed, and not raised.
+    """
     parameter = inventory.deleted_image_parameter
     if not (parameter and parameter.can_be_recreated):
         return False
@@ -128,10 +131,11 @@ def recreate_image_parameter(
     return True
 
 
-def resume_healing(account: Account, stack: Stack, console: Console) -> None:
-    """Run the scheduled health check now, and wait for the replacement that it may start.
+def trigger_automatic_replacement(account: Account, stack: Stack, console: Console) -> None:
+    """Invoke the health Lambda function now so that it can replace dead members, and wait for that stack update.
 
-    The stack would otherwise start it within a minute, and collide with the replacement that ``repair`` advises.
+    Do nothing if ``HealAfterMinutes`` is 0. Without this call, the scheduled health check would start the update
+    within a minute. That update would collide with the replacement that ``repair`` advises.
     """
     if stack.parameters.get("HealAfterMinutes", "0") == "0":
         return

@@ -107,8 +107,8 @@ def describe_restore(preview: RecoveryPreview | None, users: str, leases: str) -
         yield "The members stop first, so a last snapshot keeps each write that they have acknowledged."
 
 
-def describe_repair(preview: RecoveryPreview | None, leases: str) -> Iterator[str]:
-    """Yield lines that explain which member or snapshot a repair continues from, and which writes may be lost.
+def describe_quorum_recovery(preview: RecoveryPreview | None, leases: str) -> Iterator[str]:
+    """Yield lines that say which member or snapshot a quorum recovery will use, and which writes may be lost.
 
     ``preview`` is None if the stack runs release 0.5. Otherwise it must contain at least one source.
     """
@@ -127,11 +127,11 @@ def describe_repair(preview: RecoveryPreview | None, leases: str) -> Iterator[st
         if unknown_revision
         else "The cluster continues from the newest data:"
     )
-    yield f"  {_describe_source(best_source)}"
+    yield f"  {_describe_recovery_source(best_source)}"
     for source in others:
         if source == alternative or source.problem or source in unknown_revision:
             is_undecided = source in unknown_revision or best_source in unknown_revision
-            yield f"  {'or' if is_undecided else 'not'} {_describe_source(source)}"
+            yield f"  {'or' if is_undecided else 'not'} {_describe_recovery_source(source)}"
     if alternative is None:
         yield (
             "  There is no snapshot since the last restore or repair."
@@ -159,7 +159,7 @@ def describe_repair(preview: RecoveryPreview | None, leases: str) -> Iterator[st
     yield f"{loss_warning} {WATCHERS_NOTICE}"
 
 
-def _describe_source(source: RecoverySource) -> str:
+def _describe_recovery_source(source: RecoverySource) -> str:
     subject = f"the member {source.member}" if source.member else f"the snapshot {source.uri}"
     details = [
         *([f"revision {source.revision:,}"] if source.revision else []),

@@ -26,8 +26,8 @@ RESOURCES_NEEDED_FOR_DELETION = {
 """The logical IDs of the resources without which a deletion fails."""
 
 
-def check_last_snapshot_possible(account: Account, stack: Stack) -> tuple[HealthReport, str]:
-    """Return the health report, and the reason why a last snapshot cannot be taken.
+def fetch_health_and_snapshot_obstacle(account: Account, stack: Stack) -> tuple[HealthReport, str]:
+    """Return the cluster's health report, and the reason why no snapshot can be taken during the stack's deletion.
 
     The report is empty if it is unavailable. The reason is empty if no obstacle is known.
     """
@@ -54,7 +54,10 @@ def check_last_snapshot_possible(account: Account, stack: Stack) -> tuple[Health
 
 
 def find_missing_resource_obstacle(inventory: Inventory, status: str) -> str:
-    """Return a message if resources that the deletion needs are missing, or an empty string otherwise."""
+    """Return a message if a Lambda function or role that the stack's deletion needs is already deleted.
+
+    Otherwise, return an empty string.
+    """
     if status == "DELETE_FAILED":
         remaining = {resource.logical_id for resource in {*inventory.resources} - {*inventory.missing}}
         is_provider_deleted = "Cluster" in remaining and "Provider" not in remaining
@@ -75,7 +78,10 @@ def _format_deleted_resources_message(inventory: Inventory) -> str:
 
 
 def take_trial_snapshot(account: Account, stack: Stack) -> str:
-    """Take a regular snapshot, which uses the same path as the last one. Return the error, or an empty string."""
+    """Take a snapshot now, to test whether the snapshot during the stack's deletion will work.
+
+    Return the error message, or an empty string on success.
+    """
     try:
         invoke_function(account, stack, "upkeep", {"action": "snapshot"})
     except CommandError as error:

@@ -106,11 +106,12 @@ def _get_reference_name(node: object) -> str:
     return target if isinstance(target, str) else ".".join(target)
 
 
-def find_resources_to_skip(account: Account, inventory: Inventory, stack: Stack) -> list[str]:
-    """Return the resources that block a rollback, because they or their previous code have been deleted.
+def find_resources_to_skip_in_rollback(account: Account, inventory: Inventory, stack: Stack) -> list[str]:
+    """Return the ``ResourcesToSkip`` for ContinueUpdateRollback.
 
-    Missing code can be detected only from Lambda's error message, because the stack may still show the template of
-    the failed update.
+    These are the failed resources that were deleted, and the failed Lambda functions whose previous code was
+    deleted. Missing code can be detected only from Lambda's error message, because the stack may still show the
+    template of the failed update.
     """
 
     def is_code_missing(resource: StackResource) -> bool:
@@ -167,7 +168,11 @@ class _TemplateUpdater:
         self._console.print(f"{self._stack.name}: {text}")
 
     def remove_resources(self, missing: Collection[StackResource]) -> None:
-        """Update the stack to a template without these resources, which records the URL of the full template."""
+        """Update the stack to a template without the ``missing`` resources.
+
+        The full template is uploaded first. Its URL is saved in the metadata of the reduced template, for
+        ``restore_full_template``.
+        """
         if types_by_id := {resource.logical_id: resource.type for resource in missing}:
             template = fetch_processed_template(self._account, self._stack.id)
             metadata = template.get("Metadata", {})
@@ -189,7 +194,10 @@ class _TemplateUpdater:
             self._update_stack(self._upload_template(json.dumps(reduced, default=str)), {})
 
     def restore_full_template(self, requested: Mapping[str, str]) -> None:
-        """Update the stack to its full template, unless the update of the parent stack has already done so."""
+        """Update the stack back to its full template, so that CloudFormation recreates the removed resources.
+
+        Do nothing if the stack already has its full template, as it can after an update of the parent stack.
+        """
         template = fetch_processed_template(self._account, self._stack.id)
         if repair_metadata := template.get("Metadata", {}).get(REPAIR_METADATA_KEY):
             self._echo("creating the deleted resources again.")
@@ -215,9 +223,10 @@ class _TemplateUpdater:
         return uploads.upload_template(self._account, template, self._echo)
 
     def _iter_reference_values(self, missing: Collection[StackResource]) -> Iterator[tuple[str, str]]:
-        """Yield the last value of each reference to these resources, and of each parameter that SSM resolves.
+        """Yield pairs of a template reference, such as ``Provider.Arn``, and the literal value that replaces it.
 
-        SSM parameters are pinned, because a newer image would make CloudFormation invoke the Lambda functions.
+        The pairs cover the ``missing`` resources, and the stack parameters that CloudFormation resolves from SSM.
+        Those parameters are pinned, because a newer image would make CloudFormation invoke the Lambda functions.
         """
         for parameter in self._client.describe_stacks(StackName=self._stack.id)["Stacks"][0]["Parameters"]:
             if "ResolvedValue" in parameter:

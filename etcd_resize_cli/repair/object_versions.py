@@ -52,12 +52,14 @@ def parse_object_histories(pages: Iterable[Mapping[str, Any]]) -> dict[str, Obje
 def find_untrusted_ca_versions(
     ca_history: ObjectHistory, signed: Iterable[tuple[datetime, Collection[str]]], trusted: Collection[str]
 ) -> list[ObjectVersion]:
-    """Return the newest versions of the CA object that no member trusts, because a new CA overwrote the real one.
+    """Return the S3 versions of the CA object that were written after the CA which the members trust.
 
-    Only the provider function can decrypt the CA object, so its versions are identified by time: the function
-    reissues its own certificate right after it writes a CA. ``signed`` lists the time of each reissue with the CA
-    certificates of that time, newest first. ``trusted`` holds the CA certificates that the members trust. If these
-    are unknown, no version is returned.
+    Such versions exist if a new CA has overwritten the real one. Only the provider function can decrypt the CA
+    object, so the versions are identified by time: the function reissues its own certificate right after it writes
+    a CA.
+
+    ``signed`` lists the time of each reissue with the CA certificates of that time, newest first. ``trusted`` holds
+    the CA certificates that the members trust. If these are unknown, no version is returned.
     """
     trusted_at = next(
         (signed_at for signed_at, ca_certificates in signed if {*ca_certificates} & {*trusted}), None

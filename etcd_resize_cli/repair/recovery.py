@@ -24,7 +24,7 @@ from etcd_resize.model.specs import UNREACHABLE
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, invoke_function
-from etcd_resize_cli.compatibility.upload_permission import check_upload_allowed
+from etcd_resize_cli.compatibility.upload_permission import check_last_snapshot_upload_allowed
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.findings import MemberInstance
@@ -102,7 +102,7 @@ class Recovery:
         confirmed_terms: dict[str, Any] = {}
         if preview is None or preview.sources:
             self._console.print(f"{self._stack.name}: no majority of the members comes back.")
-            self._print_and_confirm(confirmation.describe_repair(preview, self._leases))
+            self._print_and_confirm(confirmation.describe_quorum_recovery(preview, self._leases))
         if preview and preview.sources:
             best_source, lease_summary = preview.sources[0], preview.lease_summary
             confirmed_terms = {
@@ -124,9 +124,10 @@ class Recovery:
         )
 
     def _parse_preview(self, response: Mapping[str, Any]) -> RecoveryPreview | None:
-        """Return the recovery preview in a response, or None for release 0.5, whose functions keep all leases.
+        """Deserialize the preview of the recovery from a response of the provider Lambda function.
 
-        Raise CommandError if the user asked to revoke leases and the functions cannot do so.
+        Return None if the stack runs release 0.5, whose functions send no preview. Those functions cannot revoke
+        leases either, so raise CommandError if the user has asked for that.
         """
         if "Outlook" in response:
             return from_dict(RecoveryPreview, response["Outlook"])
@@ -155,7 +156,7 @@ class Recovery:
         preview = self._parse_preview(check_response)
         if preview and preview.has_quorum and not preview.legacy_members:
             # A member must upload the last snapshot.
-            check_upload_allowed(self._account, self._stack)
+            check_last_snapshot_upload_allowed(self._account, self._stack)
         lines = [
             f"{self._stack.name} goes back to this snapshot, and does not answer for about a minute:",
             description,
@@ -171,8 +172,9 @@ class Recovery:
     # --- the provider function ---
 
     def _invoke_recovery(self, **fields: Any) -> dict[str, Any]:
-        """Invoke the provider function repeatedly until it has finished, and return its last response.
+        """Send a recovery request to the provider Lambda function, and return the final response.
 
+        The request is repeated while the function reports that it has not finished. Progress is printed meanwhile.
         Raise CommandError if the function refuses the request.
         """
         event = {
@@ -214,7 +216,7 @@ class Recovery:
             poll_until(lambda: not self._find_unreachable_instances(), BOOT_TIMEOUT_SECONDS)
 
     def _find_unreachable_instances(self) -> list[str]:
-        """Return the IDs of the instances that are not stopped, but that the proxy function cannot reach."""
+        """Return the IDs of the instances that the Lambda function in the VPC cannot reach, except stopped ones."""
         running = {
             Identity(self._stack.cluster_name, instance.member, instance.address): instance.id
             for instance in members.list_instances(self._account, self._stack)
@@ -268,7 +270,7 @@ class Recovery:
 
         This is not an error, because an older revision does not prove that a needed permission is missing.
         """
-        if problem := service_roles.find_outdated_role(self._account, self._stack):
+        if problem := service_roles.find_outdated_role_problem(self._account, self._stack):
             self._console.print(f"Warning: {problem}")
 
     def _print_and_confirm(self, lines: Iterable[str]) -> None:

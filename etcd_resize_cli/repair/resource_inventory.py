@@ -138,7 +138,10 @@ class Inventory:
     without it."""
 
     def list_problems(self, status: str) -> list[Problem]:
-        """Return the problems for a stack with this status, in the order in which they must be fixed."""
+        """Return a ``Problem`` for each kind of missing or damaged resource, in the order in which to fix them.
+
+        The list is empty if the stack's ``status`` allows nothing but a deletion.
+        """
         if status in INCOMPLETE_STATUSES:  # The stack can only be deleted.
             return []
         problems = [damage.problem for damage in self.damages]
@@ -169,7 +172,7 @@ def format_resource_list(resources: Collection[StackResource]) -> str:
 
 
 def take_inventory(account: Account, stack: Stack) -> Inventory:
-    """Check which resources of the stack still exist.
+    """Return an inventory of the stack's resources that says which of them are deleted or damaged.
 
     The inventory is empty while a stack operation is in progress, if the stack was never created, or if AWS cannot
     be queried.
@@ -205,7 +208,7 @@ def _check_all_resources(account: Account, stack: Stack) -> Inventory:
             if not resource.is_member_stack
         }
         checks = [
-            pool.submit(_check_resource, account, stack, resource)
+            pool.submit(_check_resource_intact, account, stack, resource)
             for resource in resources
             if resource.type in CHECKED_RESOURCE_TYPES
         ]
@@ -232,7 +235,7 @@ def _check_all_resources(account: Account, stack: Stack) -> Inventory:
     ]
     faults = [
         *(check_future.result() for check_future in checks),
-        _check_dns_records(account, stack, members, zone_future.result()),
+        _find_dns_damage(account, stack, members, zone_future.result()),
     ]
     removed_resources = template.get("Metadata", {}).get(REPAIR_METADATA_KEY, {}).get("Resources", {})
     return Inventory(
@@ -298,11 +301,16 @@ def _find_live_nested_stack(account: Account, resource: StackResource) -> Stack 
     return None if nested and nested.status in {"DELETE_COMPLETE", "DELETE_FAILED"} else nested
 
 
-def _check_resource(account: Account, stack: Stack, resource: StackResource) -> StackResource | Damage | None:
-    """Return the resource if it is missing, a ``Damage`` if it is damaged, and None if it is intact."""
+def _check_resource_intact(
+    account: Account, stack: Stack, resource: StackResource
+) -> StackResource | Damage | None:
+    """Return the resource if it was deleted, a ``Damage`` if no stack update can fix it, and otherwise None.
+
+    A resource that the user may not read counts as intact.
+    """
     try:
         if resource.type == KMS_KEY_TYPE:
-            return _check_kms_key(account.client("kms"), resource)
+            return _find_kms_key_damage(account.client("kms"), resource)
         if resource.type == S3_ENDPOINT_TYPE:
             return resource if _is_s3_endpoint_missing(account, stack) else None
         if resource.type == METRIC_FILTER_TYPE:
@@ -321,9 +329,10 @@ def _check_resource(account: Account, stack: Stack, resource: StackResource) -> 
 
 
 def _build_permanent_loss_damage(stack: Stack, resource: StackResource) -> Damage:
-    """Describe the loss of the KMS key or the bucket, which only a move to a new stack can remedy.
+    """Return a ``Damage`` which says that the stack's KMS key or S3 bucket is permanently deleted.
 
-    A new key could not decrypt what the old key encrypted, and a new bucket would be empty.
+    The only remedy is to move to a new stack. A new key could not decrypt what the old key encrypted, and a new
+    bucket would be empty.
     """
     remedy = (
         "move to a new stack while the members work. Stop your applications, log in to an instance as"
@@ -334,7 +343,7 @@ def _build_permanent_loss_damage(stack: Stack, resource: StackResource) -> Damag
     return Damage(Problem("missing", text, remedy))
 
 
-def _check_kms_key(kms: Any, resource: StackResource) -> Damage | None:
+def _find_kms_key_damage(kms: Any, resource: StackResource) -> Damage | None:
     """Return a ``Damage`` with a fix if the KMS key is disabled or scheduled for deletion."""
     key = kms.describe_key(KeyId=resource.physical_id)["KeyMetadata"]
     is_pending_deletion = key["KeyState"] == "PendingDeletion"
@@ -354,10 +363,11 @@ def _check_kms_key(kms: Any, resource: StackResource) -> Damage | None:
 
 
 def _is_metric_filter_missing(account: Account, stack: Stack, resource: StackResource) -> bool:
-    """Return whether the filter that feeds ``FailedResizeAlarm`` is deleted.
+    """Return whether the CloudWatch Logs metric filter on the provider function's log group is deleted.
 
-    AWS deletes a filter with its log group. The two are in different stacks, so a new log group does not bring it back.
-    Raise ClientError if the log group is deleted.
+    The filter feeds ``FailedResizeAlarm``. AWS deletes a filter together with its log group. A new log group does
+    not bring the filter back, because the two are in different stacks. Raise ClientError if the log group is
+    deleted.
     """
     name = resource.physical_id.rpartition("|")[2]  # CloudFormation's full identifier is "log group|name"
     query = {"logGroupName": f"/aws/lambda/{stack.name}-etcd-resize", "filterNamePrefix": name}
@@ -375,7 +385,7 @@ def _is_s3_endpoint_missing(account: Account, stack: Stack) -> bool:
 
 
 def _read_dns_record_keys(account: Account, stack: Stack) -> set[object] | str:
-    """Return the set of keys of the DNS records in the cluster's domain.
+    """Return the name, type and set identifier of each Route 53 record in the cluster's domain, as a set.
 
     If the hosted zone was deleted, return its ID instead. If the records cannot be read, return an empty string.
     """
@@ -400,7 +410,7 @@ def _get_record_key(record: Mapping[str, Any]) -> object:
     return record["Name"].rstrip(".").lower(), record["Type"], record.get("SetIdentifier")
 
 
-def _check_dns_records(
+def _find_dns_damage(
     account: Account, stack: Stack, members: Collection[Stack], present: set[object] | str
 ) -> Damage | None:
     """Return a ``Damage`` if members' DNS records, or the user's own hosted zone, have been deleted.

@@ -47,8 +47,10 @@ def build_restore_parameters(
 ) -> list[str]:
     """Return the ``NAME=VALUE`` parameters for a new stack that starts from a snapshot.
 
-    ``address`` names a snapshot, or a folder whose newest snapshot is used. If the snapshot is a copy, the new stack
-    inherits the parameters and the CA of the lost stack. The user's ``assignments`` take precedence.
+    ``address`` is the S3 URI of a snapshot, or of a folder whose newest snapshot is used. If the snapshot is a copy
+    in a ``SnapshotCopyBucket``, the new stack inherits the parameters and the CA of the stack that made the copy.
+    The user's ``assignments`` take precedence. Raise CommandError if the bucket cannot be read, or is in another
+    region.
     """
     bucket, _, key = address.removeprefix("s3://").partition("/")
     if key and not key.endswith("/") and not COPY_KEY_PATTERN.fullmatch(key):
@@ -104,7 +106,10 @@ def build_restore_parameters(
 
 
 def require_single_snapshot_uri(uri: str, stack: str) -> None:
-    """Raise CommandError if the URI names a bucket or a folder. Only a new stack can start from the newest copy."""
+    """Raise CommandError if an S3 URI names a bucket or a folder instead of one snapshot.
+
+    A restore into an existing stack needs the URI of one snapshot.
+    """
     if "/" not in uri.removeprefix("s3://").rstrip("/") or uri.endswith("/"):
         raise CommandError(
             f"the stack {stack} exists, so name one snapshot, as etcd-resize snapshot --list prints them. If"
@@ -113,9 +118,10 @@ def require_single_snapshot_uri(uri: str, stack: str) -> None:
 
 
 def find_newest_snapshot_key(bucket: str, prefix: str, keys: Iterable[str]) -> str:
-    """Return the key of the snapshot with the latest timestamp in its name. The name needs no revision.
+    """Return the S3 key of the newest snapshot among ``keys``, judging by the timestamps in their names.
 
-    Raise CommandError if there is no snapshot, or if there are snapshots of several clusters.
+    A name counts even if it contains no revision. Raise CommandError if there is no snapshot, or if there are
+    snapshots of several clusters.
     """
     timestamps = {
         key: timestamp
@@ -134,7 +140,10 @@ def find_newest_snapshot_key(bucket: str, prefix: str, keys: Iterable[str]) -> s
 
 
 def filter_transferable_parameters(lost_parameters: Mapping[str, Any], account: Account) -> dict[str, str]:
-    """Return the lost stack's parameters that apply to the new stack, without ARNs of other regions or accounts."""
+    """Return the parameters of a lost stack that can be reused for its replacement in this account and region.
+
+    Omitted are unknown parameters, those in ``NON_TRANSFERABLE_PARAMETERS``, and ARNs of other regions or accounts.
+    """
     declared = release_template.get_parameter_types()
 
     def is_usable_in_account(value: str) -> bool:

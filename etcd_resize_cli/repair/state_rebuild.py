@@ -39,7 +39,7 @@ class InstanceAttributes:
 def rebuild_member_record(
     name: str, instance: InstanceAttributes, settings: Settings, version: str
 ) -> MemberRecord:
-    """Rebuild the record of a member, with exactly the attributes that its instance has.
+    """Rebuild the record that the stack's bucket holds for a member, from the attributes of its EC2 instance.
 
     The settings with which the instance was created are only partly known, so the current settings fill the gaps.
     The release is left empty, so that the output ``Outdated`` lists the member until it is replaced.
@@ -90,7 +90,7 @@ def rebuild_state(
     serials: Mapping[DesiredMember, str],
     view: ClusterView,
 ) -> State:
-    """Build the state of a cluster that is fully reconciled with the stack's desired members.
+    """Rebuild the content of state.json for a running cluster that has all of the stack's desired members.
 
     ``creation_settings`` holds the settings with which each member was created, and ``serials`` the serial numbers
     of the members' certificates. Raise CommandError if a desired member is not in the cluster.

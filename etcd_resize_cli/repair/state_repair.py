@@ -70,13 +70,16 @@ class StateDiagnosis:
 
 
 def diagnose_stored_state(account: Account, stack: Stack) -> StateDiagnosis:
-    """Check the stored state and return the repairs that it needs, without performing them."""
+    """Check the cluster's state files in its S3 bucket, and return the repairs that they need.
+
+    The repairs are not performed.
+    """
     stored_state = StoredState(account, stack)
-    return StateDiagnosis(tuple(stored_state.plan_repairs()), stored_state.permanent_loss)
+    return StateDiagnosis(tuple(stored_state.plan_repairs()), stored_state.permanent_ca_loss_message)
 
 
 def create_members_client(account: Account, stack: Stack) -> ProxyClient:
-    """Return a client that reaches the stack's members through its proxy function."""
+    """Return a client that reaches the etcd members through the stack's proxy Lambda function in the VPC."""
     return ProxyClient(lambda event, _: invoke_function(account, stack, "inside", to_dict(event)), time)
 
 
@@ -100,24 +103,28 @@ class StoredState:
                 lambda: self._undelete_objects(deleted),
             )
         if untrusted := self._find_untrusted_ca_version_ids():
-            key = self._build_key(CA_OBJECT_NAME)
+            key = self._build_s3_key(CA_OBJECT_NAME)
             # A delete marker may lie below them.
             version_ids = [*untrusted, *self._object_histories[key].delete_markers]
             action = f"delete {len(untrusted)} newer version of {key}, which no member trusts"
             yield Repair(action, lambda: self._delete_versions((key, version) for version in version_ids))
-        if self.permanent_loss:
+        if self.permanent_ca_loss_message:
             yield Repair("take a snapshot, for a new stack", self._take_snapshot)
         # The members can be queried only with the functions' certificate.
-        if not self.permanent_loss or self._has_any_version(
-            self._build_key(FUNCTION_CERTIFICATE_OBJECT_NAME)
+        if not self.permanent_ca_loss_message or self._has_any_version(
+            self._build_s3_key(FUNCTION_CERTIFICATE_OBJECT_NAME)
         ):
-            yield from self._plan_rebuilds()
-        if self._has_own_ca and not self.permanent_loss and not self._is_function_certificate_trusted():
+            yield from self._plan_state_file_rebuilds()
+        if (
+            self._has_own_ca
+            and not self.permanent_ca_loss_message
+            and not self._is_function_certificate_trusted()
+        ):
             renew = partial(invoke_function, self._account, self._stack, "resize", RENEW_CERTIFICATES_EVENT)
             yield Repair("renew the certificates of the functions and of the clients", renew)
 
-    def _plan_rebuilds(self) -> Iterator[Repair]:
-        """Yield repairs that rewrite the settings, member records and state if they have no valid current version."""
+    def _plan_state_file_rebuilds(self) -> Iterator[Repair]:
+        """Yield repairs that rewrite settings.json, state.json and the member records where missing or invalid."""
         settings, state = f"{self._prefix}/settings.json", f"{self._prefix}/state.json"
         if not self._has_any_version(settings):
             yield Repair(f"write {settings} again, from the parameters of the stack", self._rebuild_settings)
@@ -125,15 +132,15 @@ class StoredState:
             if not self._has_any_version(get_member_record_key(desired.identity)):
                 action = f"write {get_member_record_key(desired.identity)} again, from the instance {desired.instance}"
                 yield Repair(action, partial(self._rebuild_member_record, desired))
-        if not self._valid_state_version:
+        if not self._valid_state_version_id:
             yield Repair(f"write {state} again, from the members and their instances", self._rebuild_state)
-        elif self._valid_state_version != self._get_newest_version_id(state):
+        elif self._valid_state_version_id != self._get_newest_version_id(state):
             action = f"write an older version of {state} again, because the newest one has no members"
             yield Repair(action, self._restore_valid_state_version)
 
     # --- S3 objects ---
 
-    def _build_key(self, name: str) -> str:
+    def _build_s3_key(self, name: str) -> str:
         return f"{self._stack.cluster_name}/{name}"
 
     @cached_property
@@ -144,14 +151,14 @@ class StoredState:
         )
 
     def _should_undelete(self, history: ObjectHistory) -> bool:
-        """Return whether a deleted object should be undeleted.
+        """Return whether the repair should undelete this deleted S3 object.
 
-        The objects in ``restore/`` are temporary, so they never are. Snapshots expire, too, so they are undeleted only
-        if somebody has deleted all of them.
+        The temporary objects under ``restore/`` are never undeleted. A snapshot is undeleted only if all snapshots
+        are deleted and it has not expired. All other objects are undeleted.
         """
-        if history.key.startswith(self._build_key("restore/")):
+        if history.key.startswith(self._build_s3_key("restore/")):
             return False
-        snapshots = self._build_key("snapshots/")
+        snapshots = self._build_s3_key("snapshots/")
         if not history.key.startswith(snapshots):
             return True
         has_snapshots = any(
@@ -208,21 +215,24 @@ class StoredState:
 
     @property
     def _has_own_ca(self) -> bool:
-        """Return whether the cluster uses TLS with its own CA, rather than that of a cluster it has joined."""
+        """Return whether the cluster uses TLS with a CA that belongs to this stack.
+
+        A stack that has joined an existing cluster uses the CA of that cluster instead.
+        """
         parameters = self._stack.parameters
         joined = parameters.get("ExistingTlsBucketKey") and parameters.get("ExistingEndpoints")
         return parameters.get("Tls") != "off" and not joined
 
     def _find_untrusted_ca_version_ids(self) -> list[str]:
-        """Return the IDs of the newest versions of the CA object that no member trusts."""
-        key = self._build_key(CA_OBJECT_NAME)
+        """Return the IDs of the S3 versions of the CA object that were written after the CA which the members trust."""
+        key = self._build_s3_key(CA_OBJECT_NAME)
         if (
             not self._has_own_ca
             or not self._has_any_version(key)
             or len(self._object_histories[key].versions) == 1
         ):
             return []
-        certificate_versions = self._iter_json_versions(self._build_key(FUNCTION_CERTIFICATE_OBJECT_NAME))
+        certificate_versions = self._iter_json_versions(self._build_s3_key(FUNCTION_CERTIFICATE_OBJECT_NAME))
         signed = [
             (version.last_modified, _split_pem_certificates(content["authority"]))
             for version, content in certificate_versions
@@ -242,7 +252,9 @@ class StoredState:
         ca_pem = next(
             (
                 content["authority"]
-                for _, content in self._iter_json_versions(self._build_key(FUNCTION_CERTIFICATE_OBJECT_NAME))
+                for _, content in self._iter_json_versions(
+                    self._build_s3_key(FUNCTION_CERTIFICATE_OBJECT_NAME)
+                )
             ),
             "",
         )
@@ -261,12 +273,15 @@ class StoredState:
         }
 
     @property
-    def permanent_loss(self) -> str:
-        """Return a message with the consequences if the CA's private key is permanently deleted, or an empty string."""
-        if not self._has_own_ca or self._has_any_version(self._build_key(CA_OBJECT_NAME)):
+    def permanent_ca_loss_message(self) -> str:
+        """Return a message for the user if the CA's private key is permanently deleted, or else an empty string.
+
+        The message explains the consequences, and how to move to a new stack.
+        """
+        if not self._has_own_ca or self._has_any_version(self._build_s3_key(CA_OBJECT_NAME)):
             return ""
         return (
-            f"{self._build_key(CA_OBJECT_NAME)} is deleted for good, and with it the private key of the"
+            f"{self._build_s3_key(CA_OBJECT_NAME)} is deleted for good, and with it the private key of the"
             " certificate authority. The members and their clients work until their certificates expire."
             " But no member can join, and no certificate can be renewed. Replacing members does not help, because they"
             " trust no other authority. To continue, stop your applications, and run etcd-resize repair again for a"
@@ -279,7 +294,7 @@ class StoredState:
 
     @cached_property
     def _desired_members(self) -> tuple[DesiredMember, ...]:
-        """Return the members that the stack's ``Cluster`` resource lists, read from the member stacks' outputs."""
+        """Return the members that the cluster should have, read from the outputs of the members' nested stacks."""
         client = self._account.client("cloudformation")
         nested = {
             resource["LogicalResourceId"]: resource["PhysicalResourceId"]
@@ -304,7 +319,10 @@ class StoredState:
         )
 
     def connect_to_cluster(self) -> Gateway:
-        """Return a gateway to the stack's etcd cluster, with the certificate and the user that it requires."""
+        """Return a ``Gateway`` that calls etcd's API through the proxy Lambda function.
+
+        The gateway has the client certificate and the etcd login that the cluster requires.
+        """
         properties = self._settings_properties
         endpoints = [desired.identity.client_url for desired in self._desired_members]
         endpoints += filter(None, properties["ExistingEndpoints"].split(","))
@@ -320,9 +338,9 @@ class StoredState:
         Try the functions' certificate, then the shared client bundle in the bucket, and then the local copy of that
         bundle.
         """
-        for _, content in self._iter_json_versions(self._build_key(FUNCTION_CERTIFICATE_OBJECT_NAME)):
+        for _, content in self._iter_json_versions(self._build_s3_key(FUNCTION_CERTIFICATE_OBJECT_NAME)):
             return Credentials(content["authority"], content["certificate"], content["key"])
-        files = [self._build_key(f"client/{name}") for name in bundles.BUNDLE_FILE_NAMES.values()]
+        files = [self._build_s3_key(f"client/{name}") for name in bundles.BUNDLE_FILE_NAMES.values()]
         if all(map(self._has_any_version, files)):
             return Credentials(*(self._read_object(file).decode() for file in files))
         if local_bundle := connection.read_local_bundle(self._account, self._stack):
@@ -354,10 +372,11 @@ class StoredState:
     # --- rebuilding ---
 
     @cached_property
-    def _valid_state_version(self) -> str:
-        """Return the ID of the newest version of this stack's state.json that has members, or an empty string.
+    def _valid_state_version_id(self) -> str:
+        """Return the S3 version ID of the newest state.json that belongs to this stack and lists any members.
 
-        Releases before 0.5 wrote an empty state when they deleted a stack whose state was missing.
+        Return an empty string if there is no such version. Releases before 0.5 wrote an empty state when they
+        deleted a stack whose state was missing.
         """
         for version, content in self._iter_json_versions(f"{self._prefix}/state.json"):
             state = from_dict(State, content, f"{self._prefix}/state.json")
@@ -367,7 +386,7 @@ class StoredState:
 
     def _restore_valid_state_version(self) -> None:
         key = f"{self._prefix}/state.json"
-        self._write_json(key, json.loads(self._read_object(key, self._valid_state_version)))
+        self._write_json(key, json.loads(self._read_object(key, self._valid_state_version_id)))
 
     def _read_settings(self) -> StoredSettings:
         key = f"{self._prefix}/settings.json"
@@ -375,7 +394,7 @@ class StoredState:
 
     @cached_property
     def _settings_properties(self) -> dict[str, Any]:
-        """Return the properties of the settings resource, evaluated from the stack's template and parameters."""
+        """Return the properties of ``Custom::EtcdSettings``, evaluated from the stack's template and parameters."""
         (stack,) = self._account.client("cloudformation").describe_stacks(StackName=self._stack.id)["Stacks"]
         _, partition, _, region, account, *_ = self._stack.id.split(":")
         values = {
@@ -417,7 +436,10 @@ class StoredState:
         self._write_json(f"{self._prefix}/settings.json", to_dict(settings))
 
     def _download_base_user_data(self, uri: str) -> tuple[tuple[str, str], ...]:
-        """Return the URI and the base64 content of the user's own UserData, if the stack reads it from S3."""
+        """Download the user's own UserData document from S3, and return ``((uri, base64 content),)``.
+
+        Return an empty tuple if ``uri`` is not an S3 URI.
+        """
         if not uri.startswith("s3://"):
             return ()
         bucket, _, key = uri.removeprefix("s3://").partition("/")

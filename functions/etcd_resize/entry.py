@@ -43,7 +43,7 @@ class Unbuilt(EtcdResizeError):
 
 
 def __getattr__(name: str) -> Handler:
-    """Import and return the handler with this name.
+    """Import and return the Lambda handler with this name.
 
     Lambda requests one handler when it starts a function, so the other handlers are never imported. If the import
     fails, the returned handler reports the missing dependency.
@@ -54,22 +54,25 @@ def __getattr__(name: str) -> Handler:
         handler: Handler = import_module(HANDLERS[name]).handler
     except ImportError as import_error:
         return partial(
-            reply_missing_dependencies if name == "provider" else raise_missing_dependencies,
+            report_missing_dependencies_to_cloudformation
+            if name == "provider"
+            else raise_missing_dependencies,
             Unbuilt(import_error),
         )
     return handler
 
 
 def raise_missing_dependencies(reason: Unbuilt, _event: object, _context: Any) -> None:
-    """Report the missing dependencies to the caller of the function, by raising the error."""
+    """Raise ``reason``, as the stand-in handler of a Lambda function whose packages cannot be imported."""
     raise reason
 
 
-def reply_missing_dependencies(reason: Unbuilt, event: object, context: Any) -> None:
-    """Report the missing dependencies to CloudFormation immediately, so that it does not wait for a timeout.
+def report_missing_dependencies_to_cloudformation(reason: Unbuilt, event: object, context: Any) -> None:
+    """Tell CloudFormation that the Lambda function lacks its packages, so that the stack does not hang.
 
-    A Delete succeeds only for a resource whose creation was refused here, because there is nothing to delete. If
-    any other Delete succeeded, CloudFormation would terminate an instance whose member may still vote.
+    The response is FAILED, with one exception. A Delete succeeds if this handler refused to create the resource,
+    because there is nothing to delete. If any other Delete succeeded, CloudFormation would terminate an instance
+    whose member may still vote.
     """
     logger.error("%s", reason)
     response.check_event_origin(

@@ -46,7 +46,8 @@ class Problem:
 def shorten_message(text: str, limit: int = MAX_REASON_LENGTH) -> str:
     """Collapse ``text`` into a single line of at most ``limit`` characters.
 
-    The middle is cut out, because a message starts with the attempted action and ends with the cause.
+    If the line is too long, its middle is cut out. An error message starts with the attempted action and ends with
+    the cause, so both ends must be kept.
     """
     line = " ".join(text.split())
     if len(line) <= limit:
@@ -62,7 +63,10 @@ def quote_value(value: object, limit: int) -> str:
 
 
 def summarize_problems(problems: tuple[str, ...]) -> str:
-    """Join as many ``problems`` as fit into a failure reason, and refer to the logs for the others."""
+    """Join error messages into one text of at most ``MAX_REASON_LENGTH`` characters.
+
+    If some messages do not fit, the text ends with their number and a reference to the logs.
+    """
     full_text = "; ".join(problems)
     if len(full_text) <= MAX_REASON_LENGTH or len(problems) == 1:
         return shorten_message(full_text)
@@ -107,7 +111,10 @@ class EtcdResizeError(Exception):
         return error
 
     def with_context(self, context: str) -> Refused:
-        """Return a ``Refused`` error with the same remedy, whose text is prefixed with ``context``."""
+        """Return a new ``Refused`` error whose text is ``context`` followed by the text of this error.
+
+        The new error has the same remedy as this error.
+        """
         return Refused.from_problem(replace(self.problem, text=f"{context}: {self.problem.text}"))
 
 

@@ -91,7 +91,10 @@ class StackReader:
         return description
 
     def get_stack_id(self, stack: str) -> str:
-        """Return the stack's ID, which stays valid after deletion, or its name if the stack does not exist."""
+        """Return the ID of a stack, or return `stack` unchanged if the stack does not exist.
+
+        Unlike the name, the ID still identifies a stack after its deletion.
+        """
         return str((self.describe_stack(stack) or {}).get("StackId", stack))
 
     def get_stack_parameters(self, stack: str) -> dict[str, str]:
@@ -111,7 +114,7 @@ class StackReader:
         return {output["OutputKey"]: output["OutputValue"] for output in description.get("Outputs", [])}
 
     def get_dns_endpoints(self, stack: str) -> tuple[str, ...]:
-        """Return the URLs in the output ClientEndpoints that have a DNS name instead of an IP address."""
+        """Return the etcd client URLs from the stack output ClientEndpoints, except those with an IP address."""
         urls = self.get_outputs(stack).get("ClientEndpoints", "").split(",")
         return tuple(url for url in urls if url and not parse_host(url)[-1].isdigit())
 
@@ -204,12 +207,18 @@ class Account(StackReader):
 
     @property
     def control_dir(self) -> Path:
-        """Return the directory of the control files, which ``playground.server.control_files`` describes."""
+        """Return the directory of the control files, which tests write to inject faults into the local AWS.
+
+        ``playground.server.control_files`` describes these files.
+        """
         return self.directory / "control"
 
     @property
     def tool_dirs(self) -> list[Path]:
-        """Return the directories of sam, aws and uv for a command's PATH, and omit missing programs."""
+        """Return the directories that contain sam, aws and uv, for use in PATH.
+
+        A program that is not installed is skipped.
+        """
         folders = []
         for tool in (tools.find_sam, tools.find_aws_cli, tools.find_uv):
             with contextlib.suppress(tools.ToolMissing):
@@ -218,7 +227,10 @@ class Account(StackReader):
 
     @property
     def aws_variables(self) -> dict[str, str]:
-        """Return the environment variables, except PATH, that point sam, aws and boto3 at the playground."""
+        """Return the environment variables that point sam, aws and boto3 at the playground.
+
+        PATH is not included.
+        """
         user_no_proxy = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
         no_proxy_entries = (
             (user_no_proxy, SERVER_HOST, ".internal", f"{self.network}.0.0/16")
@@ -238,22 +250,28 @@ class Account(StackReader):
 
     @property
     def environment(self) -> dict[str, str]:
-        """Return the environment variables that a command needs in addition to os.environ."""
+        """Return the environment variables that point a command at the playground and add its tools to PATH.
+
+        The caller must merge these variables into os.environ.
+        """
         path = [str(folder) for folder in self.tool_dirs] + [os.environ.get("PATH", os.defpath)]
         return self.aws_variables | {"PATH": os.pathsep.join(path)}
 
     @property
     def name_server(self) -> str:
-        """Return the address and port of the VPC's name server, which only runs if the playground has root."""
+        """Return the address of the VPC's name server as `host:port`.
+
+        The name server runs only if the playground was started as root.
+        """
         return f"{self.network}.0.2:53"
 
     @property
     def in_vpc_prefix(self) -> list[str]:
-        """Return the command prefix that lets a command resolve the VPC's DNS names.
+        """Return the arguments to put before a command so that the command uses the VPC's name server.
 
         The list is empty if the playground has no name server.
         """
-        return in_vpc.get_command_prefix(self.directory)
+        return in_vpc.get_vpc_dns_command_prefix(self.directory)
 
     def _read_vpc_ids(self) -> dict[str, Any]:
         """Return the IDs of the default VPC, its subnets and its route table.
@@ -276,7 +294,7 @@ class Account(StackReader):
     def route_table_id(self) -> str:
         """Return the ID of the route table of the default subnets.
 
-        A route table can have only one S3 endpoint, and this one has it from the start.
+        This route table has an S3 endpoint from the start. A route table cannot have a second one.
         """
         return str(self._read_vpc_ids()["route_table"])
 
@@ -284,7 +302,7 @@ class Account(StackReader):
     def nat_subnet_ids(self) -> list[str]:
         """Return the IDs of three additional subnets that are routed through a NAT gateway.
 
-        The first access creates the subnets, as <network>.101.0/24 to .103.0/24.
+        The first access creates the NAT gateway, a route table, and the subnets <network>.101.0/24 to .103.0/24.
         """
         ec2, zones = self.client("ec2"), ("a", "b", "c")
         responses = [
@@ -319,7 +337,10 @@ class Account(StackReader):
         return list(self.client("ec2").describe_vpc_endpoints(Filters=filters)["VpcEndpoints"])
 
     def get_required_parameters(self) -> dict[str, str]:
-        """Return the parameters that every new stack of this project's template needs in the playground."""
+        """Return the VPC, subnet and client CIDR parameters that a new etcd stack needs in the playground.
+
+        If the VPC has no endpoint, RouteTableIds is included, so that the stack creates an S3 endpoint.
+        """
         values = {
             "VpcId": self.vpc_id,
             "SubnetIds": ",".join(self.subnet_ids),
@@ -360,9 +381,10 @@ class Account(StackReader):
     def run_command(
         self, *command: str, timeout: float, check: bool = True
     ) -> subprocess.CompletedProcess[str]:
-        """Run a command in the root of the checkout, with an environment that points at the playground.
+        """Run a command against the playground, and return its exit status and its combined output.
 
-        Raise PlaygroundError if `check` is set and the command fails.
+        The command runs in the root directory of the repository. Raise PlaygroundError if `check` is set and the
+        command fails. After `timeout` seconds, kill the command and raise subprocess.TimeoutExpired.
         """
         environment = {
             name: value for name, value in os.environ.items() if name not in REAL_ACCOUNT_VARIABLES
@@ -390,22 +412,25 @@ class Account(StackReader):
             raise PlaygroundError(f"`{command_line}` failed with exit status {process.returncode}:\n{output}")
         return subprocess.CompletedProcess(process.args, process.returncode, output)
 
-    def terminate_commands(self) -> None:
-        """Terminate the commands that other threads are currently running."""
+    def terminate_running_commands(self) -> None:
+        """Send SIGTERM to the commands that other threads have started with `run_command`."""
         for process in list(self._running_commands):
             process.terminate()
 
     @property
     def built_template(self) -> Path:
-        """Return the template that `deploy` uses by default.
+        """Return the path of the template that `deploy` uses by default.
 
-        This is the output of `package` if that was called after the last `build`, and otherwise the output of
-        `build`.
+        This is the template that `sam build` wrote. If `package` was called after the last build, it is the
+        packaged template instead.
         """
         return self._packaged_template or self.directory / "build/template.yaml"
 
     def build(self, template: Path = tools.ROOT / "template.yaml") -> None:
-        """Run `sam build`, and prepare its output for `sam deploy` in the same way as `make build`."""
+        """Build a template with `sam build`, and then run `scripts.prepack` on the result, as `make build` does.
+
+        Raise PlaygroundError if the template does not exist, or if either command fails.
+        """
         if not template.exists():
             raise PlaygroundError(f"Cannot build {template}, because it does not exist.")
         self._packaged_template = None
@@ -424,7 +449,10 @@ class Account(StackReader):
         )
 
     def package(self) -> None:
-        """Run `sam package` on the built template, so that sam need not package it again for each new stack."""
+        """Run `sam package` on the built template, and upload the packaged template to the local S3.
+
+        From then on, `deploy` uses the packaged template, so sam need not package it again for each new stack.
+        """
         packaged = self.directory / "packaged.yaml"
         self.client("s3").create_bucket(Bucket=PACKAGES_BUCKET)
         command = [
@@ -468,17 +496,18 @@ class Account(StackReader):
     def deploy(
         self, stack: str, parameters: Mapping[str, str], *, template: Path | None = None
     ) -> DeploymentResult:
-        """Run `sam deploy` with `built_template` or another template, and return the result even on failure.
+        """Run `sam deploy`, and return a result that says whether the deployment succeeded.
 
-        The required parameters are only added when the stack is new, because CloudFormation remembers them for
-        updates.
+        A failed deployment does not raise an error. The template defaults to `built_template`. A new stack also
+        receives the parameters from `get_required_parameters`. An update does not need them, because CloudFormation
+        remembers their values.
         """
         is_new = self.get_stack_status(stack) in {"", "REVIEW_IN_PROGRESS"}
         all_parameters = {**(self.get_required_parameters() if is_new else {}), **parameters}
         command = self.build_deploy_command(stack, all_parameters, template or self.built_template)
         return self._run_stack_operation(stack, [*command, "--no-progressbar"])
 
-    def start_update(self, stack: str, parameters: Mapping[str, str], **options: str) -> None:
+    def start_stack_update(self, stack: str, parameters: Mapping[str, str], **options: str) -> None:
         """Start a stack update without sam, and return without waiting for it.
 
         The template and all other parameters keep their previous values. ``options`` are passed on to UpdateStack,
@@ -508,7 +537,7 @@ class Account(StackReader):
         self.client("iam").put_role_policy(RoleName=name, PolicyName="everything", PolicyDocument=permissions)
         return str(role["Role"]["Arn"])
 
-    def wait_for_stack(self, stack: str) -> str:
+    def wait_for_stack_operation(self, stack: str) -> str:
         """Wait until no operation is in progress on a stack, and return the stack's status."""
         wait_until(
             lambda: not self.get_stack_status(stack).endswith("_IN_PROGRESS"),
@@ -518,7 +547,10 @@ class Account(StackReader):
         return self.get_stack_status(stack)
 
     def delete_stack(self, stack: str) -> DeploymentResult:
-        """Run `sam delete --no-prompts`, and return the result even on failure."""
+        """Run `sam delete --no-prompts`, and return a result that says whether the deletion succeeded.
+
+        A failed deletion does not raise an error.
+        """
         return self._run_stack_operation(
             stack, ["sam", "delete", "--stack-name", stack, "--no-prompts", "--region", self.region]
         )
@@ -542,14 +574,20 @@ class Account(StackReader):
     # ---- instances ----
 
     def unprotect_instances(self, *instances: str) -> None:
-        """Disable stop and termination protection, and wait up to a minute for EC2 to confirm the change."""
+        """Disable the stop protection and the termination protection of EC2 instances.
+
+        Wait up to a minute for EC2 to confirm the change.
+        """
         from etcd_resize_cli.diagnosis.members import disable_instance_protection  # noqa: PLC0415 - it imports boto3
 
         disable_instance_protection(self.client("ec2"), instances)
 
 
 def get_region_of_address(address: str) -> str:
-    """Return the region of the machine that has this IP address."""
+    """Return the AWS region of a playground machine, based on the third octet of its IP address.
+
+    An address outside the default subnets belongs to the default region.
+    """
     third_octet = int(address.split(".")[2])
     return next(
         (
@@ -587,7 +625,10 @@ def read_json(path: Path) -> dict[str, Any]:
 
 
 def _extract_sam_error(output: str) -> str:
-    """Return the last error message in sam's output, which explains failures before any stack operation."""
+    """Return the last error message in sam's output, or an empty string if there is none.
+
+    This message is the only explanation if sam fails before it starts a stack operation.
+    """
     _, marker, message = output.rpartition("Error: ")
     return " ".join(message.split()) if marker else ""
 

@@ -35,9 +35,10 @@ class CommonOptions:
 def build_parser(
     program: str, description: str, *, success_condition: str, defaults: CommonOptions
 ) -> argparse.ArgumentParser:
-    """Build an argument parser with the common options for the module ``program``.
+    """Build an argument parser with the options that all commands need to start their own playground.
 
-    ``success_condition`` completes the help text "Exit status: 0 if ...".
+    ``program`` is the name of the command's module. ``success_condition`` completes the help text "Exit status: 0
+    if ...".
     """
     argument_parser = argparse.ArgumentParser(
         prog=f"python -m {program}",
@@ -70,8 +71,8 @@ def run_with_error_handling(run: Callable[[Console], int]) -> int:
     and expected errors are printed as one message instead of a traceback.
     """
     console = Console()
-    signal.signal(signal.SIGINT, interrupt_once)
-    signal.signal(signal.SIGTERM, interrupt_once)
+    signal.signal(signal.SIGINT, handle_interrupt_signal)
+    signal.signal(signal.SIGTERM, handle_interrupt_signal)
     try:
         return run(console)
     except KeyboardInterrupt:
@@ -82,8 +83,11 @@ def run_with_error_handling(run: Callable[[Console], int]) -> int:
         return 1
 
 
-def interrupt_once(_number: int, _frame: FrameType | None) -> None:
-    """Raise KeyboardInterrupt, and ignore further signals so that they cannot interrupt the cleanup."""
+def handle_interrupt_signal(_number: int, _frame: FrameType | None) -> None:
+    """Handle SIGINT or SIGTERM by raising KeyboardInterrupt.
+
+    Both signals are ignored from then on, so that a second signal cannot interrupt the cleanup.
+    """
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
     raise KeyboardInterrupt

@@ -121,14 +121,15 @@ class Playground(Account):
     def start(self) -> None:
         """Start the local AWS, and wait until it responds.
 
-        Raise PlaygroundError or tools.ToolMissing if it cannot start.
+        The machines, logs and control files of an earlier run in the same directory are removed. Raise
+        PlaygroundError or tools.ToolMissing if the local AWS cannot start.
         """
         self._validate_network()
         self._check_not_running()
         # Hold the port and the addresses until the server has inherited them.
         with ExitStack() as reservations:
             listener = reservations.enter_context(self._reserve_port())
-            source = self.prepare_boot_source()
+            source = self.prepare_etcd_binary_or_rootfs()
             destroy_machines(self.directory)
             sockets = [
                 listener,
@@ -178,17 +179,21 @@ class Playground(Account):
                 start_new_session=True,
             )
 
-    def prepare_boot_source(self) -> Path:
-        """Return what machines boot by default: the etcd binary, or the root file system for containers.
+    def prepare_etcd_binary_or_rootfs(self) -> Path:
+        """Return the path of the etcd binary for process machines, or of the root file system for containers.
 
         A missing root file system is built first, which takes a few minutes. `start` also calls this method. Raise
-        PlaygroundError or tools.ToolMissing if the source is unavailable.
+        PlaygroundError or tools.ToolMissing if the binary or the root file system is unavailable.
         """
         self._prepare_image_sources()
         return self._find_etcd_binary() if self.kind == "process" else self._prepare_rootfs(self._release)
 
     def _prepare_image_sources(self) -> dict[str, Path]:
-        """Return the etcd binary or the root file system for each of Debian's images, keyed by image ID."""
+        """Map each Debian AMI ID to the etcd binary or the root file system that machines with this AMI run.
+
+        Missing root file systems are built. An AMI is left out if its machines run the playground's default
+        instead.
+        """
         sources: dict[str, Path] = {}
         for debian in images.DEBIAN_RELEASES:
             if self.kind == "container" and self._by_image:
@@ -209,7 +214,7 @@ class Playground(Account):
         """Return the etcd binaries that machines can install, keyed by version."""
         return tools.find_installed_etcds() | {self.default_etcd_version: self._find_etcd_binary()}
 
-    def format_etcd_version(self, version: str) -> str:
+    def format_etcd_version_parameter(self, version: str) -> str:
         """Return the value of the EtcdVersion parameter that installs this version.
 
         The value includes a SHA-256 checksum, because the playground's archive differs from the official one.
@@ -220,11 +225,11 @@ class Playground(Account):
         """Return the parameters that every new stack needs in the playground, including EtcdVersion."""
         return {
             **super().get_required_parameters(),
-            "EtcdVersion": self.format_etcd_version(self.default_etcd_version),
+            "EtcdVersion": self.format_etcd_version_parameter(self.default_etcd_version),
         }
 
     def stop(self) -> None:
-        """Stop the local AWS, its Lambda functions and all machines by their process IDs."""
+        """Stop the local AWS, its Lambda functions and all machines, and delete the playground's `state.json`."""
         self.close_clients()
         if self._server_process is not None:
             pid, started = self._server_process.pid, read_start_time(self._server_process.pid)
@@ -242,7 +247,10 @@ class Playground(Account):
         return self._server_process is not None and self._server_process.poll() is None
 
     def _validate_network(self) -> None:
-        """Raise PlaygroundError unless the network is loopback for processes, or private for containers."""
+        """Raise PlaygroundError if the address range does not suit the kind of machines.
+
+        Process machines need loopback addresses. Containers need private addresses outside the loopback range.
+        """
         expected = "a loopback address, such as 127.77"
         if self.kind == "container":
             expected = "a private address, such as 10.77"
@@ -265,7 +273,11 @@ class Playground(Account):
             )
 
     def _reserve_port(self) -> socket.socket:
-        """Return a socket that listens on the requested port, or on the first free one."""
+        """Return a listening socket for the local AWS, and store its port number in `port`.
+
+        The socket uses the port that the user requested, or else the first free one. Raise PlaygroundError if no
+        such port is available.
+        """
         try:
             listener = addresses.listen_on_free_port(SERVER_HOST, self._candidate_ports)
         except OSError as error:
@@ -278,7 +290,11 @@ class Playground(Account):
         return listener
 
     def _reserve_network(self) -> list[socket.socket]:
-        """Choose the first free address range for the machines, and return the sockets that reserve it."""
+        """Choose the first free address range for the machines, and return the sockets that reserve it.
+
+        The chosen prefix is stored in `network`. Containers need no socket. For process machines, raise
+        PlaygroundError if all ranges are taken.
+        """
         if self.kind == "container":  # The bridge reserves the range, so no socket is needed.
             self.network = next(
                 filter(network.is_range_free, self._candidate_networks), self._candidate_networks[0]
@@ -287,7 +303,7 @@ class Playground(Account):
         for prefix in itertools.filterfalse(addresses.has_running_members, self._candidate_networks):
             self.network = prefix
             with contextlib.suppress(OSError):
-                return [addresses.reserve_range(prefix)]
+                return [addresses.reserve_address_range(prefix)]
             if len(self._candidate_networks) == 1:
                 # If `up` was killed, its server still holds the reservation, but no etcd uses the addresses.
                 return []
@@ -305,9 +321,9 @@ class Playground(Account):
         return program
 
     def _prepare_rootfs(self, release: str) -> Path:
-        """Return the root file system of a Debian release, after checking that the host can run containers.
+        """Return the path of a Debian release's root file system, and build it if it is missing.
 
-        Missing host packages are installed, and a missing root file system is built.
+        Missing host packages are installed first. Raise PlaygroundError if the host cannot run containers.
         """
         try:
             rootfs.install_host_packages()
@@ -321,9 +337,10 @@ class Playground(Account):
         return root
 
     def _create_certificate(self) -> None:
-        """Create a TLS certificate for both addresses of the local AWS and for github.com.
+        """Create a self-signed TLS certificate for the IP addresses of the local AWS and for github.com.
 
-        The certificate that ministack generates is only valid for the loopback address.
+        Containers need this certificate, because the one that ministack generates is valid only for the loopback
+        address.
         """
         self.certificate_path.parent.mkdir()
         command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "825"]
@@ -351,7 +368,7 @@ class Playground(Account):
                 "AWS_ENDPOINT_URL_S3": f"https://{self.gateway_address}:{self.port}",
             }
         return variables | {
-            "ETCD_ARCHIVE": self.format_etcd_version(self.default_etcd_version),
+            "ETCD_ARCHIVE": self.format_etcd_version_parameter(self.default_etcd_version),
             "ANSWERS_ON_LOOPBACK": "1",  # By default, functions only respond to the real S3.
             "INTERNET_ON_LOOPBACK": f"{SERVER_HOST}:{self.port}",  # The host may have no internet access.
             "BIND_HOST": SERVER_HOST,
@@ -415,7 +432,10 @@ class Playground(Account):
 
     @property
     def gateway_address(self) -> str:
-        """Return the IP address at which containers reach the local AWS, with the usual port and certificate."""
+        """Return the IP address at which container machines reach the local AWS.
+
+        The port and the TLS certificate are the same as on the loopback address.
+        """
         return f"{self.network}.0.3"
 
     # ---- machines ----
@@ -424,12 +444,15 @@ class Playground(Account):
         """Return the machines in this region, sorted by address."""
         return [
             machine
-            for machine in machines.read(self.directory / "machines")
+            for machine in machines.read_machines(self.directory / "machines")
             if get_region_of_address(machine.address) == self.region
         ]
 
     def kill(self, machine: Machine) -> None:
-        """Kill a machine as a power failure would, and wait until it is down. It stays down until `restart`."""
+        """Kill a machine as a power failure would, and wait until it is down.
+
+        The machine stays down until `restart` is called.
+        """
         machines.kill(machine)
         self._wait_for_machine(
             machine, lambda current: current.pid is None and current.state == "stopped", "stop"
@@ -458,11 +481,11 @@ class Playground(Account):
 
     def cut_off(self, machine: Machine) -> None:
         """Disconnect a container machine from the network until `heal` is called."""
-        machines.cut_off(machine)
+        machines.disconnect_network(machine)
 
     def heal(self, machine: Machine) -> None:
-        """Reconnect a machine that `cut_off` has disconnected from the network."""
-        machines.heal(machine)
+        """Reconnect a container machine to the network after `cut_off` has disconnected it."""
+        machines.reconnect_network(machine)
 
     def _wait_for_machine(self, machine: Machine, condition: Callable[[Machine], bool], action: str) -> None:
         """Poll a machine's state until it meets the condition, and raise PlaygroundError on timeout."""
@@ -495,19 +518,20 @@ def destroy_machines(directory: Path) -> bool:
 
 
 def stop_server(pid: int, has_exited: Callable[[], bool]) -> None:
-    """Stop the local AWS with SIGTERM, and then kill whatever remains of its process group.
+    """Send SIGTERM to the local AWS, wait for it to exit, and then kill its whole process group.
 
-    The remaining processes can be busy Lambda functions, or the server itself if it did not exit in time.
+    The wait ends after SERVER_STOP_TIMEOUT_SECONDS. The processes that remain can be busy Lambda functions, or the
+    server itself.
     """
     with contextlib.suppress(ProcessLookupError):
         os.kill(pid, signal.SIGTERM)
-        for _ in _poll_for(SERVER_STOP_TIMEOUT_SECONDS):
+        for _ in _iter_poll_intervals(SERVER_STOP_TIMEOUT_SECONDS):
             if has_exited():
                 break
         os.killpg(pid, signal.SIGKILL)
 
 
-def _poll_for(seconds: float) -> Iterator[None]:
+def _iter_poll_intervals(seconds: float) -> Iterator[None]:
     """Yield once per poll interval until ``seconds`` have passed."""
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:

@@ -16,8 +16,11 @@ PROFILES: Mapping[str, Mapping[str, int]] = {
 
 
 @contextmanager
-def apply_profile(control_dir: Path, profile: str) -> Iterator[None]:
-    """Write a profile's control files, and remove them when the context exits."""
+def apply_quota_profile(control_dir: Path, profile: str) -> Iterator[None]:
+    """Give the playground the quotas of a new or an established AWS account until the context exits.
+
+    The quotas are written as files to `control_dir`, where the local AWS reads them.
+    """
     try:
         for file_name, value in PROFILES[profile].items():
             (control_dir / file_name).write_text(f"{value}\n", encoding="utf-8")

@@ -20,7 +20,7 @@ from playground.client import commands
 from playground.client.account import DEFAULT_NETWORK_BY_KIND, PlaygroundError
 from playground.client.local import Playground
 from playground.demo import report
-from playground.demo.progress import create_view, render_dashboard
+from playground.demo.progress import create_progress_display, render_dashboard
 from playground.demo.runner import STACK_NAME, Demo
 from playground.demo.steps import DEFAULT_SIZES, MAX_CLUSTER_SIZE, find_upgrade_path
 from playground.host import tools
@@ -98,9 +98,10 @@ def parse_arguments(arguments: Sequence[str] | None = None) -> Options:
 
 
 def choose_upgrade_versions(playground: Playground, console: Console) -> list[str]:
-    """Print the upgrade path, and return its successive values of EtcdVersion.
+    """Choose the longest upgrade path through the installed etcd versions, and print that path.
 
-    Raise PlaygroundError if the installed versions allow no upgrade.
+    Return the successive values of the stack parameter EtcdVersion. Raise PlaygroundError if the installed versions
+    allow no upgrade.
     """
     available = ", ".join(sorted(playground.etcd_binaries))
     path = find_upgrade_path(playground.etcd_binaries)
@@ -112,7 +113,7 @@ def choose_upgrade_versions(playground: Playground, console: Console) -> list[st
     console.print(
         f"The upgrade: etcd {' → '.join(path)}, the longest path through the installed versions ({available})."
     )
-    return [playground.format_etcd_version(version) for version in path]
+    return [playground.format_etcd_version_parameter(version) for version in path]
 
 
 def run_demo(options: Options, console: Console) -> int:
@@ -134,8 +135,8 @@ def run_demo(options: Options, console: Console) -> int:
         else None,
         etcd_versions=choose_upgrade_versions(playground, console) if options.demo == "upgrade" else (),
     )
-    playground.prepare_boot_source()  # This prints what it builds, so it must run before the view starts.
-    with create_view(demo.capture_frame, console, plain=options.plain), playground:
+    playground.prepare_etcd_binary_or_rootfs()  # This prints what it builds, so it must run before the view starts.
+    with create_progress_display(demo.capture_frame, console, plain=options.plain), playground:
         result = demo.run()
     report.write_report_files(result, options.result, render_dashboard(demo.capture_frame()))
     console.print(report.render_summary(result))

@@ -74,10 +74,11 @@ def build_machine_rows(
     disconnected: Iterable[str],
     is_paused: Callable[[Machine], bool],
 ) -> list[dict[str, Any]]:
-    """Build a row for each machine and its member, sorted by name, and then one for each member without a machine.
+    """Build the web page's table of machines, with one row for each machine and the etcd member that runs on it.
 
-    `disconnected` holds the IDs of the instances that are cut off from the network. The values for a missing member
-    or machine are empty.
+    The rows are sorted by name, and are followed by one row for each member that has no machine. The values for a
+    missing member or machine are empty. `disconnected` holds the IDs of the instances that are cut off from the
+    network.
     """
     members = {get_member_address(member): member for member in sort_members(view)}
     table = []
@@ -102,7 +103,10 @@ def build_machine_rows(
 
 
 def build_member_cells(member: Member | None, view: ClusterView, name: str = "") -> dict[str, Any]:
-    """Return the values that describe a member in a row, or empty values if there is no member."""
+    """Return the table cells that describe an etcd member, such as its role, health and version.
+
+    If `member` is None, all cells except the name are empty.
+    """
     if member is None:
         return {"name": name, "id": "", "role": "", "health": "", "serving": False, "version": "", "bytes": 0}
     return {
@@ -117,9 +121,9 @@ def build_member_cells(member: Member | None, view: ClusterView, name: str = "")
 
 
 def list_available_actions(machine: Machine, state: str, *, cut_off: bool) -> list[str]:
-    """Return the actions that apply to a machine in its current state.
+    """Return the actions, such as "kill" or "pause", that the page offers for a machine in its current state.
 
-    Only a container can be cut off from the network.
+    Containers are the only machines that can be cut off from the network.
     """
     if machine.pid is None:
         return ["start"] if state in {"stopped", "exited"} else []
@@ -175,7 +179,7 @@ class LivePage:
         self.address = f"http://{SERVER_HOST}:{self._server.server_port}/{self.token}/"
         self._threads = [
             self._create_thread(work)
-            for work in (self._serve_requests, self._follow_journal, self._watch_stack)
+            for work in (self._serve_requests, self._follow_journal, self._poll_stack_until_stopped)
         ]
 
     def _create_thread(self, work: Callable[[], None]) -> threading.Thread:
@@ -193,12 +197,12 @@ class LivePage:
         self._server.server_close()
         for thread in self._threads:
             while thread.is_alive():
-                self._playground.terminate_commands()
+                self._playground.terminate_running_commands()
                 thread.join(0.1)
         self._observer.stop()
 
-    def build_state(self) -> dict[str, Any]:
-        """Return the current state that the page displays."""
+    def build_page_state(self) -> dict[str, Any]:
+        """Return the data that the page displays: the stack's status, machines, last deployment and events."""
         view = self._observer.latest
         return {
             "stack": self._stack,
@@ -214,7 +218,7 @@ class LivePage:
         }
 
     def execute_command(self, command: Mapping[str, Any]) -> None:
-        """Execute a command from the page.
+        """Execute a command from the browser, which either starts a deployment or breaks or repairs a machine.
 
         Raise PlaygroundError, MachineError or NetworkError if the command is invalid or fails.
         """
@@ -239,7 +243,10 @@ class LivePage:
         self._add_event_line(f"page: {action} {machine.name or instance}")
 
     def _start_deployment(self, size: object) -> None:
-        """Validate the size, and start `sam deploy` in a background thread."""
+        """Start `sam deploy` with the given cluster size in a background thread.
+
+        Raise PlaygroundError if the size is invalid, the page is shutting down, or another deployment is running.
+        """
         if type(size) is not int or not 1 <= size <= MAX_CLUSTER_SIZE:
             raise PlaygroundError(f"ClusterSize is a whole number from 1 to {MAX_CLUSTER_SIZE}.")
         if self.stopping.is_set():
@@ -253,6 +260,7 @@ class LivePage:
         thread.start()
 
     def _run_deployment(self, size: int) -> None:
+        """Run `sam deploy`, store its outcome for the page, and release the deployment lock."""
         try:
             deployment = self._playground.deploy(self._stack, {"ClusterSize": str(size)})
             result = {
@@ -275,14 +283,18 @@ class LivePage:
         self._server.serve_forever(poll_interval=0.1)
 
     def _follow_journal(self) -> None:
+        """Append new records of the playground's event log to the page's event list, until the page shuts down."""
         for record in self._playground.journal.follow(should_stop=self.stopping.is_set):
             if record["kind"] == "machine":
                 self._machine_records.append(record)
             if text := format_journal_record(record, self._started):
                 self._lines.append(text)
 
-    def _watch_stack(self) -> None:
-        """Poll the stack's description, and switch to the new cluster if another stack takes the same name."""
+    def _poll_stack_until_stopped(self) -> None:
+        """Poll CloudFormation for the stack's description until the page shuts down.
+
+        Replace the etcd observer whenever the stack's ID, TLS setting or cluster name changes.
+        """
         while not self.stopping.is_set():
             with contextlib.suppress(BotoCoreError, ClientError):
                 description = self._playground.describe_stack(self._stack) or {}
@@ -297,6 +309,7 @@ class LivePage:
             self.stopping.wait(STACK_POLL_INTERVAL_SECONDS)
 
     def _start_observer(self, parameters: Mapping[str, str]) -> Observer:
+        """Start and return an observer that polls the etcd cluster of the stack with these parameters."""
         tls = parameters.get("Tls") == "on"
         cluster = parameters.get("ClusterName", self._stack)
 
@@ -334,7 +347,7 @@ class _RequestHandler(BaseHTTPRequestHandler):
     timeout = 60
 
     def do_GET(self) -> None:
-        self._dispatch_request({"": self._send_page, "events": self._stream_state})
+        self._dispatch_request({"": self._send_page, "events": self._stream_page_state})
 
     def do_POST(self) -> None:
         self._dispatch_request({"orders": self._handle_command})
@@ -354,21 +367,26 @@ class _RequestHandler(BaseHTTPRequestHandler):
             or self.headers.get("Host") != host
             or self.headers.get("Origin") not in {None, f"http://{host}"}
         ):
-            self._send_body(HTTPStatus.FORBIDDEN, b"This is not the address that `up` printed.\n")
+            self._send_complete_response(
+                HTTPStatus.FORBIDDEN, b"This is not the address that `up` printed.\n"
+            )
         elif path in handlers:
             handlers[path]()
         else:
-            self._send_body(HTTPStatus.NOT_FOUND, b"There is nothing here.\n")
+            self._send_complete_response(HTTPStatus.NOT_FOUND, b"There is nothing here.\n")
 
     def _send_page(self) -> None:
-        self._send_body(HTTPStatus.OK, HTML_PATH.read_bytes(), "text/html; charset=utf-8")
+        self._send_complete_response(HTTPStatus.OK, HTML_PATH.read_bytes(), "text/html; charset=utf-8")
 
-    def _stream_state(self) -> None:
-        """Send the state as a server-sent event after every change, until the browser leaves or the page stops."""
+    def _stream_page_state(self) -> None:
+        """Send the page's data as a server-sent event after every change.
+
+        The stream ends when the browser disconnects or the server shuts down.
+        """
         self._send_status_and_headers(HTTPStatus.OK, "text/event-stream")
         live, last_state, sent_at = self.server.live, "", time.monotonic()
         while not live.stopping.is_set():
-            if (state := json.dumps(live.build_state())) != last_state:
+            if (state := json.dumps(live.build_page_state())) != last_state:
                 self.wfile.write(f"data: {state}\n\n".encode())
                 last_state, sent_at = state, time.monotonic()
             elif time.monotonic() - sent_at > KEEPALIVE_SECONDS:
@@ -377,6 +395,7 @@ class _RequestHandler(BaseHTTPRequestHandler):
             live.stopping.wait(UPDATE_INTERVAL_SECONDS)
 
     def _handle_command(self) -> None:
+        """Execute the JSON command in the request body, and respond with status 409 if it is invalid or fails."""
         length, command = self.headers.get("Content-Length", ""), None
         if length.isdecimal() and int(length) <= MAX_COMMAND_BYTES:
             with contextlib.suppress(ValueError):
@@ -386,11 +405,11 @@ class _RequestHandler(BaseHTTPRequestHandler):
                 raise PlaygroundError("A command is a short JSON object.")  # noqa: TRY301 - all errors are answered below
             self.server.live.execute_command(command)
         except (PlaygroundError, MachineError, NetworkError) as error:
-            self._send_body(HTTPStatus.CONFLICT, str(error).encode())
+            self._send_complete_response(HTTPStatus.CONFLICT, str(error).encode())
         else:
-            self._send_body(HTTPStatus.OK, b"")
+            self._send_complete_response(HTTPStatus.OK, b"")
 
-    def _send_body(
+    def _send_complete_response(
         self, status: HTTPStatus, body: bytes, content_type: str = "text/plain; charset=utf-8"
     ) -> None:
         """Send a complete response with the given status and body."""

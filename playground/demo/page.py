@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from playground.demo.progress import format_event
-from playground.demo.timeline import get_member_label
+from playground.demo.timeline import get_event_member_label
 
 SVG_WIDTH, LEFT_MARGIN, RIGHT_MARGIN = 860.0, 132.0, 16.0
 """The width of the picture, and of its parts to the left and to the right of the time axis."""
@@ -79,7 +79,7 @@ th { color: var(--quiet); font-weight: 500; white-space: nowrap; }
 
 def render_page(result: Mapping[str, Any]) -> str:
     """Render the result of a demo as a complete HTML page."""
-    events = "\n".join(_render_event(event) for event in result["events"] if event["kind"] != "event")
+    events = "\n".join(_render_event_line(event) for event in result["events"] if event["kind"] != "event")
     problems = "".join(f"<li>{escape(problem)}</li>" for problem in result["problems"])
     return f"""<!doctype html>
 <html lang="en">
@@ -107,9 +107,12 @@ def _render_steps_table(steps: Iterable[Mapping[str, Any]]) -> str:
 
 
 def format_step_cells(step: Mapping[str, Any]) -> dict[str, str]:
-    """Return the cells of a step's table row by column name, for both the terminal and the page."""
+    """Format the measurements of one demo step as table cells, keyed by column name.
+
+    Both the terminal summary and the HTML page use these cells.
+    """
     return {
-        "step": format_short_title(step),
+        "step": format_short_step_title(step),
         "s": f"{step['seconds']:.1f}" if step["ok"] else "failed",
         "writes": f"{step['acked']:,}",
         "retried": str(step["retried"]),
@@ -132,19 +135,19 @@ def format_write_statistics(result: Mapping[str, Any]) -> tuple[str, str]:
     return all_writes, f"without retries: {plain['acked']:,} acknowledged, {plain['failed']} failed"
 
 
-def _render_event(event: Mapping[str, Any]) -> str:
-    """Render an event as its terminal line in HTML, in red if the event failed."""
+def _render_event_line(event: Mapping[str, Any]) -> str:
+    """Render an event as one line of HTML, which is red if the event has failed."""
     line = escape(format_event(event, 0.0) or "")
     return f'<span class="failed">{line}</span>' if event.get("status") == "FAILED" else line
 
 
-def format_short_title(step: Mapping[str, Any]) -> str:
-    """Return the cluster sizes before and after a step, or the step's title if the size does not change."""
+def format_short_step_title(step: Mapping[str, Any]) -> str:
+    """Return a label such as "3 → 5" for a demo step, or the step's title if the cluster size does not change."""
     return (step["from"] == step["to"] and step.get("what")) or f"{step['from']} → {step['to']}"
 
 
 def format_etcd_versions(result: Mapping[str, Any]) -> str:
-    """Return the etcd version of the run, or all versions in order if the run was an upgrade."""
+    """Return the etcd versions that a demo used, in order and joined by arrows, or "-" if none is known."""
     versions = [*(step.get("etcd") for step in result["steps"]), result["etcd"]]
     return " → ".join(dict.fromkeys(version for version in versions if version)) or "-"
 
@@ -156,7 +159,7 @@ def _format_headline(result: Mapping[str, Any]) -> str:
     if result.get("demo") == "upgrade":
         return f"An etcd cluster upgraded: {format_etcd_versions(result)}"
     if result.get("demo") == "replace":
-        return f"A member of an etcd cluster replaced: {format_short_title(steps[-1])}"
+        return f"A member of an etcd cluster replaced: {format_short_step_title(steps[-1])}"
     return f"An etcd cluster resized: {' → '.join(str(step['to']) for step in steps)}"
 
 
@@ -164,11 +167,11 @@ def _format_headline(result: Mapping[str, Any]) -> str:
 
 
 def render_timeline(result: Mapping[str, Any], *, brief: bool = True) -> str:
-    """Render the timeline as SVG.
+    """Render an SVG chart of the members' roles and the write latency over the course of a demo.
 
     With ``brief``, render a standalone file for the README that omits the details a newcomer does not need.
     """
-    drawing = _TimelineDrawing(_simplify_result(result) if brief else result)
+    drawing = _TimelineDrawing(_trim_result_for_brief_timeline(result) if brief else result)
     style = f"<style>{TIMELINE_STYLE}</style>" if brief else ""
     return (
         f'<svg class="picture" xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {SVG_WIDTH:.0f} {drawing.height:.0f}"'
@@ -178,8 +181,12 @@ def render_timeline(result: Mapping[str, Any], *, brief: bool = True) -> str:
     )
 
 
-def _simplify_result(result: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the result without events, stack creation and deletion, and learners, which last under a second."""
+def _trim_result_for_brief_timeline(result: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a copy of a demo's result that omits the details that the README's timeline does not show.
+
+    The copy has no events, no steps that create or delete the stack, and no learner phases, which last under a
+    second. Its times are relative to the first remaining step.
+    """
     steps = [step for step in result["steps"] if step["from"] and step["to"]] or result["steps"]
     begin = min((step["at"] for step in steps), default=0.0)
     seconds = max((step["at"] + step["seconds"] for step in steps), default=0.0) - begin
@@ -228,7 +235,7 @@ class _TimelineDrawing:
         self.steps, self.events, self.bars = result["steps"], result["events"], result["members"]
         self.writes: Sequence[Sequence[float]] = result["latency"]
         self.totals = result["writes"]
-        machines = {get_member_label(event) for event in self.events if event["kind"] == "machine"}
+        machines = {get_event_member_label(event) for event in self.events if event["kind"] == "machine"}
         self.names = sorted(machines | {str(bar["name"]) for bar in self.bars})
         times = [*(event["at"] for event in self.events), *(bar["end"] for bar in self.bars)]
         times += [step["at"] + step["seconds"] for step in self.steps]
@@ -242,15 +249,18 @@ class _TimelineDrawing:
         self.height = self.bottom + FOOTER_HEIGHT
 
     def time_to_x(self, time: float) -> float:
+        """Convert seconds since the start of the demo to an x coordinate."""
         return LEFT_MARGIN + (SVG_WIDTH - LEFT_MARGIN - RIGHT_MARGIN) * (time - self.begin) / max(
             self.end - self.begin, 0.001
         )
 
     def latency_to_y(self, milliseconds: float) -> float:
+        """Convert a write latency to a y coordinate on the logarithmic latency axis."""
         decades = math.log10(min(max(milliseconds, MIN_LATENCY_MS), self.ceiling) / MIN_LATENCY_MS)
         return self.bottom - LATENCY_HEIGHT * decades / math.log10(self.ceiling / MIN_LATENCY_MS)
 
-    def get_row_top(self, name: str) -> float:
+    def get_member_row_y(self, name: str) -> float:
+        """Return the y coordinate of the top edge of the named member's row."""
         return self.members_top + ROW_HEIGHT * self.names.index(name)
 
     def draw_elements(self) -> Iterator[str]:
@@ -262,7 +272,7 @@ class _TimelineDrawing:
             )
             yield _draw_box("band", x + 1, 4, width - 2, self.bottom - 4, f"{step['seconds']:.1f} s")
             unit = " members" if not self.events and step["from"] != step["to"] else ""
-            yield _draw_text(x + 6, 21, format_short_title(step) + unit, 'class="step"')
+            yield _draw_text(x + 6, 21, format_short_step_title(step) + unit, 'class="step"')
         for time in compute_axis_ticks(self.begin, self.end):
             yield _draw_line(
                 "grid", (self.time_to_x(time), self.bottom), (self.time_to_x(time), self.bottom + 4)
@@ -271,26 +281,29 @@ class _TimelineDrawing:
                 self.time_to_x(time), self.bottom + 19, f"{time} s", 'class="quiet" text-anchor="middle"'
             )
         yield from self._draw_members()
-        yield from self._draw_responses() if self.events else ()
+        yield from self._draw_custom_resource_responses() if self.events else ()
         yield from self._draw_latency()
         yield from self._draw_legend()
 
     def _draw_members(self) -> Iterator[str]:
         for name in self.names:
-            yield _draw_text(6, self.get_row_top(name) + 15, name)
+            yield _draw_text(6, self.get_member_row_y(name) + 15, name)
         for bar in self.bars:
             x, width = self.time_to_x(bar["begin"]), self.time_to_x(bar["end"]) - self.time_to_x(bar["begin"])
             title = f"{bar['name']}: {bar['role']}, {bar['begin']:.1f} s to {bar['end']:.1f} s"
-            yield _draw_box(bar["role"], x, self.get_row_top(bar["name"]) + 4, max(width, 1.5), 14, title)
+            yield _draw_box(
+                bar["role"], x, self.get_member_row_y(bar["name"]) + 4, max(width, 1.5), 14, title
+            )
         for event in self.events:
             if event["kind"] == "machine" and event["what"] == "stop":
-                name = get_member_label(event)
+                name = get_event_member_label(event)
                 title = f"instance of {name}: stop, {event['at']:.1f} s"
                 yield _draw_box(
-                    "halt", self.time_to_x(event["at"]) - 3, self.get_row_top(name) + 8, 6, 6, title
+                    "halt", self.time_to_x(event["at"]) - 3, self.get_member_row_y(name) + 8, 6, 6, title
                 )
 
-    def _draw_responses(self) -> Iterator[str]:
+    def _draw_custom_resource_responses(self) -> Iterator[str]:
+        """Yield a vertical line for each successful custom resource response, and a cross for each failed one."""
         yield _draw_text(6, HEADER_HEIGHT + 22, "events", 'class="quiet"')
         for event in self.events:
             if event["kind"] == "answer":
@@ -345,7 +358,7 @@ def compute_axis_ticks(begin: float, end: float) -> range:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Draw the timeline of a saved result."""
+    """Read a demo's ``result.json``, and write its timeline chart to an SVG file."""
     parser = argparse.ArgumentParser(
         prog="python -m playground.demo.page", description="Draw the timeline of a demo from its result."
     )

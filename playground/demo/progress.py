@@ -67,8 +67,11 @@ class Frame:
         return f"Step {self.step} of {self.steps}: {self.title}" if self.step else self.title.capitalize()
 
     @property
-    def non_member_summary(self) -> str:
-        """Return a line that lists the instances without a member: new ones, and those whose member was removed."""
+    def instances_without_member_line(self) -> str:
+        """Return a line of text that lists the running instances that are not members of the etcd cluster.
+
+        Such an instance has either not joined yet, or its member has already been removed.
+        """
         members = {get_member_address(member) for member in self.cluster.members}
         names = sorted(name for address, name in self.instances.items() if address not in members)
         return f"instances without a member: {', '.join(names) or 'none'}"
@@ -83,7 +86,10 @@ def format_events(records: Iterable[Mapping[str, Any]], started: float) -> tuple
 
 
 def format_event(record: Mapping[str, Any], started: float) -> str | None:
-    """Format a journal record as one line, or return None if such records are not displayed."""
+    """Format a custom resource event, its response or a machine event as one line with a relative timestamp.
+
+    Return None for any other kind of journal record.
+    """
     time, kind = f"{float(record.get('at', started)) - started:6.1f} s", record.get("kind")
     if kind in {"event", "answer"}:
         target = f"{record.get('resource')} {record.get('physical') or record.get('logical')}"
@@ -103,7 +109,7 @@ def describe_health(member: Member) -> str:
 
 
 def render_dashboard(frame: Frame, height: int = 100) -> RenderableType:
-    """Render a frame for the terminal, with as many events as fit into ``height`` rows."""
+    """Render the demo's current step, members, write counts and latest events for a terminal of ``height`` rows."""
     free_rows = height - FIXED_ROWS - len(frame.finished) - max(len(frame.cluster.members), 1)
     events = frame.events[-max(min(free_rows, MAX_EVENTS_SHOWN), MIN_EVENTS_SHOWN) :]
     times = f"{frame.step_elapsed:.0f} s in this step, {frame.elapsed:.0f} s in all"
@@ -128,7 +134,11 @@ def render_dashboard(frame: Frame, height: int = 100) -> RenderableType:
 
 
 def _render_members_table(frame: Frame) -> Table:
-    unjoined = "" if frame.non_member_summary.endswith("none") else f"; {frame.non_member_summary}"
+    unjoined = (
+        ""
+        if frame.instances_without_member_line.endswith("none")
+        else f"; {frame.instances_without_member_line}"
+    )
     table = Table(
         *("ID", "name", "role", "leader", "version", "health"),
         expand=True,
@@ -150,7 +160,10 @@ def _render_members_table(frame: Frame) -> Table:
 
 
 def _get_display_name(member: Member, instances: Mapping[str, str]) -> str:
-    """Return a member's name, marked as old or new if needed, or an empty string if its etcd has not started."""
+    """Return a member's name, with "(old)" or "(new)" appended while two instances share that name.
+
+    Return an empty string if the member's etcd has not started yet.
+    """
     return member.name and instances.get(get_member_address(member), member.name)
 
 
@@ -163,8 +176,8 @@ def format_members(cluster: ClusterView, instances: Mapping[str, str] = MappingP
     )
 
 
-def describe_changes(before: Frame, now: Frame, *, writes: bool = False) -> Iterator[str]:
-    """Yield a line for each change between two frames.
+def describe_frame_changes(before: Frame, now: Frame, *, writes: bool = False) -> Iterator[str]:
+    """Yield a line of text for each difference between an earlier state of the demo and the current state.
 
     The write summary is included if ``writes`` is true or if another write has failed.
     """
@@ -177,8 +190,8 @@ def describe_changes(before: Frame, now: Frame, *, writes: bool = False) -> Iter
         members := format_members(now.cluster, now.instances)
     ):
         yield f"{time} members: {members}"
-    if before.non_member_summary != now.non_member_summary:
-        yield f"{time} {now.non_member_summary}"
+    if before.instances_without_member_line != now.instances_without_member_line:
+        yield f"{time} {now.instances_without_member_line}"
     if writes or before.writes.failed != now.writes.failed:
         yield (
             f"{time} writes: {now.writes.acked} acknowledged, {now.writes.failed} failed,"
@@ -208,7 +221,7 @@ class PlainView:
         is_due = now.elapsed - self._last_write_summary_frame.elapsed >= WRITE_SUMMARY_INTERVAL_SECONDS
         if is_due and now.writes != self._last_write_summary_frame.writes:
             self._last_write_summary_frame, writes = now, True
-        for line in describe_changes(self._last_frame, now, writes=writes):
+        for line in describe_frame_changes(self._last_frame, now, writes=writes):
             self._write(line)
         self._last_frame = now
 
@@ -217,8 +230,12 @@ class PlainView:
             self.print_changes()
 
 
-def create_view(frame: Callable[[], Frame], console: Console, *, plain: bool) -> Live | PlainView:
-    """Return a live dashboard for a terminal, or a line-based view for other output or if ``plain`` is true."""
+def create_progress_display(frame: Callable[[], Frame], console: Console, *, plain: bool) -> Live | PlainView:
+    """Return a context manager that displays the demo's progress.
+
+    The display is a live dashboard on a terminal. It prints plain lines if ``plain`` is true or the output is not a
+    terminal.
+    """
     if plain or not console.is_terminal:
         return PlainView(frame, lambda line: console.file.write(f"{line}\n"))
     return Live(

@@ -21,7 +21,7 @@ from playground.client.account import DeploymentResult
 from playground.demo import page
 from playground.demo.progress import format_members
 from playground.demo.steps import Step
-from playground.demo.timeline import get_member_label
+from playground.demo.timeline import get_event_member_label
 from playground.load.observer import has_healthy_voters, sort_members
 from playground.load.writer import WriteStatistics
 
@@ -51,7 +51,7 @@ def serialize_statistics(statistics: WriteStatistics) -> dict[str, Any]:
 def build_step_result(
     step: Step, deployment: DeploymentResult, cluster: ClusterView, statistics: WriteStatistics
 ) -> dict[str, Any]:
-    """Build the result entry of a step from the cluster after the step and the writes during it."""
+    """Build the JSON entry for one demo step, with its outcome, the resulting members and the write statistics."""
     return {
         "what": step.title,
         "from": step.before,
@@ -77,7 +77,11 @@ def format_step_result(row: Mapping[str, Any]) -> str:
 def find_step_problems(
     step: Step, deployment: DeploymentResult, cluster: ClusterView, statistics: WriteStatistics
 ) -> Iterator[str]:
-    """Yield a sentence that describes what went wrong in a step, if anything did."""
+    """Yield a message for the first problem of a demo step, or nothing if the step went as planned.
+
+    The possible problems are a failed deployment, a wrong number of healthy voters, no acknowledged write, and a
+    wrong etcd version.
+    """
     if not deployment.ok:
         yield f"The step '{step.title}' failed: {get_failure_reason(deployment)}"
     elif step.after and not has_healthy_voters(cluster, step.after):
@@ -94,7 +98,7 @@ def find_step_problems(
 def find_write_problems(
     writes: Mapping[str, Any], failures: list[str], lost: list[str] | None
 ) -> Iterator[str]:
-    """Yield one sentence for each problem with the writes of the whole run.
+    """Yield a message if writes failed, if no write was acknowledged, or if acknowledged keys were lost.
 
     ``lost`` is None if the keys could not be read back.
     """
@@ -106,13 +110,14 @@ def find_write_problems(
         yield f"{len(lost)} acknowledged keys are lost, the first: {lost[0]}"
 
 
-def select_events(
+def extract_timeline_events(
     records: Iterable[Mapping[str, Any]], started: float, labels: Mapping[str, str]
 ) -> list[dict[str, Any]]:
-    """Return the custom resource events, their responses and the machine events since ``started``, in order.
+    """Extract the custom resource events, their responses and the machine events from the playground's event log.
 
+    The result contains the events since ``started`` in order, with their times in seconds since ``started``.
     ``labels`` maps addresses to the labels of members in the timeline. If a label differs from the member's name,
-    it is added to the event as ``member``.
+    the label is added to the event as ``member``.
     """
     selected = []
     for record in sorted(records, key=lambda record: float(record["at"])):
@@ -120,7 +125,7 @@ def select_events(
             event = {key: value for key, value in record.items() if key not in OMITTED_RECORD_KEYS}
             event["at"] = round(record["at"] - started, 3)
             address = str(event.get("address") or str(event.get("physical")).rpartition("@")[2])
-            if (label := labels.get(address, get_member_label(event))) != get_member_label(event):
+            if (label := labels.get(address, get_event_member_label(event))) != get_event_member_label(event):
                 event["member"] = label
             selected.append(event)
     return selected

@@ -29,7 +29,7 @@ from playground.demo.report import get_failure_reason
 from playground.demo.runner import SETTLE_TIMEOUT_SECONDS, STACK_NAME
 from playground.host import tools
 from playground.load import client_bundle
-from playground.load.bulk import BulkWriter, ContentSummary, read_all_keys, summarize_contents
+from playground.load.bulk import BulkWriter, ContentSummary, read_all_keys, summarize_key_values
 from playground.load.connections import Connections, NoResponseError, call_with_failover
 from playground.load.observer import Observer, find_running_client_urls, has_healthy_voters
 from playground.load.writer import KeySequence, count_keys_per_member
@@ -80,7 +80,8 @@ class DemoCluster:
         if not deployment.ok:
             raise PlaygroundError(get_failure_reason(deployment))
         if not has_healthy_voters(
-            self.observer.wait_for_view(partial(has_healthy_voters, size=size), SETTLE_TIMEOUT_SECONDS), size
+            self.observer.poll_cluster_until(partial(has_healthy_voters, size=size), SETTLE_TIMEOUT_SECONDS),
+            size,
         ):
             raise PlaygroundError(f"The stack {self._stack} does not have {size} healthy voters.")
 
@@ -89,11 +90,14 @@ class DemoCluster:
         writer.write_keys(self.connections, self.observer.get_write_endpoints(), range(count))
 
     def read_content_summary(self) -> ContentSummary:
-        """Summarize all keys and values, except the key that the health report overwrites every minute."""
+        """Read all keys and values from the cluster, and return their count, size and checksum.
+
+        The health check's key is left out, because that key is overwritten every minute.
+        """
         pairs = read_all_keys(
             self.connections, self.observer.get_write_endpoints(), exclude=[HEALTH_KEY.encode()]
         )
-        return summarize_contents(pairs)
+        return summarize_key_values(pairs)
 
     def read_revision(self) -> int:
         """Return the cluster's current revision."""
@@ -103,7 +107,7 @@ class DemoCluster:
         )
 
 
-def run_restore(playground: Playground, count: int, console: Console) -> dict[str, Any]:
+def run_restore_scenario(playground: Playground, count: int, console: Console) -> dict[str, Any]:
     """Write ``count`` keys, kill the cluster, restore it in a new stack, and return the measurements.
 
     Raise PlaygroundError or NoResponseError if a step fails.
@@ -158,8 +162,12 @@ def run_restore(playground: Playground, count: int, console: Console) -> dict[st
         }
 
 
-def find_differences(result: Mapping[str, Any]) -> Iterator[str]:
-    """Yield one sentence for each way in which the restored cluster does not match the original."""
+def find_restore_problems(result: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a message for each problem of the restored cluster.
+
+    The possible problems are data that differs from the original, a member with a wrong key count, and a revision
+    that has not increased.
+    """
     if result["before"] != result["after"]:
         yield f"The keys before and after differ: {result['before']} and {result['after']}."
     for url, count in result["held"].items():
@@ -197,13 +205,13 @@ def parse_key_count(text: str) -> int:
 
 
 def run_demo(options: Options, console: Console) -> int:
-    """Run the demo in its own playground, write the result, and return the exit status."""
+    """Run the restore demo in a new playground, write the result file, and return the exit status."""
     try:
         with Playground(options.directory, port=options.port, etcd=options.etcd) as playground:
-            result = run_restore(playground, options.keys, console)
+            result = run_restore_scenario(playground, options.keys, console)
     except NoResponseError as error:
         raise PlaygroundError(f"The cluster does not answer: {error}") from error
-    problems = [*find_differences(result)]
+    problems = [*find_restore_problems(result)]
     options.result.parent.mkdir(parents=True, exist_ok=True)
     options.result.write_text(json.dumps({"problems": problems, **result}, indent=2) + "\n")
     for problem in problems:

@@ -18,12 +18,12 @@ from playground.client.account import DeploymentResult
 from playground.client.local import Playground
 from playground.demo import report
 from playground.demo.progress import Frame, WriteSummary, format_events
-from playground.demo.steps import Step, build_resize_step, plan_steps
+from playground.demo.steps import Step, build_resize_step, plan_demo_steps
 from playground.demo.timeline import (
     build_member_bars,
     get_roles_by_label,
-    label_members,
-    label_running_instances,
+    label_members_by_address,
+    label_running_instances_by_address,
 )
 from playground.load.client_bundle import ClientBundleLoader, load_no_bundle
 from playground.load.connections import Connections, NoResponseError
@@ -71,14 +71,18 @@ class Demo:
         client_bundle: ClientBundleLoader | None = None,
         etcd_versions: Sequence[str] = (),
     ) -> None:
-        """Prepare a run through the cluster ``sizes``. See ``plan_steps`` for ``kind`` and ``etcd_versions``.
+        """Prepare a run through the cluster ``sizes``. See ``plan_demo_steps`` for ``kind`` and ``etcd_versions``.
 
         With ``leader_leaves``, the leadership is moved to a departing member before the cluster shrinks.
         ``client_bundle`` loads the certificates of the writers. Without it, the stack is created without TLS.
         """
         self.dns_endpoints: tuple[str, ...] = ()
         """The client URLs that use DNS names. After the first step, the writers use only these."""
-        self._playground, self._kind, self._steps = playground, kind, plan_steps(kind, sizes, etcd_versions)
+        self._playground, self._kind, self._steps = (
+            playground,
+            kind,
+            plan_demo_steps(kind, sizes, etcd_versions),
+        )
         self._settle_timeout, self._leader_leaves, self._tls = (
             settle_timeout,
             leader_leaves,
@@ -104,8 +108,9 @@ class Demo:
         )
 
     def run(self) -> dict[str, Any]:
-        """Build the template, run all steps, read all keys back, delete the stack, and return the result.
+        """Run the whole demo while two clients write, and return its result as a JSON object.
 
+        The demo builds the template, deploys each step, reads all acknowledged keys back, and deletes the stack.
         The module ``report`` describes the result.
         """
         self._connections.name_server = self._non_retrying_connections.name_server = (
@@ -145,7 +150,7 @@ class Demo:
             elapsed=now - self._begin,
             step_elapsed=now - self._step_begin,
             cluster=self._observer.latest,
-            instances=label_running_instances(records),
+            instances=label_running_instances_by_address(records),
             writes=WriteSummary(
                 len(ledger.acked_numbers), len(ledger.failures), ledger.retried, ledger.slowest_ms
             ),
@@ -163,12 +168,15 @@ class Demo:
         return self.dns_endpoints or self._observer.get_write_endpoints()
 
     def _stop_non_retrying_writer(self) -> None:
-        """Stop the non-retrying writer, and close its connections because its last write may still be waiting."""
+        """Stop the writer that does not retry, and close its connections to abort a write that may still be waiting."""
         self._non_retrying_writer.stop()
         self._non_retrying_connections.close()
 
     def _deploy_steps(self) -> None:
-        """Deploy every step except the final deletion, and stop at the first deployment that fails."""
+        """Deploy every step of the demo except the final deletion, and stop at the first deployment that fails.
+
+        Before a deployment, move the leadership or kill a member's machine if the step requires it.
+        """
         parameters = {
             **self._playground.get_required_parameters(),
             "Tls": "on" if self._tls else "off",
@@ -192,14 +200,14 @@ class Demo:
 
     def _move_leader(self, choose: Callable[[ClusterView], Member | None]) -> None:
         """Transfer the leadership to the member that ``choose`` selects, and record a problem if that fails."""
-        etcd = EtcdClient(select_write_endpoints(self._observer.poll()), self._bundle())
+        etcd = EtcdClient(select_write_endpoints(self._observer.poll_cluster()), self._bundle())
         try:
             view = etcd.observe_cluster()
             successor = choose(view)
             if successor and view.leader and view.leader.id != successor.id:
                 etcd.move_leader(view.leader, successor)
                 # The next step counts leader changes, so the observer must see this change first.
-                self._observer.wait_for_view(
+                self._observer.poll_cluster_until(
                     lambda observed: getattr(observed.leader, "id", 0) == successor.id, self._settle_timeout
                 )
         except (Refused, Retryable) as error:
@@ -208,7 +216,11 @@ class Demo:
             etcd.close()
 
     def _run_step(self, step: Step, deploy: Callable[[], DeploymentResult]) -> bool:
-        """Run one step, record its result, and return whether the deployment succeeded."""
+        """Call ``deploy`` for one demo step, and return whether the deployment succeeded.
+
+        After a successful deployment, wait for the members to become healthy. Record the step's measurements and
+        problems in either case.
+        """
         self._step = self._step + 1 if step.after else len(self._steps)
         self._title, self._step_begin = step.title, time.monotonic()
         begin, deployment = time.time(), deploy()
@@ -216,7 +228,9 @@ class Demo:
         if deployment.ok:
             is_settled = partial(has_healthy_voters, size=step.after)
             cluster = (
-                self._observer.wait_for_view(is_settled, self._settle_timeout) if step.after else EMPTY_VIEW
+                self._observer.poll_cluster_until(is_settled, self._settle_timeout)
+                if step.after
+                else EMPTY_VIEW
             )
         since, self._ledger_position = self._ledger_position, self._writer.ledger.get_position()
         statistics = self._writer.ledger.compute_statistics(since, self._ledger_position)
@@ -234,7 +248,10 @@ class Demo:
         return sum(before != after and time >= since for (_, before), (time, after) in pairwise(leaders))
 
     def _check_key_counts(self, step: Step, cluster: ClusterView) -> None:
-        """Check that every member's own store holds at least as many keys as have been acknowledged."""
+        """Record a problem for each healthy voter that stores fewer keys than etcd has acknowledged to the writer.
+
+        A member that does not respond to the count request is also recorded as a problem.
+        """
         acked = self._writer.ledger.get_position().acked
         try:
             counts = count_keys_per_member(
@@ -250,7 +267,10 @@ class Demo:
         ]
 
     def _find_lost_keys(self) -> list[str] | None:
-        """Return the acknowledged keys that the cluster has lost, or None if no endpoint responds."""
+        """Return the acknowledged keys that the cluster has lost.
+
+        If no endpoint responds, record a problem and return None.
+        """
         try:
             return [
                 writer.keys.build_key(number).decode()
@@ -267,9 +287,12 @@ class Demo:
             return None
 
     def _build_result(self, lost: list[str] | None) -> dict[str, Any]:
+        """Check for failed writes, skipped steps and leftover machines, and return the demo's result."""
         ledger, history = self._writer.ledger, self._observer.history
-        labels = label_members(view for _, view, _ in history)
-        events = report.select_events(self._playground.journal.read_records(), self._started, labels)
+        labels = label_members_by_address(view for _, view, _ in history)
+        events = report.extract_timeline_events(
+            self._playground.journal.read_records(), self._started, labels
+        )
         role_history = [
             (round(time - self._started, 3), get_roles_by_label(view, labels)) for time, view, _ in history
         ]
@@ -298,7 +321,7 @@ class Demo:
             "members": build_member_bars(role_history, events, round(max(times, default=0.0), 3)),
             "latency": [
                 [round(moment, 3), round(milliseconds, 3)]
-                for moment, milliseconds in ledger.find_slowest_per_interval(
+                for moment, milliseconds in ledger.find_slowest_write_per_interval(
                     self._begin, LATENCY_INTERVAL_SECONDS
                 )
             ],

@@ -29,7 +29,10 @@ class Step:
 
 
 def build_resize_step(before: int, after: int) -> Step:
-    """Build the step that changes only the cluster size, or that creates or deletes the stack."""
+    """Build a demo step that resizes the cluster from ``before`` to ``after`` members.
+
+    The step creates the stack if ``before`` is 0, and deletes the stack if ``after`` is 0.
+    """
     if after == 0:
         return Step(before, after, "delete the stack")
     title = f"{'grow' if after > before else 'shrink' if after < before else 'keep'} {before} → {after}"
@@ -37,11 +40,12 @@ def build_resize_step(before: int, after: int) -> Step:
     return Step(before, after, title, {"ClusterSize": str(after)})
 
 
-def plan_steps(demo: str, sizes: Sequence[int], etcd_versions: Sequence[str] = ()) -> list[Step]:
-    """Plan a demo: the resizes through ``sizes``, any replacement or upgrades at the last size, and the deletion.
+def plan_demo_steps(demo: str, sizes: Sequence[int], etcd_versions: Sequence[str] = ()) -> list[Step]:
+    """Return the deployments that make up a demo, from the creation of the stack to its deletion.
 
-    ``etcd_versions`` holds the successive values of EtcdVersion for an upgrade. Each value may end with the SHA-256
-    checksum of its archive.
+    The cluster first goes through the given ``sizes``. The demo "replace" then replaces one member, and the demo
+    "upgrade" upgrades etcd. ``etcd_versions`` holds the successive values of EtcdVersion for an upgrade. Each value
+    may end with the SHA-256 checksum of its archive.
     """
     planned = [build_resize_step(before, after) for before, after in pairwise([0, *sizes])]
     size = sizes[-1]

@@ -14,12 +14,15 @@ from playground.load.observer import get_member_role
 
 
 def get_member_address(member: Member) -> str:
-    """Return the address of a member's instance."""
+    """Return the host part of a member's peer URL, which is the IP address of the member's instance."""
     return parse_host(member.peer_urls[0])
 
 
-def label_running_instances(records: Iterable[Mapping[str, Any]]) -> dict[str, str]:
-    """Map the address of each running instance to its name, marked as old or new during a replacement."""
+def label_running_instances_by_address(records: Iterable[Mapping[str, Any]]) -> dict[str, str]:
+    """Map the IP address of each running instance to its name, according to the playground's event log.
+
+    While two instances have the same name during a replacement, "(old)" and "(new)" are appended to their names.
+    """
     running: dict[str, tuple[str, str]] = {}
     for record in records:
         if record.get("kind") == "machine" and record.get("what") == "start":
@@ -34,8 +37,12 @@ def label_running_instances(records: Iterable[Mapping[str, Any]]) -> dict[str, s
     return labels
 
 
-def label_members(views: Iterable[ClusterView]) -> dict[str, str]:
-    """Map each member's address to its name, with ``(2)`` appended if it joined beside a member of the same name."""
+def label_members_by_address(views: Iterable[ClusterView]) -> dict[str, str]:
+    """Map the IP address of every member in these cluster states to the member's label in the timeline.
+
+    The label is the member's name. If another member already had that name when the member joined, ``(2)`` is
+    appended.
+    """
     labels: dict[str, str] = {}
     for view in views:
         for member in view.members:
@@ -57,10 +64,10 @@ def get_roles_by_label(view: ClusterView, labels: Mapping[str, str]) -> dict[str
     }
 
 
-def get_member_label(event: Mapping[str, Any]) -> str:
-    """Return the timeline label of the member that an event refers to.
+def get_event_member_label(event: Mapping[str, Any]) -> str:
+    """Return the name under which the timeline shows the member that an event refers to.
 
-    If the event has no name, take it from the physical ID, which looks like ``etcd/etcd-2@10.0.0.2``.
+    If the event has no name, take the name from the physical ID, which looks like ``etcd/etcd-2@10.0.0.2``.
     """
     if name := event.get("member") or event.get("name"):
         return str(name)
@@ -70,8 +77,9 @@ def get_member_label(event: Mapping[str, Any]) -> str:
 def build_member_bars(
     history: Sequence[tuple[float, Mapping[str, str]]], events: Iterable[Mapping[str, Any]], end: float
 ) -> list[dict[str, Any]]:
-    """Build the bars of the timeline, sorted by start time. Each has ``name``, ``role``, ``begin`` and ``end``.
+    """Build one bar of the timeline chart for each period in which a member had the same role.
 
+    Each bar has the keys ``name``, ``role``, ``begin`` and ``end``, and the bars are sorted by start time.
     ``history`` pairs each time with the members' roles from then on. An instance counts as ``booting`` from its
     start until its member is healthy or the instance stops.
     """
@@ -85,7 +93,7 @@ def build_member_bars(
             else:
                 bars.append({"name": name, "role": role_now, "begin": begin, "end": until})
     machines = [
-        (event["what"], get_member_label(event), event["at"])
+        (event["what"], get_event_member_label(event), event["at"])
         for event in events
         if event["kind"] == "machine"
     ]

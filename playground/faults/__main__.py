@@ -88,7 +88,10 @@ def run_selected_faults(options: argparse.Namespace, console: Console) -> int:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run or list the faults. Ctrl-C and SIGTERM stop everything that the command has started."""
+    """Run or list the fault scenarios, and return the exit status.
+
+    Ctrl-C and SIGTERM stop everything that the command has started.
+    """
     parsed_options = parse_arguments(arguments)
     if parsed_options.list:
         console = Console()

@@ -29,8 +29,8 @@ class ClockError(Exception):
     """The clock cannot be changed. The message gives the reason."""
 
 
-def build_machine_code(seconds: int) -> bytes:
-    """Build the machine code of a clock_gettime that adds ``seconds`` to CLOCK_REALTIME.
+def build_skewed_clock_gettime_code(seconds: int) -> bytes:
+    """Return x86-64 machine code for a clock_gettime function that adds ``seconds`` to CLOCK_REALTIME.
 
     The register edi holds the clock ID, which is 0 for CLOCK_REALTIME, and rsi points to the result.
     """
@@ -77,7 +77,7 @@ def skew_clock(pid: int, seconds: int, program: str = "etcd") -> None:
 
 
 def get_unsupported_reason() -> str:
-    """Return why clocks cannot be skewed on this host, or an empty string if they can."""
+    """Return why this host cannot shift the clock of an etcd process, or an empty string if it can."""
     if platform.machine() != "x86_64":
         return f"the code that is written into etcd's vDSO is for x86_64, and this is {platform.machine()}"
     scope = Path("/proc/sys/kernel/yama/ptrace_scope")
@@ -93,9 +93,10 @@ def _is_running_program(pid: int, program: str) -> bool:
 
 
 def _try_patch_vdso(pid: int, seconds: int) -> bool:
-    """Pause all threads of the process, overwrite its clock function, and resume the threads.
+    """Overwrite clock_gettime in a process's vDSO with code that shifts the wall clock by ``seconds``.
 
-    Return False without changing anything if a thread is executing inside the vDSO.
+    The process is stopped during the change. Return True on success. Return False without changing anything if a
+    thread is executing inside the vDSO. Raise ClockError if the function is missing or too short for the new code.
     """
     begin, end = _find_vdso_range(pid)
     os.kill(pid, signal.SIGSTOP)
@@ -106,10 +107,10 @@ def _try_patch_vdso(pid: int, seconds: int) -> bool:
         with Path(f"/proc/{pid}/mem").open("r+b", buffering=0) as memory:
             memory.seek(begin)
             offset, length = locate_clock_function(memory.read(end - begin))
-            if length < len(build_machine_code(seconds)):
+            if length < len(build_skewed_clock_gettime_code(seconds)):
                 raise ClockError(f"this kernel's {VDSO_SYMBOL.decode()} has only {length} bytes")
             memory.seek(begin + offset)
-            memory.write(build_machine_code(seconds))
+            memory.write(build_skewed_clock_gettime_code(seconds))
     finally:
         os.kill(pid, signal.SIGCONT)
     return True

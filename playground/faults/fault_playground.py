@@ -38,7 +38,7 @@ class FaultPlayground(Playground):
     """A playground whose functions and machines read fault injection rules from control files."""
 
     def start(self) -> None:
-        """Start the playground, and remove the blackhole routes that a killed run has left in its network."""
+        """Start the playground, and remove any blackhole routes that an earlier, killed test run has left behind."""
         super().start()
         if os.geteuid() == 0 and shutil.which("ip"):
             route_filter = ("table", "local", "type", "blackhole", "root", f"{self.network}.0.0/16")
@@ -46,6 +46,7 @@ class FaultPlayground(Playground):
                 network.run_ip("route", "delete", *route.split(), "table", "local")
 
     def _find_etcd_binary(self) -> Path:
+        """Write a shell script that applies fault injection rules before it runs etcd, and return the script's path."""
         etcd = super()._find_etcd_binary()
         image = self.directory / "image/etcd"
         image.parent.mkdir(parents=True, exist_ok=True)
@@ -64,6 +65,7 @@ class FaultPlayground(Playground):
         return image
 
     def _build_server_environment(self) -> dict[str, str]:
+        """Return the server's environment, extended so that Lambda functions load the fault injection module."""
         environment = super()._build_server_environment()
         path = os.pathsep.join((str(SITECUSTOMIZE_DIRECTORY), environment["PYTHONPATH"]))
         return environment | {"PYTHONPATH": path, "FAULTS_ORDERS": str(self.control_dir)}

@@ -28,14 +28,18 @@ FINAL_STACK_STATUSES = (
 )
 
 
-def find_current_problems(world: FaultWorld) -> Iterator[str]:
-    """Yield one sentence for each invariant that the stack or its cluster violates right now."""
+def find_current_invariant_violations(world: FaultWorld) -> Iterator[str]:
+    """Yield a message for each inconsistency in the current state of the stack and its etcd cluster.
+
+    The stack must have a final status, and the cluster must have a quorum if enough machines are running. Every
+    member must have a machine and every machine a member, unless the stack's events report a failed deletion.
+    """
     if world.status not in FINAL_STACK_STATUSES:
         yield f"the stack is in {world.status}, which is not a final status"
     machines = world.machines
     running = [machine for machine in machines if machine.state == "running"]
     try:
-        view = world.read_view()
+        view = world.read_cluster_view()
     except EtcdResizeError as problem:
         if running:
             yield f"{len(running)} machines are up, but: {problem}"
@@ -59,7 +63,7 @@ def find_current_problems(world: FaultWorld) -> Iterator[str]:
 
 
 def _belongs_to_stack(world: FaultWorld, member: Member) -> bool:
-    """Return whether the member belongs to this stack, and not to the existing cluster that the stack joined."""
+    """Return whether this stack created the member, as opposed to a member of an existing cluster that it joined."""
     seeds = {urlsplit(url).hostname for url in world.seeds}
     return not any(urlsplit(url).hostname in seeds for url in member.peer_urls)
 
@@ -81,8 +85,12 @@ def is_failed_deletion_reported(world: FaultWorld, name: str) -> bool:
     )
 
 
-def find_past_problems(world: FaultWorld) -> Iterator[str]:
-    """Yield one sentence for each invariant that was violated during the fault, even if it holds again now."""
+def find_past_invariant_violations(world: FaultWorld) -> Iterator[str]:
+    """Yield a message for each safety rule that was broken at any time during the fault scenario.
+
+    A learner must not stay unstarted for too long, and an instance must not be terminated while its member is a
+    voter.
+    """
     unstarted: dict[int, list[float]] = {}
     for at, view, until in world.observations:
         for member in view.members:
@@ -112,7 +120,7 @@ def _was_voter_when_terminated(world: FaultWorld, record: Record) -> bool:
 
 def find_leftover_machines(world: FaultWorld) -> list[Machine]:
     """Return the machines that have no member, which an operator must terminate."""
-    view = world.read_view()
+    view = world.read_cluster_view()
     return [
         machine
         for machine in world.machines

@@ -59,9 +59,9 @@ class ResponseMailbox:
         self._thread.join()
 
     def create_response_url(self) -> tuple[str, Callable[[float], dict[str, Any]]]:
-        """Return a new response URL, and a function that waits for the response that is sent to it.
+        """Return a new URL for a custom resource response, and a function that waits for that response.
 
-        The function takes a timeout in seconds, and returns an empty dictionary if no response arrives.
+        The returned function takes a timeout in seconds, and returns an empty dictionary if no response arrives.
         """
         path = f"/{uuid.uuid4()}"
 

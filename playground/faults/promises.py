@@ -82,12 +82,16 @@ PROMISES = (
 
 
 def select_fault_names(promise: Promise, names: Sequence[str]) -> list[str]:
-    """Return those of the fault ``names`` that test the promise."""
+    """Return the names of the fault scenarios that test a documented guarantee, selected by name prefix."""
     return [name for name in names if name.startswith(promise.fault_prefixes)]
 
 
-def render_section(results: Sequence[dict[str, Any]]) -> list[str]:
-    """Render the generated section with its markers: one line for each etcd version, and then the table."""
+def render_results_section(results: Sequence[dict[str, Any]]) -> list[str]:
+    """Return the Markdown lines that report the fault scenarios' results in ``docs/promises.md``.
+
+    The section has a summary line for each etcd version, and a table with a row for each guarantee. It includes its
+    start and end markers.
+    """
     text = [BEGIN_MARKER, ""]
     text += [
         f"- etcd {run['version']}: {len(run['faults'])} faults in {run['seconds']:.0f} s, {run['held']} held"
@@ -104,7 +108,10 @@ def render_section(results: Sequence[dict[str, Any]]) -> list[str]:
 
 
 def merge_results_by_version(results: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Merge the runs into one result for each etcd version. If a fault ran twice, its later result counts."""
+    """Merge the results of several test runs into one result for each etcd version.
+
+    If a fault scenario ran more than once, its last result counts.
+    """
     by_version: dict[str, dict[str, Any]] = {}
     for run in results:
         before = by_version.get(run["version"], {"faults": [], "seconds": 0.0, "once_failed": set()})
@@ -125,7 +132,10 @@ def merge_results_by_version(results: Sequence[dict[str, Any]]) -> list[dict[str
 
 
 def _describe_flaky_faults(run: dict[str, Any]) -> str:
-    """Return a note that names the faults that held only when repeated, or an empty string if there are none."""
+    """Return a note that names the fault scenarios that failed in one run and passed in a later run.
+
+    Return an empty string if there are no such scenarios.
+    """
     names = [
         f"`{row['name']}`"
         for row in run["faults"]
@@ -135,7 +145,11 @@ def _describe_flaky_faults(run: dict[str, Any]) -> str:
 
 
 def _format_promise_cell(promise: Promise, rows: Sequence[dict[str, Any]]) -> str:
-    """Format how many of a promise's faults held, and how many writes were lost or failed."""
+    """Format a table cell that shows how many of the fault scenarios for one guarantee passed, such as "3/4".
+
+    The numbers of lost and failed writes are appended unless they are zero. The cell reads "skipped" if no scenario
+    ran.
+    """
     rows_of_promise = [
         row for row in rows if row["name"] in select_fault_names(promise, [row["name"] for row in rows])
     ]
@@ -149,7 +163,7 @@ def _format_promise_cell(promise: Promise, rows: Sequence[dict[str, Any]]) -> st
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Update the page, or fail if the results do not cover all faults."""
+    """Write the results of the fault scenarios into ``docs/promises.md``, or return 1 if any result is missing."""
     parser = argparse.ArgumentParser(prog="python -m playground.faults.promises", description=__doc__)
     parser.add_argument("results", nargs="+", type=Path, help="result.json of each run")
     files = parser.parse_args(arguments).results
@@ -160,7 +174,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return 1
     before, _, rest = PAGE_PATH.read_text(encoding="utf-8").partition(BEGIN_MARKER)
     _, _, after = rest.partition(END_MARKER)
-    PAGE_PATH.write_text(before + "\n".join(render_section(results)) + after, encoding="utf-8")
+    PAGE_PATH.write_text(before + "\n".join(render_results_section(results)) + after, encoding="utf-8")
     return 0
 
 

@@ -32,12 +32,12 @@ class FaultResult:
 
     @property
     def verdict(self) -> str:
-        """Return "held", "NOT HELD" or "skipped"."""
+        """Return "held" if the fault scenario passed, "NOT HELD" if it failed, or "skipped" if it did not run."""
         return "skipped" if self.held is None else "held" if self.held else "NOT HELD"
 
 
 def format_progress_line(row: FaultResult, number: int, total: int) -> str:
-    """Format a finished fault for the terminal: one summary line, and one more line for each problem."""
+    """Format the result of a fault scenario as one summary line, followed by one line for each problem."""
     summary = f"[{number:>2}/{total}] {row.verdict:<8} {row.seconds:5.1f} s  {row.name}"
     if row.held is None:
         return f"{summary}: {row.sentence}"
@@ -45,7 +45,7 @@ def format_progress_line(row: FaultResult, number: int, total: int) -> str:
 
 
 def serialize_results(rows: Sequence[FaultResult], *, version: str, seconds: float) -> dict[str, Any]:
-    """Build the content of `result.json`."""
+    """Return the content of `result.json`, which consists of the totals and the result of each fault scenario."""
     executed = [row for row in rows if row.held is not None]
     return {
         "version": version,
@@ -96,5 +96,5 @@ def format_summary(rows: Sequence[FaultResult], seconds: float) -> str:
 
 
 def compute_exit_status(rows: Sequence[FaultResult]) -> int:
-    """Return 0 if at least one fault ran and every fault that ran held, and 1 otherwise."""
+    """Return 0 if at least one fault scenario passed and none failed, and 1 otherwise."""
     return 0 if any(row.held for row in rows) and all(row.held is not False for row in rows) else 1

@@ -55,7 +55,7 @@ class FaultRunner:
         return [self.results[fault.name] for fault in faults]
 
     def _run_worker(self, pending: list[Fault]) -> None:
-        """Run pending faults until none is left, reusing one stack where possible."""
+        """Run the pending fault scenarios, reusing one stack where possible, and then delete the stack."""
         world: FaultWorld | None = None
         while True:
             fault = self._take_next_fault(pending, world)
@@ -71,7 +71,10 @@ class FaultRunner:
             self._discard_stack(world)
 
     def _take_next_fault(self, pending: list[Fault], world: FaultWorld | None) -> Fault | None:
-        """Take the next pending fault, preferring one that starts at the stack's current size."""
+        """Remove a fault scenario from ``pending`` and return it, or return None if the list is empty.
+
+        Prefer a scenario whose initial cluster size equals the current size of the worker's stack.
+        """
         with self._lock:
             if not pending:
                 return None
@@ -88,7 +91,10 @@ class FaultRunner:
             return fault
 
     def _run_and_record_fault(self, fault: Fault, world: FaultWorld | None) -> FaultWorld | None:
-        """Run one fault and record its result. Return its stack if the next fault can reuse it."""
+        """Run one fault scenario, and record its result. An exception counts as a failure of the scenario.
+
+        Return the stack if the next scenario can reuse it. Otherwise, delete the stack and return None.
+        """
         started_at = time.monotonic()
         try:
             world = self._prepare_stack(fault, world)
@@ -114,7 +120,10 @@ class FaultRunner:
         return world
 
     def _prepare_stack(self, fault: Fault, world: FaultWorld | None) -> FaultWorld:
-        """Return a healthy stack of the fault's initial size, reusing the given stack if possible."""
+        """Return a healthy stack with the cluster size at which the fault scenario starts.
+
+        Reuse and resize the given stack if possible. Otherwise, delete it and create a new stack.
+        """
         if world and not fault.alone and world.tls == (fault.tls == "on"):
             world.reset_control_files()
             if world.size == fault.size or world.deploy(fault.size).ok:
@@ -125,13 +134,13 @@ class FaultRunner:
         with self._lock:
             self._stacks_created += 1
             created = FaultWorld(self.cloud, f"f{self._stacks_created}")
-        version = {"EtcdVersion": self.cloud.format_etcd_version(fault.etcd)} if fault.etcd else {}
+        version = {"EtcdVersion": self.cloud.format_etcd_version_parameter(fault.etcd)} if fault.etcd else {}
         created.resize(fault.size, Tls=fault.tls, **version)
         return created
 
     def _run_fault_under_load(self, fault: Fault, world: FaultWorld) -> FaultResult:
-        """Inject a fault while a client writes to the cluster, and return the result."""
-        world.skip_past_records()
+        """Run a fault scenario while a client writes to the cluster, verify the recovery, and return the result."""
+        world.skip_past_journal_records()
         world.problems = []
         started_at = time.monotonic()
         run = f"{world.stack}-{abs(hash(fault.name)) % 10**8}"
@@ -143,7 +152,7 @@ class FaultRunner:
             stream.start()
             fault.run(world, self.mailbox)
             state, failure_reason = world.status, world.failure_reason
-            lost_writes = self._verify_recovery(fault, world, stream)
+            lost_writes = self._verify_recovery_and_find_lost_writes(fault, world, stream)
         finally:
             stream.close()
         seconds = time.monotonic() - started_at
@@ -168,31 +177,43 @@ class FaultRunner:
             problems=tuple(world.problems),
         )
 
-    def _verify_recovery(self, fault: Fault, world: FaultWorld, stream: WriteStream) -> list[int]:
-        """Remove the injected faults, check the invariants, and return the acknowledged writes that were lost."""
+    def _verify_recovery_and_find_lost_writes(
+        self, fault: Fault, world: FaultWorld, stream: WriteStream
+    ) -> list[int]:
+        """Remove the injected faults, check the cluster's invariants, and check that another resize succeeds.
+
+        Record failed checks in ``world.problems``. Stop the writer, and return the numbers of the acknowledged
+        writes that were lost. If the scenario deletes the stack, check only that the deletion has completed.
+        """
         world.reset_control_files()
         if fault.ends_deleted:
-            world.expect_status("DELETE_COMPLETE")
+            world.expect_stack_status("DELETE_COMPLETE")
             stream.stop()
             return []
-        self._check_settled_state(world)
+        self._wait_for_invariants(world)
         world.problems += [
             problem
-            for problem in invariants.find_past_problems(world)
+            for problem in invariants.find_past_invariant_violations(world)
             if not (fault.pauses and "unstarted" in problem)
         ]
         self._check_follow_up_resize(world, fault.next_size)
         return stream.stop_and_find_lost_writes()
 
-    def _check_settled_state(self, world: FaultWorld) -> None:
-        """Wait for the cluster to settle, and record the problems that remain after the timeout."""
+    def _wait_for_invariants(self, world: FaultWorld) -> None:
+        """Wait until the stack and its cluster are consistent, and record any problems left at the timeout."""
         deadline = time.monotonic() + SETTLE_TIMEOUT_SECONDS
-        while (problems := list(invariants.find_current_problems(world))) and time.monotonic() < deadline:
+        while (
+            problems := list(invariants.find_current_invariant_violations(world))
+        ) and time.monotonic() < deadline:
             time.sleep(0.3)
         world.problems += problems
 
     def _check_follow_up_resize(self, world: FaultWorld, size: int) -> None:
-        """Check that the next resize succeeds, and that the stack's events report any machine that it leaves over."""
+        """Resize the cluster after a fault scenario, and record a problem unless the cluster becomes healthy.
+
+        Terminate any leftover machine that has no member. Such a machine is also a problem unless the stack's
+        events report that its deletion has failed.
+        """
         if world.size == size:  # CloudFormation rejects an update that changes nothing.
             world.expect(
                 world.problems, "the next resize would change nothing: the fault's next_size is wrong"
@@ -216,7 +237,7 @@ class FaultRunner:
             world.problems.append(str(problem))
 
     def _discard_stack(self, world: FaultWorld) -> None:
-        """Delete a stack that is no longer needed, whatever state it is in."""
+        """Delete a stack that is no longer needed, and terminate any instances that the deletion leaves behind."""
         world.reset_control_files()
         world.tear_down()
         for machine in world.machines:

@@ -55,27 +55,30 @@ class FaultWorld(World):
 
     @contextlib.contextmanager
     def resize_in_background(self, size: int, **parameters: str) -> Iterator[None]:
-        """Resize the cluster while the block runs, then resume a paused function and wait for the resize to end."""
+        """Start a resize, run the ``with`` block while the stack updates, and then wait for the update to end.
+
+        If fault injection has paused the Lambda function, the function is resumed at the end of the block.
+        """
         self.start_deploy(size, **parameters)
         try:
             yield
         finally:
             self.write_control_file("go-on")
-            self.wait_until_idle()
+            self.wait_for_stack_operation()
 
     def cancel_resize_at(self, point: str, size: int, **parameters: str) -> None:
-        """Start a resize, and cancel it while the function is paused at the given injection point.
+        """Start a resize, pause the Lambda function at the injection point ``point``, and cancel the stack update.
 
-        The function resumes only after the rollback has finished.
+        After the rollback has finished, resume the function and wait until it has finished its event.
         """
         self.write_control_file("points", f"{point} pause")
         self.start_deploy(size, **parameters)
-        self.wait_for_point(point)
+        self.wait_for_injection_point(point)
         self.cancel_update()
-        self.wait_until_idle()
+        self.wait_for_stack_operation()
         self.write_control_file("points", "over note")
         self.write_control_file("go-on")
-        self.wait_for_point("over")
+        self.wait_for_injection_point("over")
 
     def cancel_update(self) -> None:
         """Cancel the stack update that is in progress."""
@@ -93,24 +96,27 @@ class FaultWorld(World):
         return self.playground.get_stack_parameters(self.id)[name]
 
     def build_replacement_parameters(self, *numbers: int) -> dict[str, str]:
-        """Return the parameters that replace these members, by switching each marker between blue and green."""
+        """Return the stack parameters that make the next update replace the members with these numbers.
+
+        Each member's parameter ``Replace<number>`` is switched from "blue" to "green" or back.
+        """
         names = [f"Replace{number}" for number in numbers]
         return {name: "green" if self.get_parameter(name) == "blue" else "blue" for name in names}
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """Return the client URLs of the running machines, and of the existing cluster that the stack joins."""
+        """Return the client URLs of the running machines, and of any existing cluster that the stack has joined."""
         return (*self.seeds, *super().endpoints)
 
     def has_quorum(self) -> bool:
         """Return whether the cluster can serve a linearizable read."""
         with contextlib.suppress(EtcdResizeError):
-            return self.read_view().has_quorum
+            return self.read_cluster_view().has_quorum
         return False
 
     def get_member(self, number: int) -> Member:
         """Return the member with this number, and raise PlaygroundError if there is none."""
-        member = self.read_view().find_member_by_name(f"{self.stack}-{number}")
+        member = self.read_cluster_view().find_member_by_name(f"{self.stack}-{number}")
         if member is None:
             raise PlaygroundError(f"{self.stack}-{number} is not a member")
         return member
@@ -125,56 +131,62 @@ class FaultWorld(World):
         wait_until(lambda: self._is_leader(number), f"{self.stack}-{number} is the leader")
 
     def _is_leader(self, number: int) -> bool:
-        leader = self.read_view().leader
+        leader = self.read_cluster_view().leader
         return leader is not None and leader.name == f"{self.stack}-{number}"
 
     def get_leader_number(self) -> int:
         """Wait until the cluster has a leader, and return the leader's member number."""
-        wait_until(lambda: self.read_view().leader, f"{self.stack} has a leader")
-        leader = self.read_view().leader
+        wait_until(lambda: self.read_cluster_view().leader, f"{self.stack} has a leader")
+        leader = self.read_cluster_view().leader
         return int(leader.name.rpartition("-")[2]) if leader else 0
 
     # ---- The playground's journal ----
 
-    def has_record(self, kind: str, **fields: str) -> bool:
-        """Return whether the journal has a record of this kind with these field values."""
+    def has_journal_record(self, kind: str, **fields: str) -> bool:
+        """Return whether the playground has logged a record of this kind with these field values for the stack."""
         return any(
             record["kind"] == kind and all(record.get(name) == value for name, value in fields.items())
             for record in self.journal_records
         )
 
-    def wait_for_record(self, kind: str, **fields: str) -> None:
-        """Wait until the journal has a record of this kind with these field values."""
-        wait_until(lambda: self.has_record(kind, **fields), f"{self.stack}: {kind} {fields}")
+    def wait_for_journal_record(self, kind: str, **fields: str) -> None:
+        """Wait until the playground has logged a record of this kind with these field values for the stack."""
+        wait_until(lambda: self.has_journal_record(kind, **fields), f"{self.stack}: {kind} {fields}")
 
     # ---- Control files ----
 
     def write_control_file(self, name: str, *lines: str) -> None:
-        """Atomically write a control file with fault injection rules for this stack."""
+        """Atomically write a file of fault injection rules for this stack's Lambda functions and machines."""
         temporary_file = self.control_directory / f".{name}"
         temporary_file.write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
         temporary_file.replace(self.control_directory / name)
 
     def remove_control_files(self, *names: str) -> None:
-        """Remove the control files with these names, if they exist."""
+        """Remove the named files of fault injection rules for this stack, and ignore those that do not exist."""
         for name in names:
             (self.control_directory / name).unlink(missing_ok=True)
 
     def reset_control_files(self) -> None:
-        """Remove all control files, and then write the two defaults: `retries` and an empty `machines`."""
+        """Remove all fault injection rules of this stack, and restore the default delays of Lambda's retries.
+
+        This leaves two control files: `retries`, and an empty `machines`.
+        """
         for file in self.control_directory.iterdir():
             file.unlink(missing_ok=True)
         self.write_control_file("machines")
         self.write_control_file("retries", *RETRY_DELAYS_SECONDS)
 
     def read_control_file(self, name: str) -> list[str]:
-        """Return the lines of a control file, or of a file that the function writes, such as `reached`."""
+        """Return the lines of a file in this stack's fault injection directory, or an empty list if it is missing.
+
+        The directory holds the fault injection rules, and files that the Lambda function writes, such as `reached`.
+        """
         with contextlib.suppress(FileNotFoundError):
             return (self.control_directory / name).read_text(encoding="utf-8").splitlines()
         return []
 
-    def wait_for_point(self, point: str) -> None:
-        """Wait until the function has reached the given injection point."""
+    def wait_for_injection_point(self, point: str) -> None:
+        """Wait up to a minute until the Lambda function has reached the named fault injection point in its code."""
         wait_until(
             lambda: point in self.read_control_file("reached"),
             f"{self.stack}: the function has reached {point}",
@@ -183,16 +195,17 @@ class FaultWorld(World):
 
     @contextlib.contextmanager
     def pause_resize_at(self, point: str, size: int, **parameters: str) -> Iterator[None]:
-        """Start a resize, and run the block while the function is paused at the given injection point.
+        """Start a resize, and run the ``with`` block while the Lambda function is paused in the middle of it.
 
-        After the block, resume the function and wait for the resize to end.
+        ``point`` names the fault injection point at which the function pauses. After the block, resume the function
+        and wait for the resize to end.
         """
         self.write_control_file("points", f"{point} pause")
         with self.resize_in_background(size, **parameters):
-            self.wait_for_point(point)
+            self.wait_for_injection_point(point)
             yield
 
-    def time_out_event(self) -> None:
+    def time_out_custom_resource_event(self) -> None:
         """Make the current custom resource event time out, as if its ServiceTimeout had passed."""
         self.write_control_file("time-out")
         wait_until(
@@ -201,8 +214,12 @@ class FaultWorld(World):
             60,
         )
 
-    def build_call_rule(self, match: str, action: str, seconds: float = 0) -> str:
-        """Build a line for the control file `calls`, which applies an action to the matching AWS calls."""
+    def build_aws_call_fault_rule(self, match: str, action: str, seconds: float = 0) -> str:
+        """Return a fault injection rule that denies, times out or delays the AWS requests that contain ``match``.
+
+        The rule is a line of JSON for the control file `calls`. ``action`` is "refuse", "unreachable" or "slow",
+        and ``seconds`` is the delay.
+        """
         return json.dumps({"match": match, "do": action, "seconds": seconds})
 
     # ---- Breaking and repairing machines by hand ----
@@ -273,6 +290,7 @@ class FaultWorld(World):
         return context
 
     def _build_etcdctl_environment(self) -> dict[str, str]:
+        """Return etcdctl's environment variables, and write the client certificate files if TLS is on."""
         environment = {"ETCDCTL_ENDPOINTS": ",".join(self.endpoints)}
         credentials = self.client_bundle() if self.tls else None
         if credentials:
@@ -282,7 +300,7 @@ class FaultWorld(World):
         return environment
 
     def terminate_instance(self, instance: str) -> None:
-        """Terminate an instance and delete its network interfaces, as an operator does with a leftover instance."""
+        """Turn off an instance's termination protection, terminate the instance, and delete its network interfaces."""
         self.playground.unprotect_instances(instance)
         ec2 = self.playground.client("ec2")
         interfaces = [
@@ -297,28 +315,32 @@ class FaultWorld(World):
     # ---- Events that a fault sends directly ----
 
     @property
-    def function_name(self) -> str:
-        """Return the name of the stack's provider function."""
+    def provider_function_name(self) -> str:
+        """Return the name of the Lambda function that handles the stack's custom resources."""
         return f"{self.stack}-etcd-resize"
 
-    def send_event(self, mailbox: ResponseMailbox, event: Mapping[str, Any]) -> Record:
-        """Send a custom resource event to the function, and return its response.
+    def send_custom_resource_event(self, mailbox: ResponseMailbox, event: Mapping[str, Any]) -> Record:
+        """Invoke the provider Lambda function with a custom resource event, and return the response that it uploads.
 
-        Return an empty dictionary if no response arrives within 30 seconds.
+        The event's ResponseURL is replaced with a URL of ``mailbox``. Return an empty dictionary if no response
+        arrives within 30 seconds.
         """
         url, wait_for_response = mailbox.create_response_url()
         payload = json.dumps({**event, "ResponseURL": url}).encode()
-        self.playground.client("lambda").invoke(FunctionName=self.function_name, Payload=payload)
+        self.playground.client("lambda").invoke(FunctionName=self.provider_function_name, Payload=payload)
         return wait_for_response(30.0)
 
-    def replay_event(self, event: Mapping[str, Any]) -> None:
-        """Send an earlier event again, unchanged, and wait until the function has returned."""
+    def replay_custom_resource_event(self, event: Mapping[str, Any]) -> None:
+        """Invoke the provider Lambda function with an unchanged earlier event, and wait until the function returns."""
         self.playground.client("lambda").invoke(
-            FunctionName=self.function_name, Payload=json.dumps(event).encode()
+            FunctionName=self.provider_function_name, Payload=json.dumps(event).encode()
         )
 
     def renew_certificates(self) -> None:
-        """Invoke the certificate renewal, as the function's hourly schedule does."""
+        """Invoke the provider Lambda function to renew the members' certificates, as the hourly schedule does.
+
+        A failed invocation is ignored.
+        """
         with contextlib.suppress(PlaygroundError):  # An injected fault may kill the function.
             self.playground.invoke_function(self.stack, "Provider", {"renew": True})
 
@@ -330,7 +352,7 @@ class FaultWorld(World):
             self.problems.append(message)
 
     def expect_unchanged_membership(self) -> None:
-        """Record a problem if the set of members changed at any time during this fault."""
+        """Record a problem if the set of etcd members has changed at any time during the current fault scenario."""
         memberships = {
             frozenset(member.id for member in view.members)
             for _, view, _ in self.observations
@@ -338,7 +360,7 @@ class FaultWorld(World):
         }
         self.expect(len(memberships) == 1, f"the members were changed {len(memberships) - 1} times")
 
-    def expect_status(self, expected: str) -> None:
+    def expect_stack_status(self, expected: str) -> None:
         """Record a problem unless the stack has the expected status."""
         status = self.status
         self.expect(status == expected, f"the stack is in {status}, not in {expected}: {self.failure_reason}")

@@ -39,17 +39,18 @@ def listen_on_free_port(host: str, ports: Iterable[int]) -> socket.socket:
 
 
 def has_running_members(prefix: str) -> bool:
-    """Return whether an etcd listens on an address in the range <prefix>.x.y.
+    """Return whether any process listens on etcd's client port at an address in the range <prefix>.x.y.
 
     Members can keep running after their playground was killed.
     """
     return any(address.startswith(f"{prefix}.") for address in _find_listening_addresses(RESERVATION_PORT))
 
 
-def reserve_range(prefix: str) -> socket.socket:
-    """Reserve the addresses <prefix>.x.y for as long as any process keeps the returned socket open.
+def reserve_address_range(prefix: str) -> socket.socket:
+    """Reserve the addresses <prefix>.x.y by binding a socket to the first one, and return that socket.
 
-    Raise OSError if the range is already reserved.
+    The reservation lasts as long as any process keeps the socket open. Raise OSError if the range is already
+    reserved.
     """
     reservation = socket.socket()
     try:

@@ -43,7 +43,10 @@ def is_frozen(group: Path) -> bool:
 
 
 def destroy_group(group: Path) -> None:
-    """Kill all processes of a control group and its subgroups, and remove the groups if they exist."""
+    """Kill all processes in a control group and its subgroups, and remove the groups.
+
+    Do nothing if the group does not exist. Raise ControlGroupError if the processes do not exit in time.
+    """
     if not group.exists():
         return
     (group / "cgroup.kill").write_text("1", encoding="utf-8")

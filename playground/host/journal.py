@@ -35,8 +35,8 @@ class Journal:
             self.path.write_text("", encoding="utf-8")
             self._cached_records, self._position = [], 0
 
-    def mask_secrets(self, secrets: Iterable[str]) -> None:
-        """Replace these secrets with SECRET_MASK in all records that are written from now on."""
+    def register_secrets(self, secrets: Iterable[str]) -> None:
+        """Register secrets, so that all records that are written from now on show SECRET_MASK in their place."""
         with self._lock:
             self._secrets.update(filter(None, secrets))
 

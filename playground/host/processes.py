@@ -14,7 +14,7 @@ def read_start_time(pid: int) -> str | None:
     return None if state in "ZX" else fields[18]
 
 
-def is_stopped(pid: int) -> bool:
+def is_suspended(pid: int) -> bool:
     """Return whether all threads of a process are suspended by a signal such as SIGSTOP."""
     threads = Path(f"/proc/{pid}/task").glob("*/stat")
     try:

@@ -47,7 +47,7 @@ def find_uv() -> Path:
 
 
 def find_server_python() -> Path:
-    """Return the path of the Python interpreter that has the dependencies of the local AWS."""
+    """Return the path of the Python interpreter that runs the local AWS, and has ministack installed."""
     return _require_tool(TOOLS_DIR / "cloud/bin/python")
 
 
@@ -80,7 +80,7 @@ def query_etcd_version(program: Path) -> str:
     return output.partition("\n")[0].removeprefix("etcd Version: ")
 
 
-def find_lambda_runtime() -> Path:
+def find_lambda_runtime_dir() -> Path:
     """Return the directory with the packages of Lambda's Python 3.13 runtime, built for the host."""
     return _require_tool(
         TOOLS_DIR / "runtime/packages/awslambdaric/__main__.py", "make validators", os.R_OK
@@ -98,13 +98,19 @@ def find_podman_program(program: str) -> Path:
 
 
 def find_client_program(program: str, patroni_version: str = DEFAULT_PATRONI_VERSION) -> Path:
-    """Return the path of an etcd client program such as Patroni, or of the Python that has its packages."""
+    """Return the path of a program in the virtual environment that contains Patroni and other etcd clients.
+
+    `program` can also name the Python interpreter of that environment.
+    """
     folder = "clients" if patroni_version == DEFAULT_PATRONI_VERSION else f"patroni-{patroni_version}"
     return _require_tool(TOOLS_DIR / folder / "bin" / program, "make validators")
 
 
 def _require_tool(path: Path, install_command: str = "make tools", mode: int = os.X_OK) -> Path:
-    """Return the path if it is accessible in this mode, or raise ToolMissing with the command to install it."""
+    """Return the path of a downloaded tool, or raise ToolMissing if the file is not accessible.
+
+    `mode` is passed to os.access. The error message tells the user to run `install_command`.
+    """
     if not os.access(path, mode):
         raise ToolMissing(f"{path.relative_to(ROOT)} is missing: run {install_command}")
     return path

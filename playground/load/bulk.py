@@ -80,6 +80,7 @@ class BulkWriter:
     def _write_queued_batches(
         self, connections: BulkConnections, urls: Sequence[str], queue: deque[range]
     ) -> None:
+        """Take batches of key numbers from the shared queue and write them, until the queue is empty."""
         while True:
             try:
                 numbers = queue.popleft()
@@ -88,6 +89,7 @@ class BulkWriter:
             self._write_batch(connections, urls, numbers)
 
     def _write_batch(self, connections: BulkConnections, urls: Sequence[str], numbers: range) -> None:
+        """Write the keys with these numbers in one transaction, and update the progress counters."""
         pairs = [(self._keys.build_key(number), self._keys.build_value(number)) for number in numbers]
         first_index = numbers.start // KEYS_PER_TRANSACTION % len(urls)
         started_at = time.monotonic()
@@ -102,7 +104,7 @@ class BulkWriter:
 
 
 def split_into_batches(numbers: range) -> list[range]:
-    """Split the key numbers into one range for each transaction."""
+    """Split a range of key numbers into smaller ranges that each fit into one etcd transaction."""
     return [
         numbers[first : first + KEYS_PER_TRANSACTION]
         for first in range(0, len(numbers), KEYS_PER_TRANSACTION)
@@ -118,8 +120,8 @@ class ContentSummary:
     sha256: str
 
 
-def summarize_contents(pairs: Iterable[tuple[bytes, bytes]]) -> ContentSummary:
-    """Count and hash the given key-value pairs, so that any different key or value changes the checksum.
+def summarize_key_values(pairs: Iterable[tuple[bytes, bytes]]) -> ContentSummary:
+    """Return the number of the given key-value pairs, their total size in bytes, and one SHA-256 checksum of them.
 
     This function does no I/O of its own.
     """
@@ -142,12 +144,13 @@ def read_all_keys(
     Raise NoResponseError if no endpoint responds.
     """
     excluded_keys, first = frozenset(exclude), ALL_KEYS
-    while page := _read_page(connections, urls, first):
+    while page := _read_key_page(connections, urls, first):
         yield from ((key, value) for key, value in page.items() if key not in excluded_keys)
         first = max(page) + b"\0"
 
 
-def _read_page(connections: BulkConnections, urls: Sequence[str], first: bytes) -> dict[bytes, bytes]:
+def _read_key_page(connections: BulkConnections, urls: Sequence[str], first: bytes) -> dict[bytes, bytes]:
+    """Read up to ``KEYS_PER_PAGE`` keys and their values, starting at the key ``first``."""
     return call_with_failover(
         urls, lambda url: connections.read(url, first, ALL_KEYS, REQUEST_TIMEOUT_SECONDS, KEYS_PER_PAGE)
     )

@@ -18,14 +18,15 @@ ClientBundleLoader: TypeAlias = Callable[[], Credentials | None]
 
 
 def load_no_bundle() -> Credentials | None:
-    """Return None, as the loader for a cluster without TLS."""
+    """Return None. This function stands in for a loader of client certificates when the cluster has no TLS."""
     return None
 
 
 def create_bundle_loader(playground: Playground, stack: str, cluster: str = "") -> ClientBundleLoader:
-    """Return a function that loads the client bundle of a stack's cluster.
+    """Return a function that downloads a cluster's CA certificate, client certificate and client key from S3.
 
-    The function caches the bundle as soon as it exists. ``cluster`` defaults to the stack's name.
+    The returned function caches the first successful download, and returns None while the download fails.
+    ``cluster`` defaults to the stack's name.
     """
     bundles: list[Credentials] = []
 
@@ -39,7 +40,10 @@ def create_bundle_loader(playground: Playground, stack: str, cluster: str = "") 
 
 
 def write_bundle_files(credentials: Credentials, folder: Path) -> dict[str, str]:
-    """Write the client bundle into a folder, and return the environment variables that point ``etcdctl`` to it."""
+    """Write the CA certificate, the client certificate and the client key into a folder.
+
+    Return the environment variables that tell ``etcdctl`` where these files are.
+    """
     folder.mkdir(parents=True, exist_ok=True)
     texts = (credentials.authority, credentials.certificate, credentials.key)
     environment = {}
@@ -52,7 +56,7 @@ def write_bundle_files(credentials: Credentials, folder: Path) -> dict[str, str]
 
 
 def get_bucket_name(playground: Playground, stack: str) -> str:
-    """Return the name of the stack's bucket ``Snapshots``, and raise ClientError if it does not exist yet."""
+    """Return the name of the stack's S3 bucket, and raise ClientError if the bucket has not been created yet."""
     resource = playground.client("cloudformation").describe_stack_resource(
         StackName=stack, LogicalResourceId="Snapshots"
     )
@@ -60,6 +64,7 @@ def get_bucket_name(playground: Playground, stack: str) -> str:
 
 
 def _download_bundle(playground: Playground, stack: str, cluster: str) -> Credentials:
+    """Download the cluster's CA certificate, client certificate and client key from the stack's S3 bucket."""
     s3, name = playground.client("s3"), get_bucket_name(playground, stack)
     texts = [
         s3.get_object(Bucket=name, Key=f"{cluster}/{CLIENT_BUNDLE_PREFIX}/{file}")["Body"].read().decode()

@@ -39,9 +39,9 @@ class NoResponseError(Exception):
 
 
 def call_with_failover(urls: Iterable[str], call: Callable[[str], T]) -> T:
-    """Call the endpoints one after another, and return the first successful response.
+    """Invoke ``call`` with one endpoint URL after another, and return the first successful result.
 
-    Raise NoResponseError if all endpoints fail.
+    Raise NoResponseError if the call fails for all endpoints.
     """
     reason = "there is no endpoint"
     for url in urls:
@@ -88,11 +88,11 @@ class Connections:
 
     def count(self, url: str, first: bytes, end: bytes, timeout: float) -> int:
         """Count this member's keys from ``first`` up to ``end`` (exclusive), using a linearizable read."""
-        return int(self._request_count(url, first, end, timeout).count)
+        return int(self._send_count_request(url, first, end, timeout).count)
 
     def read_revision(self, url: str, timeout: float) -> int:
         """Return the current revision of the key-value store, using a linearizable read."""
-        return int(self._request_count(url, b"\0", b"\0", timeout).header.revision)
+        return int(self._send_count_request(url, b"\0", b"\0", timeout).header.revision)
 
     def close(self) -> None:
         """Close all connections."""
@@ -102,12 +102,13 @@ class Connections:
         for client in clients:
             client.close()
 
-    def _request_count(self, url: str, first: bytes, end: bytes, timeout: float) -> Any:
+    def _send_count_request(self, url: str, first: bytes, end: bytes, timeout: float) -> Any:
+        """Send a count-only range request, and return etcd's whole response, including its header."""
         request = etcdrpc.RangeRequest(key=first, range_end=end, count_only=True)
         return self._call_kv_service(url, lambda kv: kv.Range(request, timeout))
 
     def _call_kv_service(self, url: str, call: Callable[[Any], Any]) -> Any:
-        """Call the KV service of an endpoint, and translate its errors to NoResponseError."""
+        """Invoke ``call`` with the gRPC stub of an endpoint's KV service, and translate errors to NoResponseError."""
         try:
             return call(self._get_or_create_client(url).kvstub)
         except grpc.RpcError as error:

@@ -51,12 +51,15 @@ def has_healthy_voters(view: ClusterView, size: int) -> bool:
 
 
 def sort_members(view: ClusterView) -> list[Member]:
-    """Return the members sorted by name, with the unstarted members last."""
+    """Return the members sorted by name, with the members whose etcd has never started at the end."""
     return sorted(view.members, key=lambda member: (not member.started, member.name))
 
 
-def _build_comparison_key(view: ClusterView) -> tuple[object, ...]:
-    """Return the parts of a view that count as a change: the leader, and each member's identity, role and health."""
+def _build_view_comparison_key(view: ClusterView) -> tuple[object, ...]:
+    """Return a tuple that is used to detect whether the cluster has changed between two polls.
+
+    The tuple contains the leader's ID, and each member's ID, name, role and health.
+    """
     leader = view.leader.id if view.leader else 0
     return leader, *sorted(
         (member.id, member.name, get_member_role(member), member.health.serving) for member in view.members
@@ -109,11 +112,17 @@ class Observer:
         self._close_client()
 
     def get_write_endpoints(self) -> tuple[str, ...]:
-        """Return the client URLs that accept writes, according to the latest view."""
+        """Return the client URLs of the voters that were healthy at the last poll.
+
+        If no voter was healthy, return the URLs of all started voters.
+        """
         return select_write_endpoints(self.latest)
 
-    def poll(self) -> ClusterView:
-        """Poll the cluster once, and return the new view."""
+    def poll_cluster(self) -> ClusterView:
+        """Query the cluster's state once, store that state in ``latest`` and ``history``, and return it.
+
+        If the query fails, return the last known members, all marked as unhealthy.
+        """
         with self._poll_lock:
             started_at = time.time()
             try:
@@ -127,20 +136,23 @@ class Observer:
             self._update_history(started_at)
             return self.latest
 
-    def wait_for_view(self, condition: Callable[[ClusterView], bool], timeout: float) -> ClusterView:
-        """Poll until ``condition`` is true or ``timeout`` seconds have passed, and return the last view."""
+    def poll_cluster_until(self, condition: Callable[[ClusterView], bool], timeout: float) -> ClusterView:
+        """Poll the cluster until its state satisfies ``condition`` or ``timeout`` seconds have passed.
+
+        Return the last observed state in both cases. A timeout does not raise an error.
+        """
         deadline = time.monotonic() + timeout
-        while not condition(view := self.poll()) and time.monotonic() < deadline:
+        while not condition(view := self.poll_cluster()) and time.monotonic() < deadline:
             time.sleep(self._poll_interval)
         return view
 
     def _update_history(self, started_at: float) -> None:
-        """Append the latest view to the history if it has changed, or else extend the last observation.
+        """Append the latest cluster state to the history, or extend the last entry if nothing has changed.
 
         ``started_at`` is when the poll began, or 0 if no member responded.
         """
         previous_view = self.history[-1].view if self.history else EMPTY_VIEW
-        if _build_comparison_key(previous_view) != _build_comparison_key(self.latest):
+        if _build_view_comparison_key(previous_view) != _build_view_comparison_key(self.latest):
             self.history.append(Observation(time.time(), self.latest, started_at))
         elif self.history and started_at:
             self.history[-1] = self.history[-1]._replace(until=started_at)
@@ -159,12 +171,12 @@ class Observer:
 
     def _poll_until_stopped(self) -> None:
         while not self._thread.is_stop_requested:
-            self.poll()
+            self.poll_cluster()
             self._thread.wait_for_stop(self._poll_interval)
 
 
 def find_running_client_urls(records: Iterable[Mapping[str, Any]], *, tls: bool) -> list[str]:
-    """Return the client URLs of the machines that the journal records show as started and not stopped."""
+    """Return the etcd client URLs of the machines that are running according to the playground's event log."""
     running: dict[str, str] = {}
     for record in records:
         if record.get("kind") == "machine" and record.get("address"):

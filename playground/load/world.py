@@ -50,7 +50,7 @@ class World:
         self.tls = True
         self.client_bundle = client_bundle.create_bundle_loader(playground, stack)
         self._cloudformation = playground.client("cloudformation")
-        self.skip_past_records()
+        self.skip_past_journal_records()
 
     @property
     def timeout_parameters(self) -> Mapping[str, str]:
@@ -64,20 +64,24 @@ class World:
     # ---- User actions ----
 
     def deploy(self, size: int | str, **parameters: str) -> DeploymentResult:
-        """Create the stack or update the given parameters, wait for the end, and return the outcome."""
+        """Create or update the stack with this cluster size and these parameters, and wait for the result.
+
+        A failed deployment is reported in the result and does not raise an error. An update that changes nothing
+        counts as a success.
+        """
         started_at = time.monotonic()
         try:
             self.start_deploy(size, **parameters)
         except ClientError as error:
             is_unchanged = "No updates are to be performed" in str(error)
             return DeploymentResult(is_unchanged, self.status, str(error), 0, str(error))
-        status = self.wait_until_idle()
+        status = self.wait_for_stack_operation()
         ok = status in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
         reason = "" if ok else self.failure_reason
         return DeploymentResult(ok, status, reason, round(time.monotonic() - started_at, 2), reason)
 
     def resize(self, size: int, **parameters: str) -> DeploymentResult:
-        """Deploy the stack with the given size, and raise PlaygroundError if the deployment fails."""
+        """Create or update the stack with this cluster size, and raise PlaygroundError if the deployment fails."""
         deployment = self.deploy(size, **parameters)
         if not deployment.ok:
             raise PlaygroundError(f"{self.stack} is in {deployment.status}: {deployment.reason}")
@@ -91,7 +95,7 @@ class World:
         stack_parameters = {"ClusterSize": str(size), **parameters}
         self.tls = stack_parameters.get("Tls", "on" if self.tls else "off") == "on"
         if self.exists:
-            self.playground.start_update(self.stack, stack_parameters)
+            self.playground.start_stack_update(self.stack, stack_parameters)
             return
         stack_parameters = {
             "ClusterName": self.stack,
@@ -107,10 +111,13 @@ class World:
         )["StackId"]
 
     def attach_service_role(self, **parameters: str) -> None:
-        """Update the stack as ``sam deploy --role-arn`` does, so that it has a service role from now on."""
+        """Create a CloudFormation service role, update the stack with that role, and wait for the update to end.
+
+        This has the same effect as ``sam deploy --role-arn``. The update also applies the given stack parameters.
+        """
         role = self.playground.create_service_role(f"{self.stack}-deployer")
-        self.playground.start_update(self.stack, parameters, RoleARN=role)
-        self.wait_until_idle()
+        self.playground.start_stack_update(self.stack, parameters, RoleARN=role)
+        self.wait_for_stack_operation()
 
     def delete(self) -> None:
         """Delete the stack, and raise PlaygroundError if the deletion fails."""
@@ -118,20 +125,23 @@ class World:
             raise PlaygroundError(f"{self.stack} is in {status}: {self.failure_reason}")
 
     def try_delete(self, mode: Literal["STANDARD", "FORCE_DELETE_STACK"] = "STANDARD") -> str:
-        """Try to delete the stack, and return its final status."""
+        """Start to delete the stack, wait for the deletion to succeed or fail, and return the stack's status."""
         self.id = self.playground.get_stack_id(self.stack) if self.exists else self.id
         self._cloudformation.delete_stack(StackName=self.stack, DeletionMode=mode)
-        return self.wait_until_idle()
+        return self.wait_for_stack_operation()
 
     def tear_down(self) -> None:
-        """Delete the stack if it exists, even if its instances have termination protection."""
+        """Turn off termination protection for the stack's instances, and try to delete the stack if it exists.
+
+        A failed deletion does not raise an error.
+        """
         if self.exists:
             self.playground.unprotect_instances(*(machine.instance for machine in self.machines))
             self.try_delete()
 
-    def wait_until_idle(self) -> str:
+    def wait_for_stack_operation(self) -> str:
         """Wait until no operation is in progress on the stack, and return the stack's status."""
-        return self.playground.wait_for_stack(self.id)
+        return self.playground.wait_for_stack_operation(self.id)
 
     def kill(self, number: int) -> None:
         """Power off the machine of the member with this number."""
@@ -160,9 +170,9 @@ class World:
 
     @property
     def journal_records(self) -> list[Record]:
-        """Return the journal records about this stack, its members' nested stacks and its machines.
+        """Return the playground's event log entries for this stack, its members' nested stacks and its machines.
 
-        Records from before the last call of ``skip_past_records`` are left out.
+        Records from before the last call of ``skip_past_journal_records`` are left out.
         """
         stack_pattern = re.compile(rf"{self.stack}(-Member\d-\w+)?")
         return [
@@ -172,8 +182,8 @@ class World:
             or record.get("name", "").startswith(f"{self.stack}-")
         ]
 
-    def skip_past_records(self) -> None:
-        """Exclude all records written so far from ``journal_records``."""
+    def skip_past_journal_records(self) -> None:
+        """Make the property ``journal_records`` ignore all records that the playground has logged so far."""
         self._journal_offset = len(self.playground.journal.read_records())
 
     @property
@@ -193,8 +203,8 @@ class World:
         """Return the machine of the member with this number."""
         return next(machine for machine in self.machines if machine.name == f"{self.stack}-{number}")
 
-    def is_replaced(self, old_machine: Machine) -> bool:
-        """Return whether the member that ran on the given machine now has another instance."""
+    def is_machine_replaced(self, old_machine: Machine) -> bool:
+        """Return whether the stack has a machine with the same name as ``old_machine`` but another instance ID."""
         return any(
             machine.name == old_machine.name and machine.instance != old_machine.instance
             for machine in self.machines
@@ -212,38 +222,43 @@ class World:
 
     @contextmanager
     def connect(self, endpoints: Sequence[str] = ()) -> Iterator[EtcdClient]:
-        """Open a connection to the cluster with the same client that the Lambda function uses."""
+        """Yield an ``EtcdClient`` for the given endpoints, or for all running machines, and close it afterwards."""
         client = EtcdClient(endpoints or self.endpoints, self.client_bundle() if self.tls else None)
         try:
             yield client
         finally:
             client.close()
 
-    def read_view(self, endpoints: Sequence[str] = ()) -> ClusterView:
-        """Read the current state of the cluster, and raise EtcdResizeError if no member responds."""
+    def read_cluster_view(self, endpoints: Sequence[str] = ()) -> ClusterView:
+        """Query etcd for its members, their health and its leader. Raise EtcdResizeError if no member responds."""
         with self.connect(endpoints) as client:
             return client.observe_cluster()
 
     def has_healthy_voters(self, size: int) -> bool:
         """Return whether the cluster has a leader and exactly ``size`` members, all of them healthy voters."""
         with suppress(EtcdResizeError):
-            return has_healthy_voters(self.read_view(), size)
+            return has_healthy_voters(self.read_cluster_view(), size)
         return False
 
     def wait_for_healthy_voters(self, size: int) -> ClusterView:
-        """Wait until the cluster has exactly ``size`` members, all of them healthy voters, and return its view."""
+        """Wait until the cluster has a leader and exactly ``size`` members, all of them healthy voters.
+
+        Return the state of the cluster. Raise TimeoutError if the cluster does not reach this state in time.
+        """
         wait_until(lambda: self.has_healthy_voters(size), f"{self.stack}: {size} healthy voters")
-        return self.read_view()
+        return self.read_cluster_view()
 
     def list_member_names(self, endpoints: Sequence[str] = ()) -> list[str]:
         """Return the sorted member names, using the peer URL for a member that has no name yet."""
-        return sorted(member.name or member.peer_urls[0] for member in self.read_view(endpoints).members)
+        return sorted(
+            member.name or member.peer_urls[0] for member in self.read_cluster_view(endpoints).members
+        )
 
     def describe_members_by_id(self) -> dict[str, str]:
         """Map each member ID to the member's peer URL, followed by the word "learner" for a learner."""
         return {
             f"{member.id:x}": f"{member.peer_urls[0]}{' learner' if member.is_learner else ''}"
-            for member in self.read_view().members
+            for member in self.read_cluster_view().members
         }
 
     def read_membership_changes(self) -> list[str]:
@@ -252,9 +267,9 @@ class World:
         return re.findall(r'"msg":"((?:added|removed|promoted?) [a-z ]*member[a-z ]*)"', log)
 
     def fingerprint_machines(self) -> dict[str, tuple[str, str, int | None]]:
-        """Return the UserData checksum, the image and the process ID of each machine.
+        """Map each machine's name to its UserData checksum, its image ID and its process ID.
 
-        A resize must not change any of these.
+        Tests compare these values to show that a resize has neither replaced nor restarted a machine.
         """
         return {
             machine.name: (hashlib.sha256(machine.user_data).hexdigest(), machine.image, machine.pid)
@@ -264,10 +279,13 @@ class World:
     @property
     def event_summaries(self) -> list[str]:
         """Return a short summary of each custom resource event and machine event of the cluster, in order."""
-        return [text for record in self.journal_records if (text := self._summarize_record(record))]
+        return [text for record in self.journal_records if (text := self._summarize_journal_record(record))]
 
-    def _summarize_record(self, record: Record) -> str:
-        """Summarize a journal record in a few words, or return an empty string if it is not relevant."""
+    def _summarize_journal_record(self, record: Record) -> str:
+        """Summarize a custom resource event or a machine event in a few words, such as "Create Member2" or "stop 2".
+
+        Return an empty string for any other journal record.
+        """
         if record["kind"] == "event" and not record["logical"].startswith("UserData"):
             number = re.match(rf"{self.stack}-Member(\d)-", record["stack"])
             kind = record["resource"].removeprefix("Custom::Etcd")
@@ -284,9 +302,10 @@ class World:
 
     @contextmanager
     def write_in_background(self, seeds: Sequence[str] = ()) -> Iterator[WriteStream]:
-        """Write to the cluster continuously while the block runs.
+        """Write keys to the cluster continuously while the ``with`` block runs.
 
-        Raise PlaygroundError at the end of the block if a write failed or was lost.
+        ``seeds`` holds the client URLs to connect to first, and defaults to those of the running machines. Raise
+        PlaygroundError at the end of the block if a write failed or was lost.
         """
         with closing(WriteStream(lambda: seeds or self.endpoints, self.client_bundle, self.stack)) as stream:
             stream.start()
@@ -296,9 +315,10 @@ class World:
 
     @contextmanager
     def inject_fault(self, name: str, text: str = "") -> Iterator[None]:
-        """Create a control file for the local AWS while the block runs.
+        """Make the simulated AWS misbehave during the ``with`` block, by creating the control file ``name``.
 
-        The possible names are those of ``playground.server.control_files`` and of ``MachineManager``.
+        The file contains ``text``, and is removed when the block ends. The possible names are those of
+        ``playground.server.control_files`` and of ``MachineManager``.
         """
         control_file = self.playground.control_dir / name
         control_file.write_text(f"{text}\n", encoding="utf-8")

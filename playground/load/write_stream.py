@@ -34,7 +34,7 @@ class WriteStream:
         self.ledger = self._writer.ledger
 
     def start(self) -> None:
-        """Start writing, and wait until the first write is acknowledged."""
+        """Start the observer and the writer, and wait until etcd has acknowledged the first write."""
         self.observer.start()
         self._writer.start()
         wait_until(lambda: self.ledger.acked_numbers, "the first write is acknowledged")
@@ -50,7 +50,7 @@ class WriteStream:
         Raise NoResponseError if no member responds.
         """
         self.stop()
-        urls = select_write_endpoints(self.observer.poll())
+        urls = select_write_endpoints(self.observer.poll_cluster())
         return find_lost_writes(self._connections, urls, self._writer.keys, self.ledger.acked_numbers)
 
     def close(self) -> None:

@@ -143,14 +143,20 @@ class WriteLedger:
             self.failures.append(f"{key.decode()}: {reason}")
 
     def get_position(self) -> LedgerPosition:
-        """Return the current position in the ledger."""
+        """Return the current counts of acknowledged, failed and retried writes.
+
+        ``compute_statistics`` accepts the result as the start or the end of a period.
+        """
         with self._lock:
             return LedgerPosition(len(self.acked_numbers), len(self.failures), self.retried)
 
     def compute_statistics(
         self, since: LedgerPosition = LedgerPosition(), until: LedgerPosition | None = None
     ) -> WriteStatistics:
-        """Compute the statistics of the writes between two positions, by default from the start until now."""
+        """Compute the counts and latencies of the writes in a period, by default from the first write until now.
+
+        ``since`` and ``until`` are results of ``get_position``.
+        """
         until = until or self.get_position()
         with self._lock:
             durations = sorted(self._durations[since.acked : until.acked])
@@ -167,7 +173,9 @@ class WriteLedger:
             * 1000,
         )
 
-    def find_slowest_per_interval(self, since: float, interval_seconds: float) -> list[tuple[float, float]]:
+    def find_slowest_write_per_interval(
+        self, since: float, interval_seconds: float
+    ) -> list[tuple[float, float]]:
         """Return the slowest write in each interval of ``interval_seconds``.
 
         Each result has the time of the acknowledgement, in seconds after the monotonic time ``since``, and the
@@ -239,7 +247,10 @@ class Writer:
         self.ledger.record_failed_write(key, last_error)
 
     def _iterate_endpoints(self, deadline: float) -> Iterator[str]:
-        """Yield the endpoints to try until the deadline, in round-robin order with recent failures last."""
+        """Yield the endpoints to try for one write, and keep cycling through them until the deadline.
+
+        The order is round-robin, except that endpoints which have failed recently come last.
+        """
         self._rotation += 1
         while self._clock() < deadline:
             tried: set[str] = set()
@@ -258,6 +269,7 @@ class Writer:
         return sorted(urls[first:] + urls[:first], key=lambda url: self._cooldown_until.get(url, 0.0) > now)
 
     def _write_until_stopped(self) -> None:
+        """Wait until an endpoint is known, and then write one key after another until the thread is stopped."""
         while not self._endpoints():
             if self._thread.wait_for_stop(self._timing.retry_delay):
                 return
@@ -280,7 +292,10 @@ class NonRetryingWriter(Writer):
     """
 
     def stop(self) -> None:
-        """Stop writing, and wait at most the total timeout for the last write, which may never return."""
+        """Stop writing, and wait a limited time for the current write to finish.
+
+        The wait is limited to ``total_timeout``, because a write without a timeout may never return.
+        """
         self._thread.stop(self._timing.total_timeout)
 
     def write_key(self, number: int) -> None:
@@ -304,10 +319,10 @@ def find_lost_writes(
     *,
     timeout: float = 5.0,
 ) -> list[int]:
-    """Return those of the acknowledged ``numbers`` whose key is missing or has the wrong value.
+    """Read the acknowledged keys back, and return the numbers of the keys that are missing or have a wrong value.
 
-    Each batch is a linearizable read from the first endpoint that responds within ``timeout`` seconds. Raise
-    ``NoResponseError`` if no endpoint responds.
+    ``numbers`` holds the sequence numbers of the acknowledged keys. Each batch is a linearizable read from the
+    first endpoint that responds within ``timeout`` seconds. Raise ``NoResponseError`` if no endpoint responds.
     """
     batches: dict[int, list[int]] = {}
     for number in numbers:
@@ -325,7 +340,7 @@ def find_lost_writes(
 def count_keys_per_member(
     connections: ReadConnections, urls: Sequence[str], keys: KeySequence, *, timeout: float = 5.0
 ) -> dict[str, int]:
-    """Count the run's keys in each member's own store, and return the counts by client URL.
+    """Ask each member how many keys of the sequence ``keys`` it stores, and return the counts by client URL.
 
     Raise ``NoResponseError`` if a member does not respond.
     """

@@ -42,15 +42,19 @@ DOWNLOAD_PATH_PATTERN = re.compile(
 
 @functools.cache
 def format_version_parameter(program: Path, version: str) -> str:
-    """Return the EtcdVersion value for an etcd binary on the host: its version and its archive's checksum."""
+    """Return the value `VERSION#sha256=CHECKSUM` for the stack parameter EtcdVersion.
+
+    The checksum is that of the release archive that `build_archive` builds from the etcd binary `program`.
+    """
     return f"{version}#sha256={hashlib.sha256(build_archive(program, version).read_bytes()).hexdigest()}"
 
 
 @functools.cache
 def build_archive(program: Path, version: str) -> Path:
-    """Return the path of an archive with an etcd binary and the tools next to it.
+    """Pack an etcd binary into a release archive with etcdctl and etcdutl, and return the archive's path.
 
-    The archive is built only once, and cached for all checkouts.
+    etcdctl and etcdutl are taken from the binary's directory if they exist. The archive is built once, and then
+    kept in the user's cache directory.
     """
     binaries = {
         name: path.read_bytes() for name in ARCHIVED_PROGRAMS if (path := program.with_name(name)).exists()
@@ -81,7 +85,10 @@ def _write_archive(output: IO[bytes], programs: Mapping[str, bytes], version: st
 
 
 def get_release_file(path: str, programs: Mapping[str, Path]) -> bytes | None:
-    """Return the release archive or the checksum list that GitHub would serve at this path, or None."""
+    """Return the content that GitHub would serve at the URL path of an etcd release archive or its SHA256SUMS.
+
+    `programs` maps the available versions to their etcd binaries. Return None for any other path or version.
+    """
     match = DOWNLOAD_PATH_PATTERN.fullmatch(path)
     if match is None or match["version"] not in programs:
         return None
@@ -106,7 +113,10 @@ class ArchiveMiddleware:
         self._app, self._programs, self._control_file = app, programs, control_file
 
     def _get_release_file(self, path: str) -> bytes | None:
-        """Return the release file at this path, including the version that the control file publishes."""
+        """Return the content of the etcd release archive or SHA256SUMS at a URL path, or None if there is none.
+
+        A test can publish one more etcd version through the control file.
+        """
         extra_version, installed_version = (
             self._control_file.read_text().split() if self._control_file.exists() else ("", "")
         )
@@ -133,7 +143,10 @@ class ArchiveMiddleware:
 def start_download_server(
     listener: socket.socket, programs: Mapping[str, Path], certificate: str, key: str
 ) -> None:
-    """Serve GitHub's download URLs to machines, in a thread that runs until this process exits."""
+    """Start an HTTPS server that stands in for github.com, so that machines can download etcd releases.
+
+    The server runs in a background thread until this process exits.
+    """
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self) -> None:

@@ -180,12 +180,16 @@ class Container:
         control_groups.destroy_group(self.control_group)
 
     def remove(self) -> None:
-        """Kill the machine and release its address, but keep its folder."""
+        """Kill the container, and remove its network namespace. The container's folder is kept."""
         self.kill()
         self._network.detach_machine(self.namespace)
 
     def reboot(self) -> None:
-        """Reboot the machine through its systemd, and keep its data."""
+        """Reboot the container with `systemctl reboot`, and start it again after it has shut down.
+
+        The container keeps its data. Raise ContainerError if it is off, does not shut down in time, or powers off
+        instead of rebooting.
+        """
         if self.process is None:
             raise ContainerError("The machine is off.")
         self.run("systemctl", "reboot", check=False)
@@ -209,12 +213,12 @@ class Container:
         """Resume the machine after `pause`."""
         control_groups.set_frozen(self.control_group, frozen=False)
 
-    def cut_off(self) -> None:
+    def disconnect_network(self) -> None:
         """Disconnect the machine from the network."""
         network.set_port_state(self.port, on=False)
 
-    def heal(self) -> None:
-        """Reconnect the machine to the network after `cut_off`."""
+    def reconnect_network(self) -> None:
+        """Reconnect the container to the network after `disconnect_network`."""
         network.set_port_state(self.port, on=True)
 
     # ---- commands in the container ----
@@ -224,7 +228,11 @@ class Container:
         return find_init_pid(self.process.pid) if self.process else None
 
     def run(self, *command: str, check: bool = True, timeout: float = 60.0) -> str:
-        """Wait for the container's init, and run a command as root with `run_in_container`."""
+        """Run a command as root in the container, and return its standard output.
+
+        This method first waits for the init process of the container to start. Raise ContainerError if the
+        container is off, or if `check` is set and the command fails.
+        """
         if self.process is None:
             raise ContainerError("The machine is off.")
         _wait_until(lambda: self.find_init_pid() is not None, INIT_TIMEOUT_SECONDS, "come up", self)
@@ -298,10 +306,10 @@ def check_overlay_support(base: Path, folder: Path) -> None:
 
 
 def find_init_pid(pid: int) -> int | None:
-    """Return the process ID of the init that a systemd-nspawn process has started, or None if there is none.
+    """Return the host's process ID of a container's init process, or None if init is not running.
 
-    The child process starts as a fork of systemd-nspawn. It only counts as the init after it has changed its root
-    and executed the init program.
+    `pid` is the container's systemd-nspawn process. Its child starts as a fork of systemd-nspawn. The child counts
+    as init only after it has changed its root and executed the init program.
     """
     try:
         launcher = Path(f"/proc/{pid}/exe").readlink()
@@ -363,7 +371,10 @@ def run_in_container(pid: int, *command: str, check: bool = True, timeout_second
 
 
 def install_ca_certificate(base: Path, certificate: Path, root: Path) -> None:
-    """Add a certificate to a machine's trust store, in a way that survives update-ca-certificates."""
+    """Add a CA certificate to a container's trust store, so that it also survives update-ca-certificates.
+
+    `base` is the read-only root file system, and `root` is the directory that the container sees as /.
+    """
     pem = certificate.read_text(encoding="utf-8")
     local_certificates_dir = root / "usr/local/share/ca-certificates"
     local_certificates_dir.mkdir(parents=True, exist_ok=True)
@@ -374,15 +385,19 @@ def install_ca_certificate(base: Path, certificate: Path, root: Path) -> None:
 
 
 def configure_dns(name_server: str, root: Path) -> None:
-    """Set a machine's name server, and write its /etc/hosts, which some root file systems lack."""
+    """Write a container's /etc/resolv.conf and /etc/hosts below the directory `root`.
+
+    Some root file systems have no /etc/hosts of their own.
+    """
     (root / "etc/resolv.conf").write_text(f"nameserver {name_server}\n", encoding="utf-8")
     (root / "etc/hosts").write_text("127.0.0.1\tlocalhost\n::1\tlocalhost\n", encoding="utf-8")
 
 
 def _build_launch_command(cgroup_procs_file: Path, base: Path, *command: str) -> list[str]:
-    """Return the command line that runs a command through LAUNCH_SCRIPT.
+    """Return a command line that joins a control group, mounts the container's overlay, and runs `command`.
 
-    It must be run in the container's folder, because it mounts the overlay at the relative path `root`.
+    The command line must be run in the container's folder, because it mounts the overlay at the relative path
+    `root`.
     """
     return [
         "unshare",
@@ -398,7 +413,10 @@ def _build_launch_command(cgroup_procs_file: Path, base: Path, *command: str) ->
 
 
 def _read_own_nspid_fields() -> list[str]:
-    """Return the fields of this process's NSpid line, which has one process ID for each PID namespace."""
+    """Return the fields of the NSpid line in /proc/self/status.
+
+    After its label, the line lists the ID of this process in each nested PID namespace.
+    """
     status = Path("/proc/self/status").read_text(encoding="utf-8")
     return next(line for line in status.splitlines() if line.startswith("NSpid:")).split()
 

@@ -23,14 +23,19 @@ class DebianRelease:
     codename: str
     etcd_version: str
 
-    def get_ssm_parameter(self, architecture: str = ARCHITECTURES[0]) -> str:
+    def get_ssm_parameter_name(self, architecture: str = ARCHITECTURES[0]) -> str:
         """Return the name of the SSM parameter for this release, for use as the stack's ImageId."""
         return f"/aws/service/debian/release/{self.number}/latest/{architecture}"
 
     @property
     def image_ids(self) -> tuple[str, ...]:
-        """Return the default image IDs of this release. A test can point the SSM parameters at other IDs."""
-        return tuple(derive_image_id(self.get_ssm_parameter(architecture)) for architecture in ARCHITECTURES)
+        """Return the fake AMI IDs of this Debian release, one for each CPU architecture.
+
+        These are the default IDs. A test can point the SSM parameters at other IDs.
+        """
+        return tuple(
+            derive_image_id(self.get_ssm_parameter_name(architecture)) for architecture in ARCHITECTURES
+        )
 
 
 BOOKWORM, TRIXIE = DebianRelease(12, "bookworm", "3.4.23"), DebianRelease(13, "trixie", "3.5.16")
@@ -62,15 +67,20 @@ def derive_image_id(parameter: str) -> str:
 
 
 def get_creation_date(image: str) -> str:
-    """Return the creation date of an image.
+    """Return a fake creation date for an AMI, in ISO 8601 format.
 
-    Images that a test defines are newer than the public ones, and the last digit of their ID determines the day.
+    All public Debian and Ubuntu images have the same date. Any other image is newer, and the last hexadecimal digit
+    of its ID determines the day.
     """
     day = "01-01" if get_owner_account(image) else f"02-{int(image[-1], 16) + 1:02}"
     return f"2024-{day}T00:00:00.000Z"
 
 
 PUBLIC_SSM_PARAMETERS = (
-    *(debian.get_ssm_parameter(architecture) for debian in DEBIAN_RELEASES for architecture in ARCHITECTURES),
+    *(
+        debian.get_ssm_parameter_name(architecture)
+        for debian in DEBIAN_RELEASES
+        for architecture in ARCHITECTURES
+    ),
     UBUNTU_SSM_PARAMETER,
 )

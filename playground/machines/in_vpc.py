@@ -19,8 +19,11 @@ exec unshare --mount sh -c 'mount --bind "$0" /etc/resolv.conf && exec "$@"' {fi
 """
 
 
-def install_script(directory: Path, name_server: str) -> bool:
-    """Write the `in-vpc` script for a name server, and return False if the host cannot run it."""
+def install_dns_wrapper_script(directory: Path, name_server: str) -> bool:
+    """Write the wrapper script `in-vpc`, which runs a command with `name_server` as its first DNS server.
+
+    Return whether the script works on this host. A script that does not work is deleted again.
+    """
     file, script = directory / "cloud/resolv.conf", directory / SCRIPT_NAME
     host_config = RESOLV_CONF.read_text(encoding="utf-8") if RESOLV_CONF.exists() else ""
     # The host's servers resolve all other names.
@@ -33,7 +36,11 @@ def install_script(directory: Path, name_server: str) -> bool:
     return True
 
 
-def get_command_prefix(directory: Path) -> list[str]:
-    """Return the prefix that makes a command use the VPC's name server, or an empty list without `in-vpc`."""
+def get_vpc_dns_command_prefix(directory: Path) -> list[str]:
+    """Return the arguments to put before a command so that the command uses the VPC's name server.
+
+    The only argument is the path of the wrapper script `in-vpc`. If that script is not installed, return an empty
+    list.
+    """
     script = directory / SCRIPT_NAME
     return [str(script)] if script.exists() else []

@@ -1,8 +1,9 @@
 """Manage the machines that boot etcd from a UserData. Each machine keeps its state in a folder.
 
 The local CloudFormation starts and stops machines through `MachineManager`. Any other process can read their state
-with `read`, and inject faults with `kill`, `pause`, `resume`, `restart`, `cut_off` and `heal`. These functions
-identify a machine by its process ID and start time, so they never signal an unrelated process that reuses the ID.
+with `read_machines`, and inject faults with `kill`, `pause`, `resume`, `restart`, `disconnect_network` and
+`reconnect_network`. These functions identify a machine by its process ID and start time, so they never signal an
+unrelated process that reuses the ID.
 
 A machine is either a process (see `process_machine`) or a container (see `supervisor`).
 """
@@ -23,7 +24,7 @@ from typing import Any, Protocol
 
 from playground.host import control_groups, json_files
 from playground.host.journal import Journal
-from playground.host.processes import is_stopped, read_start_time
+from playground.host.processes import is_suspended, read_start_time
 from playground.machines import network
 
 PAUSE_TIMEOUT_SECONDS = 1.0
@@ -102,10 +103,13 @@ class BootableMachine(Protocol):
     user_data: bytes
 
     def boot(self, conditions: BootConditions) -> bool:
-        """Boot the machine for the first time. On failure, return False and stay in the state never-booted."""
+        """Boot the machine for the first time, and return whether the boot succeeded.
+
+        After a failure, the machine stays in the state never-booted.
+        """
 
     def set_user_data(self, user_data: bytes) -> None:
-        """Replace the machine's UserData, as described in `MachineManager.set_user_data`."""
+        """Replace the machine's UserData. The files that the first boot has written do not change."""
 
     def reboot(self) -> None:
         """Stop the machine, and start it again."""
@@ -120,8 +124,11 @@ class BootableMachine(Protocol):
 # ---- reading the state and injecting faults, from any process ----
 
 
-def read(root: Path) -> list[Machine]:
-    """Return the machines in a folder, sorted by address, and omit the terminated ones."""
+def read_machines(root: Path) -> list[Machine]:
+    """Read the state of all machines in a folder, and return them sorted by address.
+
+    Terminated machines are omitted.
+    """
     candidates = [_read_machine(folder) for folder in root.glob("i-*")] if root.exists() else []
     machines = [machine for machine in candidates if machine is not None and machine.state != "terminated"]
     return sorted(machines, key=lambda machine: [int(part) for part in machine.address.split(".")])
@@ -161,7 +168,7 @@ def is_paused(machine: Machine) -> bool:
     """Return whether a machine is paused."""
     if machine.control_group:
         return control_groups.is_frozen(Path(machine.control_group))
-    return machine.pid is not None and is_stopped(machine.pid)
+    return machine.pid is not None and is_suspended(machine.pid)
 
 
 def restart(machine: Machine) -> None:
@@ -171,19 +178,22 @@ def restart(machine: Machine) -> None:
     resume(machine)  # A paused machine does not react to SIGTERM.
 
 
-def cut_off(machine: Machine) -> None:
+def disconnect_network(machine: Machine) -> None:
     """Disconnect a container from the network. Raise MachineError for a process machine."""
     network.set_port_state(_require_bridge_port(machine), on=False)
 
 
-def heal(machine: Machine) -> None:
-    """Reconnect a machine to the network after `cut_off`."""
+def reconnect_network(machine: Machine) -> None:
+    """Reconnect a container to the network. Raise MachineError for a process machine."""
     network.set_port_state(_require_bridge_port(machine), on=True)
 
 
 def kill_all(root: Path) -> list[Machine]:
-    """Kill all machines in a folder, whichever process started them, and return those that were running."""
-    running_machines = [machine for machine in read(root) if machine.pid is not None]
+    """Kill all machines in a folder, and return those that were running.
+
+    This includes machines that another process has started.
+    """
+    running_machines = [machine for machine in read_machines(root) if machine.pid is not None]
     for machine in running_machines:
         write_run_request(machine.folder, running=False)
         send_signal(machine, signal.SIGKILL)
@@ -225,14 +235,21 @@ def _require_bridge_port(machine: Machine) -> str:
 
 
 def write_run_request(folder: Path, *, running: bool) -> None:
-    """Request that a machine runs or stays down. Its supervisor starts it once for each request to run."""
+    """Write a file that tells a machine's supervisor thread whether the machine must run or stay down.
+
+    Each request gets the next sequence number. The supervisor starts the machine once for each request to run.
+    """
     json_files.write_atomically(
         folder / "orders.json", {"running": running, "number": read_run_request(folder)["number"] + 1}
     )
 
 
 def read_run_request(folder: Path) -> dict[str, Any]:
-    """Return the latest run request, which has a sequence number and says whether the machine must run."""
+    """Return the latest request to start or stop a machine, as a dictionary with `running` and `number`.
+
+    `running` says whether the machine must run, and `number` is the request's sequence number. If no request has
+    been written, the machine must run.
+    """
     try:
         request: dict[str, Any] = json.loads((folder / "orders.json").read_text(encoding="utf-8"))
     except OSError:
@@ -270,14 +287,18 @@ class MachineManager:
         self._machines: dict[str, BootableMachine] = {}
 
     def launch(self, launch: LaunchSpec) -> None:
-        """Create and boot a new machine. If a process machine cannot read its UserData, it logs the reason."""
+        """Create and boot a new machine, and record in the journal whether it booted.
+
+        A failed boot does not raise an error. A process machine that cannot read its UserData writes the reason to
+        its log.
+        """
         machine = self._factory(self._root / launch.instance, launch)
         self._machines[launch.instance] = machine
         booted = machine.boot(self._read_boot_conditions(launch.name))
         self._write_journal_record("start" if booted else "never-booted", machine)
 
     def _read_boot_conditions(self, name: str) -> BootConditions:
-        """Return the faults and delays that the control files specify for the member with this name."""
+        """Return the boot failures and delays that a test has configured for the member with this name."""
 
         def read_control_file(file: str) -> str | None:
             for folder in (self._control_dir / name.rpartition("-")[0], self._control_dir):
@@ -308,19 +329,23 @@ class MachineManager:
             thread.join()
 
     def set_user_data(self, instance: str, user_data: bytes) -> None:
-        """Replace a machine's UserData. As with cloud-init on EC2, only the first boot writes files from it."""
+        """Replace a machine's UserData.
+
+        As on EC2, the files that cloud-init has written at the first boot do not change.
+        """
         self._machines[instance].set_user_data(user_data)
 
     def reboot(self, instance: str) -> None:
-        """Stop and start a machine whose UserData has changed."""
+        """Reboot a machine after its UserData has changed, wait until it runs, and record this in the journal."""
         machine = self._machines[instance]
         machine.reboot()
         self._write_journal_record("reboot", machine)
 
     def set_power(self, instance: str, *, on: bool) -> None:
-        """Start a machine that is down or shutting down, or shut a machine down if `on` is false.
+        """Power a machine on or off, without waiting for the result.
 
-        The machine keeps its data.
+        The machine keeps its data. Powering on has no effect on a running machine, unless that machine is shutting
+        down.
         """
         folder = self._root / instance
         machine = _read_machine(folder)
@@ -333,19 +358,19 @@ class MachineManager:
             write_run_request(folder, running=True)
 
     def restart(self, instance: str) -> None:
-        """Start a machine again with its data, whether or not it is running."""
+        """Restart a running or stopped machine with its data, without waiting for the result."""
         if machine := _read_machine(self._root / instance):
             restart(machine)
 
     def record_protection(self, instance: str, *, protected: bool) -> None:
-        """Record whether EC2 refuses to terminate the machine."""
+        """Record in the machine's state and in the journal that its termination protection has changed."""
         machine = self._machines.get(instance)
         if machine and machine.record["protected"] != protected:
             machine.update_record(protected=protected)
             self._write_journal_record("protect" if protected else "unprotect", machine)
 
     def record_refused_termination(self, instance: str) -> None:
-        """Record that EC2 refused to terminate a protected machine."""
+        """Record in the journal that EC2 refused to stop or terminate a protected machine."""
         if machine := self._machines.get(instance):
             self._write_journal_record("refused", machine)
 
@@ -355,7 +380,7 @@ class MachineManager:
         return console.read_bytes()[-65536:] if console.exists() else b""
 
     def get_state(self, instance: str) -> str:
-        """Return a machine's state as in `Machine.state`, or an empty string if there is no such machine."""
+        """Return a machine's state, such as `booting` or `running`, or an empty string for an unknown machine."""
         machine = self._machines.get(instance)
         return str(machine.record["state"]) if machine else ""
 

@@ -71,8 +71,10 @@ class Network:
         self.s3_address = f"{prefix}.0.3"
         """A second address of the host, at which machines reach S3 in the local AWS."""
         self.internet_address = f"{prefix}.0.4"
-        """A second address of the bridge, which stands in for the internet. `listen` binds its sockets to this
-        address."""
+        """A second address of the bridge, which stands in for the internet.
+
+        `create_listening_socket` binds its sockets to this address.
+        """
         self.control_group = control_groups.find_current_group() / self.name
 
     def __enter__(self) -> Self:
@@ -85,9 +87,10 @@ class Network:
         self.remove()
 
     def create(self) -> None:
-        """Create the network, after removing all networks whose owner was killed.
+        """Create the network namespace, the bridge and the host's link to the bridge.
 
-        Raise NetworkError if the range is in use, or if the host cannot create the network.
+        Any network that a killed process has left behind is removed first. Raise NetworkError if the address range
+        is in use, or if the host cannot create the network.
         """
         with _lock_networks():
             _remove_abandoned_networks()
@@ -139,7 +142,7 @@ class Network:
             run_ip("-n", namespace, "route", "add", "unreachable", blocked_address)
         return namespace, f"{self.name} {port}"
 
-    def listen(self, port: int) -> socket.socket:
+    def create_listening_socket(self, port: int) -> socket.socket:
         """Return a listening socket that is only reachable from this network.
 
         A server on the host can use the same port at the same time.
@@ -147,7 +150,10 @@ class Network:
         return self.call_in_namespace(lambda: socket.create_server((self.internet_address, port)))
 
     def call_in_namespace(self, function: Callable[[], T]) -> T:
-        """Call a function in this network's namespace, so that it opens its sockets there, and return its result."""
+        """Call a function inside this network's namespace, and return its result.
+
+        The sockets that the function opens belong to that namespace.
+        """
 
         def enter_and_call() -> T:
             with Path("/run/netns", self.name).open("rb") as namespace:
@@ -242,7 +248,10 @@ def _find_conflicting_device(prefix: str) -> str:
 
 
 def _write_owner_record(name: str, control_group: Path) -> None:
-    """Record this process as the owner of a network, so that the network can be removed if it is killed."""
+    """Write a file that names this process as the owner of a network.
+
+    If this process is killed, another process uses the file to find and remove the abandoned network.
+    """
     record = {
         "pid": os.getpid(),
         "started": read_start_time(os.getpid()),

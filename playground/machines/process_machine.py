@@ -122,7 +122,7 @@ class ProcessMachine(SupervisedMachine):
         self._find_etcd = find_etcd
         self._ca_certificate = ca_certificate
         self._safe_folder = (
-            folder if SHELL_SAFE_PATH_PATTERN.fullmatch(str(folder)) else _create_safe_alias(folder)
+            folder if SHELL_SAFE_PATH_PATTERN.fullmatch(str(folder)) else _create_shell_safe_alias(folder)
         )
         """The path by which the machine's programs refer to its folder. It needs no quoting."""
         self._root = self._safe_folder / "root"
@@ -141,7 +141,7 @@ class ProcessMachine(SupervisedMachine):
 
     def boot(self, conditions: BootConditions) -> bool:
         """Emulate cloud-init's first boot, and return False if the image or the UserData does not work."""
-        if not self._install(conditions):
+        if not self._prepare_first_boot(conditions):
             return False
         self.update_record(state="booting")
         self._supervisor.start()
@@ -163,8 +163,12 @@ class ProcessMachine(SupervisedMachine):
             self._notify_socket.shutdown(socket.SHUT_RDWR)
         self._notify_socket.close()
 
-    def _install(self, conditions: BootConditions) -> bool:
-        """Write the UserData's files and the fake programs, run the boot script, and return whether it succeeded."""
+    def _prepare_first_boot(self, conditions: BootConditions) -> bool:
+        """Emulate cloud-init by writing the UserData's files and running its boot script.
+
+        Fake versions of `systemctl` and other system programs are installed first. Return whether the boot script
+        succeeded. Also return False if the UserData is invalid, or if a test has made the image unbootable.
+        """
         try:
             files, script = userdata.parse_user_data(self._resolve_user_data())
         except (InvalidUserData, OSError) as error:
@@ -192,8 +196,8 @@ class ProcessMachine(SupervisedMachine):
         for name, text in FAKE_PROGRAMS.items():
             self._write_file(self.folder / "bin" / name, f"#!/bin/sh\n{text}")
         self._start_thread(self._serve_systemctl_calls)
-        self._start_thread(self._receive_notifications)
-        return self._run_logged(
+        self._start_thread(self._receive_ready_notifications)
+        return self._run_logged_command(
             ["sh", self._relocate_paths(BOOT_SCRIPT_PATH)], {"INSTANCE_ID": self.record["instance"]}
         )
 
@@ -207,7 +211,11 @@ class ProcessMachine(SupervisedMachine):
         threading.Thread(target=target, args=arguments, daemon=True, name=self.record["instance"]).start()
 
     def _resolve_user_data(self) -> bytes:
-        """Return the UserData, or download and verify the full document if the UserData only refers to it."""
+        """Return the machine's full UserData, and download it from S3 if the launch data only contains its URL.
+
+        Raise OSError if the download fails. Raise InvalidUserData if the URL does not use HTTPS, or if the checksum
+        is wrong.
+        """
         reference = userdata.parse_download_reference(self.user_data)
         if reference is None:
             return self.user_data
@@ -226,6 +234,10 @@ class ProcessMachine(SupervisedMachine):
     # ---- etcd ----
 
     def _can_start(self) -> bool:
+        """Return whether etcd may start.
+
+        etcd must not have been stopped with `systemctl stop`, and the conditions of its unit must be met.
+        """
         return (
             machines.read_run_request(self.folder)["number"] != self._stop_request_number
             and self._are_unit_conditions_met()
@@ -240,7 +252,7 @@ class ProcessMachine(SupervisedMachine):
         super()._run_with_restarts(request_number)
         self._state.active_state, self._state.pid = "inactive", 0
 
-    def _start(self) -> subprocess.Popen[bytes]:
+    def _start_main_process(self) -> subprocess.Popen[bytes]:
         """Run the ExecStartPre, ExecStart and ExecStartPost commands of etcd's unit, and return the main process."""
         state, unit = self._state, self._unit
         state.active_state, state.restarts, state.starts = "activating", state.restarts + 1, state.starts + 1
@@ -249,10 +261,10 @@ class ProcessMachine(SupervisedMachine):
         except FileNotFoundError as missing:
             # The agent is replacing the file right now. systemd retries such a start.
             self._log(f"systemd: {missing}")
-            return self._start_logged(["false"], None)
+            return self._start_logged_command(["false"], None)
         environment["NOTIFY_SOCKET"] = f"@{self._notify_socket.getsockname()[1:].decode()}"
         pre_start_succeeded = all(
-            self._run_logged(hook_command, environment)
+            self._run_logged_command(hook_command, environment)
             for hook_command in unit.expand_commands("ExecStartPre", environment)
         )
         *_, command = unit.expand_commands("ExecStart", environment)
@@ -261,11 +273,11 @@ class ProcessMachine(SupervisedMachine):
                 command[0] = source
             elif not Path(mount_point).exists():  # Emulate the bind mount with a symbolic link.
                 Path(mount_point).symlink_to(source)
-        process = self._start_logged(command if pre_start_succeeded else ["false"], environment)
+        process = self._start_logged_command(command if pre_start_succeeded else ["false"], environment)
         state.pid = process.pid
         environment["MAINPID"] = str(process.pid)
         self._post_start_processes = [
-            self._start_logged(hook_command, environment)
+            self._start_logged_command(hook_command, environment)
             for hook_command in unit.expand_commands("ExecStartPost", environment)
         ]
         return process
@@ -276,7 +288,10 @@ class ProcessMachine(SupervisedMachine):
             program.wait()
 
     def _get_restart_delay(self, status: int, _attempt: int) -> float | None:
-        """Record that etcd has exited, and return the restart delay according to Restart=on-failure."""
+        """Record that etcd has exited, and return the seconds until its restart, or None if it stays down.
+
+        The decision follows systemd's Restart=on-failure.
+        """
         self._log(f"systemd: etcd ended with status {status}")
         self._state.active_state, self._state.pid, self._state.last_failed_start = (
             "activating",
@@ -285,8 +300,8 @@ class ProcessMachine(SupervisedMachine):
         )
         return RESTART_DELAY_SECONDS if status not in CLEAN_EXIT_STATUSES and self._can_start() else None
 
-    def _receive_notifications(self) -> None:
-        """Mark the unit as active whenever etcd reports that it is ready, as systemd does for Type=notify."""
+    def _receive_ready_notifications(self) -> None:
+        """Listen on systemd's notification socket, and mark etcd's unit as active when etcd sends READY=1."""
         with contextlib.suppress(OSError):  # Terminating the machine closes the socket.
             while message := self._notify_socket.recv(4096):
                 if b"READY=1" in message.splitlines():
@@ -295,7 +310,10 @@ class ProcessMachine(SupervisedMachine):
     # ---- systemd emulation ----
 
     def _serve_systemctl_calls(self) -> None:
-        """Handle each call of the fake `systemctl` in a new thread, until the machine is terminated."""
+        """Read the commands that the fake `systemctl` script writes to a pipe, and handle each one in a new thread.
+
+        The loop ends when the machine is terminated.
+        """
         with open(os.open(self._systemctl_pipe, os.O_RDWR), encoding="utf-8") as pipe:  # noqa: PTH123 - O_RDWR prevents an end of file
             for line in pipe:
                 if self._terminated.is_set():
@@ -379,14 +397,21 @@ class ProcessMachine(SupervisedMachine):
             time.sleep(POLL_INTERVAL_SECONDS)
 
     def _start_agent_listener(self) -> None:
-        """Open the agent's port, and accept the function's connections in the background."""
+        """Listen on the port of the instance's agent, and accept connections in a background thread.
+
+        The agent is the program through which the Lambda functions control etcd. This method emulates its systemd
+        socket unit.
+        """
         (stream,) = Unit.read(self._root, "etcd-talk.socket").settings["ListenStream"]
         host, _, port = stream.partition(":")
         self._agent_listener = socket.create_server((host, int(port)), backlog=16)
         self._start_thread(self._accept_agent_connections, self._agent_listener)
 
     def _accept_agent_connections(self, server: socket.socket) -> None:
-        """Start the agent for each incoming connection, or close the connection if the machine is powered off."""
+        """Accept connections, and start one process of the instance's agent for each of them.
+
+        While the machine is powered off, connections are closed immediately.
+        """
         (command,) = Unit.read(self._root, "etcd-talk@.service").expand_commands("ExecStart", {})
         with contextlib.suppress(OSError):  # Terminating the machine closes the socket.
             while True:
@@ -397,16 +422,21 @@ class ProcessMachine(SupervisedMachine):
                     connection.close()
 
     def _run_agent(self, connection: socket.socket, command: Sequence[str]) -> None:
-        """Run the agent with the connection as its input and output, as soon as the machine is not paused."""
+        """Run the instance's agent with a connection as its standard input and output, until the agent exits.
+
+        If the machine is paused, wait for it to resume first.
+        """
         while machines.is_paused(self._get_machine_state()):
             time.sleep(POLL_INTERVAL_SECONDS)
         with connection, (self.folder / "talk.log").open("ab") as log:
-            self._wait_for_child(self._spawn(command, stdin=connection, stdout=connection, stderr=log))
+            self._wait_for_child(
+                self._spawn_command(command, stdin=connection, stdout=connection, stderr=log)
+            )
 
     def _run_install_unit(self) -> None:
-        """Run the unit that installs etcd.
+        """Run the commands of `etcd-prepare.service`, the systemd unit that installs etcd.
 
-        The installation itself is faked: it only takes the configured time, and then succeeds or fails.
+        The installation itself is faked. It takes the time that a test has configured, and then succeeds or fails.
         """
         unit = Unit.read(self._root, "etcd-prepare.service")
         (command,) = unit.expand_commands("ExecStart", {})
@@ -421,36 +451,39 @@ class ProcessMachine(SupervisedMachine):
         if self._unit_name == "etcd.service":
             command[2:] = ["podman"]
         for unit_command in (*unit.expand_commands("ExecStartPre", {}), command):
-            self._run_logged(unit_command)
+            self._run_logged_command(unit_command)
 
     # ---- programs ----
 
     def run(self, *command: str) -> tuple[int, str]:
         """Run a command on the machine, and return its exit status and its output."""
-        program = self._spawn(
+        program = self._spawn_command(
             [self._relocate_paths(word) for word in command], stdout=subprocess.PIPE, text=True
         )
         output, _ = program.communicate()
         return program.returncode, output
 
-    def _run_logged(self, command: Sequence[str], variables: Mapping[str, str] | None = None) -> bool:
-        """Run a command to completion with its output in the log, and return whether it succeeded."""
-        status = self._wait_for_child(self._start_logged(command, variables))
+    def _run_logged_command(self, command: Sequence[str], variables: Mapping[str, str] | None = None) -> bool:
+        """Run a command, append its output to the machine's etcd.log, and return whether it succeeded."""
+        status = self._wait_for_child(self._start_logged_command(command, variables))
         if status:
             self._log(f"systemd: {' '.join(command)[:200]} ended with status {status}")
         return status == 0
 
-    def _start_logged(
+    def _start_logged_command(
         self, command: Sequence[str], variables: Mapping[str, str] | None
     ) -> subprocess.Popen[bytes]:
         """Start a command whose output is appended to the machine's etcd.log."""
         with (self.folder / "etcd.log").open("ab") as log:
-            return self._spawn(command, variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            return self._spawn_command(command, variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
-    def _spawn(
+    def _spawn_command(
         self, command: Sequence[str], variables: Mapping[str, str] | None = None, **streams: Any
     ) -> subprocess.Popen[Any]:
-        """Start a command in the machine's folder, with the fake programs first on its PATH."""
+        """Start a command in the machine's folder, and return its process.
+
+        The command's PATH begins with the fake versions of `systemctl` and other system programs.
+        """
         path = [
             str(self._safe_folder / "bin"),
             str(self._etcd_binary.parent),
@@ -466,7 +499,10 @@ class ProcessMachine(SupervisedMachine):
         )
 
     def _wait_for_child(self, program: subprocess.Popen[Any]) -> int:
-        """Wait for a process and return its exit status. The process is killed if the machine is terminated."""
+        """Wait for a child process, and return its exit status.
+
+        During the wait, the process is registered so that `terminate` can kill it.
+        """
         self._child_processes.add(program)
         status = program.wait()
         self._child_processes.discard(program)
@@ -481,10 +517,10 @@ class ProcessMachine(SupervisedMachine):
             log.write(line + "\n")
 
 
-def _create_safe_alias(folder: Path) -> Path:
-    """Return a path to the folder that needs no quoting, and that is valid until this process exits.
+def _create_shell_safe_alias(folder: Path) -> Path:
+    """Open a folder, and return its path under /proc/PID/fd, which needs no quoting in a shell.
 
-    A script would split the real path if it contains a space.
+    A script would split the real path if it contains a space. The returned path is valid until this process exits.
     """
     return Path(f"/proc/{os.getpid()}/fd/{os.open(folder, os.O_PATH)}")
 
@@ -496,9 +532,9 @@ def _write_to_pipe(pipe: Path, text: str) -> None:
 
 
 def get_download_error(command: Sequence[str], reachability: Reachability) -> str:
-    """Return the error that an etcd install command would print if its source is unreachable.
+    """Return the error message that an etcd install command would print if it cannot reach its download source.
 
-    Return an empty string if the source is reachable.
+    The source is either S3 or the internet. Return an empty string if the machine can reach the source.
     """
     url = next((word for word in command if word.startswith("https://")), "")
     if reachability.s3 if urlsplit(url).hostname == S3_HOST else reachability.internet:

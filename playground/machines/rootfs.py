@@ -46,9 +46,10 @@ def describe_missing_requirement() -> str:
 
 
 def install_host_packages() -> None:
-    """Install the Debian packages that the host lacks, if this process runs as root.
+    """Install the Debian packages that the host needs to run containers.
 
-    Raise RootfsError if the installation fails.
+    Do nothing unless this process runs as root and a package is missing. Raise RootfsError if the installation
+    fails.
     """
     if os.geteuid() != 0 or not _find_missing_packages():
         return
@@ -74,7 +75,7 @@ def ensure_rootfs(release: str = DEFAULT_RELEASE) -> Path:
         raise RootfsError(
             f"The Debian release {release} is not supported. Choose one of {', '.join(RELEASE_TITLES)}."
         )
-    rootfs_dir = get_cache_dir() / recipe.compute_rootfs_name(release, _query_architecture())
+    rootfs_dir = get_cache_dir() / recipe.compute_rootfs_name(release, _query_host_architecture())
     if not rootfs_dir.exists():
         if problem := describe_missing_requirement():
             raise RootfsError(problem)
@@ -117,7 +118,7 @@ def _build_rootfs(rootfs_dir: Path, release: str) -> None:
 
     log.unlink(missing_ok=True)
     report_progress(f"building {rootfs_dir} (needed only once)")
-    recipe.build_rootfs(temporary_dir, release, _query_architecture(), run_logged, report_progress)
+    recipe.build_rootfs(temporary_dir, release, _query_host_architecture(), run_logged, report_progress)
     temporary_dir.rename(rootfs_dir)
     report_progress("done")
 
@@ -131,7 +132,7 @@ def _lock_release(release: str) -> Iterator[None]:
         yield
 
 
-def _query_architecture() -> str:
+def _query_host_architecture() -> str:
     """Return the host's CPU architecture as dpkg names it."""
     result = subprocess.run(["dpkg", "--print-architecture"], capture_output=True, text=True, check=True)
     return result.stdout.strip()

@@ -29,9 +29,9 @@ POLL_INTERVAL_SECONDS = 0.05
 class SupervisedMachine:
     """The base class of both kinds of machines, which manages the state folder and the supervisor thread.
 
-    A subclass implements the first boot (`_install`) and each start (`_start`). `_get_restart_delay` decides
-    whether and when the machine restarts after it has exited by itself. `stop_timeout_seconds` is how long the
-    machine may take to stop.
+    A subclass implements the first boot (`_prepare_first_boot`) and each start (`_start_main_process`).
+    `_get_restart_delay` decides whether and when the machine restarts after it has exited by itself.
+    `stop_timeout_seconds` is how long the machine may take to stop.
     """
 
     kind: str
@@ -54,15 +54,15 @@ class SupervisedMachine:
         self._terminated = threading.Event()
         self._lock = threading.Lock()
         self._supervisor = threading.Thread(
-            target=self._supervise, daemon=True, name=f"machine-{launch.instance}"
+            target=self._poll_for_run_requests, daemon=True, name=f"machine-{launch.instance}"
         )
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "user-data").write_bytes(launch.user_data)
         self.update_record()
 
     def boot(self, conditions: BootConditions) -> bool:
-        """Boot the machine for the first time, and return False if `_install` fails."""
-        if not self._install(conditions):
+        """Boot the machine for the first time, start its supervisor thread, and return whether it could boot."""
+        if not self._prepare_first_boot(conditions):
             return False
         self.update_record(state="stopped")
         self._supervisor.start()
@@ -100,15 +100,18 @@ class SupervisedMachine:
             self.record.update(changes)
             json_files.write_atomically(self.folder / "machine.json", self.record)
 
-    def _install(self, conditions: BootConditions) -> bool:
+    def _prepare_first_boot(self, conditions: BootConditions) -> bool:
         """Prepare the machine for its first boot, and return whether it can boot."""
         raise NotImplementedError
 
     def _can_start(self) -> bool:
-        """Return whether the machine can start. If it cannot, the supervisor waits for the next run request."""
+        """Return whether the machine's main process may start.
+
+        If it may not, the supervisor thread waits for the next request to start the machine.
+        """
         return True
 
-    def _start(self) -> subprocess.Popen[bytes]:
+    def _start_main_process(self) -> subprocess.Popen[bytes]:
         """Start the machine's main process, and return it."""
         raise NotImplementedError
 
@@ -116,15 +119,21 @@ class SupervisedMachine:
         """Clean up after the machine's main process has exited."""
 
     def _get_restart_delay(self, status: int, attempt: int) -> float | None:
-        """Return the seconds to wait before a restart after an exit with `status`, or None to stay down."""
+        """Return how many seconds to wait before restarting a machine whose main process has exited.
+
+        Return None if the machine must stay down.
+        """
         raise NotImplementedError
 
     def _get_machine_state(self) -> Machine:
         """Return an immutable view of the machine's current state."""
         return Machine(**self.record, user_data=self.user_data, folder=self.folder)
 
-    def _supervise(self) -> None:
-        """Start the machine once for each run request, until the machine is terminated."""
+    def _poll_for_run_requests(self) -> None:
+        """Poll the machine's folder for requests to run, and start the machine once for each new request.
+
+        This is the loop of the supervisor thread. It ends when the machine is terminated.
+        """
         handled_number = -1
         while not self._terminated.is_set():
             request = machines.read_run_request(self.folder)
@@ -136,23 +145,26 @@ class SupervisedMachine:
                 self._run_with_restarts(handled_number)
 
     def _run_with_restarts(self, request_number: int) -> None:
-        """Run and restart the machine until it stays down, or until a new run request arrives."""
+        """Run the machine's main process, and restart it after each exit if the restart policy allows that.
+
+        Return when the process stays down, or when a newer request to start or stop the machine arrives.
+        """
         for attempt in itertools.count():
-            status = self._run_once()
-            if self._check_superseded(request_number):
+            status = self._run_main_process()
+            if self._check_run_request_superseded(request_number):
                 return
             restart_delay = self._get_restart_delay(status, attempt)
             if restart_delay is None:
                 break
-            self._wait_for_new_request(restart_delay, request_number)
-            if self._check_superseded(request_number):
+            self._wait_for_new_run_request(restart_delay, request_number)
+            if self._check_run_request_superseded(request_number):
                 return
         self.update_record(state="exited", pid=None)
 
-    def _check_superseded(self, request_number: int) -> bool:
-        """Return whether a newer run request or the termination has superseded this request.
+    def _check_run_request_superseded(self, request_number: int) -> bool:
+        """Return whether the machine has received a newer request to start or stop, or has been terminated.
 
-        If the machine must stay down, also record it as stopped.
+        If the machine must now stay down, also set its state to `stopped`.
         """
         request = machines.read_run_request(self.folder)
         if self._terminated.is_set() or not request["running"]:
@@ -160,8 +172,11 @@ class SupervisedMachine:
             return True
         return bool(request["number"] != request_number)
 
-    def _wait_for_new_request(self, seconds: float, request_number: int) -> None:
-        """Wait up to `seconds` for a new run request, or for the termination of the machine."""
+    def _wait_for_new_run_request(self, seconds: float, request_number: int) -> None:
+        """Wait up to `seconds` for a new request to start or stop the machine.
+
+        The wait also ends if the machine is terminated.
+        """
         deadline = time.monotonic() + seconds
         while (
             time.monotonic() < deadline and machines.read_run_request(self.folder)["number"] == request_number
@@ -169,9 +184,9 @@ class SupervisedMachine:
             if self._terminated.wait(min(POLL_INTERVAL_SECONDS, seconds)):
                 return
 
-    def _run_once(self) -> int:
+    def _run_main_process(self) -> int:
         """Start the machine's main process, wait for it to exit, and return its exit status."""
-        process = self._start()
+        process = self._start_main_process()
         self.update_record(state="running", pid=process.pid, started=read_start_time(process.pid) or "")
         status = process.wait()
         self._clean_up_after_exit()
@@ -230,10 +245,10 @@ class ContainerMachine(SupervisedMachine):
         super().terminate()
         self._container.remove()
 
-    def _install(self, conditions: BootConditions) -> bool:
+    def _prepare_first_boot(self, conditions: BootConditions) -> bool:
         return conditions.can_boot
 
-    def _start(self) -> subprocess.Popen[bytes]:
+    def _start_main_process(self) -> subprocess.Popen[bytes]:
         return self._container.start()
 
     def _clean_up_after_exit(self) -> None:

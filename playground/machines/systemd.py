@@ -91,4 +91,5 @@ def parse_assignments(text: str) -> dict[str, str]:
 
 
 def _expand_specifiers(value: str) -> str:
+    """Expand the systemd specifiers `%a` (the CPU architecture) and `%%` in the value of a setting."""
     return re.sub("%(.)", lambda match: SPECIFIERS[match[1]], value)

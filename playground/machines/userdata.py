@@ -20,7 +20,10 @@ class InvalidUserData(Exception):
 
 
 def parse_download_reference(data: bytes) -> tuple[str, str] | None:
-    """Return the URL and SHA-256 checksum of the full UserData if this one only refers to it, else None."""
+    """Return the URL and the SHA-256 checksum from a UserData that points to the full document in S3.
+
+    Return None if the UserData is already the full document.
+    """
     text = _extract_stack_part(data)
     if not text.startswith("{"):
         return None
@@ -35,7 +38,11 @@ def parse_download_reference(data: bytes) -> tuple[str, str] | None:
 
 
 def parse_user_data(data: bytes) -> tuple[dict[str, str], str]:
-    """Return the files to create before the first boot, keyed by path, and the script to run at that boot."""
+    """Parse a UserData, and return the files that it creates and the script that it runs at the first boot.
+
+    The files are keyed by path. The user's own part of the UserData is ignored. Raise InvalidUserData if the
+    UserData was not written by an etcd stack.
+    """
     text = _extract_stack_part(data)
     if text.startswith("#cloud-boothook\n"):
         return {}, text
@@ -50,9 +57,10 @@ def parse_user_data(data: bytes) -> tuple[dict[str, str], str]:
 
 
 def _extract_stack_part(data: bytes) -> str:
-    """Decompress a UserData, and return its last MIME part, which is the one that the stack adds.
+    """Decompress a UserData, and return the text of its last MIME part.
 
-    If the user has no document, releases before 0.5 write only the stack's part, without MIME.
+    The etcd stack appends this part to the user's own document. A UserData without MIME is returned whole. Releases
+    before 0.5 write such a UserData if the user has no document.
     """
     try:
         content = gzip.decompress(data) if data.startswith(b"\x1f\x8b") else data

@@ -64,13 +64,13 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     hooks.install_image_parameters(control_dir / "images.json")
     hooks.show_ssm_parameter_names()
     hooks.limit_availability_zones(control_dir / "zones")
-    hooks.install_function_log(directory / "logs" / "function.log")
-    hooks.restrict_function_networks(control_dir / "cold")
-    hooks.install_worker_retirement()
+    hooks.install_function_log_streaming(directory / "logs" / "function.log")
+    hooks.install_function_networks_and_tokens(control_dir / "cold")
+    hooks.install_graceful_worker_shutdown()
     hooks.accept_session_tokens()
-    hooks.keep_log_groups_deleted()
+    hooks.prevent_log_group_recreation()
     hooks.allow_cross_account_copy()
-    hooks.report_exception_types()
+    hooks.patch_lambda_error_types()
     hooks.enforce_kms_key_state()
     secrets_manager.install_secret_actions()
     alarms.install_alarm_evaluation(control_dir)
@@ -102,7 +102,11 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
 def _set_up_process_machines(
     directory: Path, network: str, source: Path, named_sources: Mapping[str, Path]
 ) -> Iterator[tuple[MachineFactory, list[str]]]:
-    """Start the name server, and yield the factory for process machines and no extra addresses to bind."""
+    """Start the VPC's name server, and yield a factory for machines that run etcd as a local process.
+
+    The second yielded value lists additional IP addresses on which the local AWS must listen. Process machines need
+    none.
+    """
     certificate, _ = resolve_tls_material()
 
     def create_machine(folder: Path, launch: LaunchSpec) -> ProcessMachine:
@@ -119,11 +123,15 @@ def _set_up_process_machines(
 def _set_up_container_machines(
     directory: Path, network: str, source: Path, named_sources: Mapping[str, Path]
 ) -> Iterator[tuple[MachineFactory, list[str]]]:
-    """Create the containers' network, and yield their factory and the extra addresses for the server to bind."""
+    """Set up the network for container machines, and yield a factory that creates such machines.
+
+    The network includes a name server and a stand-in for github.com. The second yielded value lists additional IP
+    addresses on which the local AWS must listen.
+    """
     certificate, key = resolve_tls_material()
     with Network(network, directory) as machine_network:
         archives.start_download_server(
-            machine_network.listen(archives.HTTPS_PORT), named_sources, certificate, key
+            machine_network.create_listening_socket(archives.HTTPS_PORT), named_sources, certificate, key
         )
         resolver = Resolver({archives.GITHUB_HOST: machine_network.internet_address}, directory / "control")
         _start_name_server(
@@ -159,8 +167,10 @@ def _start_name_server(directory: Path, address: str, start_resolver: Callable[[
     except OSError as error:
         print(f"Cannot start the name server at {address}: {error}", file=sys.stderr)
     else:
-        if in_vpc.install_script(directory, address):
-            hooks.install_name_server(directory / "cloud/python", in_vpc.get_command_prefix(directory))
+        if in_vpc.install_dns_wrapper_script(directory, address):
+            hooks.route_function_dns_to_vpc(
+                directory / "cloud/python", in_vpc.get_vpc_dns_command_prefix(directory)
+            )
 
 
 async def _serve_forever(

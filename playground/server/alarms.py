@@ -25,7 +25,10 @@ is ignored."""
 
 
 def install_alarm_evaluation(control_dir: Path) -> None:
-    """Patch ministack to evaluate each alarm when it is created, and on every call of DescribeAlarms."""
+    """Patch ministack to evaluate CloudWatch alarms when they are created, and on every DescribeAlarms call.
+
+    Alarms are evaluated only while the file `alarms` in `control_dir` has a line.
+    """
     describe = cloudwatch._describe_alarms
 
     def evaluate_alarm(alarm: Record) -> None:

@@ -48,6 +48,7 @@ def install_permissions_boundaries() -> None:
 
 
 def _set_boundary(name: str, properties: Record) -> None:
+    """Copy the PermissionsBoundary property to ministack's record of a role, or remove it if it is unset."""
     role = parts.iam._roles[name]
     if boundary := properties.get(BOUNDARY_PROPERTY):
         role[BOUNDARY_PROPERTY] = boundary
@@ -55,8 +56,11 @@ def _set_boundary(name: str, properties: Record) -> None:
         role.pop(BOUNDARY_PROPERTY, None)
 
 
-def find_denial(role_arn: str, region: str, permissions: Iterable[Permission]) -> str:
-    """Return IAM's message for the first permission that the role's boundary denies, or an empty string."""
+def find_denial_message(role_arn: str, region: str, permissions: Iterable[Permission]) -> str:
+    """Return IAM's error message for the first permission that a role's permissions boundary denies.
+
+    Return an empty string if the boundary allows all the permissions, or if the role has no boundary.
+    """
     account, name = role_arn.split(":")[4], role_arn.rpartition("/")[2]
     evaluator = parts.iam_evaluator
     principal = f"arn:aws:sts::{account}:assumed-role/{name}/function"

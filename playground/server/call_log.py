@@ -69,7 +69,10 @@ class Request:
 
     @property
     def form(self) -> dict[str, list[str]]:
-        """Return the fields of a request in the Query protocol."""
+        """Return the form fields in the body of an AWS Query API request.
+
+        The result is empty for a JSON request or an S3 request.
+        """
         return {} if self.body.startswith(b"{") or self.service == "s3" else parse_qs(self.body.decode())
 
 
@@ -80,28 +83,41 @@ class CallLogMiddleware:
         self._app, self._journal = app, journal
 
     async def __call__(self, scope: Message, receive: Receive, send: Send) -> None:
-        """Log the request if a function has signed it, and pass it to the wrapped application."""
+        """Log and authorize each request that a Lambda function has signed.
+
+        A request that the function's permissions boundary denies gets an error response. All other requests are
+        passed to the wrapped application.
+        """
         if scope["type"] == "http":
             receive, request = await _parse_request(scope, receive)
-            if request and (denial := self._authorize(request)):
-                await _send_denial(request, denial, receive, send)
+            if request and (denial := self._log_and_authorize_call(request)):
+                await _send_access_denied_response(request, denial, receive, send)
                 return
         await self._app(scope, receive, send)
 
-    def _authorize(self, request: Request) -> str:
-        """Record the call, and return why it is denied, or an empty string."""
+    def _log_and_authorize_call(self, request: Request) -> str:
+        """Log an API call, and check it against the permissions boundary of the caller's role.
+
+        Return IAM's error message if the call is denied, or an empty string if it is allowed.
+        """
         with parts.request_scope(request.account, request.region):
-            call = _describe_call(request)
+            call = _derive_main_permission(request)
             what = f"{request.method} {request.path}"
             self._journal.write("call", by=request.account, what=what, **asdict(call))
-            role = function_environment.find_role(request.token)
+            role = function_environment.find_role_arn(request.token)
             if role is None:  # Tests also use an account number as their access key.
                 return ""
-            return boundaries.find_denial(role, request.region, _list_permissions(request, call))
+            return boundaries.find_denial_message(
+                role, request.region, _list_required_permissions(request, call)
+            )
 
 
 async def _parse_request(scope: Message, receive: Receive) -> tuple[Receive, Request | None]:
-    """Return a `receive` callable that replays the body, and the parsed request if a function has signed it."""
+    """Parse an ASGI request, and return a replacement for `receive` together with the parsed request.
+
+    The replacement replays any part of the body that was read here. The parsed request is None unless a Lambda
+    function has signed the request.
+    """
     headers = {name.decode("latin-1").lower(): value.decode("latin-1") for name, value in scope["headers"]}
     query = parse_qs(scope["query_string"].decode(), keep_blank_values=True)
     fields = {name.lower(): values[0] for name, values in query.items()} | headers
@@ -127,8 +143,8 @@ async def _parse_request(scope: Message, receive: Receive) -> tuple[Receive, Req
     return receive, Request(account, region, service, token, method, path, headers, query, body)
 
 
-def _describe_call(request: Request) -> Permission:
-    """Return the action of a request, its main resource, and its condition keys."""
+def _derive_main_permission(request: Request) -> Permission:
+    """Return the main IAM permission that a request needs, with its action, resource ARN and condition keys."""
     service, form, account = request.service, request.form, request.account
     arguments = (service, request.method, request.path, request.headers, request.body)
     action = parts.iam_actions.extract_iam_action(*arguments, request.query) or ""
@@ -146,14 +162,14 @@ def _describe_call(request: Request) -> Permission:
         resource = resource.replace(f":{account}:parameter/aws/service/", "::parameter/aws/service/")
     instance = form.get("InstanceId", form.get("InstanceId.1", [""]))[0]
     if service == "ec2":
-        context |= _read_ec2_tags(instance or form.get("NetworkInterfaceId", [""])[0])
+        context |= _get_tag_condition_keys(instance or form.get("NetworkInterfaceId", [""])[0])
     if service == "ec2" and instance:
         resource = f"arn:aws:ec2:{request.region}:{account}:instance/{instance}"
-        context |= _read_ec2_attributes(form)
+        context |= _get_attribute_condition_keys(form)
     return Permission(action, resource, context)
 
 
-def _list_permissions(request: Request, call: Permission) -> Iterator[Permission]:
+def _list_required_permissions(request: Request, call: Permission) -> Iterator[Permission]:
     """Yield every permission that AWS checks for a request."""
     if request.service == "ec2":
         yield from _list_ec2_permissions(request, call)
@@ -173,7 +189,7 @@ def _list_ec2_permissions(request: Request, call: Permission) -> list[Permission
         Permission(
             call.action,
             f"{prefix}:{resource_type}/{identifier}",
-            _read_ec2_tags(identifier) | _read_ec2_attributes(form),
+            _get_tag_condition_keys(identifier) | _get_attribute_condition_keys(form),
         )
         for identifier in identifiers
         if (resource_type := EC2_RESOURCE_TYPE_BY_ID_PREFIX.get(identifier.partition("-")[0]))
@@ -183,11 +199,13 @@ def _list_ec2_permissions(request: Request, call: Permission) -> list[Permission
     return permissions or [call]
 
 
-def _read_ec2_tags(identifier: str) -> dict[str, str]:
+def _get_tag_condition_keys(identifier: str) -> dict[str, str]:
+    """Return the tags of an EC2 resource as IAM condition keys of the form `aws:ResourceTag/NAME`."""
     return {f"aws:ResourceTag/{tag['Key']}": tag["Value"] for tag in parts.ec2._tags.get(identifier, [])}
 
 
-def _read_ec2_attributes(form: Mapping[str, list[str]]) -> dict[str, str]:
+def _get_attribute_condition_keys(form: Mapping[str, list[str]]) -> dict[str, str]:
+    """Return the attributes that an EC2 request sets, as IAM condition keys of the form `ec2:Attribute/NAME`."""
     return {
         f"ec2:Attribute/{name.removesuffix('.Value')}": values[0]
         for name, values in form.items()
@@ -196,7 +214,10 @@ def _read_ec2_attributes(form: Mapping[str, list[str]]) -> dict[str, str]:
 
 
 def _list_additional_s3_permissions(request: Request, call: Permission) -> Iterator[Permission]:
-    """Yield the permissions for the source of a copy, and for the KMS keys that S3 uses for the caller."""
+    """Yield the IAM permissions that an S3 request needs in addition to its main action.
+
+    These cover the source object of a copy, and the KMS keys with which S3 encrypts or decrypts the object.
+    """
     checks = parts.iam_actions.s3_additional_checks(
         request.method, request.path, request.headers, request.body, request.query
     )
@@ -212,8 +233,8 @@ def _list_additional_s3_permissions(request: Request, call: Permission) -> Itera
                 yield replace(permission, action="kms:Decrypt", resource=key["Arn"])
 
 
-async def _send_denial(request: Request, message: str, receive: Receive, send: Send) -> None:
-    """Respond with the service's own access error.
+async def _send_access_denied_response(request: Request, message: str, receive: Receive, send: Send) -> None:
+    """Send an access denied response in the format of the AWS service that was called.
 
     The request body is read first, because an upload would otherwise fail with a broken pipe.
     """
@@ -230,14 +251,17 @@ async def _send_denial(request: Request, message: str, receive: Receive, send: S
         headers=request.headers,
     )
     if request.service == "s3":
-        headers = {**headers, **_find_region_header(request.path.strip("/"))}
+        headers = {**headers, **_build_bucket_region_header(request.path.strip("/"))}
     encoded = [(name.lower().encode(), value.encode()) for name, value in headers.items()]
     await send({"type": "http.response.start", "status": status, "headers": encoded})
     await send({"type": "http.response.body", "body": b"" if request.method == "HEAD" else body})
 
 
-def _find_region_header(bucket: str) -> dict[str, str]:
-    """Return the header with which S3 names the region of a bucket, even in a denial."""
+def _build_bucket_region_header(bucket: str) -> dict[str, str]:
+    """Return the header `x-amz-bucket-region` for a bucket, or an empty dictionary if the bucket is missing.
+
+    S3 sends this header even when it denies a request.
+    """
     for (_, name), record in list(parts.s3._buckets._data.items()):
         if name == bucket:
             return {"x-amz-bucket-region": record.get("region") or parts.get_region()}
@@ -245,7 +269,10 @@ def _find_region_header(bucket: str) -> dict[str, str]:
 
 
 async def _buffer_request_body(receive: Receive) -> tuple[Receive, bytes]:
-    """Read the whole request body, and return it after a `receive` callable that replays its messages."""
+    """Read the whole body of an ASGI request, and return a replacement for `receive` together with the body.
+
+    The replacement replays the messages that were read, so that the application can read the body again.
+    """
     messages = [await receive()]
     while messages[-1].get("more_body"):
         messages.append(await receive())

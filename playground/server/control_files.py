@@ -52,11 +52,17 @@ class ControlFiles:
         self._folders = (control_dir, control_dir / root_stack_name)
 
     def read_lines(self, name: str) -> list[str]:
-        """Return the lines of a control file, or an empty list if the file does not exist."""
+        """Return the lines of the account-wide control file with this name, followed by those of the stack's own.
+
+        A file that does not exist contributes no lines.
+        """
         return [line for file in self._find_files(name) for line in _read_if_exists(file).splitlines()]
 
     def consume(self, name: str) -> bool:
-        """Delete a control file so that it takes effect only once, and return whether it existed."""
+        """Delete a control file, and return whether it existed.
+
+        Callers use this method for faults that must be injected only once.
+        """
         for file in self._find_files(name):
             file.unlink(missing_ok=True)
             return True

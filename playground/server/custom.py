@@ -86,7 +86,10 @@ class CustomResourceHandler(ResourceHandler):
 
 
 def _parse_response(response: Record, physical_id: str | None) -> ResourceResult:
-    """Convert a custom resource response to a result, with `physical_id` as the default ID."""
+    """Extract the physical ID and the attributes from the response of a custom resource.
+
+    If the response has no physical ID, `physical_id` is used.
+    """
     return ResourceResult(response.get("PhysicalResourceId") or physical_id or "", response.get("Data") or {})
 
 
@@ -96,9 +99,10 @@ def _send_request(
     physical_id: str | None = None,
     old_properties: Record | None = None,
 ) -> Record:
-    """Send a custom resource request, record it in the journal, and return the successful response.
+    """Send a Create, Update or Delete event to a custom resource, and return its successful response.
 
-    Otherwise, raise Failed with the error message that CloudFormation would show.
+    The event and the response are recorded in the journal. If the request fails, times out or is cancelled, raise
+    Failed with the message that CloudFormation would show.
     """
     journal = request.stack.journal
     journal_fields = {
@@ -137,9 +141,10 @@ def _send_request(
 
 
 def _wait_while_held(event: str, control_files: ControlFiles) -> None:
-    """Delay an event while the control file `hold` lists it, for example as `Update Custom::EtcdCluster`.
+    """Block as long as a test lists this custom resource event in the file `hold`.
 
-    Tests use this to make a change between two events.
+    An event is listed by its request type and resource type, for example `Update Custom::EtcdCluster`. Tests use
+    this file to make a change between two events.
     """
     while event in control_files.read_lines("hold"):
         time.sleep(POLL_INTERVAL_SECONDS)
@@ -168,9 +173,10 @@ def _build_event(
 
 
 def _ask(request: ResourceRequest, event: Record, token: str, control_files: ControlFiles) -> Record:
-    """Invoke the function with an event, apply any injected faults, and return the function's response.
+    """Invoke the Lambda function of a custom resource, and wait for the response that it sends to ResponseURL.
 
-    If no response arrives, return a substitute with a status and a reason.
+    Faults that a test has configured, such as duplicate events or a lost response, are injected here. If no
+    response arrives, return a substitute response with the status FAILED, CANCELLED or TIMEOUT.
     """
     try:
         timeout = int(request.properties.get("ServiceTimeout", DEFAULT_TIMEOUT_SECONDS))
@@ -179,7 +185,7 @@ def _ask(request: ResourceRequest, event: Record, token: str, control_files: Con
     record, config, _ = parts.find_function(event["ServiceToken"])
     if record is None or config is None:
         return {"Status": "FAILED", "Reason": f"Function not found: {event['ServiceToken']}"}
-    if not _is_scheduled(config["FunctionArn"]) and control_files.consume("idle"):
+    if not _is_invoked_on_schedule(config["FunctionArn"]) and control_files.consume("idle"):
         return {"Status": "FAILED", "Reason": f"{INACTIVE_FUNCTION_MESSAGE}: {event['ServiceToken']}"}
     response_received = parts.register_token(token)
     context = contextvars.copy_context()
@@ -210,7 +216,7 @@ def _ask(request: ResourceRequest, event: Record, token: str, control_files: Con
     }
 
 
-def _is_scheduled(function_arn: str) -> bool:
+def _is_invoked_on_schedule(function_arn: str) -> bool:
     """Return whether an enabled EventBridge schedule invokes the function."""
     return any(
         target["Arn"] == function_arn
@@ -232,7 +238,10 @@ def _wait_for_response(
 
 
 def _validate_response(response: Record) -> Record:
-    """Return the response, or an INVALID response with CloudFormation's reason if it would be rejected."""
+    """Check a custom resource response as CloudFormation does, and return a copy of it.
+
+    If CloudFormation would reject the response, the copy has the status INVALID and CloudFormation's reason.
+    """
     status = response.get("Status")
     problems = {
         "Response object is too long.": len(json.dumps(response)) > MAX_RESPONSE_BYTES,
@@ -247,10 +256,11 @@ def _validate_response(response: Record) -> Record:
 def _invoke_with_retries(
     function: Record, event: Record, delays: Sequence[float], concurrency_limit: int
 ) -> None:
-    """Invoke the function after the first delay, and retry it after each further delay while it fails.
+    """Invoke a Lambda function, and retry until an invocation succeeds or all attempts are used up.
 
-    Each attempt waits until fewer than `concurrency_limit` functions are running. The function's return value is
-    ignored, because only the response that it sends counts.
+    `delays` contains the seconds to wait before each attempt, including the first. Each attempt also waits until
+    fewer than `concurrency_limit` functions are running. The function's return value is ignored, because
+    CloudFormation reads only the response that is sent to ResponseURL.
     """
     for delay in delays:
         time.sleep(delay)
@@ -264,6 +274,6 @@ def _invoke_with_retries(
 
 
 def _generate_physical_id(request: ResourceRequest) -> str:
-    """Generate the physical ID that CloudFormation assigns if the function never returned one."""
+    """Generate the physical ID that CloudFormation assigns to a custom resource that never returned an ID."""
     suffix = "".join(random.choices(string.ascii_uppercase + string.digits, k=12))  # noqa: S311 - the suffix is not a secret
     return f"{request.stack.name}-{request.logical_id}-{suffix}"

@@ -54,7 +54,12 @@ class Deletion:
         self.failed_ids.sort()
 
     def _delete_with_retries(self, logical: str) -> bool:
-        """Delete one resource unless its policy retains it, and always return True so that the walk continues."""
+        """Delete one resource with retries, and report the outcome in the stack's events.
+
+        A resource with a retaining policy is only removed from the stack's record. If all attempts fail, the
+        resource is added to `failed_ids`. The return value is always True, so that the other resources are still
+        deleted.
+        """
         self._on_visit(logical)
         record = self._to_delete.get(logical)
         if record is None:

@@ -53,13 +53,16 @@ class ResourceChange:
 
     @property
     def is_replacement(self) -> bool:
-        """Return whether the change created a new physical resource, while the old one still exists."""
+        """Return whether the change has replaced the resource by one with a different physical ID."""
         old, new = self.old, self.new
         return bool(old and new and old["PhysicalResourceId"] != new["PhysicalResourceId"])
 
     @property
     def created_record(self) -> Record | None:
-        """Return the record of the newly created resource that a rollback must delete, or None."""
+        """Return the record of the resource that this change has created, or None if it has created none.
+
+        A replacement also counts as a creation. A rollback must delete this resource.
+        """
         return self.new if self.old is None or self.is_replacement else None
 
 
@@ -99,10 +102,13 @@ class Deployment:
     # ---- applying changes ----
 
     def apply_changes(self) -> bool:
-        """Create and update all resources. If all of them succeed, set the stack's status and return True."""
+        """Create or update the stack's resources in dependency order, and return whether all of them succeeded.
+
+        On success, set the stack's outputs and status. On failure, store the reason in `failure_reason`.
+        """
         outputs: list[Record] = []
         exports: dict[str, Record] = {}
-        self.failure_reason = self._check_type_changes()
+        self.failure_reason = self._describe_resource_type_changes()
         if self.failure_reason:
             return False
         try:
@@ -125,7 +131,7 @@ class Deployment:
         )
         return True
 
-    def _check_type_changes(self) -> str:
+    def _describe_resource_type_changes(self) -> str:
         """Return an error message if the new template changes a resource's type, or else an empty string.
 
         Such a template is rejected before any resource is updated.
@@ -160,7 +166,11 @@ class Deployment:
             return False
 
     def _call_resource_handler(self, logical_id: str, change: ResourceChange) -> bool:
-        """Resolve a resource's properties, and call its handler unless they are unchanged."""
+        """Resolve a resource's properties, create or update the resource, and add the stack events.
+
+        An existing resource is skipped if its properties are unchanged. The return value is always True, because a
+        failure raises an exception.
+        """
         properties, dynamic_values = self._new_revision.resolve_properties(logical_id, change.old)
         handler = self._registry.get_handler(change.type)
         request = self._build_request(
@@ -235,7 +245,11 @@ class Deployment:
     # ---- cleanup ----
 
     def clean_up(self) -> None:
-        """Delete the resources that are no longer needed, and set the final status of the update."""
+        """Run the cleanup phase of a stack update, and set the stack's final status.
+
+        After a successful update, the replaced and the removed resources are deleted. After a rollback, the new
+        resources are deleted. Nested stacks are cleaned up in parallel.
+        """
         if self.rolled_back:
             to_delete = self._find_created_resources()
             graph, get_policy, final_status = (
@@ -306,7 +320,10 @@ class Deployment:
         return True
 
     def _run_deferred_deletes(self, logical: str) -> None:
-        """Run the deletions that a ministack handler has deferred, unless the update was rolled back."""
+        """Delete the old physical resources that ministack has kept after replacing this resource.
+
+        Do nothing if the update was rolled back. A failed deletion is reported as a stack event.
+        """
         change = self._changes.get(logical)
         if change is None:
             return
@@ -322,13 +339,17 @@ class Deployment:
     def _get_cleanup_policy(self, logical: str) -> str:
         """Return the UpdateReplacePolicy of a replaced resource, or the DeletionPolicy of a removed one."""
         if logical in self._new_revision.definitions:
-            return self._new_revision.get_policy(logical, "UpdateReplacePolicy")
-        return self._old_revision.get_policy(logical, "DeletionPolicy")
+            return self._new_revision.get_retention_policy(logical, "UpdateReplacePolicy")
+        return self._old_revision.get_retention_policy(logical, "DeletionPolicy")
 
     # ---- rollback ----
 
     def roll_back(self) -> None:
-        """Undo a create, or restore the old revision after an update, which `clean_up` must then follow."""
+        """Roll back a failed create or update of the stack.
+
+        For a create, the new resources are deleted. For an update, the old properties are restored, and the caller
+        must then call `clean_up` to delete the new resources. If an earlier rollback has failed, it is retried.
+        """
         if self.rolled_back:
             if self.rollback_error:
                 self.continue_rollback()
@@ -394,7 +415,11 @@ class Deployment:
         return True
 
     def _send_back(self, logical_id: str, change: ResourceChange, old: Record) -> None:
-        """Send the old properties to a resource's handler if it needs them, or roll back its nested stack."""
+        """Revert one resource by updating it with its old properties.
+
+        A nested stack is rolled back instead, and Failed is raised if that rollback fails. Do nothing if the
+        resource was replaced, or if its failed update cannot have changed anything.
+        """
         if change.pending:
             change.pending.roll_back()
             if change.pending.rollback_error:
@@ -422,8 +447,8 @@ class Deployment:
         self._add_event(logical_id, change, "COMPLETE", physical_id=old["PhysicalResourceId"])
 
     def _get_rollback_policy(self, logical: str) -> str:
-        """Return Retain or Delete, depending on whether a rollback keeps this newly created resource."""
-        policy = self._new_revision.get_policy(logical, "DeletionPolicy")
+        """Return `Retain` if a rollback must keep this newly created resource, or `Delete` if it must delete it."""
+        policy = self._new_revision.get_retention_policy(logical, "DeletionPolicy")
         return "Retain" if policy == "Retain" and self.keep_retained else "Delete"
 
     def keep_created_resources(self) -> None:
@@ -436,7 +461,7 @@ class Deployment:
     # ---- helpers ----
 
     def _build_request(self, logical_id: str, resource_type: str, properties: Record) -> ResourceRequest:
-        policy = self._new_revision.get_policy(logical_id, "UpdateReplacePolicy")
+        policy = self._new_revision.get_retention_policy(logical_id, "UpdateReplacePolicy")
         return ResourceRequest(
             self.stack,
             logical_id,

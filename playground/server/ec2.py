@@ -116,7 +116,10 @@ class Ec2:
     def actions(
         self, original_actions: dict[str, Callable[[Parameters], Response]]
     ) -> dict[str, Callable[[Parameters], Response]]:
-        """Return the API actions that override ministack's own, which are passed as `original_actions`."""
+        """Return the handlers that replace some of ministack's EC2 API actions, keyed by action name.
+
+        `original_actions` contains ministack's own handlers, to which the replacements delegate.
+        """
 
         def terminate_instances(parameters: Parameters) -> Response:
             instance_ids = _list(parameters, "InstanceId")
@@ -166,7 +169,10 @@ class Ec2:
         }
 
     def _add_root_volume_sizes(self, response: Response) -> Response:
-        """Add the size of the root volume to each image in a DescribeImages response that has no devices yet."""
+        """Add a block device mapping with the size of the root volume to the images in a DescribeImages response.
+
+        Only images that have no block devices yet are changed.
+        """
 
         def append_block_device(match: re.Match[str]) -> str:
             size = limits.read_image_size(self._control_dir, match[1])
@@ -235,7 +241,10 @@ class Ec2:
         return response
 
     def _render_scheduled_events(self, instance: str) -> Iterator[str]:
-        """Yield the XML of each event that the control files `scheduled-events` list for an instance."""
+        """Yield the XML of each scheduled EC2 event, such as a retirement, that a test has set up for an instance.
+
+        The events are read from the control files named `scheduled-events`.
+        """
         files = self._control_dir.rglob("scheduled-events")
         for line in (line for file in files for line in file.read_text(encoding="utf-8").splitlines()):
             listed_instance, code, not_before = line.split()
@@ -281,7 +290,7 @@ class Ec2:
         interface = ec2._network_interfaces[physical]
         interface["Description"] = properties.get("Description", "")
         if "GroupSet" in properties:
-            interface["Groups"] = [_build_group_reference(group) for group in properties["GroupSet"]]
+            interface["Groups"] = [_build_security_group_reference(group) for group in properties["GroupSet"]]
         ec2._tags[physical] = list(properties.get("Tags") or [])
         return physical, _get_interface_attributes(physical)
 
@@ -308,9 +317,10 @@ class Ec2:
         )
 
     def _get_address_range(self, subnet: Record) -> ipaddress.IPv4Network:
-        """Return the address range for a subnet's machines.
+        """Return the range of IP addresses from which the machines in a subnet get their addresses.
 
-        The range always lies inside the default VPC, even if the subnet does not.
+        This is the subnet's own range if it lies inside the default VPC. Any other subnet is assigned a /24 range
+        inside the default VPC.
         """
         default_range, subnet_range = (
             ipaddress.IPv4Network(network["CidrBlock"])
@@ -326,7 +336,10 @@ class Ec2:
     # ---- instances ----
 
     def create_instance(self, _logical_id: str, properties: Record, stack: str) -> tuple[str, Record]:
-        """Launch an instance, and boot its machine."""
+        """Create an AWS::EC2::Instance, boot its machine, and return its ID and its attributes for Fn::GetAtt.
+
+        Raise Ec2Error if EC2 would reject the launch. Raise Failed if a test has injected a launch failure.
+        """
         interface = self._get_or_create_interface(properties)
         with limits.launch_lock:
             self._refuse_launch(properties, interface["AvailabilityZone"])
@@ -380,7 +393,11 @@ class Ec2:
         return instance_id, _get_instance_attributes(instance)
 
     def _refuse_launch(self, properties: Record, zone: str) -> None:
-        """Raise Ec2Error if the availability zone, the vCPU quota or the image does not allow the launch."""
+        """Raise Ec2Error if EC2 would refuse to launch an instance with these properties.
+
+        EC2 refuses if the zone does not offer the instance type, if the vCPU quota would be exceeded, or if the
+        root volume is smaller than the image.
+        """
         instance_type, image = properties.get("InstanceType", "m1.small"), properties.get("ImageId", "")
         if f"{instance_type} {zone}" in limits.read_control_lines(self._control_dir, "not-offered"):
             raise Ec2Error(
@@ -453,7 +470,10 @@ class Ec2:
         return interface
 
     def _end(self, instance_id: str) -> None:
-        """Stop the machine of a terminated instance, and release its network interface."""
+        """Shut down the machine of a terminated instance, and release the instance's network interface.
+
+        The addresses, security groups and volumes are also cleared from the instance's record, as on AWS.
+        """
         self._machines.terminate(instance_id)
         instance = ec2._instances[instance_id]
         cleared_fields = (
@@ -477,7 +497,10 @@ class Ec2:
     # ---- protection ----
 
     def modify_instance_attribute(self, parameters: Parameters) -> Response:
-        """Handle ModifyInstanceAttribute for the protections and UserData, and reject all other attributes."""
+        """Handle ModifyInstanceAttribute for DisableApiStop, DisableApiTermination and UserData.
+
+        Raise Ec2Error for any other attribute.
+        """
         instance = _get_instance(parameters)
         _check_instance_state(instance["InstanceId"], "running", "stopped")
         response: Response = ec2._xml(200, "ModifyInstanceAttributeResponse", "<return>true</return>")
@@ -505,7 +528,10 @@ class Ec2:
     def describe_instance_attribute(
         self, parameters: Parameters, original_action: Callable[[Parameters], Response]
     ) -> Response:
-        """Handle DescribeInstanceAttribute for the protections and UserData, which ministack does not track."""
+        """Handle DescribeInstanceAttribute for DisableApiStop, DisableApiTermination and UserData.
+
+        ministack does not track these attributes. Requests for any other attribute are passed to `original_action`.
+        """
         instance = _get_instance(parameters)
         attribute = _first(parameters, "Attribute")
         protected = _get_active_protections(instance)
@@ -533,7 +559,11 @@ class Ec2:
         return response
 
     def _protect(self, instance: Record, attribute: str, *, protected: bool) -> None:
-        """Enable a protection attribute immediately, or disable it after PROTECTION_LAG_SECONDS."""
+        """Enable or disable the stop protection or the termination protection of an instance.
+
+        Enabling takes effect immediately. Disabling takes effect after PROTECTION_LAG_SECONDS, because EC2 is
+        eventually consistent.
+        """
         expiry_times = instance.setdefault("_protected", {})
         if protected:
             expiry_times[attribute] = math.inf
@@ -560,7 +590,10 @@ class Ec2:
 
 
 def modify_interface_attribute(parameters: Parameters) -> Response:
-    """Handle ModifyNetworkInterfaceAttribute, and add or remove the instance's public address at once."""
+    """Handle ModifyNetworkInterfaceAttribute for AssociatePublicIpAddress, and reject any other attribute.
+
+    The attached instance gains or loses its public IP address immediately.
+    """
     interface_id = _first(parameters, "NetworkInterfaceId")
     interface = ec2._network_interfaces.get(interface_id)
     if interface is None:
@@ -719,7 +752,7 @@ def _apply_block_device_mappings(instance: Record, mappings: list[Record]) -> No
 
 
 def _build_handler_entry(create: object, update: object, delete: object) -> Record:
-    """Return an entry for ministack's table of resource handlers."""
+    """Combine the create, update and delete functions of a resource type into a handler in ministack's format."""
     return {"create": create, "update": update, "update_with_logical_id": True, "delete": delete}
 
 
@@ -756,7 +789,10 @@ def _check_instance_state(instance_id: str, *states: str) -> None:
 
 
 def _get_active_protections(instance: Record) -> set[str]:
-    """Return the protection attributes that are in effect, including those that were only just disabled."""
+    """Return which of DisableApiStop and DisableApiTermination are in effect for an instance.
+
+    A protection stays in effect for PROTECTION_LAG_SECONDS after it was disabled.
+    """
     now = time.monotonic()
     return {attribute for attribute, expiry in instance.get("_protected", {}).items() if expiry > now}
 
@@ -770,7 +806,7 @@ def _get_used_addresses() -> set[str]:
     return {interface["PrivateIpAddress"] for interface in ec2._network_interfaces.values()}
 
 
-def _build_group_reference(group_id: str) -> Record:
+def _build_security_group_reference(group_id: str) -> Record:
     """Return the ID and the name of a security group, as a network interface's record lists them."""
     return {
         "GroupId": group_id,

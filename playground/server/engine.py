@@ -47,9 +47,10 @@ class Engine:
         back."""
 
     def set_initial_status(self, name: str, status: str) -> None:
-        """Set the status of a requested operation. The stack event follows when the operation starts.
+        """Set a stack's status as soon as an operation is requested, before the operation starts.
 
-        If another operation is in progress, the stack keeps that operation's status until it finishes.
+        No stack event is added, because the operation adds one when it starts. If another operation is in progress,
+        the status does not change.
         """
         stack = self._get_stack(name)
         if not stack.state.endswith("_IN_PROGRESS"):
@@ -58,9 +59,10 @@ class Engine:
     def deploy(
         self, name: str, previous: Mapping[str, object] | None, *, disable_rollback: bool, keep_retained: bool
     ) -> None:
-        """Create or update a stack whose record already contains the new revision.
+        """Create or update a stack, and then clean up after a success or roll back after a failure.
 
-        `previous` is the old state of the stack, or None for a create.
+        The stack's record must already contain the new template and parameters. `previous` is the old state of the
+        stack, or None for a create.
         """
         stack = self._get_stack(name)
         stack.write_status_to_journal()
@@ -93,7 +95,10 @@ class Engine:
         self._roll_back_and_clean_up(name, lambda deployment: deployment.continue_rollback(skip))
 
     def _roll_back_and_clean_up(self, name: str, step: Callable[[Deployment], None]) -> None:
-        """Run a rollback step on the stack's latest deployment, and clean up if an update was rolled back."""
+        """Roll back a stack's latest deployment by calling `step`, and then run the cleanup phase.
+
+        The cleanup runs only after the rollback of an update has succeeded.
+        """
         stack = self._get_stack(name)
         deployment = self._deployments.get(stack.id)
         if deployment is None:
@@ -121,7 +126,7 @@ class Engine:
             failed_before = stack.resources.get(logical, {}).get("ResourceStatus") == "DELETE_FAILED"
             if logical in retain or (force and failed_before):
                 return "Retain"
-            return revision.get_policy(logical, "DeletionPolicy")
+            return revision.get_retention_policy(logical, "DeletionPolicy")
 
         delete_stack(stack, self._registry, revision.build_dependency_graph(), get_policy)
 
@@ -134,7 +139,10 @@ class Engine:
             finished.wait()
 
     def report_internal_error(self, name: str, operation: str, error: Exception) -> None:
-        """Mark an operation as failed after an error in the engine, so that clients do not wait until they time out."""
+        """Log an unexpected exception in the engine, and mark the stack's operation as failed.
+
+        Otherwise, clients would wait for the operation until they time out.
+        """
         logger.error("The %s of stack %s failed with an internal error", operation, name, exc_info=error)
         self._get_stack(name).set_status(f"{operation}_FAILED", f"Internal failure: {error!r}")
 
@@ -145,10 +153,11 @@ class Engine:
         return stack
 
 
-def store_revision(record: Record, template: Record, parameters: Record) -> None:
-    """Write the new template and parameters to a stack's record before the operation starts.
+def store_template_and_parameters(record: Record, template: Record, parameters: Record) -> None:
+    """Write a new template, its parameters and its evaluated conditions to a stack's record.
 
-    ministack itself only does this when the operation ends.
+    The engine needs these values before the operation starts. ministack would store them only when the operation
+    ends.
     """
     record["_template"] = template
     record["_resolved_params"] = parameters

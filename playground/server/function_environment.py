@@ -28,16 +28,17 @@ _role_by_token: dict[str, str] = {}
 """The ARN of the role of each token that was issued."""
 
 
-def find_role(token: str) -> str | None:
-    """Return the ARN of the role that a session token belongs to, or None if no function has received the token."""
+def find_role_arn(token: str) -> str | None:
+    """Return the ARN of the role for which a session token was issued, or None if the token is unknown."""
     return _role_by_token.get(token)
 
 
 def issue_session_token(role: str, code: bytes, event: object = None) -> str:
-    """Return the session token of a role for an event.
+    """Return a fake session token for a Lambda function's role, and remember which role the token belongs to.
 
-    The token is long, unless the function or the template belongs to release 0.5 or earlier. The release is detected
-    from ``code``, the function's zip file, which contains the names of its modules as plain text.
+    The token has 4,096 characters. It is shorter if the function or the template of the event's stack belongs to
+    release 0.5 or earlier. The function's release is detected from ``code``, its zip file, which contains the names
+    of its modules as plain text.
     """
     is_legacy = b"user_data_parts.py" not in code
     if isinstance(event, dict) and event.get("ResourceType") == "Custom::EtcdMember":

@@ -29,7 +29,7 @@ from playground.server import (
     zones,
 )
 from playground.server.ec2 import REPLACING_PROPERTIES, Ec2, delete_security_group
-from playground.server.engine import Engine, store_revision
+from playground.server.engine import Engine, store_template_and_parameters
 from playground.server.stack import Record
 
 MAX_LONG_POLL_SECONDS = 25.0
@@ -88,7 +88,10 @@ EC2_TABLE_BY_PARAMETER_TYPE = {"AWS::EC2::VPC::Id": "_vpcs", "AWS::EC2::Subnet::
 
 
 def install_engine(engine: Engine) -> None:
-    """Patch ministack's CloudFormation API to call the engine, and to behave more like CloudFormation."""
+    """Patch ministack's CloudFormation API, so that the playground's engine runs all stack operations.
+
+    Further patches make change sets, conditions, parameters, service roles and generated names behave as on AWS.
+    """
     operations = _EngineAdapter(engine)
     for module in (parts.stack_operations, parts.changesets, parts.handlers):
         module._deploy_stack_async = operations.deploy
@@ -100,14 +103,14 @@ def install_engine(engine: Engine) -> None:
     _patch_cancel_update(engine)
     _reject_change_sets_unless_updatable()
     _keep_deleted_stacks()
-    _resolve_functions_in_conditions()
+    _enable_intrinsic_functions_in_conditions()
     _apply_conditions_to_change_sets()
     _patch_parameter_validation()
-    _rewrite_template_urls()
+    _patch_nested_template_urls()
     _patch_name_truncation()
     service_roles.install_service_roles()
     boundaries.install_permissions_boundaries()
-    _enable_long_polling_for_waiters()
+    _install_long_polling_and_authorization()
 
 
 class _EngineAdapter:
@@ -139,9 +142,9 @@ class _EngineAdapter:
                 stack_name, verb, NotImplementedError("the playground cannot import resources")
             )
             return
-        if _fail_if_invalid(record, template, param_values, previous):
+        if _fail_stack_if_properties_invalid(record, template, param_values, previous):
             return
-        store_revision(record, template, param_values)
+        store_template_and_parameters(record, template, param_values)
         await self._run_in_thread(
             stack_name,
             verb,
@@ -156,9 +159,9 @@ class _EngineAdapter:
     def delete(
         self, stack_name: str, _stack_id: str, retain: frozenset[str] = frozenset(), *, force: bool = False
     ) -> Coroutine[None, None, None]:
-        """Delete a stack.
+        """Set a stack's status to DELETE_IN_PROGRESS, and return a coroutine that deletes the stack.
 
-        ministack calls this method before DeleteStack responds, so DELETE_IN_PROGRESS is visible immediately.
+        ministack calls this method before DeleteStack responds, so the new status is visible immediately.
         """
         self._engine.set_initial_status(stack_name, "DELETE_IN_PROGRESS")
         return self._run_in_thread(
@@ -172,7 +175,11 @@ class _EngineAdapter:
     def continue_rollback(
         self, stack_name: str, _stack_id: str, skip: frozenset[str]
     ) -> Coroutine[None, None, None]:
-        """Handle ContinueUpdateRollback. ministack calls this method before the action responds."""
+        """Set a stack's status to UPDATE_ROLLBACK_IN_PROGRESS, and return a coroutine that resumes its rollback.
+
+        ministack calls this method before ContinueUpdateRollback responds, so the new status is visible
+        immediately.
+        """
         self._engine.set_initial_status(stack_name, "UPDATE_ROLLBACK_IN_PROGRESS")
         return self._run_in_thread(
             stack_name, "UPDATE_ROLLBACK", lambda: self._engine.continue_rollback(stack_name, skip)
@@ -200,7 +207,7 @@ def _patch_cancel_update(engine: Engine) -> None:
 
 
 def _reject_change_sets_unless_updatable() -> None:
-    """Make CreateChangeSet and ExecuteChangeSet reject an update in the same statuses as UpdateStack.
+    """Patch CreateChangeSet and ExecuteChangeSet to reject a stack whose status does not allow an update.
 
     Otherwise, two concurrent deployments of the same stack would both succeed.
     """
@@ -233,7 +240,7 @@ def _reject_change_sets_unless_updatable() -> None:
 
 
 def _keep_deleted_stacks() -> None:
-    """Keep a deleted stack accessible by its ID after a new stack reuses its name. ministack would drop it."""
+    """Patch ministack to keep a deleted stack accessible by its ID after a new stack reuses its name."""
     actions = parts.handlers._ACTION_HANDLERS
 
     def wrap_create_action(create: Callable[[Record], Any]) -> Callable[[Record], Any]:
@@ -254,12 +261,12 @@ def _find_stack_record(name_or_id: str) -> Record:
     return next(matches, {})
 
 
-def _fail_if_invalid(
+def _fail_stack_if_properties_invalid(
     record: Record, template: Record, parameters: Record, previous: Mapping[str, object] | None
 ) -> bool:
-    """Run ministack's property validation before a deployment, and return whether it failed.
+    """Validate the resource properties of a template, and return True if any of them is invalid.
 
-    On failure, ministack also sets the stack's final status.
+    In that case, ministack also marks the stack's operation as failed.
     """
     conditions = parts.evaluate_conditions(template, parameters, record["StackName"])
     definitions = template.get("Resources", {})
@@ -278,10 +285,11 @@ def _fail_if_invalid(
     return has_failed
 
 
-def _resolve_functions_in_conditions() -> None:
-    """Make conditions support Join, Split and Sub, as in CloudFormation. ministack only has Ref and Select.
+def _enable_intrinsic_functions_in_conditions() -> None:
+    """Patch ministack to support Fn::Join, Fn::Split and Fn::Sub in the conditions of a template.
 
-    The stack's name is available during a deployment, but not while ministack compares templates for a change set.
+    ministack itself supports only Ref and Fn::Select. The stack's name is available during a deployment, but not
+    while ministack compares templates for a change set.
     """
     evaluate = parts.evaluate_conditions
 
@@ -310,7 +318,7 @@ def _resolve_functions_in_conditions() -> None:
 
 
 def _apply_conditions_to_change_sets() -> None:
-    """Make change sets list the resources that a condition adds or removes."""
+    """Patch ministack, so that a change set also lists the resources that a changed condition adds or removes."""
     resolve = parts.changesets._resolve_props_for_diff
 
     def resolve_active_resources(template: Record, parameters: Record, *names: str) -> Record:
@@ -327,10 +335,11 @@ def _apply_conditions_to_change_sets() -> None:
 
 
 def _patch_parameter_validation() -> None:
-    """Validate each item of a list parameter against AllowedValues, as CloudFormation does.
+    """Patch ministack to validate stack parameters as CloudFormation does.
 
-    ministack would compare the whole string. The patch also rejects VPCs and subnets that do not exist, and uses
-    CloudFormation's message for a missing SSM parameter.
+    Each item of a list parameter is checked against AllowedValues, whereas ministack would compare the whole
+    string. VPCs and subnets that do not exist are rejected. A missing SSM parameter is reported with
+    CloudFormation's message.
     """
     resolve = parts.changesets._resolve_parameters
 
@@ -383,7 +392,7 @@ def _check_network_parameters(declared: Record, resolved: Record) -> None:
                 )
 
 
-def _rewrite_template_urls() -> None:
+def _patch_nested_template_urls() -> None:
     """Make GetTemplate return a real S3 address in the TemplateURL of each nested stack.
 
     sam builds a TemplateURL from its endpoint, which is a local address in the playground. However, `sam delete`
@@ -406,10 +415,10 @@ def _rewrite_template_urls() -> None:
 
 
 def _patch_name_truncation() -> None:
-    """Truncate overlong generated names as CloudFormation does, by cutting off the end of the stack name.
+    """Patch ministack to shorten an overlong generated resource name as CloudFormation does.
 
-    ministack would truncate the logical ID, and drop the hyphen after it. Policy patterns such as
-    ``*-MaintenanceRole-*`` would then match nothing.
+    CloudFormation cuts off the end of the stack name. ministack would truncate the logical ID, and drop the hyphen
+    after it. Policy patterns such as ``*-MaintenanceRole-*`` would then match nothing.
     """
     generate = parts.provisioners._physical_name
 
@@ -426,12 +435,12 @@ def _patch_name_truncation() -> None:
     parts.provisioners._physical_name = generate_truncated_name
 
 
-def _enable_long_polling_for_waiters() -> None:
-    """Delay a waiter's DescribeStacks until the stack operation has finished, up to MAX_LONG_POLL_SECONDS.
+def _install_long_polling_and_authorization() -> None:
+    """Patch ministack's CloudFormation API to authorize each request, and to use long polling for waiters.
 
-    sam's waiters poll every 15 seconds while its bucket is created, and every 30 seconds in `sam delete`, although
-    the operations are much faster here. All other clients get an immediate response. The patched handler also calls
-    `service_roles.authorize_request`.
+    A DescribeStacks call from a botocore waiter is delayed until the stack operation has finished, up to
+    MAX_LONG_POLL_SECONDS. sam's waiters poll every 15 seconds while its bucket is created, and every 30 seconds in
+    `sam delete`, although the operations are much faster here. All other clients get an immediate response.
     """
     handle = parts.cloudformation.handle_request
 
@@ -460,7 +469,10 @@ def _is_stack_in_progress(name_or_id: str) -> bool:
 
 
 def install_ec2(ec2: Ec2, control_dir: Path) -> None:
-    """Make CloudFormation and the EC2 API use the handlers in `ec2.py`, `nat.py` and `vpc.py`."""
+    """Patch ministack with the playground's own EC2 resource handlers and EC2 API actions.
+
+    They cover instances, network interfaces, security groups, subnets, NAT gateways and VPC endpoints.
+    """
     for resource_type, handler in ec2.build_resource_handlers().items():
         parts.provisioners._RESOURCE_HANDLERS[resource_type] = handler
         parts.provisioners._REPLACING_PROPERTIES[resource_type] = REPLACING_PROPERTIES[resource_type]
@@ -485,9 +497,9 @@ def install_hosted_zones() -> None:
 
 
 def limit_availability_zones(file: Path) -> None:
-    """Limit Fn::GetAZs to the number of availability zones in `file`, which can change at any time.
+    """Patch Fn::GetAZs to return no more availability zones than the number in `file`.
 
-    Without the file, there are three zones.
+    A test can change the file at any time. Without the file, there are three zones.
     """
     resolve = parts.templates._resolve_refs
 
@@ -501,7 +513,10 @@ def limit_availability_zones(file: Path) -> None:
 
 
 def limit_lambda_zones(control_dir: Path) -> None:
-    """Reject a new function that has a subnet in a zone where `not-offered` lists `lambda`."""
+    """Patch CloudFormation to reject a new Lambda function with a subnet in a zone that lacks Lambda.
+
+    A test lists such zones in the file `not-offered` in `control_dir`.
+    """
     handler = parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
     create = handler["create"]
 
@@ -515,7 +530,7 @@ def limit_lambda_zones(control_dir: Path) -> None:
     handler["create"] = create_if_offered
 
 
-def install_name_server(wrapper_path: Path, command_prefix: list[str]) -> None:
+def route_function_dns_to_vpc(wrapper_path: Path, command_prefix: list[str]) -> None:
     """Make the Lambda functions inside the VPC use the VPC's name server.
 
     A wrapper script is written to `wrapper_path`, and replaces the functions' Python. For a function in the VPC, it
@@ -537,9 +552,9 @@ def install_name_server(wrapper_path: Path, command_prefix: list[str]) -> None:
 
 
 def install_image_parameters(file: Path) -> None:
-    """Add the public image parameters of Debian and Ubuntu to SSM.
+    """Add the public SSM parameters that contain the AMI IDs of Debian and Ubuntu to ministack.
 
-    The JSON file `file` can point them at other images at any time.
+    A test can override the AMI IDs at any time in the JSON file `file`.
     """
     look_up = parts.ssm._public_parameter
     public_images = parts.ssm._PUBLIC_AMI_PARAMETERS
@@ -558,7 +573,10 @@ def install_image_parameters(file: Path) -> None:
 
 
 def show_ssm_parameter_names() -> None:
-    """Make DescribeStacks show the name of an SSM parameter that a stack was given, and its value as ResolvedValue."""
+    """Patch DescribeStacks to report stack parameters that refer to SSM parameters as AWS does.
+
+    ParameterValue contains the name of the SSM parameter, and ResolvedValue contains its value.
+    """
     actions = parts.handlers._ACTION_HANDLERS
     describe = actions["DescribeStacks"]
 
@@ -578,7 +596,10 @@ def show_ssm_parameter_names() -> None:
 
 
 def _add_resolved_values(body: bytes, stack: Record) -> bytes:
-    """Add the values that the stack's SSM parameters had at its last update to a DescribeStacks response."""
+    """Add a ResolvedValue element for each SSM parameter of a stack to a DescribeStacks response.
+
+    Each element contains the value that the SSM parameter had at the stack's last update.
+    """
     before, identity, rest = body.partition(f"<StackId>{stack['StackId']}</StackId>".encode())
     for name, parameter in stack.get("_resolved_params", {}).items():
         if "SsmName" in parameter:
@@ -594,9 +615,10 @@ def get_log_group_name(config: Record) -> str:
 
 
 def write_log_line(worker: Any, line: str) -> None:
-    """Write a line to a function's log group immediately, whereas ministack waits until the function returns.
+    """Append a line to a Lambda function's CloudWatch log group, and record any metrics embedded in the line.
 
-    The line is dropped if the log group does not exist, because no role of this project may create log groups.
+    The line is written immediately, whereas ministack would wait until the function returns. The line is dropped if
+    the log group does not exist, because no role of this project may create log groups.
     """
     logs, (region, account) = parts.cloudwatch_logs, worker.config["FunctionArn"].split(":")[3:5]
     if group := logs._log_groups._data.get((account, region, get_log_group_name(worker.config))):
@@ -614,8 +636,8 @@ def write_log_line(worker: Any, line: str) -> None:
             alarms.record_embedded_metrics(line)
 
 
-def install_function_log(file: Path) -> None:
-    """Stream the output and the logs of all functions to a file and to their log groups."""
+def install_function_log_streaming(file: Path) -> None:
+    """Patch ministack to stream the output of all Lambda functions to a file and to their log groups."""
     runtime = parts.lambda_runtime
     runtime._PYTHON_WORKER_SCRIPT = LOGGING_SETUP_CODE + END_OF_LOG_SETUP_CODE + runtime._PYTHON_WORKER_SCRIPT
 
@@ -633,7 +655,10 @@ def install_function_log(file: Path) -> None:
         lines.put(END_OF_LOG_MARKER)
 
     def collect_invocation_log(worker: Any) -> str:
-        """Return the log of the current invocation. ministack itself waits only 50 ms for the first line."""
+        """Wait for the remaining log lines of the current invocation, and return its whole log.
+
+        ministack itself would wait only 50 ms for the first line.
+        """
         output: list[str] = []
         with contextlib.suppress(queue.Empty):
             while (line := worker._stderr_queue.get(timeout=LOG_LINE_TIMEOUT_SECONDS)) != END_OF_LOG_MARKER:
@@ -644,11 +669,11 @@ def install_function_log(file: Path) -> None:
     runtime.Worker._drain_stderr_bounded = collect_invocation_log
 
 
-def install_worker_retirement() -> None:
-    """Stop the processes of an updated or deleted function once their invocations finish, as AWS does.
+def install_graceful_worker_shutdown() -> None:
+    """Patch ministack to stop the processes of an updated or deleted Lambda function as soon as they are idle.
 
-    ministack would abort a running invocation on an update. It would also never stop the process of a function that
-    a stack deletes, which leaks 90 MB.
+    AWS also lets running invocations finish. ministack would abort a running invocation on an update. It would also
+    never stop the process of a function that a stack deletes, which leaks 90 MB.
     """
     runtime, handler = parts.lambda_runtime, parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
     delete, release, retiring_workers = handler["delete"], parts.lambda_svc.release_worker, set[Any]()
@@ -677,11 +702,11 @@ def install_worker_retirement() -> None:
     parts.lambda_svc.invalidate_worker, parts.lambda_svc.release_worker = retire_workers, release_or_kill
 
 
-def restrict_function_networks(cold_start_file: Path) -> None:
-    """Restrict each function to the networks that it could reach on AWS, and give it a session token.
+def install_function_networks_and_tokens(cold_start_file: Path) -> None:
+    """Patch ministack to give each Lambda function a session token, and the network access that it has on AWS.
 
-    The function gets a new process whenever either of these changes. A function that is listed in `cold_start_file`
-    gets a new process for every event.
+    A function gets a new process whenever its token or its network access changes. A function that is listed in
+    `cold_start_file` gets a new process for every event.
     """
     worker = parts.lambda_runtime.Worker
     spawn, invoke = worker._spawn, worker.invoke
@@ -722,8 +747,11 @@ def restrict_function_networks(cold_start_file: Path) -> None:
     worker._spawn, worker.invoke = spawn_with_environment, invoke_with_current_environment
 
 
-def report_exception_types() -> None:
-    """Report a function's exception class as its errorType, as AWS does. ministack uses one type for all."""
+def patch_lambda_error_types() -> None:
+    """Patch ministack to report the exception class of a failed Lambda function as its errorType.
+
+    AWS does the same. ministack would report one type for all exceptions.
+    """
     runtime, execute = parts.lambda_runtime, parts.lambda_svc._execute_function_warm
     runtime._PYTHON_WORKER_SCRIPT = runtime._PYTHON_WORKER_SCRIPT.replace(
         '"error": str(e), "trace"', '"error": type(e).__name__ + chr(0) + str(e), "trace"'
@@ -739,11 +767,14 @@ def report_exception_types() -> None:
 
 
 def accept_session_tokens() -> None:
-    """Make S3 accept presigned URLs that carry a function's session token, which ministack never issued."""
+    """Patch ministack to accept the session tokens that the playground gives to Lambda functions.
+
+    Otherwise, S3 would reject the functions' presigned URLs, because ministack has not issued these tokens.
+    """
     validate = parts.iam_evaluator._validate_session_token
 
     def validate_token(expected: str | None, supplied: object) -> Any:
-        return None if function_environment.find_role(str(supplied)) else validate(expected, supplied)
+        return None if function_environment.find_role_arn(str(supplied)) else validate(expected, supplied)
 
     parts.iam_evaluator._validate_session_token = validate_token
 
@@ -787,10 +818,11 @@ def enforce_kms_key_state() -> None:
     )
 
 
-def keep_log_groups_deleted() -> None:
-    """Stop ministack from recreating a deleted log group, and let it write only Lambda's own log lines.
+def prevent_log_group_recreation() -> None:
+    """Patch ministack, so that a Lambda invocation does not recreate a deleted log group.
 
-    ``write_log_line`` writes the function's output.
+    The patch also removes the function's output from what ministack logs, because ``write_log_line`` has already
+    written that output.
     """
     write = parts.lambda_svc._emit_lambda_logs
 

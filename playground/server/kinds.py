@@ -39,7 +39,10 @@ class PendingUpdate(Protocol):
     """The remainder of a nested stack's update, which waits until the whole update has succeeded or failed."""
 
     def roll_back(self) -> None:
-        """Restore the old resources, but keep the new ones until `clean_up` deletes them."""
+        """Restore the old resources of the nested stack.
+
+        The new resources continue to exist until `clean_up` deletes them.
+        """
 
     def clean_up(self) -> None:
         """Delete the old resources after an update, or the new ones after a rollback."""
@@ -204,9 +207,10 @@ class Function(MinistackHandler):
         return result
 
     def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:
-        """Update the function. If it leaves a security group, its interfaces in that group are deleted later.
+        """Update a Lambda function, and record the security groups that it no longer uses.
 
-        Raise Failed if the function or its new code has been deleted outside CloudFormation.
+        Lambda deletes the function's network interfaces in those groups later. Raise Failed if the function or its
+        new code has been deleted outside CloudFormation.
         """
         if (name := old["PhysicalResourceId"]) not in parts.lambda_svc._functions:
             raise Failed(f"Function not found: {name} (Service: Lambda, Status Code: 404)")
@@ -221,7 +225,7 @@ class Function(MinistackHandler):
         _store_vpc_config(request, old["PhysicalResourceId"])
         result = super().update(request, old, old_properties)
         _store_vpc_config(request, result.physical_id)
-        self._record_left_groups(
+        self._record_pending_interface_cleanup(
             request, {*_get_security_groups(old_properties)} - {*_get_security_groups(request.properties)}
         )
         return result
@@ -229,10 +233,13 @@ class Function(MinistackHandler):
     def delete(self, request: ResourceRequest, physical: str) -> None:
         """Delete the function. Its network interfaces are deleted later."""
         super().delete(request, physical)
-        self._record_left_groups(request, _get_security_groups(request.properties))
+        self._record_pending_interface_cleanup(request, _get_security_groups(request.properties))
 
-    def _record_left_groups(self, request: ResourceRequest, groups: Iterable[str]) -> None:
-        """Record which role Lambda needs to delete the function's network interfaces in these security groups."""
+    def _record_pending_interface_cleanup(self, request: ResourceRequest, groups: Iterable[str]) -> None:
+        """Record that Lambda has yet to delete a function's network interfaces in these security groups.
+
+        The function's role is stored for each group, because Lambda needs that role for the deletion.
+        """
         self.cleanup_role_by_group |= dict.fromkeys(groups, request.properties["Role"].rpartition("/")[2])
 
 
@@ -318,7 +325,10 @@ class KmsKeyHandler(MinistackHandler):
         return super().update(request, old, old_properties)
 
     def delete(self, request: ResourceRequest, physical: str) -> None:
-        """Schedule the key's deletion, and mark it so that ``hooks.enforce_kms_key_state`` still accepts it."""
+        """Schedule the deletion of a KMS key, but keep the key usable for S3.
+
+        The key gets a marker that exempts it from ``hooks.enforce_kms_key_state``.
+        """
         (parts.kms._resolve_key(physical) or {})["_left"] = True
         super().delete(request, physical)
 
@@ -389,7 +399,10 @@ class HandlerRegistry:
         self._nested_handler: ResourceHandler = self._default_handler
 
     def register_nested_handler(self, handler: ResourceHandler) -> None:
-        """Register the handler for nested stacks, which is created later because it needs this registry."""
+        """Register the handler for nested stacks.
+
+        This handler cannot be passed to the constructor, because the handler itself needs the registry.
+        """
         self._nested_handler = handler
 
     def get_handler(self, resource_type: str) -> ResourceHandler:
@@ -408,9 +421,9 @@ class HandlerRegistry:
 def record_operation(
     request: ResourceRequest, operation: str, physical_id: str = ""
 ) -> Iterator[dict[str, str]]:
-    """Record the start of a resource operation in the journal, and later its end or its failure.
+    """Write to the journal when a resource operation begins, and when it ends or fails.
 
-    The caller can set the physical ID in the yielded dictionary as soon as it is known.
+    The caller can set the key `physical` in the yielded dictionary as soon as the physical ID is known.
     """
     journal_fields = {"physical": physical_id}
 
@@ -437,7 +450,10 @@ def record_operation(
 
 
 def _store_vpc_config(request: ResourceRequest, function_name: str) -> None:
-    """Store a function's VpcConfig, which ministack drops. If the properties have none, keep the old one."""
+    """Copy the VpcConfig property to ministack's record of a Lambda function.
+
+    ministack itself drops this property. If the request has no VpcConfig, the stored one is kept.
+    """
     if vpc_config := request.properties.get("VpcConfig"):
         parts.lambda_svc._functions[function_name]["config"]["VpcConfig"] = vpc_config
 
@@ -453,7 +469,10 @@ def _get_security_groups(properties: Record) -> list[str]:
 
 
 def _key_policy_allows(policy: Record, action: str) -> bool:
-    """Return whether a key policy delegates an action to the account's IAM policies."""
+    """Return whether a KMS key policy allows an action for the root principal of an account.
+
+    Such a statement delegates the decision to the account's IAM policies.
+    """
     allowed = [
         statement["Action"]
         for statement in policy["Statement"]

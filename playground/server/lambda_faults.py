@@ -31,7 +31,11 @@ class LambdaFaultMiddleware:
         self._app, self._control_dir = app, control_dir
 
     async def __call__(self, scope: dict[str, Any], receive: Any, send: Any) -> None:
-        """Inject a fault if a control file lists the invoked function, or else pass the request on."""
+        """Throttle a Lambda invocation or drop its response, if a test has requested that fault for the function.
+
+        All other requests are passed to the wrapped application. The context variable `is_synchronous` is set for
+        every request.
+        """
         match = INVOKE_PATH_PATTERN.fullmatch(scope.get("path", ""))
         is_event = (b"x-amz-invocation-type", b"Event") in scope.get("headers", ())
         is_synchronous.set(bool(match) and not is_event)
@@ -49,7 +53,7 @@ class LambdaFaultMiddleware:
             await self._app(scope, receive, send)
 
     def _consume_fault(self, file_name: str, function: str) -> bool:
-        """Remove one entry for the function from a control file, and return whether there was one."""
+        """Return whether a fault injection file lists a Lambda function, and remove one such entry if it does."""
         file = self._control_dir / file_name
         lines = file.read_text(encoding="utf-8").split() if file.exists() else []
         if function not in lines:

@@ -28,9 +28,13 @@ is_synchronous: ContextVar[bool] = ContextVar("is_synchronous", default=False)
 
 
 def install_quotas(control_dir: Path) -> None:
-    """Enforce the quotas from the control files, both in Lambda's API and for functions that a stack deploys."""
-    _limit_configuration(control_dir)
-    _limit_concurrency(control_dir)
+    """Patch ministack to enforce Lambda's memory and concurrency quotas.
+
+    The quotas are read from files in `control_dir`. They apply to Lambda's API and to the functions that a stack
+    deploys.
+    """
+    _enforce_memory_and_reservation_quotas(control_dir)
+    _enforce_concurrency_quota(control_dir)
 
 
 def _read_concurrency_quota(control_dir: Path) -> int:
@@ -38,7 +42,10 @@ def _read_concurrency_quota(control_dir: Path) -> int:
 
 
 def _find_quota_violation(control_dir: Path, name: str, configuration: Record) -> tuple[str, str] | None:
-    """Return AWS's error code and message if the account does not allow this configuration of a function."""
+    """Return AWS's error code and message if a function's memory or reserved concurrency exceeds the quota.
+
+    Return None if the configuration is allowed.
+    """
     max_memory = limits.read_control_number(control_dir, "lambda-memory", DEFAULT_MAX_MEMORY_MB)
     if int(configuration.get("MemorySize", 0)) > max_memory:
         message = (
@@ -60,8 +67,8 @@ def _find_quota_violation(control_dir: Path, name: str, configuration: Record) -
     return None
 
 
-def _limit_configuration(control_dir: Path) -> None:
-    """Reject the creation or update of a function whose memory or reserved concurrency exceeds the quota."""
+def _enforce_memory_and_reservation_quotas(control_dir: Path) -> None:
+    """Patch ministack to reject a Lambda function whose memory or reserved concurrency exceeds the quota."""
     service = parts.lambda_svc
     handler = parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
     create, update = handler["create"], handler["update"]
@@ -91,8 +98,11 @@ def _limit_configuration(control_dir: Path) -> None:
         setattr(service, action, guard_action(getattr(service, action)))
 
 
-def _limit_concurrency(control_dir: Path) -> None:
-    """Apply the concurrency quota, and retry throttled asynchronous events, which ministack would drop."""
+def _enforce_concurrency_quota(control_dir: Path) -> None:
+    """Patch ministack to throttle Lambda invocations that exceed the account's concurrency quota.
+
+    A throttled asynchronous event is retried with exponential backoff. ministack would drop the event.
+    """
     service = parts.lambda_svc
     execute, describe_account = service._execute_function, service._get_account_settings
 

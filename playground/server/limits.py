@@ -23,7 +23,10 @@ launch_lock = threading.Lock()
 
 
 def read_control_lines(control_dir: Path, file_name: str) -> list[str]:
-    """Return the lines of an account-wide control file, or an empty list if the file does not exist."""
+    """Return the lines of a control file, with which a test configures the whole simulated account.
+
+    Return an empty list if the file does not exist.
+    """
     try:
         return (control_dir / file_name).read_text(encoding="utf-8").splitlines()
     except FileNotFoundError:
@@ -36,7 +39,7 @@ def read_vcpu_quota(control_dir: Path) -> int:
 
 
 def read_control_number(control_dir: Path, file_name: str, default: int) -> int:
-    """Return the number in an account-wide control file, or the default if the file does not exist."""
+    """Return the number that a test has written to a file in `control_dir`, or `default` if there is none."""
     return int("".join(read_control_lines(control_dir, file_name)[:1]) or default)
 
 
@@ -58,7 +61,7 @@ def count_used_vcpus() -> int:
 
 
 def read_image_size(control_dir: Path, image: str) -> int:
-    """Return the size of an image's snapshot in GiB."""
+    """Return the size of an AMI's snapshot in GiB, which is the minimum size of an instance's root volume."""
     return int(
         dict(line.split() for line in read_control_lines(control_dir, "image-sizes") if line).get(
             image, DEFAULT_IMAGE_SIZE_GIB

@@ -24,9 +24,9 @@ ENDPOINT_FIELD_BY_FILTER = {
 
 
 def build_resource_handlers() -> dict[str, Record]:
-    """Return the CloudFormation handlers for each resource type, in ministack's format."""
+    """Return the CloudFormation handlers for Elastic IPs, NAT gateways and VPC endpoints, keyed by resource type."""
     return {
-        "AWS::EC2::EIP": {"create": allocate_address, "delete": release_address},
+        "AWS::EC2::EIP": {"create": allocate_elastic_ip, "delete": release_elastic_ip},
         "AWS::EC2::NatGateway": {"create": create_nat_gateway, "delete": delete_nat_gateway},
         "AWS::EC2::VPCEndpoint": {
             **parts.provisioners._RESOURCE_HANDLERS["AWS::EC2::VPCEndpoint"],
@@ -35,8 +35,11 @@ def build_resource_handlers() -> dict[str, Record]:
     }
 
 
-def allocate_address(_logical_id: str, _properties: Record, _stack: str) -> tuple[str, Record]:
-    """Allocate an Elastic IP address, which also serves as the physical ID."""
+def allocate_elastic_ip(_logical_id: str, _properties: Record, _stack: str) -> tuple[str, Record]:
+    """Allocate an Elastic IP address, and return its physical ID and its attributes for Fn::GetAtt.
+
+    The physical ID is the address itself.
+    """
     existing = set(ec2._addresses)
     ec2._allocate_address({})
     (allocation,) = set(ec2._addresses) - existing
@@ -44,7 +47,7 @@ def allocate_address(_logical_id: str, _properties: Record, _stack: str) -> tupl
     return address, {"PublicIp": address, "AllocationId": allocation}
 
 
-def release_address(physical: str, _properties: Record) -> None:
+def release_elastic_ip(physical: str, _properties: Record) -> None:
     """Release an Elastic IP address if it still exists."""
     for allocation in [name for name, address in ec2._addresses.items() if address["PublicIp"] == physical]:
         ec2._release_address({"AllocationId": [allocation]})
@@ -79,7 +82,11 @@ def create_vpc_endpoint(logical: str, properties: Record, stack: str) -> tuple[s
 def build_api_actions(
     original_actions: dict[str, Callable[[Parameters], Response]],
 ) -> dict[str, Callable[[Parameters], Response]]:
-    """Return the API actions that override ministack's own, which are passed as `original_actions`."""
+    """Return the handlers that replace ministack's EC2 API actions for VPC endpoints and for DeleteVpc.
+
+    `original_actions` contains ministack's own handlers. This function also patches ministack, so that
+    CloudFormation uses the new handler for DeleteVpc.
+    """
 
     def create_endpoint(parameters: Parameters) -> Response:
         tables = ec2._parse_member_list(parameters, "RouteTableId")

@@ -40,7 +40,7 @@ class Nested(ResourceHandler):
         child = Stack.find(old_record["PhysicalResourceId"], self._journal)
         if child is None or child.state.startswith("DELETE_"):
             return False
-        revision = _build_revision(request.properties)
+        revision = _load_stack_record_fields(request.properties)
         if any(child.record.get(key) != revision[key] for key in ("_template", "_resolved_params", "Tags")):
             return False
         return all(
@@ -50,7 +50,11 @@ class Nested(ResourceHandler):
         )
 
     def create(self, request: ResourceRequest) -> ResourceResult:
-        """Create the child stack. On failure, the child rolls itself back, and the parent's rollback deletes it."""
+        """Create a nested stack, and return its ARN and its outputs.
+
+        If the creation fails, roll the nested stack back and raise Failed. The rollback of the parent stack then
+        deletes the nested stack.
+        """
         child = self._register_child_stack(request)
         with record_operation(request, "create", child.id):
             deployment = Deployment(child, self._registry, None, CancellationToken(request.cancel))
@@ -63,9 +67,9 @@ class Nested(ResourceHandler):
             )
 
     def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:  # noqa: ARG002 - the child knows its old properties
-        """Update the child stack, and defer its cleanup until the parent's cleanup.
+        """Update a nested stack, and postpone its cleanup phase until that of the parent stack.
 
-        If the update fails, the child rolls back immediately.
+        If the update fails, roll the nested stack back immediately and raise Failed.
         """
         child = Stack.find(old["PhysicalResourceId"], self._journal)
         if child is None:
@@ -74,7 +78,7 @@ class Nested(ResourceHandler):
             raise Failed(f"Stack:{child.id} is in {child.state} state and can not be updated.")
         with record_operation(request, "update", child.id):
             previous = _copy_stack_state(child)
-            child.record.update(_build_revision(request.properties))
+            child.record.update(_load_stack_record_fields(request.properties))
             child.set_status("UPDATE_IN_PROGRESS")
             deployment = Deployment(child, self._registry, previous, CancellationToken(request.cancel))
             if deployment.apply_changes():
@@ -97,14 +101,14 @@ class Nested(ResourceHandler):
                 child,
                 self._registry,
                 revision.build_dependency_graph(),
-                lambda logical_id: revision.get_policy(logical_id, "DeletionPolicy"),
+                lambda logical_id: revision.get_retention_policy(logical_id, "DeletionPolicy"),
             ):
                 reason = child.record["StackStatusReason"]
                 raise Failed(f"Embedded stack {child.id} was not successfully deleted: {reason}")
 
     def _register_child_stack(self, request: ResourceRequest) -> Stack:
         """Register a new, empty child stack with a generated name, in the status CREATE_IN_PROGRESS."""
-        revision = _build_revision(request.properties)
+        revision = _load_stack_record_fields(request.properties)
         suffix_length = random.randint(*NAME_SUFFIX_LENGTH_RANGE)  # noqa: S311 - the suffix is not a secret
         suffix = "".join(random.choices(string.ascii_uppercase + string.digits, k=suffix_length))  # noqa: S311 - the suffix is not a secret
         name = f"{request.stack.name}-{request.logical_id}-{suffix}"
@@ -130,10 +134,11 @@ class Nested(ResourceHandler):
         return child
 
 
-def _build_revision(properties: Record) -> Record:
-    """Load a child's template, and return the fields of its stack record that follow from the properties.
+def _load_stack_record_fields(properties: Record) -> Record:
+    """Load the template of a nested stack, and return the template, parameters and tags for the stack's record.
 
-    Raise Failed or ValueError if the template or the parameters are invalid.
+    `properties` are those of the AWS::CloudFormation::Stack resource. Raise Failed or ValueError if the template or
+    the parameters are invalid.
     """
     body = _fetch_template_body(properties.get("TemplateURL", ""))
     provided = [
@@ -178,7 +183,7 @@ def _fetch_template_body(url: str) -> str:
 
 
 def _copy_stack_state(child: Stack) -> Record:
-    """Return a deep copy of a stack's resources and revision, which a rollback can restore."""
+    """Return a deep copy of a stack's resources, template, parameters, tags and outputs for a later rollback."""
     return {key: copy.deepcopy(child.record.get(key)) for key in ("_resources", *REVISION_KEYS)}
 
 

@@ -51,7 +51,10 @@ def _compile_empty_element_pattern(elements: Sequence[str]) -> re.Pattern[bytes]
 def _wrap_to_omit_elements(
     action: Action, pattern: re.Pattern[bytes], applies: Callable[[], bool] = lambda: True
 ) -> Action:
-    """Wrap an API action, so that the matching elements are removed from its responses while `applies` is true."""
+    """Wrap an API action, so that the XML elements that match `pattern` are removed from its responses.
+
+    The elements are removed only while `applies` returns True.
+    """
 
     def respond(parameters: dict[str, Any]) -> tuple[int, dict[str, str], bytes]:
         status, headers, body = action(parameters)

@@ -84,7 +84,11 @@ class Resolver:
         return response.to_wire(max_size=size_limit, prefer_truncation=True)
 
     def _look_up_records(self, name: str, record_type: str) -> tuple[list[tuple[int, str]], bool] | None:
-        """Return the records of a name and whether the name exists, or None if the query must be refused."""
+        """Return the DNS records of a name as pairs of TTL and value, and whether the name exists.
+
+        Return None if this server is not responsible for the name. While a test simulates custom name servers with
+        the file `company-dns`, all names in private zones are reported as missing.
+        """
         if name in self._addresses:
             return ([(60, self._addresses[name])] if record_type == "A" else []), True
         result = zones.look_up(name, record_type)

@@ -16,9 +16,9 @@ ec2 = parts.ec2
 
 
 def get_reachability(subnets: Iterable[str], *, public: bool = False) -> Reachability:
-    """Return the destinations that all of these subnets can reach.
+    """Return whether all of these subnets can reach S3, and whether all of them can reach the internet.
 
-    If `public` is set, the caller has a public address, so an internet gateway is sufficient.
+    Set `public` if the instance has a public IP address. An internet gateway is then sufficient.
     """
     tables = [_find_route_table(subnet) for subnet in subnets]
     internet = all(_has_nat_gateway(table) or (public and _has_internet_gateway(table)) for table in tables)

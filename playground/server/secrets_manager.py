@@ -17,7 +17,7 @@ VALUE_FIELDS = ("SecretString", "SecretBinary")
 
 
 def install_secret_actions() -> None:
-    """Replace ministack's CreateSecret and PutSecretValue."""
+    """Patch CreateSecret and PutSecretValue to treat names, deleted secrets and versions as AWS does."""
     service = parts.secretsmanager
     create, put = service._create_secret, service._put_secret_value
 

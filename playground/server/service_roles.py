@@ -46,12 +46,12 @@ _session_expiry_by_stack: dict[str, float] = {}
 
 
 def install_service_roles() -> None:
-    """Add support for service roles to ministack's API actions."""
+    """Patch ministack's CloudFormation API to validate, store and report the service role (RoleARN) of a stack."""
     actions = parts.handlers._ACTION_HANDLERS
     for name in ("CreateStack", "UpdateStack", "CreateChangeSet"):
         actions[name] = _wrap_to_store_role(actions[name])
     actions["ExecuteChangeSet"] = _wrap_to_transfer_role(actions["ExecuteChangeSet"])
-    actions["DescribeStacks"] = _wrap_to_report_role(actions["DescribeStacks"])
+    actions["DescribeStacks"] = _wrap_to_report_role_and_parents(actions["DescribeStacks"])
 
 
 def authorize_request(headers: Mapping[str, str], query: Mapping[str, list[str]]) -> Any:
@@ -82,9 +82,11 @@ def authorize_request(headers: Mapping[str, str], query: Mapping[str, list[str]]
 def check_resource_permissions(
     stack: Record, resource_type: str, operation: str, names: Mapping[str, str]
 ) -> str:
-    """Return why CloudFormation may not create, update or delete a resource, or an empty string if it may.
+    """Return the error message if CloudFormation lacks permission to create, update or delete a resource.
 
-    ``names`` contains the resource's string properties, and its ``name``.
+    Return an empty string if the operation is allowed. If the stack has a service role, the role's policies are
+    evaluated. Otherwise, the operation is allowed until the caller's session expires. ``names`` contains the
+    resource's string properties, and its ``name``.
     """
     root_stack = _find_stack_record(str(stack.get("RootId", stack["StackId"]))) or stack
     service = resource_type.split("::")[1] if resource_type.startswith("AWS::") else "Lambda"
@@ -191,7 +193,7 @@ def _wrap_to_transfer_role(action: Callable[[Record], Any]) -> Callable[[Record]
     return wrapper
 
 
-def _wrap_to_report_role(action: Callable[[Record], Any]) -> Callable[[Record], Any]:
+def _wrap_to_report_role_and_parents(action: Callable[[Record], Any]) -> Callable[[Record], Any]:
     """Wrap DescribeStacks, so that its response includes each stack's RoleARN, ParentId and RootId."""
 
     def wrapper(parameters: Record) -> Any:

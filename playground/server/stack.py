@@ -143,18 +143,21 @@ class Revision:
         if old is None or resolved != old["Properties"]:
             resolved, values = parts.resolve_dynamic_references(properties, previous_values)
         secrets = (value for literal, value in values.items() if literal.startswith(SECRET_REFERENCE_PREFIX))
-        self._stack.journal.mask_secrets(secrets)
+        self._stack.journal.register_secrets(secrets)
         return resolved, values
 
     def add_stack_tags(self, logical_id: str, resource_type: str, properties: Record) -> Record:
-        """Return a resource's properties with the stack's tags added, as they are sent to the service."""
+        """Return a resource's properties with the stack's tags added.
+
+        CloudFormation sends the properties to the resource's service in this form.
+        """
         stack = self._stack
         tagged_properties: Record = parts.with_stack_tags(
             resource_type, properties, self.tags, stack.name, stack.id, logical_id
         )
         return tagged_properties
 
-    def get_policy(self, logical_id: str, attribute: str) -> str:
+    def get_retention_policy(self, logical_id: str, attribute: str) -> str:
         """Return a resource's DeletionPolicy or UpdateReplacePolicy, whichever `attribute` names.
 
         The value is Delete, Retain, RetainExceptOnCreate or Snapshot.
@@ -192,7 +195,10 @@ class Revision:
 
     @property
     def _resolution_arguments(self) -> tuple[Record, dict[str, bool], Record, str, str]:
-        """Return the positional arguments that ministack needs after the resources to resolve references."""
+        """Return the stack's parameters, conditions, mappings, name and ID.
+
+        ministack's functions take these arguments in this order to resolve references.
+        """
         mappings = self.template.get("Mappings", {})
         return self.parameters, self.conditions, mappings, self._stack.name, self._stack.id
 

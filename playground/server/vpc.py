@@ -64,7 +64,10 @@ def get_zone_id(zone: str) -> str:
 def build_api_actions(
     original_actions: dict[str, Callable[[Parameters], Response]], control_dir: Path
 ) -> dict[str, Callable[[Parameters], Response]]:
-    """Return the API actions that override ministack's own, which are passed as `original_actions`."""
+    """Return the handlers that replace ministack's DescribeSubnets and DescribeInstanceTypeOfferings.
+
+    `original_actions` contains ministack's own handlers.
+    """
 
     def describe_subnets(parameters: Parameters) -> Response:
         """Handle DescribeSubnets, with added support for the filter `availability-zone-id`."""
@@ -83,8 +86,11 @@ def build_api_actions(
             parameters | {f"SubnetId.{n}": [subnet] for n, subnet in enumerate(matching_ids, 1)}
         )
 
-    def describe_offerings(parameters: Parameters) -> Response:
-        """Handle DescribeInstanceTypeOfferings, and offer everything that `not-offered` does not list."""
+    def describe_instance_type_offerings(parameters: Parameters) -> Response:
+        """Handle DescribeInstanceTypeOfferings by offering every instance type in every zone.
+
+        A test can list exceptions in the control file `not-offered`.
+        """
         location_type = parameters.get("LocationType", ["region"])[0]
         filters = ec2._parse_filters(parameters)
         not_offered = limits.read_control_lines(control_dir, "not-offered")
@@ -113,7 +119,7 @@ def build_api_actions(
 
     return {
         "DescribeSubnets": describe_subnets,
-        "DescribeInstanceTypeOfferings": describe_offerings,
+        "DescribeInstanceTypeOfferings": describe_instance_type_offerings,
     }
 
 

@@ -35,14 +35,14 @@ _busy_until: dict[str, float] = {}
 
 
 def build_resource_handlers() -> dict[str, Record]:
-    """Return the CloudFormation handlers for each Route 53 resource type, in ministack's format.
+    """Return the CloudFormation handlers for hosted zones and record set groups, keyed by resource type.
 
-    This function also patches the Route 53 API, so that it rejects concurrent changes in the same way.
+    This function also patches the Route 53 API to reject a change while the zone is busy with another change.
     """
     change = route53._change_resource_record_sets
 
     def change_unless_busy(zone: str, body: bytes) -> Any:
-        if _check_busy_or_reserve(zone):
+        if _check_zone_busy_or_reserve(zone):
             return route53._error_response("PriorRequestNotComplete", BUSY_MESSAGE)
         return change(zone, body)
 
@@ -134,7 +134,7 @@ def _change_record_sets(zone: str, old_records: Iterable[Record], new_records: I
         raise ValueError(f"No hosted zone found with ID: {zone} (NoSuchHostedZone)")
     old_records, new_records = [*old_records], [*new_records]
     deadline = time.monotonic() + (WRITE_RETRY_SECONDS if new_records else DELETE_RETRY_SECONDS)
-    while _check_busy_or_reserve(zone):
+    while _check_zone_busy_or_reserve(zone):
         if time.monotonic() > deadline:
             raise ValueError(f"{BUSY_MESSAGE} (PriorRequestNotComplete)")
         time.sleep(CHANGE_DURATION_SECONDS / 4)
@@ -144,14 +144,14 @@ def _change_record_sets(zone: str, old_records: Iterable[Record], new_records: I
         records = [record for record in route53._records[zone] if route53._rs_key(record) not in removed_keys]
         for record in new_records:
             record["Name"] = record["Name"].lower()
-            if problem := _validate_record(record, records, apex):
+            if problem := _find_record_rejection_reason(record, records, apex):
                 raise ValueError(f"[{problem}] (InvalidChangeBatch)")
             records.append(record)
         route53._records[zone] = records
     time.sleep(CHANGE_DURATION_SECONDS)
 
 
-def _check_busy_or_reserve(zone: str) -> bool:
+def _check_zone_busy_or_reserve(zone: str) -> bool:
     """Return True if the zone is busy with another change. Otherwise, mark it as busy and return False."""
     with route53._lock:
         now = time.monotonic()
@@ -160,8 +160,11 @@ def _check_busy_or_reserve(zone: str) -> bool:
         return busy
 
 
-def _validate_record(new_record: Record, records: list[Record], apex: str) -> str:
-    """Return why Route 53 would reject a new record next to the existing ones, or an empty string."""
+def _find_record_rejection_reason(new_record: Record, records: list[Record], apex: str) -> str:
+    """Return the error message with which Route 53 would reject a new record, or an empty string if it is valid.
+
+    `records` are the existing records of the zone, and `apex` is the zone's name.
+    """
     name, record_type, identifier = new_record["Name"], new_record["Type"], new_record.get("SetIdentifier")
     record_set = f"RRSet with DNS name {name}, type {record_type}, SetIdentifier {identifier}"
     same_name = [record for record in records if record["Name"] == name]
@@ -197,9 +200,10 @@ def _validate_record(new_record: Record, records: list[Record], apex: str) -> st
 
 
 def look_up(name: str, record_type: str) -> tuple[list[tuple[int, str]], bool] | None:
-    """Return the matching records as pairs of TTL in seconds and value, and whether the name exists at all.
+    """Look up a DNS name in the private hosted zones, and return its records and whether the name exists.
 
-    Return None if no zone contains the name. A private zone only works in a VPC that has both DNS attributes
+    Each record is a pair of a TTL in seconds and a value. At most eight records are returned, in random order.
+    Return None if no zone contains the name. A private zone works only in a VPC that has both DNS attributes
     enabled (https://docs.aws.amazon.com/Route53/latest/DeveloperGuide/hosted-zone-private-considerations.html).
     """
     matching = [(apex, records) for apex, records in _zones() if f".{name}".endswith(f".{apex}")]

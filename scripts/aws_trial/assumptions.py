@@ -162,8 +162,8 @@ def _check_function_permissions(facts: TrialObservations) -> CheckResult | None:
     return (not facts.access_denials, "; ".join(facts.access_denials) or "no log reports a denial")
 
 
-def _check_dns_changes(facts: TrialObservations) -> CheckResult | None:
-    """Check that Route 53 accepted the records of several members, each within its function's timeout."""
+def _check_dns_changes_succeeded(facts: TrialObservations) -> CheckResult | None:
+    """Check that no change to a member's DNS records failed, and report how long the slowest change took."""
     dns_events = [event for event in facts.events if event.resource_type == "Custom::EtcdNames"]
     refused = {event.reason for event in dns_events if event.status.endswith("_FAILED")}
     durations = _measure_change_durations(facts, {"Custom::EtcdNames"})
@@ -190,7 +190,7 @@ def _measure_change_durations(
     return durations
 
 
-def _check_expired_credentials_fail(facts: TrialObservations) -> CheckResult | None:
+def _check_stack_change_fails_after_credentials_expire(facts: TrialObservations) -> CheckResult | None:
     if facts.status_after_expiry is None:
         return None
     return (
@@ -199,7 +199,7 @@ def _check_expired_credentials_fail(facts: TrialObservations) -> CheckResult | N
     )
 
 
-def _check_noecho_output(facts: TrialObservations) -> CheckResult | None:
+def _check_output_shows_noecho_value(facts: TrialObservations) -> CheckResult | None:
     return (
         None
         if facts.noecho_output is None
@@ -208,7 +208,11 @@ def _check_noecho_output(facts: TrialObservations) -> CheckResult | None:
 
 
 def _make_instance_order_check(status: str, verb: str) -> Callable[[TrialObservations], CheckResult | None]:
-    """Return a check that no instance reached ``status`` while the ``Cluster`` resource was in progress."""
+    """Return a check that no EC2 instance reached ``status`` while CloudFormation was changing the etcd membership.
+
+    The membership changes while the resource ``Custom::EtcdCluster`` is in progress. ``verb`` describes the status
+    in the report.
+    """
 
     def check_order(facts: TrialObservations) -> CheckResult | None:
         cluster_status, overlaps = "", []
@@ -280,13 +284,13 @@ def _check_silent_alarm_did_not_fire(facts: TrialObservations) -> CheckResult | 
     return (not has_fired, "; ".join(reversed(facts.silent_alarm_history)) or "it did not change")
 
 
-def _check_type_change_rejected(facts: TrialObservations) -> CheckResult | None:
+def _check_resource_type_change_rejected(facts: TrialObservations) -> CheckResult | None:
     if facts.changed_with_type is None:
         return None
     return (not facts.changed_with_type, f"it changed {', '.join(facts.changed_with_type) or 'nothing'}")
 
 
-def _check_nested_stack_names(facts: TrialObservations) -> CheckResult | None:
+def _check_nested_stack_name_suffixes(facts: TrialObservations) -> CheckResult | None:
     nested = {
         event.physical_id
         for event in facts.events
@@ -328,7 +332,7 @@ def _check_quota_and_image_size(facts: TrialObservations) -> CheckResult | None:
     return (vcpus > 0 and 0 < gib <= DEFAULT_VOLUME_GIB, f"{vcpus} vCPUs; the image needs {gib} GiB")
 
 
-def _check_vcpu_usage(facts: TrialObservations) -> CheckResult | None:
+def _check_members_count_towards_vcpu_quota(facts: TrialObservations) -> CheckResult | None:
     if (usage := facts.usage) is None:
         return None
     is_counted = usage.by_cluster == MAX_MEMBERS * usage.per_instance
@@ -336,7 +340,7 @@ def _check_vcpu_usage(facts: TrialObservations) -> CheckResult | None:
     return (is_counted and usage.by_cluster + usage.by_others <= usage.quota, shown)
 
 
-def _check_concurrency(facts: TrialObservations) -> CheckResult | None:
+def _check_lambda_concurrency_sufficient(facts: TrialObservations) -> CheckResult | None:
     limit = facts.concurrency
     return None if limit is None else (limit >= MIN_CONCURRENCY, f"it allows {limit}")
 
@@ -345,7 +349,7 @@ def _check_response_contains(response: str | None, expected: str) -> CheckResult
     return None if response is None else (expected in response, response)
 
 
-def _check_empty_secret(facts: TrialObservations) -> CheckResult | None:
+def _check_empty_secret_unreadable_but_writable(facts: TrialObservations) -> CheckResult | None:
     if facts.empty_secret is None:
         return None
     read, written = facts.empty_secret
@@ -353,7 +357,7 @@ def _check_empty_secret(facts: TrialObservations) -> CheckResult | None:
     return (held, f"reading: {read}; writing: {written}")
 
 
-def _check_reused_secret_token(facts: TrialObservations) -> CheckResult | None:
+def _check_secret_request_token_not_reusable(facts: TrialObservations) -> CheckResult | None:
     if facts.reused_secret_token is None:
         return None
     is_version_id, response = facts.reused_secret_token
@@ -361,7 +365,7 @@ def _check_reused_secret_token(facts: TrialObservations) -> CheckResult | None:
     return (is_version_id and response.startswith("ResourceExistsException"), details)
 
 
-def _check_secret_scheduled_for_deletion(facts: TrialObservations) -> CheckResult | None:
+def _check_errors_mention_scheduled_secret_deletion(facts: TrialObservations) -> CheckResult | None:
     if facts.scheduled_secret is None:
         return None
     read, created = facts.scheduled_secret
@@ -372,13 +376,13 @@ def _check_secret_scheduled_for_deletion(facts: TrialObservations) -> CheckResul
     return (held, f"reading: {read}; creating: {created}")
 
 
-def _check_resolved_value(facts: TrialObservations) -> CheckResult | None:
+def _check_deleted_ssm_parameter_keeps_resolved_value(facts: TrialObservations) -> CheckResult | None:
     if facts.resolved_value is None:
         return None
     return (facts.resolved_value == PARAMETER_VALUE, f"it shows {facts.resolved_value or 'no value'}")
 
 
-def _check_invalid_parameters(facts: TrialObservations) -> CheckResult | None:
+def _check_only_deleted_ssm_parameter_is_invalid(facts: TrialObservations) -> CheckResult | None:
     if facts.invalid_parameters is None:
         return None
     deleted, public = ("invalid" if is_invalid else "valid" for is_invalid in facts.invalid_parameters)
@@ -388,25 +392,25 @@ def _check_invalid_parameters(facts: TrialObservations) -> CheckResult | None:
     )
 
 
-def _check_small_types_have_one_vcpu(facts: TrialObservations) -> CheckResult | None:
+def _check_small_instance_types_have_one_vcpu(facts: TrialObservations) -> CheckResult | None:
     counts = {name: vcpus for name, (vcpus, _) in facts.one_vcpu_types.items()}
     details = ", ".join(f"{name} has {vcpus}" for name, vcpus in counts.items())
     return (set(counts.values()) == {1}, details) if counts else None
 
 
-def _check_small_types_memory(facts: TrialObservations) -> CheckResult | None:
+def _check_small_instance_types_have_2_gib(facts: TrialObservations) -> CheckResult | None:
     sizes = {name: mib for name, (_, mib) in facts.one_vcpu_types.items()}
     details = ", ".join(f"{name} has {mib} MiB" for name, mib in sizes.items())
     return (set(sizes.values()) == {ONE_VCPU_MEMORY_MIB}, details) if sizes else None
 
 
-def _check_stack_name_tags(facts: TrialObservations) -> CheckResult | None:
+def _check_instances_tagged_with_nested_stack_name(facts: TrialObservations) -> CheckResult | None:
     tags = facts.stack_name_tags
     held = all(re.fullmatch(rf"{CLUSTER_STACK_NAME}-Member\d-\w+", tag) for tag in tags)
     return (held, ", ".join(tag or "no tag" for tag in tags)) if tags else None
 
 
-def _check_template_metadata(facts: TrialObservations) -> CheckResult | None:
+def _check_processed_template_keeps_metadata(facts: TrialObservations) -> CheckResult | None:
     if facts.template_metadata is None:
         return None
     revision = facts.template_metadata.get("ServiceRoleRevision")
@@ -421,21 +425,21 @@ def _check_snapshot_check_passes(facts: TrialObservations) -> CheckResult | None
     return (held, f"{facts.check_memory_mb} MB, exit status {status}: {output}")
 
 
-def _check_presigned_uploads(facts: TrialObservations) -> CheckResult | None:
+def _check_boundary_limits_presigned_uploads(facts: TrialObservations) -> CheckResult | None:
     if facts.presigned is None:
         return None
     inside, outside = facts.presigned
     return ((inside, outside) == ("200", "403"), f"{inside} inside the boundary, {outside} outside it")
 
 
-def _check_timeout_log(facts: TrialObservations) -> CheckResult | None:
+def _check_metric_filter_matches_lambda_timeout(facts: TrialObservations) -> CheckResult | None:
     if facts.timeout_log is None:
         return None
     matches, last_line = facts.timeout_log
     return (matches > 0, f"{matches} lines match; the last line is: {last_line}")
 
 
-def _check_resource_types(facts: TrialObservations) -> CheckResult | None:
+def _check_template_lists_cluster_resource_type(facts: TrialObservations) -> CheckResult | None:
     if facts.template_types is None:
         return None
     held = CLUSTER_RESOURCE_TYPE in facts.template_types and CLUSTER_RESOURCE_TYPE in (
@@ -444,7 +448,7 @@ def _check_resource_types(facts: TrialObservations) -> CheckResult | None:
     return (held, f"the summary {'has' if facts.resource_types else 'omits'} `ResourceTypes`")
 
 
-def _check_response_sizes(facts: TrialObservations) -> CheckResult | None:
+def _check_no_custom_resource_response_too_long(facts: TrialObservations) -> CheckResult | None:
     custom_events = [event for event in facts.events if event.resource_type.startswith("Custom::Etcd")]
     too_long = {event.logical_id for event in custom_events if "too long" in event.reason}
     return (not too_long, ", ".join(sorted(too_long)) or "none was too long") if custom_events else None
@@ -520,7 +524,10 @@ def _check_cold_start_time(facts: TrialObservations) -> CheckResult | None:
 def _check_list_is_empty(
     exceptions: Sequence[str] | None, empty_text: str = "no exception"
 ) -> CheckResult | None:
-    """Return a result that holds if there are no ``exceptions``, and that lists them if there are any."""
+    """Return a passing result if ``exceptions`` is empty, and a failing result that lists its entries otherwise.
+
+    Return None if ``exceptions`` is None, because the trial observed nothing.
+    """
     return None if exceptions is None else (not exceptions, ", ".join(exceptions) or empty_text)
 
 
@@ -528,40 +535,58 @@ Assumptions: TypeAlias = Mapping[str, Callable[[TrialObservations], CheckResult 
 ASSUMPTIONS: Assumptions = {
     "CloudFormation has all permissions with the service role": _check_service_role_permissions,
     "The functions have all permissions within their boundary": _check_function_permissions,
-    "Without a service role, a change fails when the credentials expire": _check_expired_credentials_fail,
-    "Route 53 accepts the names of several members within a minute": _check_dns_changes,
-    "An output shows the real value from a response with `NoEcho`": _check_noecho_output,
+    "Without a service role, a change fails when the credentials expire": (
+        _check_stack_change_fails_after_credentials_expire
+    ),
+    "Route 53 accepts the names of several members within a minute": _check_dns_changes_succeeded,
+    "An output shows the real value from a response with `NoEcho`": _check_output_shows_noecho_value,
     "CloudFormation deletes several nested stacks at the same time": _check_parallel_stack_deletion,
     "In a replacement, the old instance is deleted before its network interface": _check_instance_deletion_order,
     "EC2 still shows a terminated instance, and refuses to change its protection": _check_terminated_instances_visible,
-    "Each response of a function fits, with this account's session tokens": _check_response_sizes,
+    "Each response of a function fits, with this account's session tokens": _check_no_custom_resource_response_too_long,
     "AWS reports the vCPU quota, and the default image fits the default volume": _check_quota_and_image_size,
-    "The members count towards the quota of vCPUs that Service Quotas reports": _check_vcpu_usage,
-    f"Lambda reports the account's concurrent executions, and allows at least {MIN_CONCURRENCY}": _check_concurrency,
+    "The members count towards the quota of vCPUs that Service Quotas reports": _check_members_count_towards_vcpu_quota,
+    f"Lambda reports the account's concurrent executions, and allows at least {MIN_CONCURRENCY}": (
+        _check_lambda_concurrency_sufficient
+    ),
     "Lambda refuses too much memory with the message that `etcd-resize why` knows": lambda facts: (
         _check_response_contains(facts.memory_refusal, "'MemorySize' value failed to satisfy constraint")
     ),
     "CloudFormation refuses an update at once if its SSM parameter is deleted": lambda facts: (
         _check_response_contains(facts.parameter_refusal, "Unable to fetch parameters")
     ),
-    "A secret without a value is not found when it is read, and takes a first value": _check_empty_secret,
-    "A secret's `ClientRequestToken` becomes its `VersionId`, and cannot be reused": _check_reused_secret_token,
-    "Secrets Manager says so when a secret is scheduled for deletion": _check_secret_scheduled_for_deletion,
-    "DescribeStacks still shows the `ResolvedValue` of a deleted SSM parameter": _check_resolved_value,
-    "GetParameters lists a deleted parameter as invalid, but not a public one": _check_invalid_parameters,
-    "The processed template keeps `Metadata.EtcdResize`": _check_template_metadata,
-    "The instance types suggested for a low quota have one vCPU": _check_small_types_have_one_vcpu,
-    "The instance types suggested for a low quota have 2 GiB of memory": _check_small_types_memory,
-    "A member's instance is tagged with the name of its nested stack": _check_stack_name_tags,
+    "A secret without a value is not found when it is read, and takes a first value": (
+        _check_empty_secret_unreadable_but_writable
+    ),
+    "A secret's `ClientRequestToken` becomes its `VersionId`, and cannot be reused": (
+        _check_secret_request_token_not_reusable
+    ),
+    "Secrets Manager says so when a secret is scheduled for deletion": _check_errors_mention_scheduled_secret_deletion,
+    "DescribeStacks still shows the `ResolvedValue` of a deleted SSM parameter": (
+        _check_deleted_ssm_parameter_keeps_resolved_value
+    ),
+    "GetParameters lists a deleted parameter as invalid, but not a public one": (
+        _check_only_deleted_ssm_parameter_is_invalid
+    ),
+    "The processed template keeps `Metadata.EtcdResize`": _check_processed_template_keeps_metadata,
+    "The instance types suggested for a low quota have one vCPU": _check_small_instance_types_have_one_vcpu,
+    "The instance types suggested for a low quota have 2 GiB of memory": _check_small_instance_types_have_2_gib,
+    "A member's instance is tagged with the name of its nested stack": _check_instances_tagged_with_nested_stack_name,
     f"The snapshot check passes in Lambda with {NEW_CHECK_MEMORY_MB} MB": _check_snapshot_check_passes,
-    "A permissions boundary also limits presigned requests": _check_presigned_uploads,
-    "The metric filter of `FailedResizeAlarm` matches Lambda's report of a timeout": _check_timeout_log,
-    "The template's summary, or else the processed template, shows that a stack is a cluster": _check_resource_types,
+    "A permissions boundary also limits presigned requests": _check_boundary_limits_presigned_uploads,
+    "The metric filter of `FailedResizeAlarm` matches Lambda's report of a timeout": (
+        _check_metric_filter_matches_lambda_timeout
+    ),
+    "The template's summary, or else the processed template, shows that a stack is a cluster": (
+        _check_template_lists_cluster_resource_type
+    ),
     "EC2 omits the address, the subnet and the VPC of a terminated instance": lambda facts: (
         _check_list_is_empty(facts.retained_network_fields, "it omits all three")
     ),
     "`HealthSilentAlarm` does not fire while the stack is created": _check_silent_alarm_did_not_fire,
-    "CloudFormation refuses another type for a resource before it changes anything": _check_type_change_rejected,
+    "CloudFormation refuses another type for a resource before it changes anything": (
+        _check_resource_type_change_rejected
+    ),
     "Each service says that a deleted resource does not exist": lambda facts: _check_list_is_empty(
         facts.undetected_deletions
     ),
@@ -584,7 +609,7 @@ ASSUMPTIONS: Assumptions = {
         "DELETE_IN_PROGRESS", "terminated"
     ),
     "EC2 terminates an instance as soon as the function has lifted its protection": _check_no_deletion_failed,
-    "The name of a nested stack ends in 6 to 13 letters and digits": _check_nested_stack_names,
+    "The name of a nested stack ends in 6 to 13 letters and digits": _check_nested_stack_name_suffixes,
     f"The data are on an encrypted volume of {DEFAULT_VOLUME_GIB} GiB": _check_volume_size_and_encryption,
     "EC2 refuses to terminate the instance of a member": _check_termination_protection,
     "A client with a timeout and one retry sees no failed write, and no key is lost": _check_no_write_failed_or_lost,
@@ -600,9 +625,9 @@ PLAYGROUND_ASSUMPTIONS: Assumptions = {
     if check
     not in {
         _check_cold_start_time,
-        _check_expired_credentials_fail,
-        _check_timeout_log,
-        _check_small_types_memory,
+        _check_stack_change_fails_after_credentials_expire,
+        _check_metric_filter_matches_lambda_timeout,
+        _check_small_instance_types_have_2_gib,
     }
 }
 """The assumptions that the playground can check.
@@ -627,12 +652,16 @@ def evaluate_assumptions(facts: TrialObservations, assumptions: Assumptions) -> 
     return {
         assumption: check(facts)
         for assumption, check in assumptions.items()
-        if check != _check_expired_credentials_fail or facts.status_after_expiry is not None
+        if check != _check_stack_change_fails_after_credentials_expire
+        or facts.status_after_expiry is not None
     }
 
 
 def render_report(facts: TrialObservations, title: str, assumptions: Assumptions) -> str:
-    """Render the results as Markdown for an issue. Unconfirmed assumptions come first, and the rest is collapsed."""
+    """Render the trial's results as Markdown for a bug tracker.
+
+    The unconfirmed assumptions come first. The confirmed ones follow in a collapsed section.
+    """
     results = evaluate_assumptions(facts, assumptions)
     unconfirmed = list_unconfirmed_assumptions(facts, assumptions)
     held = [sentence for sentence in results if sentence not in unconfirmed]

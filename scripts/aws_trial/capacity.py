@@ -17,13 +17,14 @@ MIN_CONCURRENCY = 10
 
 
 def choose_instance_type(account: Account, stack: str) -> str:
-    """Return the default instance type, or one with a single vCPU if only that fits into the quota.
+    """Return the instance type for the trial's cluster, preferably the template's default.
 
-    Raise PlaygroundError if neither fits. If AWS does not report the quota, return the default.
+    If the default exceeds the account's vCPU quota, return a type with one vCPU. Raise PlaygroundError if neither
+    fits. If AWS does not report the quota, return the default.
     """
     defaults = release_template.get_parameter_defaults()
     default = defaults["InstanceType"]
-    demand = build_demand(default)
+    demand = build_peak_instance_demand(default)
     try:
         usage = quota.read_usage(account, stack, demand)
     except ClientError:
@@ -31,22 +32,23 @@ def choose_instance_type(account: Account, stack: str) -> str:
     if usage is None or quota.fits_into_quota(demand, usage):
         return default
     smaller = quota.find_one_vcpu_type(account, {**defaults, "SubnetIds": ""})
-    if smaller and usage.free >= MAX_MEMBERS:
+    if smaller and usage.free_vcpus >= MAX_MEMBERS:
         return smaller
     needed = MAX_MEMBERS * (1 if smaller else usage.per_instance)
     raise PlaygroundError(
-        f"The trial needs {needed} vCPUs, and this account's quota in {usage.region} has {usage.free} of {usage.quota}"
+        f"The trial needs {needed} vCPUs, and this account's quota in {usage.region}"
+        f" has {usage.free_vcpus} of {usage.quota}"
         f" left. Nothing was created. Raise EC2's quota {quota.QUOTA_CODE} in the Service Quotas console, or choose"
         " another region."
     )
 
 
-def build_demand(instance_type: str, previous_size: int = 0) -> quota.Demand:
-    """Describe the trial's largest cluster."""
+def build_peak_instance_demand(instance_type: str, previous_size: int = 0) -> quota.Demand:
+    """Return the type and number of the instances in the trial's largest cluster, for the vCPU quota check."""
     return quota.Demand(instance_type, MAX_MEMBERS, previous_size, ())
 
 
-def check_concurrency(account: Account) -> int | None:
+def check_lambda_concurrency_limit(account: Account) -> int | None:
     """Return Lambda's concurrency limit, or None if it is unknown. Raise PlaygroundError if it is too low."""
     limit: int | None = None
     with suppress(ClientError):

@@ -24,7 +24,7 @@ MEMORY_SIZES_MB = (3008, 10241)
 """Many new accounts refuse the first size. The second one is more than Lambda gives to an ordinary function."""
 
 
-def _describe_outcome(call: Callable[..., object], **arguments: object) -> str:
+def _call_and_describe_outcome(call: Callable[..., object], **arguments: object) -> str:
     """Make a call, and return ``ACCEPTED`` or the error's code and message."""
     try:
         call(**arguments)
@@ -34,9 +34,9 @@ def _describe_outcome(call: Callable[..., object], **arguments: object) -> str:
 
 
 def request_too_much_memory(lambda_: Any, function: str) -> str:
-    """Raise the function's memory until Lambda refuses, and return its response."""
+    """Increase a Lambda function's memory size until AWS refuses, and return the error, or else ``ACCEPTED``."""
     for size in MEMORY_SIZES_MB:
-        response = _describe_outcome(
+        response = _call_and_describe_outcome(
             lambda_.update_function_configuration, FunctionName=function, MemorySize=size
         )
         if response != ACCEPTED:
@@ -45,17 +45,17 @@ def request_too_much_memory(lambda_: Any, function: str) -> str:
     return ACCEPTED
 
 
-def fill_empty_secret(secrets: Any, name: str) -> tuple[str, str]:
-    """Create a secret without a value, and return the responses to reading it and to writing it. Then delete it."""
+def probe_secret_without_value(secrets: Any, name: str) -> tuple[str, str]:
+    """Create a temporary secret without a value, and return AWS's responses to reading it and to writing it."""
     arn = secrets.create_secret(Name=name)["ARN"]
     try:
-        read = _describe_outcome(secrets.get_secret_value, SecretId=arn)
-        return read, _describe_outcome(secrets.put_secret_value, SecretId=arn, SecretString="probe")
+        read = _call_and_describe_outcome(secrets.get_secret_value, SecretId=arn)
+        return read, _call_and_describe_outcome(secrets.put_secret_value, SecretId=arn, SecretString="probe")
     finally:
         secrets.delete_secret(SecretId=arn, ForceDeleteWithoutRecovery=True)
 
 
-def reuse_secret_token(secrets: Any, name: str) -> tuple[bool, str]:
+def probe_secret_request_token_reuse(secrets: Any, name: str) -> tuple[bool, str]:
     """Create a secret with a ClientRequestToken, write another value with the same token, and delete the secret.
 
     Return whether the token became the VersionId, and the response to the write.
@@ -63,7 +63,7 @@ def reuse_secret_token(secrets: Any, name: str) -> tuple[bool, str]:
     token = str(uuid.uuid4())
     arn = secrets.create_secret(Name=name, SecretString="first", ClientRequestToken=token)["ARN"]
     try:
-        outcome = _describe_outcome(
+        outcome = _call_and_describe_outcome(
             secrets.put_secret_value, SecretId=arn, SecretString="second", ClientRequestToken=token
         )
         return secrets.get_secret_value(SecretId=arn)["VersionId"] == token, outcome
@@ -71,7 +71,7 @@ def reuse_secret_token(secrets: Any, name: str) -> tuple[bool, str]:
         secrets.delete_secret(SecretId=arn, ForceDeleteWithoutRecovery=True)
 
 
-def use_secret_scheduled_for_deletion(secrets: Any, name: str) -> tuple[str, str]:
+def probe_secret_scheduled_for_deletion(secrets: Any, name: str) -> tuple[str, str]:
     """Schedule a new secret for deletion, and return the responses to reading it and to creating it again.
 
     The secret is deleted immediately afterwards.
@@ -79,8 +79,8 @@ def use_secret_scheduled_for_deletion(secrets: Any, name: str) -> tuple[str, str
     arn = secrets.create_secret(Name=name, SecretString="probe")["ARN"]
     try:
         secrets.delete_secret(SecretId=arn, RecoveryWindowInDays=7)
-        read = _describe_outcome(secrets.get_secret_value, SecretId=arn)
-        created = _describe_outcome(secrets.create_secret, Name=name, SecretString="probe")
+        read = _call_and_describe_outcome(secrets.get_secret_value, SecretId=arn)
+        created = _call_and_describe_outcome(secrets.create_secret, Name=name, SecretString="probe")
         secrets.restore_secret(SecretId=arn)
         return read, created
     finally:
@@ -99,15 +99,15 @@ def describe_instance_types(ec2: Any, names: Iterable[str]) -> dict[str, tuple[i
     return sizes
 
 
-def read_resolved_value(cloudformation: Any, stack: str) -> str:
+def read_resolved_ssm_parameter_value(cloudformation: Any, stack: str) -> str:
     """Return the ResolvedValue that DescribeStacks shows for the stack's SSM parameter, or an empty string."""
     (description,) = cloudformation.describe_stacks(StackName=stack)["Stacks"]
     parameters = {parameter["ParameterKey"]: parameter for parameter in description["Parameters"]}
     return str(parameters["Doomed"].get("ResolvedValue", ""))
 
 
-def find_invalid_parameters(ssm: Any, deleted: str, public: str) -> tuple[bool, bool]:
-    """Return whether GetParameters lists a deleted parameter, and a public one, under InvalidParameters."""
+def probe_ssm_reports_parameters_invalid(ssm: Any, deleted: str, public: str) -> tuple[bool, bool]:
+    """Return whether SSM's GetParameters reports the ``deleted`` and the ``public`` parameter as invalid, as a pair."""
 
     def is_invalid(name: str) -> bool:
         return name in ssm.get_parameters(Names=[name]).get("InvalidParameters", ())
@@ -115,8 +115,11 @@ def find_invalid_parameters(ssm: Any, deleted: str, public: str) -> tuple[bool, 
     return is_invalid(deleted), is_invalid(public)
 
 
-def upload_presigned(lambda_: Any, function: str, bucket: str) -> tuple[str, str]:
-    """Return S3's status for two presigned uploads: inside the function's permissions boundary, and outside it."""
+def probe_presigned_upload_statuses(lambda_: Any, function: str, bucket: str) -> tuple[str, str]:
+    """Have the Lambda function make two presigned S3 uploads, and return their HTTP statuses.
+
+    The function's permissions boundary allows the first object key, but not the second.
+    """
 
     def upload(key: str) -> str:
         event = {"upload": {"Bucket": bucket, "Key": key}}
@@ -126,8 +129,11 @@ def upload_presigned(lambda_: Any, function: str, bucket: str) -> tuple[str, str
     return upload("probes/inside"), upload("probes/outside")
 
 
-def match_timeout(lambda_: Any, logs: Any, function: str) -> tuple[int, str]:
-    """Let the function time out. Return how many log lines the stack's metric filter matches, and the last line."""
+def probe_metric_filter_on_lambda_timeout(lambda_: Any, logs: Any, function: str) -> tuple[int, str]:
+    """Make the Lambda function time out, and test its log against the metric filter for failures in watch.yaml.
+
+    Return the number of matching log lines, and the last line of the log.
+    """
     response = lambda_.invoke(FunctionName=function, Payload=json.dumps({"hang": True}), LogType="Tail")
     log = base64.b64decode(response.get("LogResult", "")).decode(errors="replace")
     lines = [line for line in log.splitlines() if line.strip()]
@@ -139,10 +145,12 @@ def match_timeout(lambda_: Any, logs: Any, function: str) -> tuple[int, str]:
     return len(tested.get("matches", ())), lines[-1]
 
 
-def update_without_parameter(cloudformation: Any, ssm: Any, stack: str, parameter: str) -> str:
-    """Delete the stack's SSM parameter, and return CloudFormation's response to an update that keeps it."""
+def probe_update_after_deleting_ssm_parameter(
+    cloudformation: Any, ssm: Any, stack: str, parameter: str
+) -> str:
+    """Delete an SSM parameter that the stack refers to, try a stack update, and return CloudFormation's response."""
     ssm.delete_parameter(Name=parameter)
-    return _describe_outcome(
+    return _call_and_describe_outcome(
         cloudformation.update_stack,
         StackName=stack,
         UsePreviousTemplate=True,

@@ -101,7 +101,7 @@ class Trial(StackReader):
         # The service role may read buckets whose names have this prefix.
         self._bucket = f"etcd-resize-{self.account}-{self.region}-trial"
         self._cli_account = Account(self.region)
-        self.facts.concurrency = capacity.check_concurrency(self._cli_account)
+        self.facts.concurrency = capacity.check_lambda_concurrency_limit(self._cli_account)
         self.instance_type = capacity.choose_instance_type(self._cli_account, CLUSTER_STACK_NAME)
         self._has_created_role = self._has_created_parameter = False
         self._new_upload_bucket = ""
@@ -146,7 +146,7 @@ class Trial(StackReader):
             self._has_created_role = service_roles.find_service_role(self._cli_account) is None
             role = service_roles.create_or_update_role(self._cli_account, [], self._echo)
         self._observe_quota_and_image_size()
-        self._start_expiry_stack()
+        self._start_credential_expiry_probe()
         with self._time_phase("probe AWS"):
             self.run_probes(self._bucket)
         with self._time_phase("create a cluster of one member"):
@@ -165,7 +165,7 @@ class Trial(StackReader):
                 {"Program": program, "VpcId": network["VpcId"], "SubnetIds": network["SubnetIds"]},
             )
             self.facts.noecho_output = self.get_outputs(CLIENT_STACK_NAME)["Secret"]
-        with self._write_in_background():
+        with self._write_keys_in_background():
             with self._time_phase("1 to 3 members"):
                 self._deploy_cluster_stack(ClusterSize="3")
             self._observe_instances()
@@ -184,17 +184,21 @@ class Trial(StackReader):
                 self.facts.copy_result = self._copy_snapshot_to_other_region(self.facts.snapshot)
             with self._time_phase("check a snapshot"):
                 self._run_snapshot_check()
-            self._measure_invocations()
+            self._measure_cold_and_warm_start_times()
             self._observe_alarm_history(self.get_physical_ids(CLUSTER_STACK_NAME)["Watch/HealthSilentAlarm"])
         with self._time_phase("change the type of a resource"):
             self._try_resource_type_change()
         self.facts.access_denials = self._find_logged_access_denials()
         with self._time_phase("delete resources, and repair"):
-            self._detect_and_repair_deletions(self._delete_resources_by_hand())
-        self._finish_expiry_stack()
+            self._detect_and_repair_deletions(self._delete_resources_outside_cloudformation())
+        self._finish_credential_expiry_probe()
 
     def run_probes(self, bucket: str) -> None:
-        """Create the stack ``PROBES_NAME``, and record AWS's responses. The probes write into ``bucket``."""
+        """Test the behaviours of AWS that need no cluster, and record the responses in ``facts``.
+
+        This creates an SSM parameter, temporary secrets and the stack of probes.yaml. The probes also write into
+        ``bucket``.
+        """
         lambda_, ssm, facts = self.client("lambda"), self.client("ssm"), self.facts
         ssm.put_parameter(Name=PROBES_NAME, Value=probes.PARAMETER_VALUE, Type="String")
         self._has_created_parameter = True
@@ -202,32 +206,34 @@ class Trial(StackReader):
         function = self.get_outputs(PROBES_NAME)["Probe"]
         # If AWS rejects a probe itself, the report marks its assumption as not observed.
         with suppress(ClientError):
-            facts.presigned = probes.upload_presigned(lambda_, function, bucket)
+            facts.presigned = probes.probe_presigned_upload_statuses(lambda_, function, bucket)
         # The name of a deleted secret stays reserved for a while, so each probe uses a new one.
         secrets, prefix = self.client("secretsmanager"), f"{PROBES_NAME}-{time.time_ns()}"
         with suppress(ClientError):
-            facts.empty_secret = probes.fill_empty_secret(secrets, f"{prefix}-empty")
+            facts.empty_secret = probes.probe_secret_without_value(secrets, f"{prefix}-empty")
         with suppress(ClientError):
-            facts.reused_secret_token = probes.reuse_secret_token(secrets, f"{prefix}-token")
+            facts.reused_secret_token = probes.probe_secret_request_token_reuse(secrets, f"{prefix}-token")
         with suppress(ClientError):
-            facts.scheduled_secret = probes.use_secret_scheduled_for_deletion(secrets, f"{prefix}-deleted")
+            facts.scheduled_secret = probes.probe_secret_scheduled_for_deletion(secrets, f"{prefix}-deleted")
         facts.one_vcpu_types = probes.describe_instance_types(
             self.client("ec2"), chain.from_iterable(ONE_VCPU_TYPES.values())
         )
         if self._is_aws:
             with suppress(ClientError):
-                facts.timeout_log = probes.match_timeout(lambda_, self.client("logs"), function)
+                facts.timeout_log = probes.probe_metric_filter_on_lambda_timeout(
+                    lambda_, self.client("logs"), function
+                )
         with suppress(ClientError):
             facts.memory_refusal = probes.request_too_much_memory(lambda_, function)
         with suppress(ClientError):
             cloudformation = self.client("cloudformation")
-            facts.parameter_refusal = probes.update_without_parameter(
+            facts.parameter_refusal = probes.probe_update_after_deleting_ssm_parameter(
                 cloudformation, ssm, PROBES_NAME, PROBES_NAME
             )
             # The following probes rely on the deletion of the SSM parameter by the previous one.
-            facts.resolved_value = probes.read_resolved_value(cloudformation, PROBES_NAME)
+            facts.resolved_value = probes.read_resolved_ssm_parameter_value(cloudformation, PROBES_NAME)
             public = release_files.load_template()["Parameters"]["ImageId"]["Default"]
-            facts.invalid_parameters = probes.find_invalid_parameters(ssm, PROBES_NAME, public)
+            facts.invalid_parameters = probes.probe_ssm_reports_parameters_invalid(ssm, PROBES_NAME, public)
 
     def _run_snapshot_check(self) -> None:
         """Record the memory size of the check function, and the result of ``etcd-resize snapshot --check``."""
@@ -242,7 +248,10 @@ class Trial(StackReader):
         self.facts.snapshot_check = status, output.getvalue()
 
     def _copy_snapshot_to_other_region(self, snapshot: str) -> str:
-        """Copy a snapshot to another region as the Lambda function does. Return the region, or the error message."""
+        """Copy a snapshot to a temporary bucket in another region, with the code that the Lambda functions use.
+
+        Return the bucket's region, or the error message if the copy fails.
+        """
         region = next(name for name in ("eu-west-1", "us-east-2") if name != self.region)
         s3, name = self._session.client("s3", region_name=region), f"{self._bucket}-copies"
         s3.create_bucket(Bucket=name, CreateBucketConfiguration={"LocationConstraint": region})
@@ -297,7 +306,7 @@ class Trial(StackReader):
         )
 
     def _find_or_create_network(self) -> dict[str, str]:
-        """Return the parameters that scripts/vpc.sh prints for the default VPC, or for a new VPC if there is none."""
+        """Return the cluster's network parameters for the default VPC. Create a VPC if there is no default one."""
         default = {"Name": "is-default", "Values": ["true"]}
         vpc_arguments = []
         if not self.client("ec2").describe_vpcs(Filters=[default])["Vpcs"]:
@@ -338,7 +347,11 @@ class Trial(StackReader):
             raise PlaygroundError(f"The stack {stack} is in {status}. {self.get_failure_reason(stack)}")
 
     def _try_resource_type_change(self) -> None:
-        """Try to change one resource's type and another's property. CloudFormation should change neither."""
+        """Try a stack update that changes a resource's type, and record which resources CloudFormation updated.
+
+        The update also changes a property of another resource. CloudFormation should reject the update before it
+        changes either resource.
+        """
         template = CLIENT_TEMPLATE.read_text(encoding="utf-8")
         for old_text, new_text in {
             "AWS::CloudFormation::WaitConditionHandle": "AWS::SNS::Topic",
@@ -364,7 +377,7 @@ class Trial(StackReader):
             {event.logical_id for event in updated if event.resource_type != STACK_RESOURCE_TYPE}
         )
 
-    def _delete_resources_by_hand(self) -> list[str]:
+    def _delete_resources_outside_cloudformation(self) -> list[str]:
         """Delete some resources outside CloudFormation, and return their names.
 
         The stack can still be deleted without these resources.
@@ -401,7 +414,7 @@ class Trial(StackReader):
         return [layer, function, alarm, zone, log, physical_ids["Watch/FailedSteps"], key]
 
     def _detect_and_repair_deletions(self, deleted: Sequence[str]) -> None:
-        """Record whether the command detects the deleted resources, run its repair, and record the outcome."""
+        """Record whether the deleted resources are detected, run ``etcd-resize repair``, and record the outcome."""
 
         def list_problem_messages() -> list[str]:
             stack = get_cluster_stack(self._cli_account, CLUSTER_STACK_NAME)
@@ -437,8 +450,11 @@ class Trial(StackReader):
         ]
 
     @contextmanager
-    def _write_in_background(self) -> Iterator[None]:
-        """Let the client write keys during the ``with`` block, and count the keys afterwards."""
+    def _write_keys_in_background(self) -> Iterator[None]:
+        """Have the client Lambda function write keys to etcd continuously during the ``with`` block.
+
+        Record the failed writes and the slowest one, and afterwards the number of keys that etcd has.
+        """
         outputs = self.get_outputs(CLUSTER_STACK_NAME)
         bucket, _, folder = outputs["ClientBundleCommand"].partition("s3://")[2].split()[0].partition("/")
         names = ("client.pem", "client-key.pem", "ca.pem")
@@ -472,8 +488,11 @@ class Trial(StackReader):
 
     # --- CloudFormation without a service role, when the credentials expire ---
 
-    def _start_expiry_stack(self) -> None:
-        """Start creating a stack that waits for a signal, if the credentials will expire during the trial."""
+    def _start_credential_expiry_probe(self) -> None:
+        """Start creating a stack that pauses at a wait condition, to test CloudFormation with expired credentials.
+
+        Do nothing unless the current credentials will expire during the trial.
+        """
         remaining = self._cli_account.get_seconds_until_credentials_expire()
         if remaining is not None and remaining < SHORT_CREDENTIALS_SECONDS:
             self._credentials_expiry = time.monotonic() + remaining + POLL_INTERVAL_SECONDS
@@ -481,8 +500,12 @@ class Trial(StackReader):
                 StackName=EXPIRY_STACK_NAME, TemplateBody=EXPIRY_STACK_TEMPLATE
             )
 
-    def _finish_expiry_stack(self) -> None:
-        """Signal the expiry stack after the credentials have expired, and record the status of its last resource."""
+    def _finish_credential_expiry_probe(self) -> None:
+        """Wait until the credentials have expired, let the paused test stack continue, and record the outcome.
+
+        The outcome is the status of the resource that CloudFormation tries to create after the wait condition. Do
+        nothing if the probe was not started.
+        """
         if self._credentials_expiry is None:
             return
         with self._time_phase("change a stack after the credentials have expired"):
@@ -521,7 +544,7 @@ class Trial(StackReader):
             }
         return sorted(denials)
 
-    def _measure_invocations(self) -> None:
+    def _measure_cold_and_warm_start_times(self) -> None:
         """Record the response times of the proxy function for cold and warm starts."""
         members = ProxyClient(LambdaFunction(f"{CLUSTER_STACK_NAME}-etcd-inside").invoke, time)
 
@@ -584,7 +607,7 @@ class Trial(StackReader):
 
     def _observe_vcpu_usage(self) -> None:
         """Record the vCPU usage that the quota check computes while three members are running."""
-        demand = capacity.build_demand(self.instance_type, previous_size=capacity.MAX_MEMBERS)
+        demand = capacity.build_peak_instance_demand(self.instance_type, previous_size=capacity.MAX_MEMBERS)
         with suppress(ClientError):
             self.facts.usage = read_usage(self._cli_account, CLUSTER_STACK_NAME, demand)
 
@@ -684,7 +707,10 @@ class Trial(StackReader):
         return status
 
     def _is_resource_present(self, resource_type: str, physical_id: str) -> bool:
-        """Return whether a resource still exists, for the types that cost money or could surprise the user later."""
+        """Return whether a resource still exists in AWS.
+
+        Only the types that cost money or could surprise the user later are checked. For other types, return False.
+        """
         check_exists = self._existence_checks.get(resource_type)
         if not check_exists:
             return False

@@ -1,7 +1,9 @@
-"""Check that this checkout still has every name and value that earlier releases have promised.
+"""Check that this checkout keeps the public interface of earlier releases, which promised.txt lists.
+
+The interface consists of names and values such as template parameters, stack outputs and command line options.
 
     .venv/bin/python -m scripts.interface                              run the check
-    .venv/bin/python -m scripts.interface tests/releases/0.4.0.tar.gz  add the names of this release to promised.txt
+    .venv/bin/python -m scripts.interface tests/releases/0.4.0.tar.gz  add this release's interface to promised.txt
 
 Lines are never removed from promised.txt. To retire a name, append `` -> `` and its replacement to its line.
 """
@@ -20,16 +22,20 @@ PROMISED_FILE = Path(__file__).with_name("promised.txt")
 
 
 def parse_promised_names(text: str) -> dict[str, frozenset[str]]:
-    """Parse promised.txt into the names that must remain, each with the conditions under which a stack has it."""
+    """Parse promised.txt, which lists the parameters, outputs and other public names of earlier releases.
+
+    Return a mapping from each entry to the CloudFormation conditions under which a stack has it. Retired entries
+    are omitted.
+    """
     lines = [line for line in text.splitlines() if line and not line.startswith("#") and " -> " not in line]
     parts = [line.split(" if ") for line in lines]
     return {name: frozenset(conditions) for name, *conditions in parts}
 
 
-def find_broken_promises(
+def find_backward_incompatible_changes(
     promises: Mapping[str, frozenset[str]], checkout_files: files.FileContents
 ) -> Iterator[str]:
-    """Yield the promised names that a checkout breaks.
+    """Yield each entry of the public interface in which this checkout is incompatible with earlier releases.
 
     These are names that are missing or have a new condition, values that are now rejected, and newly required
     parameters or fields.
@@ -54,10 +60,11 @@ def find_broken_promises(
             yield name
 
 
-def list_new_promises(known_names: Collection[str], release: files.FileContents) -> Iterator[str]:
-    """Yield the lines that a release adds to promised.txt.
+def list_new_interface_entries(known_names: Collection[str], release: files.FileContents) -> Iterator[str]:
+    """Yield a line for promised.txt for each public name of a release that is not in ``known_names``.
 
-    Scripts and make targets are promised only if the release's documentation mentions them.
+    Public names are template parameters, outputs, command line options and the like. Scripts and make targets count
+    only if the release's documentation mentions them.
     """
     pages = "\n".join(text for path, text in release.items() if path.endswith(".md"))
     scripts = re.findall(r"\bsh (?:scripts/)?(\w+\.sh)", pages)
@@ -73,17 +80,23 @@ def list_new_promises(known_names: Collection[str], release: files.FileContents)
 
 
 def main(archives: list[str]) -> str | None:
-    """Add the names of the given release archives, and run the check. Return an error message, or None on success."""
+    """Check that this checkout keeps the public interface of earlier releases. Return an error message or None.
+
+    First, the parameters, outputs and other public names found inside the release ``archives`` are appended to
+    promised.txt.
+    """
     text = PROMISED_FILE.read_text(encoding="utf-8")
     for archive in map(Path, archives):
         known_names = {line.partition(" -> ")[0].partition(" if ")[0] for line in text.splitlines()}
         lines = [
             f"\n# {files.get_archive_version(archive)}",
-            *list_new_promises(known_names, files.read_archive_files(archive)),
+            *list_new_interface_entries(known_names, files.read_archive_files(archive)),
         ]
         text += "\n".join([*lines, ""])
         PROMISED_FILE.write_text(text, encoding="utf-8")
-    if problems := [*find_broken_promises(parse_promised_names(text), files.read_checkout_files())]:
+    if problems := [
+        *find_backward_incompatible_changes(parse_promised_names(text), files.read_checkout_files())
+    ]:
         advice = f"Restore these, or add ' -> ' and the replacement in {PROMISED_FILE.name}:"
         return "\n".join(["Earlier releases promise what this checkout lacks.", advice, *problems])
     return None

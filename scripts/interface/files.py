@@ -27,8 +27,8 @@ def list_release_archives() -> list[Path]:
     return sorted(archives, key=lambda path: [*map(int, get_archive_version(path).split("."))])
 
 
-def list_promised_archives() -> list[Path]:
-    """Return the archives of the releases whose whole interface must be preserved, which is all except 0.2.0."""
+def list_backward_compatible_release_archives() -> list[Path]:
+    """Return the archives of the releases with which this checkout must stay compatible: all except 0.2.0."""
     return list_release_archives()[1:]
 
 
@@ -45,7 +45,7 @@ def read_archive_files(archive: Path) -> dict[str, str]:
 
 
 def read_checkout_files() -> dict[str, str]:
-    """Return the current text of each file of this checkout that belongs to its interface, by path."""
+    """Return the text of each file in the checkout's top-level folder and in ``INTERFACE_FOLDERS``, by path."""
     paths = [*ROOT.glob("*"), *(path for folder in INTERFACE_FOLDERS for path in (ROOT / folder).rglob("*"))]
     return {
         path.relative_to(ROOT).as_posix(): path.read_text(encoding="utf-8")

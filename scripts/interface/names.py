@@ -46,14 +46,18 @@ NO_CONDITIONS: frozenset[str] = frozenset()
 
 
 def extract_interface_names(files: FileContents) -> dict[str, frozenset[str]]:
-    """Return all interface lines of a checkout or a release, each with its conditions."""
-    lines = [*_extract_function_names(files), *_extract_command_names(files)]
+    """Return the public names, such as parameters, outputs and options, that a checkout or a release defines.
+
+    Each key is a line like ``output template.yaml ClientEndpoints``. Its value holds the CloudFormation conditions
+    under which a stack has that name.
+    """
+    lines = [*_extract_lambda_interface_entries(files), *_extract_command_line_entries(files)]
     for path in files:
         if (
             re.fullmatch(r"(examples/)?[\w-]+\.yaml", path) and path != "watch.yaml"
         ):  # Only the main template nests watch.yaml.
-            lines += _extract_template_names(path, load_template(files, path))
-    return dict([*lines, *_extract_resource_names(files, MAIN_TEMPLATE_NAME, "", NO_CONDITIONS)])
+            lines += _extract_parameter_and_output_entries(path, load_template(files, path))
+    return dict([*lines, *_extract_resource_name_entries(files, MAIN_TEMPLATE_NAME, "", NO_CONDITIONS)])
 
 
 def is_value_accepted(parameter: Mapping[str, Any], value: str) -> bool:
@@ -67,8 +71,8 @@ def is_value_accepted(parameter: Mapping[str, Any], value: str) -> bool:
     return has_valid_length and bool(re.fullmatch(parameter.get("AllowedPattern", "(?s).*"), value, re.ASCII))
 
 
-def _extract_template_names(path: str, content: Mapping[str, Any]) -> InterfaceNames:
-    """Yield the lines for a template's outputs, and for its parameters with their defaults and limits."""
+def _extract_parameter_and_output_entries(path: str, content: Mapping[str, Any]) -> InterfaceNames:
+    """Yield the promised.txt entries for a template's outputs and parameters, including defaults and limits."""
     yield f"template {path} {path}", NO_CONDITIONS
     for name, output in content.get("Outputs", {}).items():
         yield f"output {path} {name}", _expand_condition(content, output)
@@ -84,10 +88,13 @@ def _extract_template_names(path: str, content: Mapping[str, Any]) -> InterfaceN
             yield f"value {path} {name}={value}", NO_CONDITIONS
 
 
-def _extract_resource_names(
+def _extract_resource_name_entries(
     files: FileContents, path: str, stack_prefix: str, outer_conditions: frozenset[str]
 ) -> InterfaceNames:
-    """Yield the lines for the logical IDs and physical names of resources, including those in nested stacks."""
+    """Yield the promised.txt entries for the logical IDs and physical names of a template's resources.
+
+    Only the types that users refer to are included, such as functions and alarms. Nested stacks are searched too.
+    """
     content = load_template(files, path)
     for logical_id, resource in content["Resources"].items():
         properties = resource.get("Properties", {})
@@ -104,7 +111,9 @@ def _extract_resource_names(
             if source["Type"] == "Schedule":  # SAM creates a rule for each schedule.
                 yield f"rule stack {stack_prefix}{logical_id}{event}", conditions
         if (nested := properties.get("TemplateURL")) in files:
-            yield from _extract_resource_names(files, nested, f"{stack_prefix}{logical_id}/", conditions)
+            yield from _extract_resource_name_entries(
+                files, nested, f"{stack_prefix}{logical_id}/", conditions
+            )
 
 
 def _expand_condition(content: Mapping[str, Any], definition: Mapping[str, Any]) -> frozenset[str]:
@@ -126,11 +135,11 @@ def _expand_condition(content: Mapping[str, Any], definition: Mapping[str, Any])
     )
 
 
-def _extract_function_names(files: FileContents) -> InterfaceNames:
-    """Return the lines for the metrics, report keys, S3 objects and stored fields of the Lambda functions.
+def _extract_lambda_interface_entries(files: FileContents) -> InterfaceNames:
+    """Return the promised.txt entries for the metrics, health report keys and S3 data of the Lambda functions.
 
-    The lines contain no file names, so that a definition may move to another module. The patterns also have the
-    function names of release 0.6 and earlier, because those releases are read in the same way.
+    The entries contain no file names, so that a definition may move to another module. The regular expressions also
+    match the function names of release 0.6 and earlier, because those releases are read in the same way.
     """
     modules = {path: text for path, text in files.items() if re.fullmatch(r"functions/.*\.py", path)}
     source = "\n".join(modules.values())
@@ -142,14 +151,17 @@ def _extract_function_names(files: FileContents) -> InterfaceNames:
             lines += [f"health functions {key}" for key in re.findall(r'(?m)^ {8}"(\w+)": ', text)]
         if "/aws/" in path:
             for record in re.findall(r"\b(?:from_dict|_read_record|restored|_record)\(([A-Z]\w+),", text):
-                lines += _extract_stored_fields(
+                lines += _extract_stored_field_entries(
                     f"{PROMISED_RECORD_NAMES.get(record, record)} ", record, records
                 )
     return ((line, NO_CONDITIONS) for line in lines)
 
 
 def _find_class_bodies(source: str) -> dict[str, str]:
-    """Return the source of each class by its name, with the JSON keys of ``json_keys`` in place of field names."""
+    """Return the source code of each class in a Python source text, by class name.
+
+    If a class has a ``@json_keys`` decorator, its field names are replaced with their JSON keys.
+    """
     bodies = {}
     pattern = r"(?ms)^(@json_keys\([^)]*\)\n@[^\n]*\n)?class (\w+)(.*?)(?=^\S|\Z)"
     for decorators, name, body in re.findall(pattern, source):
@@ -159,8 +171,11 @@ def _find_class_bodies(source: str) -> dict[str, str]:
     return bodies
 
 
-def _extract_stored_fields(path: str, record: str, records: Mapping[str, str]) -> Iterator[str]:
-    """Yield the lines for the fields of a stored dataclass and its nested dataclasses, whose class names may change."""
+def _extract_stored_field_entries(path: str, record: str, records: Mapping[str, str]) -> Iterator[str]:
+    """Yield the promised.txt entries for the fields of a dataclass that is stored as JSON, including nested fields.
+
+    The names of nested dataclasses are left out of the entries, so that those classes may be renamed.
+    """
     # promised.txt has the earlier name of this alias.
     body = records[record].replace(": ArchiveChecksums", ": Archives")
     for name, type_, default in re.findall(r"(?m)^ {4}(\w+): ([^=\n]+?)( = .*)?$", body):
@@ -169,11 +184,11 @@ def _extract_stored_fields(path: str, record: str, records: Mapping[str, str]) -
         if not default:
             yield f"required {path}{name}"
         for type_name in nested_records:
-            yield from _extract_stored_fields(f"{path}{name}.", type_name, records)
+            yield from _extract_stored_field_entries(f"{path}{name}.", type_name, records)
 
 
-def _extract_command_names(files: FileContents) -> InterfaceNames:
-    """Return the lines for make targets and variables, scripts, command line options and sam's defaults."""
+def _extract_command_line_entries(files: FileContents) -> InterfaceNames:
+    """Return the promised.txt entries for make targets and variables, scripts, command options and sam's defaults."""
     makefile = files["Makefile"]
     lines = [f"make target {name}" for name in re.findall(r"(?m)^([a-z][a-z-]*):", makefile)]
     lines += [f"make variable {name}" for name in re.findall(r"\b[A-Z_]+\b", makefile)]

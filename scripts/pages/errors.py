@@ -37,11 +37,14 @@ If the image needs more than `VolumeSize`, new members get a larger volume.
 
 def render_page(table: Iterable[Advice] = AWS_ERROR_ADVICE) -> str:
     """Return the Markdown of the page, with one table row for each piece of advice."""
-    return INTRODUCTION + "".join(f"{format_row(advice)}\n" for advice in table)
+    return INTRODUCTION + "".join(f"{format_advice_row(advice)}\n" for advice in table)
 
 
-def format_row(advice: Advice) -> str:
-    """Format advice as a table row. The command that ``etcd-resize status`` suggests first is set in bold."""
+def format_advice_row(advice: Advice) -> str:
+    """Format error patterns and their remedy as a row of a Markdown table.
+
+    If the remedy mentions ``advice.command``, that command is set in bold.
+    """
     patterns = ", ".join(f"`{pattern}`" for pattern in advice.patterns)
     remedy = advice.remedy
     if advice.command:

@@ -57,7 +57,11 @@ def render_page(lock_text: str) -> str:
 
 
 def _render_package_row(name: str, version: str) -> str:
-    """Return the table row of a package, after checking its installed version, its licence and its licence file."""
+    """Return the Markdown table row with a package's name, version and licence.
+
+    Raise UnknownLicenceError if this version is not installed, if its licence is unknown, or if it has no licence
+    file.
+    """
     try:
         package = metadata.metadata(name)
     except metadata.PackageNotFoundError as error:

@@ -76,7 +76,10 @@ def _render_row_cells(parameter: Mapping[str, Any]) -> str:
 
 
 def _describe_constraints(parameter: Mapping[str, Any], description: str) -> str:
-    """Return a sentence with the allowed values, unless ``description`` mentions them all, or else with the range."""
+    """Return a sentence that states a parameter's allowed values or its numeric range, or an empty string.
+
+    The allowed values are not repeated if ``description`` already mentions all of them.
+    """
     allowed = list(dict.fromkeys(str(value).lower() for value in parameter.get("AllowedValues", ())))
     if not all(re.search(rf"\b{re.escape(value)}\b", description) for value in allowed):
         return f"Values: {', '.join(f'`{value}`' for value in allowed)}."
@@ -86,9 +89,9 @@ def _describe_constraints(parameter: Mapping[str, Any], description: str) -> str
 
 
 def _merge_numbered_rows(rows: Mapping[str, str]) -> dict[str, str]:
-    """Return the cell with the parameter names for each distinct row.
+    """Merge the table rows of parameters that differ only in a number, such as Replace1 and Replace2.
 
-    Parameters whose rows differ only in their number, such as Replace1 and Replace2, share one row.
+    Return a mapping from the text of each remaining row to its first cell, which names the parameters.
     """
     names_by_row: dict[str, list[str]] = {}
     for name, row in rows.items():

@@ -59,18 +59,24 @@ MAX_LINE_LENGTH = 120
 
 
 def generate_role_template(templates: Mapping[str, Any], current_text: str) -> str:
-    """Return the text of role.yaml for these templates. Increment the revision if it differs from ``current_text``."""
+    """Return the text of role.yaml, with the permissions that the cluster's templates need.
+
+    If the result differs from ``current_text``, the role's revision number is incremented.
+    """
     revision = int(match[1]) if (match := REVISION_PATTERN.search(current_text)) else 1
-    same_revision_text = _fill_skeleton(templates, revision)
+    same_revision_text = _render_role_template(templates, revision)
     return (
         same_revision_text
         if same_revision_text == current_text or not match
-        else _fill_skeleton(templates, revision + 1)
+        else _render_role_template(templates, revision + 1)
     )
 
 
-def set_required_revision(template: str, role: str) -> str:
-    """Return the text of template.yaml, changed so that it requires the revision of this text of role.yaml."""
+def set_required_role_revision(template: str, role: str) -> str:
+    """Return the text of template.yaml with ``ServiceRoleRevision`` set to the revision in ``role``.
+
+    ``role`` is the text of role.yaml.
+    """
     (revision,) = REVISION_PATTERN.findall(role)
     return REQUIRED_REVISION_PATTERN.sub(revision, template)
 
@@ -87,22 +93,27 @@ def _load_template(path: Path) -> Any:
     return yaml.load(path.read_text(encoding="utf-8"), TemplateLoader)  # noqa: S506 - it is a safe loader
 
 
-def build_scopes(templates: Mapping[str, Any]) -> list[Scope]:
-    """Return a naming scope for each template of the cluster, and one for the nested stacks of the examples."""
+def build_template_scopes(templates: Mapping[str, Any]) -> list[Scope]:
+    """Return a ``Scope`` for each template of the cluster, which holds that template's resources and parameters.
+
+    One more scope holds the nested stacks of the example templates.
+    """
     main, watch, member = (
         {resource.name: resource for resource in iter_template_resources(templates[name])}
         for name in (MAIN_TEMPLATE_NAME, WATCH_TEMPLATE_NAME, MEMBER_TEMPLATE_NAME)
     )
     main_scope = Scope(main, {})
     parameters = main["Watch"].properties["Parameters"]
-    watch_scope = Scope(watch, {name: main_scope.build_pattern(value) for name, value in parameters.items()})
+    watch_scope = Scope(
+        watch, {name: main_scope.build_wildcard_pattern(value) for name, value in parameters.items()}
+    )
     examples = {name: Resource(name, "AWS::CloudFormation::Stack", {}) for name in EXAMPLE_NESTED_STACK_IDS}
     return [main_scope, watch_scope, Scope(member, {}), Scope(examples, {})]
 
 
-def _fill_skeleton(templates: Mapping[str, Any], revision: int) -> str:
+def _render_role_template(templates: Mapping[str, Any], revision: int) -> str:
     """Return role.yaml.in with the generated policies and the revision in place of its placeholders."""
-    all_scopes = build_scopes(templates)
+    all_scopes = build_template_scopes(templates)
     permissions = collect_required_permissions(all_scopes)
     cluster, functions = (
         build_service_role_statements(
@@ -161,7 +172,9 @@ def render_playground_permissions(templates: Mapping[str, Any]) -> str:
     return (
         json.dumps(
             group_permissions_by_type(
-                collect_required_permissions([*build_scopes(templates), Scope(example_resources, {})])
+                collect_required_permissions(
+                    [*build_template_scopes(templates), Scope(example_resources, {})]
+                )
             ),
             indent=1,
         )
@@ -241,11 +254,13 @@ def _find_iam_action(action: str) -> Mapping[str, Any] | None:
 
 
 def main() -> int:
-    """Write role.yaml and the playground's permissions.json, and return the exit status."""
+    """Write role.yaml and the playground's permissions.json, and set the role's revision in template.yaml."""
     current_text = ROLE_TEMPLATE_FILE.read_text(encoding="utf-8") if ROLE_TEMPLATE_FILE.exists() else ""
     role, template = generate_role_template(load_cluster_templates(), current_text), ROOT / MAIN_TEMPLATE_NAME
     ROLE_TEMPLATE_FILE.write_text(role, encoding="utf-8")
-    template.write_text(set_required_revision(template.read_text(encoding="utf-8"), role), encoding="utf-8")
+    template.write_text(
+        set_required_role_revision(template.read_text(encoding="utf-8"), role), encoding="utf-8"
+    )
     PLAYGROUND_PERMISSIONS_FILE.write_text(
         render_playground_permissions(load_cluster_templates()), encoding="utf-8"
     )

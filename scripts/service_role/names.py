@@ -47,43 +47,52 @@ class Scope:
     resources: Mapping[str, Resource]
     parameters: Mapping[str, str]
 
-    def resolve_ref(self, logical: str) -> str:
-        """Return a pattern for the value that ``Ref`` returns for a parameter or a resource."""
+    def build_wildcard_pattern_for_ref(self, logical: str) -> str:
+        """Return an IAM wildcard pattern that matches the value of a ``Ref`` to this parameter or resource."""
         if logical in self.parameters:
             return self.parameters[logical]
         return build_name_pattern(self.resources[logical], self) if logical in self.resources else "*"
 
-    def build_pattern(self, value: Any) -> str:
-        """Return an IAM pattern that matches everything that a template value can evaluate to."""
+    def build_wildcard_pattern(self, value: Any) -> str:
+        """Return an IAM wildcard pattern that matches the result of a template expression, such as an ``Fn::Sub``.
+
+        Of an ``Fn::If``, only the first branch is considered. An unsupported expression results in ``*``.
+        """
         match value:
             case str():
                 return value
             case {"Ref": str(logical)}:
-                return self.resolve_ref(logical)
+                return self.build_wildcard_pattern_for_ref(logical)
             case {"Fn::GetAtt": str(attribute)}:
-                return self._resolve_attribute(attribute)
+                return self._build_wildcard_pattern_for_getatt(attribute)
             case {"Fn::Sub": str(text)} | {"Fn::Sub": [str(text), _]}:
-                return re.sub(r"\*+", "*", re.sub(r"\$\{([^}]+)\}", self._resolve_sub_variable, text))
+                return re.sub(
+                    r"\*+", "*", re.sub(r"\$\{([^}]+)\}", self._build_wildcard_pattern_for_sub_variable, text)
+                )
             case {"Fn::If": [_, chosen, _]}:
-                return self.build_pattern(chosen)
+                return self.build_wildcard_pattern(chosen)
         return "*"
 
-    def _resolve_sub_variable(self, match: re.Match[str]) -> str:
+    def _build_wildcard_pattern_for_sub_variable(self, match: re.Match[str]) -> str:
         if match[1] in SHARED_PSEUDO_PARAMETERS:
             return match[0]
-        return self._resolve_attribute(match[1]) if "." in match[1] else self.resolve_ref(match[1])
+        return (
+            self._build_wildcard_pattern_for_getatt(match[1])
+            if "." in match[1]
+            else self.build_wildcard_pattern_for_ref(match[1])
+        )
 
-    def _resolve_attribute(self, attribute: str) -> str:
+    def _build_wildcard_pattern_for_getatt(self, attribute: str) -> str:
         logical_id, _, attribute_name = attribute.partition(".")
         resource = self.resources.get(logical_id)
         return build_arn_pattern(resource, self) if resource and attribute_name == "Arn" else "*"
 
 
 def build_name_pattern(resource: Resource, scope: Scope) -> str:
-    """Return a pattern for the physical name of a resource."""
+    """Return an IAM wildcard pattern that matches the physical name of a resource."""
     for key in NAME_PROPERTIES:
         if key in resource.properties:
-            return scope.build_pattern(resource.properties[key])
+            return scope.build_wildcard_pattern(resource.properties[key])
     if resource.type == "AWS::Lambda::LayerVersion":
         # SAM uses the logical ID as prefix, and the ARN ends with the version.
         return f"{resource.name}*"
@@ -96,7 +105,7 @@ def build_name_pattern(resource: Resource, scope: Scope) -> str:
 
 
 def build_arn_pattern(resource: Resource, scope: Scope) -> str:
-    """Return a pattern for the ARN of a resource, or * if its type is not in ``ARN_FORMATS``."""
+    """Return an IAM wildcard pattern that matches a resource's ARN, or ``*`` if its type is not in ``ARN_FORMATS``."""
     if resource.type not in ARN_FORMATS:
         return "*"
     return "arn:${AWS::Partition}:" + ARN_FORMATS[resource.type].replace(
@@ -115,5 +124,8 @@ def remove_redundant_patterns(patterns: Iterable[str]) -> tuple[str, ...]:
 
 
 def does_pattern_cover(pattern: str, text: str) -> bool:
-    """Return whether an IAM pattern matches a text, or matches everything that another pattern matches."""
+    """Return whether an IAM wildcard pattern matches ``text``.
+
+    If ``text`` is itself a pattern, a match means that ``pattern`` covers everything that ``text`` matches.
+    """
     return fnmatchcase(text, pattern.replace("[", "[[]"))

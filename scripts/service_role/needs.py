@@ -139,7 +139,10 @@ class RequiredPermission:
 
     @property
     def is_needed_for_create(self) -> bool:
-        """Return whether the create handler needs the action, in which case the resource may have no tags yet."""
+        """Return whether CloudFormation needs the action to create a resource.
+
+        A policy cannot limit such an action by tags, because the resource may have no tags yet.
+        """
         return "create" in self.handlers
 
 
@@ -193,7 +196,10 @@ def derive_required_permissions(
 def _derive_permissions_for_type(
     resource_type: str, same_type: Sequence[Resource], get_schema: Callable[[str], Mapping[str, Any]]
 ) -> Iterator[RequiredPermission]:
-    """Yield the permissions for the resources of one type, omitting those for properties that none of them sets."""
+    """Yield the IAM permissions that CloudFormation needs to manage the resources of one type.
+
+    A permission is omitted if it is needed only for a property that none of these resources sets.
+    """
     for pattern, actions in PERMISSIONS_WITHOUT_SCHEMA.items():
         if fnmatchcase(resource_type, pattern):
             yield from (RequiredPermission(resource_type, action, HANDLERS) for action in actions)

@@ -134,7 +134,11 @@ def build_service_role_statements(
 
 
 def group_permissions_by_type(permissions: Iterable[RequiredPermission]) -> dict[str, dict[str, Any]]:
-    """Return the actions that each handler of each type needs, and the type's ARN format, for the playground."""
+    """Group the IAM actions by resource type and by operation, for the playground's permissions.json.
+
+    The operations are ``create``, ``update`` and ``delete``. The entry of each type also has its ARN format, and
+    says whether CloudFormation tags it.
+    """
     entries: dict[str, dict[str, Any]] = {}
     for permission in sorted(permissions, key=lambda permission: (permission.type, permission.action)):
         if permission.action in EXCLUDED_ACTIONS or permission.action in FOREIGN_RESOURCES_BY_ACTION:
@@ -159,12 +163,12 @@ def build_boundary_statements(scopes: Iterable[Scope]) -> list[Statement]:
         for resource in scope.resources.values():
             for statement in _find_function_role_grants(resource, scope):
                 conditions = {
-                    operator: {key: _build_patterns(scope, value) for key, value in tests.items()}
+                    operator: {key: _build_wildcard_patterns(scope, value) for key, value in tests.items()}
                     for operator, tests in statement.get("Condition", {}).items()
                 }
                 builder.allow(
                     _ensure_list(statement["Action"]),
-                    _build_patterns(scope, statement["Resource"]),
+                    _build_wildcard_patterns(scope, statement["Resource"]),
                     _convert_to_string_like(conditions),
                 )
     return builder.build_statements()
@@ -192,12 +196,14 @@ def _find_allow_statements(value: Any) -> Iterator[Mapping[str, Any]]:
         yield from (statement for inner in value for statement in _find_allow_statements(inner))
 
 
-def _build_patterns(scope: Scope, value: Any) -> list[str]:
+def _build_wildcard_patterns(scope: Scope, value: Any) -> list[str]:
     """Return the IAM patterns for a value or a list of values, covering both branches of ``Fn::If``."""
     patterns = []
     for item in _ensure_list(value):
         branches = item["Fn::If"][1:] if isinstance(item, Mapping) and "Fn::If" in item else [item]
-        patterns += [scope.build_pattern(branch) for branch in branches if branch != {"Ref": "AWS::NoValue"}]
+        patterns += [
+            scope.build_wildcard_pattern(branch) for branch in branches if branch != {"Ref": "AWS::NoValue"}
+        ]
     return patterns
 
 

@@ -16,7 +16,7 @@ from etcd_resize.etcd.published import fetch_checksums
 def describe_checksum_mismatches(
     version: str, table: Mapping[str, str], published_checksums: Mapping[str, str]
 ) -> list[str]:
-    """Return a message for each architecture whose checksum in the table differs from the published one."""
+    """Return a message for each CPU architecture whose checksum in ``table`` differs from the published one."""
     return [
         f"{version} {architecture}: the table has {checksum},"
         f" the release {published_checksums.get(architecture, 'missing')}"
@@ -26,9 +26,10 @@ def describe_checksum_mismatches(
 
 
 def main(folder: str = releases.RELEASE_URL_TEMPLATE) -> int:
-    """Compare the checksums of all versions in the table, and return the exit status.
+    """Compare the checksums in ``etcd_resize.etcd.releases`` with those that etcd publishes, and print the results.
 
-    ``folder`` is the URL of a release's files, with the placeholder ``{version}``.
+    Return 0 if all checksums match, and 1 otherwise. ``folder`` is the URL of a release's files, with the
+    placeholder ``{version}``.
     """
     status = 0
     for version, table in releases.ARCHIVE_CHECKSUMS.items():

@@ -107,7 +107,7 @@ class LambdaRuntime:
         mounts = {
             build.function_folder: "/var/task",
             packages: "/opt/python",
-            tools.find_lambda_runtime(): "/var/runtime",
+            tools.find_lambda_runtime_dir(): "/var/runtime",
             certificate: "/certificate.crt",
         }
         self._command = [
@@ -242,7 +242,7 @@ def runtime(
     if lacking := rootfs.describe_missing_requirement():
         pytest.skip(lacking)
     try:
-        tools.find_lambda_runtime()
+        tools.find_lambda_runtime_dir()
     except tools.ToolMissing as reason:
         pytest.skip(str(reason))
     settings = {name: value for name, value in cloud.aws_variables.items() if name.startswith("AWS_")}

@@ -20,8 +20,8 @@ from bench.results import (
     SAM_COMMAND,
     SCRIPT_METHOD,
     STACK_METHOD,
-    summarize_commands,
-    summarize_growths,
+    summarize_command_measurements,
+    summarize_growth_measurements,
 )
 
 
@@ -35,9 +35,9 @@ def build_measurements(
 
 def test_medians_are_compared_so_an_outlier_is_ignored() -> None:
     script = build_measurements(SCRIPT_METHOD, (6, 0.3), (30, 0.3), (6, 0.3))
-    (row,) = summarize_growths([*script, *build_measurements(STACK_METHOD, (6.8, 0.2), (6.8, 0.2), (40, 3))])[
-        "growths"
-    ]
+    (row,) = summarize_growth_measurements(
+        [*script, *build_measurements(STACK_METHOD, (6.8, 0.2), (6.8, 0.2), (40, 3))]
+    )["growths"]
     assert (row["script_seconds"], row["stack_seconds"], row["reached"]) == (6, 6.8, True)
     assert (row["stack_write"], row["stack_longest_write"]) == (0.2, 3)
 
@@ -46,7 +46,7 @@ def test_medians_are_compared_so_an_outlier_is_ignored() -> None:
 def test_target_allows_slightly_slower_resize_but_no_slower_writes(
     *, stack: tuple[float, float], reached: bool
 ) -> None:
-    (row,) = summarize_growths(
+    (row,) = summarize_growth_measurements(
         [*build_measurements(SCRIPT_METHOD, (10, 0.5)), *build_measurements(STACK_METHOD, stack)]
     )["growths"]
     assert row["reached"] is reached
@@ -58,7 +58,7 @@ def test_results_replace_only_the_text_between_the_page_markers() -> None:
         *build_measurements(STACK_METHOD, (21, 0.4), megabytes=2000),
     ]
     page_lines = render_growth_table(
-        summarize_growths(growths) | {"day": "2026-12-20", "machine": "2 cores", "etcd": "3.6.17"}
+        summarize_growth_measurements(growths) | {"day": "2026-12-20", "machine": "2 cores", "etcd": "3.6.17"}
     )
     row = "| 2000 MB | 1 | 20.0 | **21.0** | 1.50 (at most 1.50) | **0.40** (at most 0.40) | yes |"
     assert row in page_lines
@@ -71,7 +71,7 @@ def test_results_replace_only_the_text_between_the_page_markers() -> None:
 
 @pytest.mark.parametrize(("seconds", "reached"), [(27, True), (27.2, False)])
 def test_command_benchmark_replaces_only_its_own_table(*, seconds: float, reached: bool) -> None:
-    commands = summarize_commands(
+    commands = summarize_command_measurements(
         [
             {"way": SAM_COMMAND, "seconds": seconds, "processor_seconds": 8},
             {"way": ETCD_RESIZE_COMMAND, "seconds": 20, "processor_seconds": 2},
@@ -79,7 +79,7 @@ def test_command_benchmark_replaces_only_its_own_table(*, seconds: float, reache
     )
     assert commands["reached"] is reached
     run_details = {"commands": commands, "day": "2026-12-20", "machine": "2 cores", "etcd": "3.6.17"}
-    ((marker, table),) = render_tables(summarize_growths([]) | run_details).items()
+    ((marker, table),) = render_tables(summarize_growth_measurements([]) | run_details).items()
     page = PAGE_FILE.read_text(encoding="utf-8")
     before, _, after = replace_between_markers(page, table, marker).partition(COMMAND_TABLE_MARKER)
     assert before == page.partition(COMMAND_TABLE_MARKER)[0] != page

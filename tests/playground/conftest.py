@@ -75,7 +75,7 @@ def cloud(playground: Playground) -> StackClient:
     }
     api.create_stack(StackName="provider", TemplateBody=json.dumps(template), Capabilities=["CAPABILITY_IAM"])
     cloud = StackClient(playground, "")
-    assert cloud.playground.wait_for_stack("provider") == "CREATE_COMPLETE"
+    assert cloud.playground.wait_for_stack_operation("provider") == "CREATE_COMPLETE"
     cloud.provider = playground.get_outputs("provider")["Arn"]
     return cloud
 

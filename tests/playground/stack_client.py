@@ -110,12 +110,12 @@ class StackClient:
         """Create a stack, wait until the operation ends, and return the stack's status."""
         arguments = _build_stack_arguments(template, {"Provider": self.provider, **parameters})
         self.cloudformation.create_stack(StackName=name, **arguments)
-        return self.playground.wait_for_stack(name)
+        return self.playground.wait_for_stack_operation(name)
 
     def update(self, name: str, template: str, **parameters: str) -> str:
         """Update a stack, wait until the operation ends, and return the stack's status."""
         self.start_update(name, template, **parameters)
-        return self.playground.wait_for_stack(name)
+        return self.playground.wait_for_stack_operation(name)
 
     def start_update(self, name: str, template: str, **parameters: str) -> None:
         arguments = _build_stack_arguments(template, {"Provider": self.provider, **parameters})
@@ -136,7 +136,7 @@ class StackClient:
         """Delete a stack, wait until the operation ends, and return the stack's status."""
         stack_id = self.playground.get_stack_id(name)
         self.cloudformation.delete_stack(StackName=name)
-        return self.playground.wait_for_stack(stack_id)
+        return self.playground.wait_for_stack_operation(stack_id)
 
     def list_resource_statuses(self, name: str) -> list[tuple[str, str]]:
         """Return the logical ID and the status of each stack event, oldest first."""

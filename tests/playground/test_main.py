@@ -92,7 +92,7 @@ def test_instructions_name_an_etcd_version_that_the_machines_can_install(
     stub_playground = SimpleNamespace(
         etcd_binaries={version: tmp_path},
         default_etcd_version=version,
-        format_etcd_version=lambda candidate: f"{candidate}#sha256=ab",
+        format_etcd_version_parameter=lambda candidate: f"{candidate}#sha256=ab",
         directory=tmp_path,
         in_vpc_prefix=[],
     )

@@ -137,7 +137,7 @@ def test_the_trial_refuses_an_account_whose_quotas_are_too_low(monkeypatch: pyte
     account = mock.Mock()
     account.client().get_account_settings.return_value = {"AccountLimit": {"ConcurrentExecutions": 5}}
     with pytest.raises(PlaygroundError, match="this account allows 5"):
-        capacity.check_concurrency(account)
+        capacity.check_lambda_concurrency_limit(account)
 
 
 @pytest.mark.parametrize(

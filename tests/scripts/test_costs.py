@@ -25,7 +25,7 @@ def test_costs_page_is_up_to_date() -> None:
 
 
 def test_cost_model_assumes_a_healthy_cluster() -> None:
-    assert all(model.build_healthy_report(size).state == HEALTHY for size in costs.CLUSTER_SIZES)
+    assert all(model.build_sample_health_report(size).state == HEALTHY for size in costs.CLUSTER_SIZES)
 
 
 def test_three_members_are_monitored_for_less_than_four_dollars_a_month_by_default() -> None:

@@ -12,4 +12,4 @@ def test_page_is_up_to_date() -> None:
 
 def test_row_lists_all_patterns_escapes_pipes_and_sets_the_command_in_bold() -> None:
     advice = Advice(("denied", "expired"), "Run `renew`, then `a | b`.", command="renew")
-    assert errors.format_row(advice) == r"| `denied`, `expired` | Run **`renew`**, then `a \| b`. |"
+    assert errors.format_advice_row(advice) == r"| `denied`, `expired` | Run **`renew`**, then `a \| b`. |"

@@ -13,8 +13,8 @@ from playground.host.tools import ROOT
 from scripts.interface import files
 from scripts.interface.__main__ import (
     PROMISED_FILE,
-    find_broken_promises,
-    list_new_promises,
+    find_backward_incompatible_changes,
+    list_new_interface_entries,
     parse_promised_names,
 )
 from scripts.interface.names import is_value_accepted
@@ -71,7 +71,9 @@ NARROWED_PARAMETERS = {"EtcdImage": "0:@sha256:…", "SnapshotRate": "cron(00)"}
 def test_each_breaking_change_is_reported(before: str, after: str, expected: set[str]) -> None:
     assert any(before in text for text in CHECKOUT_FILES.values())
     changed = {path: text.replace(before, after) for path, text in CHECKOUT_FILES.items()}
-    assert {*find_broken_promises(parse_promised_names(PROMISED_INTERFACE_TEXT), changed)} == expected
+    assert {
+        *find_backward_incompatible_changes(parse_promised_names(PROMISED_INTERFACE_TEXT), changed)
+    } == expected
 
 
 def test_missing_files_are_reported_and_moved_code_is_not() -> None:
@@ -81,7 +83,7 @@ def test_missing_files_are_reported_and_moved_code_is_not() -> None:
     }
     missing = {"scripts/why.sh", "examples/vpc.yaml"}
     losses = {
-        *find_broken_promises(
+        *find_backward_incompatible_changes(
             parse_promised_names(PROMISED_INTERFACE_TEXT),
             {path: moved[path] for path in moved if path not in missing},
         )
@@ -93,17 +95,19 @@ def test_missing_files_are_reported_and_moved_code_is_not() -> None:
 def test_name_with_declared_successor_may_be_removed() -> None:
     text = re.sub("(?m)^make target up$", "make target up -> make target start", PROMISED_INTERFACE_TEXT)
     assert [
-        *find_broken_promises(
+        *find_backward_incompatible_changes(
             parse_promised_names(text),
             {**CHECKOUT_FILES, "Makefile": CHECKOUT_FILES["Makefile"].replace("\nup:", "\nstart:")},
         )
     ] == []
 
 
-@pytest.mark.parametrize("archive", files.list_promised_archives(), ids=files.get_archive_version)
+@pytest.mark.parametrize(
+    "archive", files.list_backward_compatible_release_archives(), ids=files.get_archive_version
+)
 def test_all_names_of_each_release_are_promised(archive: Path) -> None:
     known = {re.split(" -> | if ", line)[0] for line in PROMISED_INTERFACE_TEXT.splitlines()}
-    assert [*list_new_promises(known, files.read_archive_files(archive))] == []
+    assert [*list_new_interface_entries(known, files.read_archive_files(archive))] == []
 
 
 @pytest.mark.parametrize("name", sorted(CHANGED_PATTERNS.keys() - NARROWED_PARAMETERS.keys()))

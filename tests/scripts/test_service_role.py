@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_resize_cli.deployment.service_roles import get_bundled_role_revision, get_required_revision
+from etcd_resize_cli.deployment.service_roles import get_bundled_role_revision, get_required_role_revision
 from etcd_resize_cli.templates import TemplateLoader
 from scripts.interface import files
 from scripts.service_role import __main__ as service_role
@@ -62,10 +62,10 @@ def test_role_has_the_permissions_that_the_templates_need() -> None:
 
 
 def test_template_requires_the_revision_of_the_role() -> None:
-    assert get_required_revision(TEMPLATES[service_role.MAIN_TEMPLATE_NAME]) == get_bundled_role_revision(), (
-        "run make role"
-    )
-    newer = service_role.set_required_revision(
+    assert (
+        get_required_role_revision(TEMPLATES[service_role.MAIN_TEMPLATE_NAME]) == get_bundled_role_revision()
+    ), "run make role"
+    newer = service_role.set_required_role_revision(
         "ServiceRoleRevision: 1}", "{Key: 'etcd-resize:revision', Value: '99'}"
     )
     assert newer == "ServiceRoleRevision: 99}"
@@ -80,7 +80,9 @@ def test_each_release_accepts_its_own_role_and_no_role_of_an_earlier_release(arc
             match := service_role.REVISION_PATTERN.search(files.read_archive_files(path).get("role.yaml", ""))
         )
     }
-    required = get_required_revision(files.load_template(files.read_archive_files(archive), "template.yaml"))
+    required = get_required_role_revision(
+        files.load_template(files.read_archive_files(archive), "template.yaml")
+    )
     assert required <= revisions.get(archive, 0)
     assert all(earlier < required for earlier in revisions.values() if earlier < revisions.get(archive, 0))
 
@@ -154,7 +156,7 @@ def _load_release_scopes(archive: Path) -> list[Scope]:
         name: files.load_template(old, name) if name in old else {"Resources": {}} for name in TEMPLATES
     }
     if service_role.WATCH_TEMPLATE_NAME in old:
-        return service_role.build_scopes(templates)
+        return service_role.build_template_scopes(templates)
     return [
         Scope({resource.name: resource for resource in iter_template_resources(template)}, {})
         for template in templates.values()
@@ -294,7 +296,7 @@ def test_only_resources_that_cloudformation_tags_are_protected_by_its_tag() -> N
         for action in statement["Action"]
     }
     assert "ec2:TerminateInstances" in actions
-    needed = service_role.collect_required_permissions(service_role.build_scopes(TEMPLATES))
+    needed = service_role.collect_required_permissions(service_role.build_template_scopes(TEMPLATES))
     types = {need.type for need in needed if need.action in actions}
     assert types == {"AWS::EC2::Instance", "AWS::EC2::NetworkInterface", "AWS::EC2::SecurityGroup"}
     assert all(

@@ -22,7 +22,10 @@ from tests.support.permissions import FUNCTIONS_BY_ROLE, Call, Role, read_aws_ca
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(500)]
 
-OLD_IMAGE, NEWER_IMAGE = images.derive_image_id(images.TRIXIE.get_ssm_parameter()), "ami-0fedcba9876543210"
+OLD_IMAGE, NEWER_IMAGE = (
+    images.derive_image_id(images.TRIXIE.get_ssm_parameter_name()),
+    "ami-0fedcba9876543210",
+)
 
 PAGE = read_command_blocks("docs/replacing.md")
 (ENABLE_REFRESH_COMMANDS,), (PIN_IMAGE_COMMANDS,) = (
@@ -58,7 +61,7 @@ def test_all_members_get_a_newer_image_automatically(
         )
         desk.deploy(ENABLE_REFRESH_COMMANDS, {"Tue-03:00": get_current_refresh_hour()})
         assert (fetch_health_report(world)["warnings"], fetch_health_report(world)["refreshing"]) == ([], "")
-        newest = {images.TRIXIE.get_ssm_parameter(): NEWER_IMAGE}
+        newest = {images.TRIXIE.get_ssm_parameter_name(): NEWER_IMAGE}
         with world.write_in_background(), world.inject_fault("images.json", json.dumps(newest)):
             assert {member["newer_image"] for member in fetch_health_report(world)["members"]} == {
                 NEWER_IMAGE
@@ -66,7 +69,7 @@ def test_all_members_get_a_newer_image_automatically(
             wait_until(
                 lambda: get_instance_images(world) == {NEWER_IMAGE}, "all have the newer image", timeout=200
             )
-            assert world.wait_until_idle() == "UPDATE_COMPLETE"
+            assert world.wait_for_stack_operation() == "UPDATE_COMPLETE"
             world.wait_for_healthy_voters(3)
             assert world.list_member_names() == ["patched-1", "patched-2", "patched-3"]
             assert playground.get_stack_parameters("patched")["AutomaticReplacement"] == "1-all"
@@ -108,7 +111,7 @@ def test_members_get_a_patch_release_that_this_project_does_not_know(
     ):
         desk.deploy(ENABLE_REFRESH_COMMANDS, {"Tue-03:00": get_current_refresh_hour()})
         wait_until(lambda: before not in world.machines, "the member is replaced", timeout=200)
-        assert world.wait_until_idle() == "UPDATE_COMPLETE"
+        assert world.wait_for_stack_operation() == "UPDATE_COMPLETE"
         world.wait_for_healthy_voters(1)
         report = fetch_health_report(world)
         assert (report["refreshing"], report["newer_version"], report["warnings"]) == ("", newer, [])

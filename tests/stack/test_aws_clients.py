@@ -23,11 +23,11 @@ from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Overtaken, Refused, Retryable
-from etcd_resize.handlers.network import reconcile_endpoints
+from etcd_resize.handlers.network import reconcile_s3_endpoints
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import LockRecord, ManagedMember, MemberRecord, State, StoredSettings
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning.vpc import plan_acquire_endpoint, plan_release_endpoint
+from etcd_resize.planning.vpc import plan_acquire_s3_endpoint, plan_release_s3_endpoint
 from playground.client.local import Playground
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_clock import FakeClock
@@ -111,10 +111,10 @@ def test_object_is_replaced_only_if_unchanged_since_it_was_read(bucket: Bucket |
 
 
 def test_restart_lock_expiry_round_trips(bucket: Bucket | FakeBucket) -> None:
-    assert bucket.read_restart_lock(PREFIX) == 0
+    assert bucket.read_restart_lock_expiry(PREFIX) == 0
     for until in (1.5, 0.0):
-        assert bucket.write_restart_lock(PREFIX, until)
-        assert bucket.read_restart_lock(PREFIX) == until
+        assert bucket.write_restart_lock_expiry(PREFIX, until)
+        assert bucket.read_restart_lock_expiry(PREFIX) == until
 
 
 def test_restart_lock_stays_exclusive_after_a_holder_times_out(aws: Playground) -> None:
@@ -134,8 +134,11 @@ def test_restart_lock_stays_exclusive_after_a_holder_times_out(aws: Playground) 
             later.enter_context(acquire_restart_lock(second))
         with pytest.raises(Refused, match="another command"), acquire_restart_lock(first):
             pass
-    assert first.read_restart_lock(PREFIX) == second.read_restart_lock(PREFIX) == 0
-    assert (first.write_restart_lock(PREFIX, 1.0), second.write_restart_lock(PREFIX, 2.0)) == (True, False)
+    assert first.read_restart_lock_expiry(PREFIX) == second.read_restart_lock_expiry(PREFIX) == 0
+    assert (first.write_restart_lock_expiry(PREFIX, 1.0), second.write_restart_lock_expiry(PREFIX, 2.0)) == (
+        True,
+        False,
+    )
 
 
 def test_snapshot_is_stored_unchanged(aws: Playground) -> None:
@@ -253,20 +256,20 @@ def test_stacks_of_a_vpc_share_its_s3_endpoint_and_the_last_one_deletes_it(aws: 
     tables = [ec2.create_route_table(VpcId=vpc)["RouteTable"]["RouteTableId"] for _ in range(2)]
     endpoints = S3Endpoints(vpc, "token")
     first, second = (f"arn:aws:cloudformation:us-east-1:000000000000:stack/{name}/1" for name in "ab")
-    reconcile_endpoints(
-        endpoints, lambda: plan_acquire_endpoint(endpoints.list_endpoints(), frozenset(tables[:1]), first)
+    reconcile_s3_endpoints(
+        endpoints, lambda: plan_acquire_s3_endpoint(endpoints.list_endpoints(), frozenset(tables[:1]), first)
     )
     (endpoint,) = endpoints.list_endpoints()
-    reconcile_endpoints(
-        endpoints, lambda: plan_acquire_endpoint(endpoints.list_endpoints(), frozenset(tables), second)
+    reconcile_s3_endpoints(
+        endpoints, lambda: plan_acquire_s3_endpoint(endpoints.list_endpoints(), frozenset(tables), second)
     )
     (shared,) = endpoints.list_endpoints()
     assert (shared.id, shared.tables) == (endpoint.id, frozenset(tables))
     for stack, remaining in ((first, 1), (second, 0)):
-        reconcile_endpoints(
+        reconcile_s3_endpoints(
             endpoints,
-            lambda stack=stack: plan_release_endpoint(endpoints.list_endpoints(), stack, needed=False),  # type: ignore[misc]
+            lambda stack=stack: plan_release_s3_endpoint(endpoints.list_endpoints(), stack, needed=False),  # type: ignore[misc]
         )
         assert len(endpoints.list_endpoints()) == remaining
-    assert not endpoints.are_needed()
+    assert not endpoints.are_needed_by_any_cluster()
     ec2.delete_vpc(VpcId=vpc)

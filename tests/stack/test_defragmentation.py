@@ -31,12 +31,14 @@ def test_full_members_restart_and_then_accept_writes_again(
     require_etcd(version)
     world = new_world(playground, f"full-{tls}")
     quota = str(2 * DRAIN_THRESHOLD_BYTES + 50 * len(LARGE_VALUE))
-    world.resize(3, EtcdVersion=playground.format_etcd_version(version), QuotaBackendBytes=quota, Tls=tls)
+    world.resize(
+        3, EtcdVersion=playground.format_etcd_version_parameter(version), QuotaBackendBytes=quota, Tls=tls
+    )
     credentials = world.client_bundle() if tls == "on" else None
     with create_client(world.endpoints[0], credentials, timeout=30) as etcd:
         for number in range(KEPT_KEY_COUNT):
             etcd.put(f"/stay/{number}", LARGE_VALUE)
-        while not world.read_view().alarms:
+        while not world.read_cluster_view().alarms:
             with suppress(Etcd3Exception, RpcError):
                 for _ in range(10):
                     etcd.put("/history", LARGE_VALUE)

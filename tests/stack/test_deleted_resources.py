@@ -45,7 +45,7 @@ def get_physical_ids(playground: Playground, stack: str) -> dict[str, str]:
 def delete_nested_stack(playground: Playground, world: World, logical: str) -> str:
     nested = get_physical_ids(playground, world.stack)[logical]
     playground.client("cloudformation").delete_stack(StackName=nested)
-    return playground.wait_for_stack(nested)
+    return playground.wait_for_stack_operation(nested)
 
 
 @pytest.mark.ci
@@ -99,7 +99,7 @@ def test_deleted_resources_are_recreated_and_block_deletion_until_then(
     assert "nothing was deleted" in desk.run_commands(["! etcd-resize delete --yes"]), (
         "only an attempt shows this"
     )
-    assert world.wait_until_idle() == "UPDATE_COMPLETE"
+    assert world.wait_for_stack_operation() == "UPDATE_COMPLETE"
 
     functions.delete_function(FunctionName=names[0])
     desk.run_commands(["etcd-resize delete --yes --without-snapshot"])
@@ -246,7 +246,7 @@ def test_deleted_nested_stacks_are_recreated_even_after_a_failed_update(
     for logical in ("Member1", "Member2"):
         assert delete_nested_stack(playground, world, logical) == "DELETE_COMPLETE"
     assert "no quorum" in follow_advice(desk)[0]
-    assert len(world.read_view().voters) == 3
+    assert len(world.read_cluster_view().voters) == 3
     assert "yes" in run_etcdctl(desk, "get kept")
 
     world.kill(1)

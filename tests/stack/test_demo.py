@@ -38,7 +38,7 @@ class SharedPlayground:
     def build(self) -> None:
         pass
 
-    def prepare_boot_source(self) -> None:
+    def prepare_etcd_binary_or_rootfs(self) -> None:
         pass
 
 

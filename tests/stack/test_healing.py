@@ -76,8 +76,10 @@ def test_terminated_stopped_and_hung_members_are_healed_automatically(
 
         playground.unprotect_instances(second.instance)
         ec2.terminate_instances(InstanceIds=[second.instance])
-        wait_until(lambda: fetch_health_report(world) and world.is_replaced(second), "the stack replaces it")
-        assert world.wait_until_idle() == "UPDATE_COMPLETE"
+        wait_until(
+            lambda: fetch_health_report(world) and world.is_machine_replaced(second), "the stack replaces it"
+        )
+        assert world.wait_for_stack_operation() == "UPDATE_COMPLETE"
         world.wait_for_healthy_voters(3)
         assert [machine.instance for machine in (first, third)] == [
             world.machines[0].instance,

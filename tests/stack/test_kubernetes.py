@@ -185,7 +185,7 @@ class KubernetesStack:
         number = int(leader.name.rpartition("-")[2])
         with self.assert_nothing_lost("the leader is killed") as traffic:
             self.world.kill(number)
-            wait_until(lambda: self.world.read_view().has_quorum, "there is another leader")
+            wait_until(lambda: self.world.read_cluster_view().has_quorum, "there is another leader")
             traffic.wait_for_more_writes()
             self.world.restart(number)
             self.world.wait_for_healthy_voters(3)
@@ -244,7 +244,7 @@ def test_kubernetes_and_short_leases_lose_nothing_in_upgrades_and_ca_rotation(
 ) -> None:
     for version in tools.SUPPORTED_ETCD_VERSIONS:
         require_etcd(version)
-    first, *newer = map(cluster.world.playground.format_etcd_version, tools.SUPPORTED_ETCD_VERSIONS)
+    first, *newer = map(cluster.world.playground.format_etcd_version_parameter, tools.SUPPORTED_ETCD_VERSIONS)
     cluster.create(EtcdVersion=first)
     for version in newer:
         cluster.run_changes(f"upgrade {version}")

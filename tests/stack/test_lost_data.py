@@ -47,7 +47,7 @@ def test_single_member_without_its_data_does_not_start_a_new_cluster(
     )
     assert fetch_first_problem().endswith(f"RestoreFrom={snapshot}")
     with pytest.raises(Retryable, match="no endpoint answers"):
-        world.read_view(world.endpoints or ("https://127.0.0.1:1",))
+        world.read_cluster_view(world.endpoints or ("https://127.0.0.1:1",))
     assert not data.exists()
 
     data.with_name("elsewhere").rename(data)  # This simulates remounting the volume.

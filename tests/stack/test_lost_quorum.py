@@ -87,7 +87,7 @@ def force_new_cluster_without_systemd(world: World, machine: Machine) -> None:
     with (machine.folder / "alone.log").open("wb") as log:
         etcd = subprocess.Popen([program, "--force-new-cluster"], env=environment, stdout=log, stderr=log)
     try:
-        wait_until(lambda: len(world.read_view([url]).voters) == 1, "it is the only member")
+        wait_until(lambda: len(world.read_cluster_view([url]).voters) == 1, "it is the only member")
     finally:
         etcd.terminate()
         etcd.wait(20)
@@ -119,7 +119,7 @@ def test_manual_repair_restores_the_quorum_and_keeps_the_data(
 
     force_new_cluster(world, survivor)
     wait_until(
-        lambda: [member.health.serving for member in world.read_view([url]).members] == [True],
+        lambda: [member.health.serving for member in world.read_cluster_view([url]).members] == [True],
         "it serves alone",
     )
     desk.deploy(REPLACE_COMMANDS, {"etcd-1 etcd-3": "lost-1 lost-3"})

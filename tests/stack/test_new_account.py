@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from playground.client.local import Playground
-from playground.client.profiles import apply_profile
+from playground.client.profiles import apply_quota_profile
 from playground.load.world import World
 from tests.support.doc_shell import DocShell
 
@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.stack, pytest.mark.ci, pytest.mark.timeout(900)]
 
 @pytest.fixture
 def new_account(playground: Playground) -> Iterator[Playground]:
-    with apply_profile(playground.control_dir, "new"):
+    with apply_quota_profile(playground.control_dir, "new"):
         yield playground
 
 
@@ -26,7 +26,7 @@ def test_cluster_is_created_grown_replaced_and_checked_in_a_new_account(
 ) -> None:
     world = new_world(new_account, "novice")
     desk, functions = DocShell(world, tmp_path / "desk"), new_account.client("lambda")
-    etcd = new_account.format_etcd_version(new_account.default_etcd_version)
+    etcd = new_account.format_etcd_version_parameter(new_account.default_etcd_version)
     world.resize(1, InstanceType="c6g.medium", EtcdVersion=etcd)
     assert functions.get_function_configuration(FunctionName="novice-etcd-check")["MemorySize"] == 512
 
@@ -34,7 +34,7 @@ def test_cluster_is_created_grown_replaced_and_checked_in_a_new_account(
         desk.run_commands(["etcd-resize resize 3"])
         old = world.get_machine(2)
         desk.run_commands(["etcd-resize replace novice-2"])
-    assert world.is_replaced(old)
+    assert world.is_machine_replaced(old)
     assert world.has_healthy_voters(3)
 
     with world.inject_fault("throttle", "novice-etcd-check"):

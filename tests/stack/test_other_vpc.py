@@ -40,8 +40,8 @@ def test_update_keeps_dns_and_client_access_for_another_vpc(
 
     # A new tag updates the hosted zone, and a new CIDR range updates the security group.
     tags = [{"Key": "team", "Value": "orders"}]
-    playground.start_update("peered", {"ClusterSize": "2", "ClientCidr": "127.0.0.0/8"}, Tags=tags)
-    assert world.wait_until_idle() == "UPDATE_COMPLETE", world.failure_reason
+    playground.start_stack_update("peered", {"ClusterSize": "2", "ClientCidr": "127.0.0.0/8"}, Tags=tags)
+    assert world.wait_for_stack_operation() == "UPDATE_COMPLETE", world.failure_reason
 
     assert playground.get_outputs("peered")["HostedZoneId"] == zone
     assert {vpc["VPCId"] for vpc in route53.get_hosted_zone(Id=zone)["VPCs"]} == {playground.vpc_id, other}

@@ -176,7 +176,7 @@ def disable_health_schedule(night: OnCallSession) -> None:
 
 def raise_alarm(night: OnCallSession, kind: int) -> None:
     """Raise the etcd alarm with this number for the second member."""
-    member = next(member for member in night.world.read_view().members if member.name == "night-2")
+    member = next(member for member in night.world.read_cluster_view().members if member.name == "night-2")
     request = etcdrpc.AlarmRequest(action=etcdrpc.AlarmRequest.ACTIVATE, memberID=member.id, alarm=kind)
     with create_client(night.world.endpoints[0], night.world.client_bundle(), timeout=5) as connection:
         connection.maintenancestub.Alarm(request, 5)
@@ -205,7 +205,7 @@ def slow_down_leader_disk(night: OnCallSession) -> None:
     """Slow down the leader's disk while clients write, so that every read times out."""
     if not shutil.which(SLOW_DISK_COMMAND[0]):
         pytest.skip(f"there is no {SLOW_DISK_COMMAND[0]} here")
-    leader = night.world.read_view().leader
+    leader = night.world.read_cluster_view().leader
     machine = next(machine for machine in night.world.machines if leader and machine.name == leader.name)
     writes = "timeout 120 sh -c 'while :; do etcdctl put load now || :; done' >writes 2>&1 &"
     night.desk.run_commands([writes])
@@ -228,7 +228,7 @@ def fail_rollback(night: OnCallSession) -> None:
         night.world.start_deploy(4)
         wait_until(lambda: len(night.world.machines) > 3, "the new instance runs", timeout=60)
         delete_state(night)
-    assert night.world.wait_until_idle() == "UPDATE_ROLLBACK_FAILED"
+    assert night.world.wait_for_stack_operation() == "UPDATE_ROLLBACK_FAILED"
 
 
 def record_failed_snapshot_check(night: OnCallSession) -> None:
@@ -266,13 +266,13 @@ def enable_healing_without_role(night: OnCallSession) -> None:
 
 def publish_unbootable_image(night: OnCallSession) -> None:
     """Publish a newer image that fails to boot at first, and that is fixed after the stack has tried it."""
-    newest = {images.TRIXIE.get_ssm_parameter(): "ami-0fedcba9876543210"}
+    newest = {images.TRIXIE.get_ssm_parameter_name(): "ami-0fedcba9876543210"}
     for control_file, text in (("cold", "night-etcd-health"), ("images.json", json.dumps(newest))):
         night.cleanup.enter_context(night.world.inject_fault(control_file, text))
     with night.world.inject_fault("never-boot"):
         night.world.attach_service_role(RefreshDays="1", RefreshHour=get_current_refresh_hour())
         wait_until(lambda: "ROLLBACK" in night.world.status, "the stack has tried it", timeout=200)
-        night.world.wait_until_idle()
+        night.world.wait_for_stack_operation()
 
 
 def do_nothing(_: OnCallSession) -> None:

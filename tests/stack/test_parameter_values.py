@@ -22,7 +22,9 @@ def test_pasted_values_are_normalized_and_a_long_document_is_read_from_a_bucket(
     s3 = playground.client("s3")
     s3.create_bucket(Bucket="shop-files")
     s3.put_object(Bucket="shop-files", Key="machines.yaml", Body=LONG_DOCUMENT)
-    release, _, digest = playground.format_etcd_version(playground.default_etcd_version).partition("#sha256=")
+    release, _, digest = playground.format_etcd_version_parameter(playground.default_etcd_version).partition(
+        "#sha256="
+    )
     world = new_world(playground, "pasted")
     world.resize(
         1,

@@ -87,7 +87,7 @@ def stack(
 def test_no_primary_is_demoted_during_stack_changes(stack: PatroniStack, logins: str) -> None:
     for version in tools.SUPPORTED_ETCD_VERSIONS:
         require_etcd(version)
-    first, *newer = map(stack.world.playground.format_etcd_version, tools.SUPPORTED_ETCD_VERSIONS)
+    first, *newer = map(stack.world.playground.format_etcd_version_parameter, tools.SUPPORTED_ETCD_VERSIONS)
     primaries = [
         stack.create_node(Primary, "a", f"{name}-{version.replace('.', '')}", version, **dynamic)
         for version in tools.TESTED_PATRONI_VERSIONS

@@ -124,7 +124,7 @@ def test_quota_failure_is_explained_and_next_deploy_enlarges_volume_and_tags_end
     world.delete()
 
     ec2, warnings = playground.client("ec2"), list[str]()
-    image = playground.client("ssm").get_parameter(Name=images.TRIXIE.get_ssm_parameter())["Parameter"][
+    image = playground.client("ssm").get_parameter(Name=images.TRIXIE.get_ssm_parameter_name())["Parameter"][
         "Value"
     ]
     with world.inject_fault("image-sizes", f"{image} 30"):

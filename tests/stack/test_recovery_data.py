@@ -50,11 +50,11 @@ def etcd_of(request: pytest.FixtureRequest, playground: Playground) -> dict[str,
     if request.param == images.BOOKWORM.etcd_version:
         subnets = ",".join(playground.nat_subnet_ids)  # Debian's package needs internet access.
         return {
-            "ImageId": images.BOOKWORM.get_ssm_parameter(),
+            "ImageId": images.BOOKWORM.get_ssm_parameter_name(),
             "EtcdVersion": "distribution",
             "SubnetIds": subnets,
         }
-    return {"EtcdVersion": playground.format_etcd_version(request.param)}
+    return {"EtcdVersion": playground.format_etcd_version_parameter(request.param)}
 
 
 def write_leased_keys(world: World) -> None:
@@ -150,7 +150,9 @@ def test_repair_uses_the_newest_data_and_revokes_its_locks(
     playground.restart(world.get_machine(3))  # The restart commits all applied entries to its database.
     world.wait_for_healthy_voters(3)
     world.kill(3)
-    wait_until(lambda: not world.has_healthy_voters(3) and world.read_view().has_quorum, "two members go on")
+    wait_until(
+        lambda: not world.has_healthy_voters(3) and world.read_cluster_view().has_quorum, "two members go on"
+    )
     put_key(world, b"keen")
     if newest == "snapshot":
         desk.run_commands(["etcd-resize snapshot"])

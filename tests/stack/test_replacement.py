@@ -40,7 +40,7 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
     world = new_world(playground, "rolled")
     world.resize(2)
     before, machines = world.describe_members_by_id(), world.fingerprint_machines()
-    newer = {images.TRIXIE.get_ssm_parameter(): "ami-0fedcba9876543210"}
+    newer = {images.TRIXIE.get_ssm_parameter_name(): "ami-0fedcba9876543210"}
     with world.inject_fault("images.json", json.dumps(newer)):
         prometheus = playground.client("ec2").create_security_group(
             GroupName="prometheus", Description="-", VpcId=playground.vpc_id
@@ -108,10 +108,10 @@ def test_upgrade_passes_through_each_minor_version(
     for version in (first, between, last):
         require_etcd(version)
     world = new_world(playground, "upgraded")
-    world.resize(1, EtcdVersion=playground.format_etcd_version(first))
+    world.resize(1, EtcdVersion=playground.format_etcd_version_parameter(first))
     with world.write_in_background():
         # The versions include the SHA-256 of the local builds.
-        parameters = " ".join(map(playground.format_etcd_version, (between, last)))
+        parameters = " ".join(map(playground.format_etcd_version_parameter, (between, last)))
         DocShell(world, tmp_path).deploy(UPGRADE_COMMANDS, {last: parameters})
     assert playground.get_outputs("upgraded")["EtcdVersion"] == last
 
@@ -127,11 +127,15 @@ def test_replacement_upgrades_debian_12_to_13_and_etcd_3_4_to_3_5(
     subnets = ",".join(playground_containers.nat_subnet_ids)
     for debian, marker, etcd, version in (
         (images.BOOKWORM, "blue", "distribution", images.BOOKWORM.etcd_version),
-        (images.TRIXIE, "green", playground_containers.format_etcd_version(newest), newest),
+        (images.TRIXIE, "green", playground_containers.format_etcd_version_parameter(newest), newest),
     ):
         with world.write_in_background() if world.exists else nullcontext():
             world.resize(
-                1, Members=marker, ImageId=debian.get_ssm_parameter(), EtcdVersion=etcd, SubnetIds=subnets
+                1,
+                Members=marker,
+                ImageId=debian.get_ssm_parameter_name(),
+                EtcdVersion=etcd,
+                SubnetIds=subnets,
             )
         (machine,) = world.machines
         release = containers.run_in_container(machine.pid or 0, "cat", "/etc/os-release")

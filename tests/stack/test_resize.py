@@ -50,7 +50,7 @@ def test_cluster_grows_to_three_shrinks_to_one_and_is_deleted(
     desk = DocShell(world, tmp_path)
     (playground.control_dir / "images.json").unlink(missing_ok=True)
     playground.delete_s3_endpoint()  # As in a new account, the stack must create the endpoint.
-    world.resize(1, EtcdVersion=playground.format_etcd_version(version))
+    world.resize(1, EtcdVersion=playground.format_etcd_version_parameter(version))
     assert world.event_summaries == ["Create Settings", "Create Member1", "start 1", "Create Cluster"]
     first = world.fingerprint_machines()
     with world.write_in_background() as writer:

@@ -99,7 +99,7 @@ def test_deploying_an_unrelated_template_does_not_delete_the_cluster(
     endpoints = world.endpoints
     with world.write_in_background(endpoints):
         playground.client("cloudformation").update_stack(StackName="covered", TemplateBody=UNRELATED_TEMPLATE)
-        assert world.wait_until_idle() == "UPDATE_COMPLETE"
+        assert world.wait_for_stack_operation() == "UPDATE_COMPLETE"
         assert world.list_member_names(endpoints) == ["covered-1", "covered-2"]
     assert world.list_protected_members() == ["covered-1", "covered-2"]
     events = playground.client("cloudformation").describe_stack_events(StackName="covered")["StackEvents"]

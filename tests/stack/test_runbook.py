@@ -90,7 +90,9 @@ def desk(world: SameNameWorld, tmp_path_factory: pytest.TempPathFactory) -> DocS
     """Create a cluster of three with the README's command. Each test leaves it healthy."""
     created = DocShell(world, tmp_path_factory.mktemp("desk"))
     # SnapshotCheck verifies the archive's SHA-256, which differs from the official one here.
-    etcd = f"EtcdVersion={world.playground.format_etcd_version(world.playground.default_etcd_version)}"
+    etcd = (
+        f"EtcdVersion={world.playground.format_etcd_version_parameter(world.playground.default_etcd_version)}"
+    )
     created.deploy([DEPLOY_COMMAND], {"ClusterSize=3": f"ClusterSize=3 {etcd}"})
     return created
 
@@ -129,11 +131,12 @@ def test_the_pages_show_what_status_prints(world: SameNameWorld, desk: DocShell)
     stop, start = PAGE[STOP_SECTION]
     desk.run_commands(stop, {"i-0123456789abcdef0": second.instance, "sleep 30": "sleep 2"})
     wait_until(
-        lambda: world.has_healthy_voters(3) is False and world.read_view().leader, "the others have a leader"
+        lambda: world.has_healthy_voters(3) is False and world.read_cluster_view().leader,
+        "the others have a leader",
     )
     one_down = desk.run_commands(["! etcd-resize status"])
     desk.run_commands(stop, {"i-0123456789abcdef0": third.instance, "sleep 30": "sleep 2"})
-    wait_until(lambda: not world.read_view().has_quorum, "the quorum is lost")
+    wait_until(lambda: not world.read_cluster_view().has_quorum, "the quorum is lost")
     two_down = desk.run_commands(["! etcd-resize status"])
     desk.run_commands(start, {"etcd-2": "etcd-2 etcd-3", "i-0123456789abcdef0": second.instance})
     ec2.modify_instance_attribute(InstanceId=third.instance, DisableApiStop={"Value": True})

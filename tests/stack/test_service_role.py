@@ -113,7 +113,7 @@ def create_old_role(playground: Playground) -> None:
     change(
         StackName=service_roles.ROLE_STACK_NAME, TemplateBody=template, Capabilities=["CAPABILITY_NAMED_IAM"]
     )
-    playground.wait_for_stack(service_roles.ROLE_STACK_NAME)
+    playground.wait_for_stack_operation(service_roles.ROLE_STACK_NAME)
 
 
 def delete_role_by_hand(playground: Playground) -> None:

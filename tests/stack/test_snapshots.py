@@ -116,7 +116,7 @@ def test_manual_snapshot_is_complete_and_a_new_stack_starts_from_it(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     world = new_world(playground, "snaps")
-    world.resize(1, EtcdVersion=playground.format_etcd_version(playground.default_etcd_version))
+    world.resize(1, EtcdVersion=playground.format_etcd_version_parameter(playground.default_etcd_version))
     put_key(world, b"k-before")
     begin = time.time()
     desk = DocShell(world, tmp_path / "desk")

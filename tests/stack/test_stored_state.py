@@ -106,11 +106,11 @@ def test_repair_rolls_back_an_update_during_which_the_bucket_was_emptied(
                 wait_until(lambda: is_resource_created(world, "Member2"), "the new instance runs", timeout=60)
                 objects.delete(objects.keys())
                 objects.delete_all_versions(*destroyed)
-            assert world.wait_until_idle() == "UPDATE_ROLLBACK_FAILED"
+            assert world.wait_for_stack_operation() == "UPDATE_ROLLBACK_FAILED"
             assert "run etcd-resize repair" in world.failure_reason
             assert "run etcd-resize repair, which continues" in desk.run_commands(["! etcd-resize resize 2"])
             assert "halfway is fine" in desk.run_commands(REPAIR_COMMANDS)
             assert world.status == "UPDATE_ROLLBACK_COMPLETE"
             assert world.list_member_names() == ["halfway-1"]
-            world.skip_past_records()
+            world.skip_past_journal_records()
         world.resize(2)

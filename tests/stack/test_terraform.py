@@ -154,7 +154,9 @@ def replace_upgrade_and_change_release(
     configuration.set_parameters(Replace1="green")
     configuration.run(APPLY_COMMAND)
     assert list_instance_ids(world) != before
-    configuration.set_parameters(EtcdVersion=world.playground.format_etcd_version(newer), Members="green")
+    configuration.set_parameters(
+        EtcdVersion=world.playground.format_etcd_version_parameter(newer), Members="green"
+    )
     configuration.run(APPLY_COMMAND)
     assert world.playground.get_outputs("etcd")["EtcdVersion"] == newer
     assert world.list_member_names() == ["etcd-1"]

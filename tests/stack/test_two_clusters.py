@@ -28,7 +28,7 @@ def two(playground: Playground) -> Iterator[tuple[SameNameWorld, SameNameWorld]]
         playground.delete_s3_endpoint()
         production.start_deploy(3, CloudWatchMetrics="all", RouteTableIds=playground.route_table_id)
         staging.start_deploy(3, CloudWatchMetrics="all", RouteTableIds=playground.route_table_id)
-        assert [stack.wait_until_idle() for stack in pair] == ["CREATE_COMPLETE"] * 2, [
+        assert [stack.wait_for_stack_operation() for stack in pair] == ["CREATE_COMPLETE"] * 2, [
             stack.failure_reason for stack in pair
         ]
         yield pair
@@ -67,9 +67,10 @@ def test_clusters_with_the_same_name_are_monitored_healed_and_deleted_independen
     playground.unprotect_instances(dead.instance)
     playground.client("ec2").terminate_instances(InstanceIds=[dead.instance])
     wait_until(
-        lambda: fetch_health_report(production) and production.is_replaced(dead), "it replaces its own member"
+        lambda: fetch_health_report(production) and production.is_machine_replaced(dead),
+        "it replaces its own member",
     )
-    assert production.wait_until_idle() == "UPDATE_COMPLETE"
+    assert production.wait_for_stack_operation() == "UPDATE_COMPLETE"
     production.wait_for_healthy_voters(3)
     assert staging.fingerprint_machines() == before
     assert [

@@ -66,7 +66,7 @@ def test_large_user_data_is_fetched_from_the_bucket_and_archive_checksum_is_veri
     assert refused.reason.startswith("large-2 could not install etcd: https://github.com/")
     assert ": its sha256 is " in refused.reason
     assert world.list_member_names() == ["large-1"]
-    world.resize(2, EtcdVersion=playground_containers.format_etcd_version(version))
+    world.resize(2, EtcdVersion=playground_containers.format_etcd_version_parameter(version))
     world.wait_for_healthy_voters(2)
     assert world.fingerprint_machines()["large-1"] == before["large-1"]
 

@@ -56,10 +56,10 @@ def test_upgrade_is_refused_while_v2_is_served_or_v2_keys_are_not_skipped(
 ) -> None:
     require_etcd(OLD_VERSION)
     playground = playground_containers
-    world, new = new_world(playground, "legacy"), playground.format_etcd_version(NEW_VERSION)
+    world, new = new_world(playground, "legacy"), playground.format_etcd_version_parameter(NEW_VERSION)
     world.resize(
         1,
-        EtcdVersion=playground.format_etcd_version(OLD_VERSION),
+        EtcdVersion=playground.format_etcd_version_parameter(OLD_VERSION),
         BaseUserData=encode_user_document("ETCD_ENABLE_V2=true"),
     )
     write_v2_key(world, tmp_path / "bundle")
@@ -72,7 +72,7 @@ def test_upgrade_is_refused_while_v2_is_served_or_v2_keys_are_not_skipped(
         assert f"nothing was changed, because {V2_SERVED_MESSAGE}" in desk.run_commands(
             [f"{command} || true"]
         )
-    world.skip_past_records()
+    world.skip_past_journal_records()
     assert V2_SERVED_MESSAGE in world.deploy(1, EtcdVersion=new, Members="green").reason
     assert set(world.event_summaries) == {"Update Settings"}
     assert (world.fingerprint_machines(), playground.get_stack_parameters("legacy")) == (machines, parameters)

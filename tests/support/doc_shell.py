@@ -78,7 +78,7 @@ class DocShell:
         joining = (
             etcd
             if existing_version not in self._playground.etcd_binaries
-            else f"EtcdVersion={self._playground.format_etcd_version(existing_version)}"
+            else f"EtcdVersion={self._playground.format_etcd_version_parameter(existing_version)}"
         )
         timeouts = " ".join(f"{name}={value}" for name, value in self._world.timeout_parameters.items())
         network = " ".join(f"{name}={value}" for name, value in parameters.items())

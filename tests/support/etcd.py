@@ -15,7 +15,7 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.model.membership import ClusterView, Identity, build_client_url, build_peer_url
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
-from playground.host.processes import is_stopped
+from playground.host.processes import is_suspended
 from playground.host.waiting import wait_until
 
 ETCD_VERSION_PARAMS = [
@@ -66,7 +66,7 @@ class EtcdProcess:
     def pause(self) -> None:
         """Freeze the process, so that its connections stay open but it does not respond."""
         os.kill(self.process.pid, signal.SIGSTOP)
-        wait_until(lambda: is_stopped(self.process.pid), f"{self.name} hangs")
+        wait_until(lambda: is_suspended(self.process.pid), f"{self.name} hangs")
 
     def resume(self) -> None:
         os.kill(self.process.pid, signal.SIGCONT)
@@ -77,7 +77,11 @@ def build_etcd_environment(
 ) -> dict[str, str]:
     """Return the variables with which an instance starts etcd. ``initial`` maps member names to peer URLs."""
     cluster = ",".join(f"{name}={url}" for name, url in initial.items())
-    return {**spec.build_environment(), "ETCD_INITIAL_CLUSTER": cluster, "ETCD_INITIAL_CLUSTER_STATE": state}
+    return {
+        **spec.build_etcd_environment(),
+        "ETCD_INITIAL_CLUSTER": cluster,
+        "ETCD_INITIAL_CLUSTER_STATE": state,
+    }
 
 
 class UnmanagedCluster:

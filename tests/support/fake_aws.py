@@ -71,7 +71,7 @@ class FakeInstances:
     def read_last_console_line(self, instance: str) -> str:
         return f"{instance} login:"
 
-    def get_condition(self, instance: str) -> Ec2Status:
+    def get_ec2_status(self, instance: str) -> Ec2Status:
         self.raise_if_broken()
         state = (
             TERMINATED
@@ -83,11 +83,11 @@ class FakeInstances:
         return Ec2Status(state, self.scheduled_stops.get(instance, ""))
 
     def start(self, instance: str) -> None:
-        assert self.get_condition(instance).state == "stopped", f"{instance} was started"
+        assert self.get_ec2_status(instance).state == "stopped", f"{instance} was started"
         self.power_actions.append(f"start {instance}")
 
     def reboot(self, instance: str) -> None:
-        assert self.get_condition(instance).state == "running", f"{instance} was restarted"
+        assert self.get_ec2_status(instance).state == "running", f"{instance} was restarted"
         self.power_actions.append(f"restart {instance}")
 
 
@@ -103,7 +103,7 @@ class FakeImages:
     dates: dict[str, float | None] = field(default_factory=dict)
     broken: str = ""
 
-    def get_newest(self, stack: str, *, bypass_cache: bool = False) -> str:
+    def get_newest_image_id(self, stack: str, *, bypass_cache: bool = False) -> str:
         assert stack == "etcd", bypass_cache
         if self.broken:
             raise Refused(self.broken, remedy="")

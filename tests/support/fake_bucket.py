@@ -99,23 +99,23 @@ class FakeBucket:
         self.kept_settings[prefix] = self.settings_read[prefix] = settings
         return True
 
-    def read_clients(self, prefix: str) -> ClientRegistry:
+    def read_client_registry(self, prefix: str) -> ClientRegistry:
         self._raise_if_broken()
         self.issued_read[prefix] = self.issued.get(prefix)
         return self.issued.get(prefix, ClientRegistry())
 
-    def write_clients(self, prefix: str, clients: ClientRegistry) -> bool:
+    def write_client_registry(self, prefix: str, clients: ClientRegistry) -> bool:
         self._raise_if_broken()
         if self.issued.get(prefix) != self.issued_read.get(prefix):
             return False
         self.issued[prefix] = self.issued_read[prefix] = clients
         return True
 
-    def read_restart_lock(self, prefix: str) -> float:
+    def read_restart_lock_expiry(self, prefix: str) -> float:
         self._raise_if_broken()
         return self.restart_locks.get(prefix, 0.0)
 
-    def write_restart_lock(self, prefix: str, until: float) -> bool:
+    def write_restart_lock_expiry(self, prefix: str, until: float) -> bool:
         self._raise_if_broken()
         self.restart_locks[prefix] = until
         return True

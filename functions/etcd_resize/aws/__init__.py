@@ -67,13 +67,13 @@ def lazy_client(service: str, config: Config = CLIENT_CONFIG, *, retry_throttlin
     def create_client(_: object) -> Any:
         new_client = boto3.client(service, config=config)
         if retry_throttling:
-            new_client.meta.events.register("needs-retry", retry_throttled)
+            new_client.meta.events.register("needs-retry", get_throttling_retry_delay)
         return new_client
 
     return cached_property(create_client)
 
 
-def retry_throttled(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
+def get_throttling_retry_delay(attempts: int, response: tuple[Any, Any] | None, **_: object) -> float | None:
     """Return the seconds before boto3 retries a throttled call, or None for no retry.
 
     This is a handler for botocore's event ``needs-retry``. It takes effect once boto3's own retries are used up.
@@ -121,10 +121,10 @@ def translate_aws_errors(action: str, remedy: str = "", command: str = "") -> It
 
 @contextmanager
 def translate_aws_errors_with_remedy(action: str, remedy: str, *, retryable_code: str = "") -> Iterator[None]:
-    """Raise Refused with this ``remedy`` for every AWS error inside the block.
+    """Convert every AWS error inside the block into Refused, with ``remedy`` as the advice to the user.
 
-    An error whose code is ``retryable_code`` raises Retryable instead.
-    ``action`` completes the message "cannot ...".
+    An error whose code is ``retryable_code`` raises Retryable instead. ``action`` completes the message "cannot
+    ...".
     """
     try:
         yield
@@ -134,9 +134,9 @@ def translate_aws_errors_with_remedy(action: str, remedy: str, *, retryable_code
 
 
 def get_error_code(problem: BaseException | None) -> str:
-    """Return the AWS error code, such as AccessDenied, of an exception or of the cause of a Refused.
+    """Return the AWS error code of an exception, such as AccessDenied, or an empty string if it has none.
 
-    Returns an empty string if there is no code.
+    For a Refused, the code comes from the boto3 error that caused it.
     """
     error = problem.__cause__ if isinstance(problem, Refused) else problem
     return str(error.response.get("Error", {}).get("Code", "")) if isinstance(error, ClientError) else ""

@@ -119,9 +119,9 @@ class Stacks:
         }
 
     def list_failed_creations(self, name: str) -> list[Mapping[str, str]]:
-        """Return the parameters of the deleted stacks with this name that were never complete, newest first.
+        """Return the parameters of each deleted stack with this name whose creation failed, newest first.
 
-        The list ends at the last stack that was complete.
+        The list ends at the most recent stack that was created successfully.
         """
         with translate_aws_errors(f"look up the deleted stacks {name}"):
             return [*map(parse_stack_parameters, iter_failed_creations(self._cloudformation, name))]

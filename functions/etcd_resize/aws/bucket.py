@@ -110,7 +110,10 @@ class ObjectStore:
         return written or self._get_object(key) == body
 
     def _try_conditional_write(self, key: str, write: Callable[[Mapping[str, str]], None]) -> bool:
-        """Call ``write`` with the S3 condition that the object is unchanged, and return whether it succeeded."""
+        """Call ``write`` with an S3 precondition that the object is unchanged, and return False if S3 rejects it.
+
+        The precondition uses the ETag from the last read or write of ``key``.
+        """
         etag = self._etags.get(key)
         try:
             write({"IfMatch": etag} if etag else {"IfNoneMatch": "*"})
@@ -149,7 +152,7 @@ class StateStore(ObjectStore):
     """The stored state, as JSON objects in ``<cluster>/stacks/<stack name>/`` and ``<cluster>/members/``."""
 
     def list_stack_prefixes(self) -> list[str]:
-        """Return the prefixes of all stacks that have a stored state.
+        """Return the S3 key prefix of each stack that has a ``state.json`` in the bucket.
 
         Only the ``stacks`` folders are listed, because a cluster can have many snapshots.
 
@@ -200,15 +203,18 @@ class StateStore(ObjectStore):
         return self._replace_if_unchanged(f"{prefix}/settings.json", _dump_json(to_dict(stored)))
 
     def read_snapshot_check(self, prefix: str) -> SnapshotCheckResult | None:
-        """Return the result of the last snapshot check, or None. Raises Missing if the result was deleted."""
+        """Return the result of the last test restore of a snapshot, or None if there was none.
+
+        Raises Missing if the result was deleted.
+        """
         return self._read_record(SnapshotCheckResult, f"{prefix}/checked.json", fail_if_deleted=True)
 
     def write_snapshot_check(self, prefix: str, result: SnapshotCheckResult) -> None:
-        """Store the result of a snapshot check."""
+        """Store the result of a test restore of a snapshot."""
         self._put_object(f"{prefix}/checked.json", _dump_json(to_dict(result)))
 
     def read_copy_status(self, prefix: str, bucket: str) -> SnapshotCopyRecord:
-        """Return the status of the newest snapshot copy in ``bucket``.
+        """Return the outcome of the last attempt to copy a snapshot to the offsite bucket named ``bucket``.
 
         The status is empty if the last copy went to a different bucket.
         """
@@ -216,7 +222,7 @@ class StateStore(ObjectStore):
         return copied if copied and copied.bucket == bucket else SnapshotCopyRecord(bucket)
 
     def write_copy_status(self, prefix: str, status: SnapshotCopyRecord) -> None:
-        """Store the status of the newest snapshot copy."""
+        """Store the outcome of the last attempt to copy a snapshot to the offsite bucket."""
         self._put_object(f"{prefix}/copied.json", _dump_json(to_dict(status)))
 
     def read_outages(self, prefix: str) -> Outages:
@@ -227,7 +233,10 @@ class StateStore(ObjectStore):
         return self._read_record(Outages, f"{prefix}/outages.json") or Outages()
 
     def write_outages(self, prefix: str, outages: Outages) -> bool:
-        """Replace the outages. Returns False if another writer has changed them since ``read_outages``."""
+        """Store which members are unhealthy, and return False if another writer has changed the record.
+
+        Call ``read_outages`` first, because the write is conditional on the version that was read.
+        """
         return self._replace_if_unchanged(f"{prefix}/outages.json", _dump_json(to_dict(outages)))
 
     def read_last_refresh(self, prefix: str) -> RefreshRecord:
@@ -238,30 +247,39 @@ class StateStore(ObjectStore):
         )
 
     def write_last_refresh(self, prefix: str, refresh: RefreshRecord) -> bool:
-        """Replace the refresh record. Returns False if another writer has changed it since it was read."""
+        """Store the record of the last automatic replacement of all members.
+
+        Returns False, and writes nothing, if another writer has changed the record since it was read.
+        """
         return self._replace_if_unchanged(f"{prefix}/refresh.json", _dump_json(to_dict(refresh)))
 
-    def read_clients(self, prefix: str) -> ClientRegistry:
+    def read_client_registry(self, prefix: str) -> ClientRegistry:
         """Return the record of the client certificates that the stack has issued. Raises Missing if it was deleted."""
         return (
             self._read_record(ClientRegistry, f"{prefix}/clients.json", fail_if_deleted=True)
             or ClientRegistry()
         )
 
-    def write_clients(self, prefix: str, clients: ClientRegistry) -> bool:
-        """Replace the record of client certificates. Returns False if it has changed since ``read_clients``."""
+    def write_client_registry(self, prefix: str, clients: ClientRegistry) -> bool:
+        """Store the registry of client certificates.
+
+        Returns False, and writes nothing, if another writer has changed the registry since it was read.
+        """
         return self._replace_if_unchanged(f"{prefix}/clients.json", _dump_json(to_dict(clients)))
 
-    def read_restart_lock(self, prefix: str) -> float:
+    def read_restart_lock_expiry(self, prefix: str) -> float:
         """Return when the lock for restarting members expires, in seconds since the epoch."""
         return float((self._read_json(f"{prefix}/restarts.json") or {}).get("until", 0.0))
 
-    def write_restart_lock(self, prefix: str, until: float) -> bool:
-        """Set the expiry of the restart lock. Returns False if it has changed since ``read_restart_lock``."""
+    def write_restart_lock_expiry(self, prefix: str, until: float) -> bool:
+        """Store when the lock for restarting members expires, in seconds since the epoch.
+
+        Returns False, and writes nothing, if another writer has changed the lock since it was read.
+        """
         return self._replace_if_unchanged(f"{prefix}/restarts.json", _dump_json({"until": until}))
 
     def read_member_record(self, identity: Identity) -> MemberRecord | None:
-        """Return the member's record, which holds the response that CloudFormation received, or None."""
+        """Return the stored UserData and launch settings of a member, or None if the member has no record."""
         stored = self._read_json(get_member_record_key(identity))
         if not stored:
             return None
@@ -280,7 +298,10 @@ class StateStore(ObjectStore):
     def read_legacy_records(
         self, cluster: str
     ) -> tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]] | None:
-        """Return release 0.2's cluster record and its member records by ``name@address``, or None if there are none."""
+        """Return the cluster record and the member records that etcd-resize 0.2 stored, or None if there are none.
+
+        The member records are keyed by ``name@address``.
+        """
         record = self._read_json(f"{cluster}/cluster.json")
         if record is None:
             return None
@@ -301,7 +322,10 @@ class StateStore(ObjectStore):
 
 
 def serialize_member_record(record: MemberRecord) -> bytes:
-    """Serialize a member's record, with its response attributes as a JSON object, as release 0.2 stored them."""
+    """Serialize a member's record as JSON for S3.
+
+    The response attributes become a JSON object, because release 0.2 stored them in that form.
+    """
     return _dump_json({**to_dict(record), "answer": dict(record.response)})
 
 
@@ -372,7 +396,7 @@ class SnapshotStore(ObjectStore):
         return [f"s3://{self._name}/{entry['Key']}" for entry in self._list_snapshots_oldest_first(cluster)]
 
     def describe_newest_snapshot(self, cluster: str) -> StoredSnapshot | None:
-        """Return the newest snapshot with its size and the version and contents from its metadata, or None."""
+        """Return the URI, size, etcd version and key summary of the newest snapshot, or None if there is none."""
         if not (snapshots := self._list_snapshots_oldest_first(cluster)):
             return None
         key = snapshots[-1]["Key"]
@@ -474,18 +498,24 @@ class KeyStore(ObjectStore):
     """The store for a cluster's private keys and certificates. Every method raises Refused if an S3 call fails."""
 
     def read_document(self, cluster: str, name: str) -> bytes | None:
-        """Return the cluster's document with this name, or None if it never existed.
+        """Read the private key or certificate object ``<cluster>/<name>``, or return None if it never existed.
 
         Raises Missing if the document was deleted.
         """
         return self._get_object(f"{cluster}/{name}", fail_if_deleted=True)
 
     def write_document(self, cluster: str, name: str, document: bytes) -> None:
-        """Write a document, encrypted with the stack's KMS key, which few principals may use."""
+        """Write the private key or certificate object ``<cluster>/<name>``, encrypted with the stack's KMS key.
+
+        Few principals may use that key. Without a KMS key, the bucket's default encryption applies.
+        """
         self._put_encrypted(f"{cluster}/{name}", document, {})
 
     def replace_document(self, cluster: str, name: str, document: bytes) -> bool:
-        """Replace a document that was read before. Returns False if another writer has changed it since."""
+        """Replace the private key or certificate object ``<cluster>/<name>``, if it is unchanged since it was read.
+
+        Returns False, and writes nothing, if another writer has changed the object.
+        """
         key = f"{cluster}/{name}"
         return self._try_conditional_write(
             key, lambda condition: self._put_encrypted(key, document, condition)

@@ -35,7 +35,10 @@ class CopyBucket:
         self._name = name
 
     def check_durability(self, account: str) -> None:
-        """Raise Refused if copies could be deleted, or would be lost with the stack's region and ``account``."""
+        """Raise Refused if the bucket lacks Object Lock retention, or is in the stack's own region and account.
+
+        Copies in such a bucket could be deleted, or would be lost together with the stack.
+        """
         with self._translate_errors("use"):
             lock = self._get_object_lock_configuration()
         if "DefaultRetention" not in lock.get("Rule", {}):

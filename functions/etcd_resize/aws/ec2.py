@@ -62,7 +62,10 @@ class Instances:
         return parse_image(response[0])
 
     def verify_member_instance(self, member: DesiredMember, stack_id: str) -> None:
-        """Raise Refused unless the member's instance has its address, and belongs to a stack nested in ``stack_id``."""
+        """Raise Refused unless the member's EC2 instance exists, has the member's IP, and belongs to this stack.
+
+        The instance belongs to this stack if a stack that is nested in ``stack_id`` has created it.
+        """
         name, instance = member.name, member.instance
         with translate_aws_errors(f"look up the instance {instance}"):
             response = self._ec2.describe_instances(InstanceIds=[instance])["Reservations"]
@@ -78,7 +81,7 @@ class Instances:
             raise Refused(text, "let only CloudFormation invoke the function")
 
     def find_stack_ids(self, provider: str) -> set[str]:
-        """Return the IDs of the stacks that have created instances for the function whose ARN is ``provider``."""
+        """Return the CloudFormation stack IDs of the instances that are tagged with the Lambda ARN ``provider``."""
         with translate_aws_errors("look up the instances"):
             return {*map(_get_stack_id, find_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]}))}
 
@@ -91,7 +94,11 @@ class Instances:
         self._set_protection(instance, protected=False)
 
     def is_protected(self, instance: str) -> bool:
-        """Return whether EC2 shows the instance as protected, which it may do for half a minute after a change."""
+        """Return whether EC2 reports stop or termination protection for the instance.
+
+        EC2 may still report the protection for half a minute after it was turned off. The result is False if the
+        instance is terminated, or if the lookup fails.
+        """
         for name in _PROTECTION_ATTRIBUTES:
             attribute = name[0].lower() + name[1:]
             try:
@@ -117,7 +124,7 @@ class Instances:
         lines = ["".join(char for char in line if " " <= char <= "~").strip() for line in output.splitlines()]
         return next((line[:_MAX_CONSOLE_LINE_LENGTH] for line in reversed(lines) if line), "")
 
-    def get_condition(self, instance: str) -> Ec2Status:
+    def get_ec2_status(self, instance: str) -> Ec2Status:
         """Return the state of an instance, and the date on which AWS has scheduled it to stop, if any.
 
         EC2 still lists a scheduled event for a week after it is over. The description of such an event begins with
@@ -159,9 +166,10 @@ class Instances:
             self._ec2.reboot_instances(InstanceIds=[instance])
 
     def _set_protection(self, instance: str, *, protected: bool) -> None:
-        """Turn both protections on or off.
+        """Turn the stop protection and the termination protection of an instance on or off.
 
-        A terminated instance is not an error, nor is unprotecting an unknown one.
+        A terminated instance is not an error. An unknown instance is an error only when the protection is turned
+        on.
         """
         change = "turn on" if protected else "turn off"
         for name in _PROTECTION_ATTRIBUTES:
@@ -221,8 +229,8 @@ class Images:
     _ec2 = lazy_client("ec2", _FAST_FAIL_CONFIG)
     _ssm = lazy_client("ssm", _FAST_FAIL_CONFIG)
 
-    def get_newest(self, stack: str, *, bypass_cache: bool = False) -> str:
-        """Return the ID of the image that new members of the stack get.
+    def get_newest_image_id(self, stack: str, *, bypass_cache: bool = False) -> str:
+        """Return the AMI that new members would get, from the SSM parameter that the stack's ImageId names.
 
         The result is cached for an hour, unless ``bypass_cache`` is set.
         """
@@ -253,7 +261,10 @@ class Images:
         return _creation_time_cache[image]
 
     def _get_ssm_parameter_name(self, stack: str) -> str:
-        """Return the name of the SSM parameter in the stack's ImageId. A template sees only the resolved image ID."""
+        """Return the name of the SSM parameter that the stack parameter ImageId refers to.
+
+        The stack must be described for this, because a template sees only the resolved image ID.
+        """
         with translate_aws_errors(f"look up the stack {stack}"):
             (description,) = self._cloudformation.describe_stacks(StackName=stack)["Stacks"]
         return parse_stack_parameters(description).get("ImageId", "")
@@ -280,19 +291,22 @@ class NetworkInterfaces:
 
     _ec2 = lazy_client("ec2")
 
-    def has_members(self, provider: str) -> bool:
-        """Return whether the function with this ARN manages any instance that is not terminated."""
+    def has_member_instances(self, provider: str) -> bool:
+        """Return whether any instance that is not terminated is tagged with the Lambda ARN ``provider``."""
         return bool(_find_live_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]}))
 
     def find_member_vpcs(self, provider: str) -> set[str]:
-        """Return the VPCs in which the function with this ARN has members."""
+        """Return the VPC IDs of the instances that are tagged with the Lambda ARN ``provider``.
+
+        Terminated instances are ignored.
+        """
         members = _find_live_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]})
         return {member["VpcId"] for member in members if member.get("VpcId")}
 
-    def find_providers(self, members: Mapping[str, str]) -> set[str]:
-        """Return the ARNs of the functions that manage these members. Terminated instances are ignored.
+    def find_provider_function_arns(self, members: Mapping[str, str]) -> set[str]:
+        """Return the ARNs of the Lambda functions that manage these members, from the tags of their instances.
 
-        ``members`` maps each member's address to its name.
+        ``members`` maps each member's address to its name. Terminated instances are ignored.
         """
         criteria = {"private-ip-address": [*members], "tag:Name": [*members.values()]}
         instances = _find_live_instances(self._ec2, criteria) if members else []
@@ -333,20 +347,25 @@ class HostedZone:
         self._change_records("UPSERT", records)
 
     def delete_records(self, records: Sequence[DnsRecord]) -> None:
-        """Delete those of the records that exist. Raises Refused if Route 53 is busy or denies the change."""
+        """Delete these DNS records, and ignore the records that do not exist.
+
+        Nothing is deleted if a newer instance of the member has overwritten any of the records. Raises Refused if
+        Route 53 is busy or denies the change.
+        """
         try:
             self._change_records("DELETE", records)
         except Refused as error:
             if get_error_code(error) not in _RECORD_NOT_FOUND_CODES:
                 raise
-            if len(records) > 1 and not self._are_overwritten(records):
+            if len(records) > 1 and not self._are_records_overwritten(records):
                 for record in records:
                     self.delete_records([record])
 
-    def _are_overwritten(self, records: Sequence[DnsRecord]) -> bool:
-        """Return whether a newer instance of the member has overwritten any of these records.
+    def _are_records_overwritten(self, records: Sequence[DnsRecord]) -> bool:
+        """Return whether any of these DNS records now has a different value in the zone.
 
-        The records are judged together, because not all of them contain an address that would show the difference.
+        A different value means that a newer instance of the member has overwritten the record. The records are
+        judged together, because not all of them contain an address that would show the difference.
         """
         try:
             # An alias record has no ResourceRecords, and a hosted zone of the user's own may contain some.
@@ -360,8 +379,8 @@ class HostedZone:
             for record in records
         )
 
-    def list_members(self, domain: str) -> dict[str, str]:
-        """Return the names of the members that have records in this domain, by address."""
+    def list_member_names_by_address(self, domain: str) -> dict[str, str]:
+        """Return the names of the etcd members that have an A record for ``domain``, by IP address."""
         return {
             record["ResourceRecords"][0]["Value"]: record["SetIdentifier"].rpartition("-")[0]
             for record in self._list_records(StartRecordName=domain, StartRecordType="A")
@@ -424,12 +443,12 @@ class S3Endpoints:
         ]
         return sorted(endpoints, key=lambda endpoint: endpoint.id)
 
-    def are_needed(self) -> bool:
+    def are_needed_by_any_cluster(self) -> bool:
         """Return whether the VPC still has members of any cluster that etcd-resize manages."""
         return bool(_find_live_instances(self._ec2, {"vpc-id": [self._vpc], "tag-key": [PROVIDER_TAG]}))
 
     def apply_step(self, step: EndpointStep) -> None:
-        """Apply one step of a plan for the endpoints."""
+        """Create, delete, tag or untag an S3 gateway endpoint, or move its route tables, as ``step`` says."""
         match step:
             case CreateEndpoint():
                 self._create_endpoint(step)

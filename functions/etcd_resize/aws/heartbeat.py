@@ -14,10 +14,10 @@ METRIC_NAMESPACE = "EtcdResize"
 METRIC_NAME = "HasLeader"
 
 
-def emit_sample(stack: str, now: float) -> None:
-    """Log one sample of the metric in CloudWatch's embedded metric format.
+def emit_heartbeat_metric(stack: str, now: float) -> None:
+    """Log the metric ``HasLeader`` for the stack in CloudWatch's embedded metric format.
 
-    The value is 1, because 0 would fire ``NoLeaderAlarm``.
+    The sample keeps the alarm for missing data from firing. Its value is 1, because 0 would fire ``NoLeaderAlarm``.
     """
     metrics = {
         "Namespace": METRIC_NAMESPACE,

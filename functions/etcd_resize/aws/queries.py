@@ -35,10 +35,10 @@ def list_stack_events(cloudformation: Any, stack: str) -> Iterator[Mapping[str, 
 
 
 def iter_failed_creations(cloudformation: Any, name: str) -> Iterator[Mapping[str, Any]]:
-    """Yield the descriptions of the deleted stacks with this name that were never complete, newest first.
+    """Yield the description of each deleted stack with this name whose creation failed, newest first.
 
-    The descriptions are in the format of DescribeStacks. The iteration ends at the last stack that was complete.
-    CloudFormation keeps deleted stacks for 90 days.
+    The descriptions are in the format of DescribeStacks. The iteration ends at the most recent stack that was
+    created successfully. CloudFormation keeps deleted stacks for 90 days.
     """
     deleted = paginate(cloudformation, "list_stacks", "StackSummaries", StackStatusFilter=["DELETE_COMPLETE"])
     same_name = [stack for stack in deleted if stack["StackName"] == name]
@@ -60,10 +60,10 @@ def list_stack_resources(cloudformation: Any, stack: str) -> list[Mapping[str, A
 
 
 def extract_password(text: str, key: str, name: str) -> str:
-    """Return the password in the text of the secret ``name``.
+    """Extract the password from the value of a Secrets Manager secret, which is plain text or a JSON object.
 
-    If the text is not a JSON object, it is the password. Otherwise, the password is the value of ``key``, or
-    without a key the value of "password", or else the only string value. Raises Refused if there is no such value.
+    For a JSON object, the password is the value of ``key``. Without a key, it is the value of "password", or else
+    the only string value. Raises Refused if there is no such value. ``name`` identifies the secret in that error.
     """
     try:
         values: Any = json.loads(text)

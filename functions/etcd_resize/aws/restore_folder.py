@@ -33,16 +33,16 @@ class RestoreFolder(SnapshotStore):
     """The folder with the data for a recovery. Every method raises Refused if an S3 call fails."""
 
     def get_upload_url_prefix(self, cluster: str) -> str:
-        """Return the prefix of all URLs to which an instance may upload its data."""
+        """Return the common prefix of the presigned S3 URLs to which an instance may upload its etcd database."""
         return self._presign(self._name, f"{cluster}/restore/", "put_object").partition("?")[0]
 
     def presign_upload(self, cluster: str, name: str) -> list[tuple[str, str]]:
-        """Return the S3 URI and a presigned PUT URL for each part that an instance's upload can have."""
+        """Presign the upload of an etcd database, and return the S3 URI and the PUT URL of each possible part."""
         keys = [f"{cluster}/restore/{name}.{part}" for part in range(MAX_UPLOAD_PARTS)]
         return [(f"s3://{self._name}/{key}", self._presign(self._name, key, "put_object")) for key in keys]
 
     def check_writable(self, cluster: str) -> None:
-        """Write an empty object, to raise Refused now if S3 would refuse the uploads.
+        """Write an empty test object to the cluster's restore folder, and raise Refused if S3 rejects it.
 
         Presigning a URL checks no permission, so an instance would only find out after its member has stopped.
         """
@@ -53,16 +53,17 @@ class RestoreFolder(SnapshotStore):
             self._s3.put_object(Bucket=self._name, Key=f"{cluster}/restore/write-check", Body=b"")
 
     def stream_joined_parts(self, uris: Iterable[str]) -> Iterator[bytes]:
-        """Return the chunks of the snapshot that consists of these parts.
+        """Stream these S3 objects one after another, as the bytes of a single etcd snapshot.
 
         The iterator raises Retryable after the last chunk if the snapshot is damaged.
         """
         return verify_stream(chunk for uri in uris for chunk in self._stream_object(uri))
 
     def describe_snapshot(self, uri: str) -> RestoreSnapshot:
-        """Return the description of the snapshot at ``s3://bucket/key``, without its checksum.
+        """Read the size, revision, version, members and users of the etcd snapshot at ``s3://bucket/key``.
 
-        Only small ranges of the object are read. The snapshot can be in any bucket of the function's region.
+        Only small ranges of the object are read, so the result has no checksum. The snapshot can be in any bucket.
+        Raises Refused if that bucket is not in the function's region.
         """
         bucket, _, key = uri.removeprefix("s3://").partition("/")
         own_region, bucket_region = self._s3.meta.region_name, get_bucket_region(self._s3, bucket)
@@ -84,12 +85,13 @@ class RestoreFolder(SnapshotStore):
     def prepare_snapshot(
         self, cluster: str, uris: Sequence[str], leases: str, *, summarize: bool
     ) -> tuple[RestoreSnapshot, LeaseSummary]:
-        """Join the parts of a snapshot into one object, and remove the leases that are to be revoked.
+        """Join the parts of a snapshot into one S3 object, and remove the leases that the policy ``leases`` revokes.
 
-        The whole snapshot is read and verified. Returns its description and a summary of its leases.
+        The whole snapshot is read and verified. A snapshot with one part and no lease to revoke is not copied.
+        Returns the description of the result, and a summary of its leases.
 
-        ``leases`` is one of ``LEASE_POLICIES``. ``summarize`` says whether the full summary is needed, for which all
-        keys are read.
+        ``leases`` is one of ``LEASE_POLICIES``. ``summarize`` says whether the full summary is needed, which
+        requires reading all keys.
         """
         digest = hashlib.sha256()
         with _translate_snapshot_errors(uris[0]), tempfile.TemporaryFile() as file:

@@ -69,12 +69,12 @@ class CertificateAuthority:
         self._tls_settings = tls_settings
 
     def ensure_authorities(self) -> None:
-        """Create any missing CAs, and store the CAs that the stack's settings name as the trusted set.
+        """Create the CAs that the parameter TlsAuthorities names, if they are missing, and store them as trusted.
 
         Two events can safely do this concurrently.
 
-        Raises Refused if the change would leave some members or clients unable to trust each other. Raises Missing
-        if the CA of an existing cluster has been deleted from the bucket.
+        Raise Refused if the change would leave some members or clients unable to trust each other. Raise Missing if
+        the CA of an existing cluster has been deleted from the bucket.
         """
         numbers = [*self._tls_settings.authorities]
         while True:
@@ -100,10 +100,10 @@ class CertificateAuthority:
                 return
 
     def export_authorities(self, members: Iterable[ManagedMember], clients: ClientRegistry) -> bytes:
-        """Export the CAs and their keys as JSON, for a new cluster that takes over the clients but not the members.
+        """Serialize the CAs and their private keys as JSON, so that a restored cluster can accept the same clients.
 
         The document also contains ``clients`` and the revoked certificates. The certificates of ``members`` are
-        added to the revoked ones, so that the new cluster rejects them.
+        added to the revoked ones, so that the new cluster rejects the old members.
         """
         managed = tuple(members)
         serials = dict(certificate for member in managed for certificate in member.certificates)
@@ -118,9 +118,9 @@ class CertificateAuthority:
         )
 
     def read_inherited_clients(self) -> ClientRegistry | None:
-        """Read the client registry of the cluster whose CAs are inherited.
+        """Read the registry of client certificates that an earlier cluster has exported together with its CAs.
 
-        The result is None if nothing is inherited, or once ``ensure_authorities`` has imported the CAs.
+        Return None if this cluster inherits no CAs, or if ``ensure_authorities`` has already imported them.
         """
         location = self._tls_settings.inherited_ca_location
         if not location or self._key_store.read_document(self._cluster, CA_DOCUMENT):
@@ -131,8 +131,9 @@ class CertificateAuthority:
         )
 
     def _import_inherited_authorities(self) -> dict[str, Any]:
-        """Import another cluster's revoked certificates, and return the CA document that it has exported.
+        """Read and validate the CA document that an earlier cluster has exported, and return it.
 
+        The document's revoked serial numbers are written to this cluster's bucket. The caller must store the CAs.
         The result is empty if this cluster gets new CAs.
         """
         location = self._tls_settings.inherited_ca_location
@@ -146,7 +147,7 @@ class CertificateAuthority:
         return record
 
     def _has_issued_function_certificate(self) -> bool:
-        """Return whether the function has a certificate from the cluster's own CA.
+        """Return whether the cluster's own CA has issued a client certificate to the Lambda function.
 
         If so, the CA must not be recreated, because no member would accept certificates from a new CA.
         """
@@ -154,13 +155,15 @@ class CertificateAuthority:
         return stored is not None and not json.loads(stored).get("adopted")
 
     def ensure_function_credentials(self, *, renew: bool) -> Credentials:
-        """Return the function's client credentials for the members, and issue them first if they are missing.
+        """Return the TLS credentials with which the Lambda function connects to etcd.
+
+        Missing credentials are issued and stored first, together with a new shared client bundle.
 
         If ``renew`` is true, the function's certificate and the shared client certificate are renewed when they are
         due, or when the CA has changed. A Delete must not renew anything, because it carries the settings from
         before the update, which may name a different CA.
 
-        Raises Refused if there is no CA.
+        Raise Refused if there is no CA.
         """
         record = self._read_document(FUNCTION_DOCUMENT)
         if not record or (renew and self._needs_new_function_certificate(record)):
@@ -190,15 +193,15 @@ class CertificateAuthority:
         return pki.issue_client_certificate(self._signing_ca, subject, self._clock.time())
 
     def read_shared_certificate(self) -> IssuedCertificate | None:
-        """Return the record of the shared bundle's certificate, or None if there is no shared bundle yet."""
+        """Return the serial number and expiry of the certificate that clients share, or None if there is none."""
         stored = self._read_shared_certificate_pem()
         if not stored:
             return None
         signed = pki.parse_certificate(stored.decode())
         return IssuedCertificate(SHARED_CLIENT_NAME, signed.serial, signed.expires, self.trusted_ca_numbers)
 
-    def is_shared_key(self, sha256: str) -> bool:
-        """Return whether the private key of the shared bundle has this SHA-256 checksum."""
+    def matches_shared_key_checksum(self, sha256: str) -> bool:
+        """Return whether ``sha256`` is the checksum of the private key in the shared client bundle."""
         key = self._key_store.read_document(self._cluster, f"{CLIENT_BUNDLE_PREFIX}/{CLIENT_BUNDLE_FILES[2]}")
         return bool(key and hmac.compare_digest(hashlib.sha256(key).hexdigest().encode(), sha256.encode()))
 
@@ -227,14 +230,14 @@ class CertificateAuthority:
         if signed is None:
             return certificate_pem
         while True:
-            renewals = self._read_renewals()
+            renewals = self._read_renewed_member_certificates()
             renewals[identity.address] = {**renewals.get(identity.address, {}), signed.serial: signed.expires}
             if self._key_store.replace_document(self._cluster, RENEWED_DOCUMENT, _encode_json(renewals)):
                 return signed.certificate
 
     def read_renewed_serials(self, identities: Iterable[Identity]) -> dict[str, float]:
         """Return the expiry of each renewed certificate of the given members, by serial number."""
-        by_address = self._read_renewals()
+        by_address = self._read_renewed_member_certificates()
         return {
             serial: expiry
             for identity in identities
@@ -265,9 +268,11 @@ class CertificateAuthority:
         )
 
     def build_vouched_ca_bundle(self) -> str:
-        """Return the CA bundle together with a voucher, which makes an instance accept the bundle.
+        """Return the trusted CA certificates in PEM, followed by a signed proof that they are authentic.
 
-        The voucher is signed by a CA that the instance already trusts.
+        The proof, called a voucher, is a certificate that contains the hash of the CA bundle. A CA that the
+        members' instances already trust signs the voucher, so that they accept the new bundle. The PEM blocks are
+        labelled ``AUTHORITY`` and ``VOUCHER``.
         """
         bundle = self.get_ca_bundle()
         voucher = pki.issue_ca_voucher(self._signing_ca, bundle, self._clock.time())
@@ -289,10 +294,14 @@ class CertificateAuthority:
                 return pki.build_crl(self._signing_ca, extended, now)
 
     def get_peer_common_name(self) -> str:
-        """Return the common name that members require of their peers, or an empty string with an adopted CA."""
+        """Return the common name that the members require in the certificates of their peers.
+
+        Return an empty string, which allows any name, if the stack uses the CA of an existing cluster.
+        """
         return "" if self._tls_settings.adopted_ca_location else pki.build_peer_common_name(self._cluster)
 
     def _needs_new_function_certificate(self, record: Mapping[str, Any]) -> bool:
+        """Return whether the Lambda function's certificate is due for renewal, or the CAs have changed."""
         if (
             record["adopted"] != self._tls_settings.adopted_ca_location
             or record["authority"] != self.get_ca_bundle()
@@ -301,9 +310,10 @@ class CertificateAuthority:
         return self.needs_renewal(record["certificate"])
 
     def _has_legacy_client_bundle(self) -> bool:
-        """Return whether the shared client certificate has a common name, which etcd's JSON gateway rejects.
+        """Return whether the shared client certificate has a common name, as it did up to release 0.4.
 
-        Such a certificate stays valid for all other uses after it has been replaced.
+        etcd's JSON gateway rejects such a certificate, so it is replaced. The old certificate stays valid for all
+        other uses.
         """
         stored = self._read_shared_certificate_pem()
         return stored is not None and pki.has_common_name(stored.decode())
@@ -313,8 +323,11 @@ class CertificateAuthority:
             self._cluster, f"{CLIENT_BUNDLE_PREFIX}/{CLIENT_BUNDLE_FILES[1]}"
         )
 
-    def _read_renewals(self) -> dict[str, dict[str, float]]:
-        """Return the renewed certificates that have not expired, by the member's address."""
+    def _read_renewed_member_certificates(self) -> dict[str, dict[str, float]]:
+        """Return the expiry of each renewed member certificate, by member address and then by serial number.
+
+        Expired certificates are left out.
+        """
         record, now = self._read_document(RENEWED_DOCUMENT), self._clock.time()
         valid = {
             address: {serial: expiry for serial, expiry in certificates.items() if expiry > now}
@@ -369,7 +382,11 @@ class CertificateAuthority:
             ) from problem
 
     def _issue_function_and_client_certificates(self) -> dict[str, str]:
-        """Write a new shared client bundle, and return the record of a new certificate for the function."""
+        """Issue a new shared client certificate, and a new client certificate for the Lambda function.
+
+        The shared certificate is written to the bucket. The function's certificate and key are returned for the
+        caller to store.
+        """
         self._write_client_bundle()
         function = pki.issue_client_certificate(self._signing_ca, pki.FUNCTION_SUBJECT, self._clock.time())
         return {
@@ -408,9 +425,10 @@ def _parse_ca_document(location: str, stored: bytes | None) -> Mapping[str, Any]
 def _add_revoked_serials(
     revoked: Mapping[str, float], serials: Mapping[str, float], now: float
 ) -> dict[str, float]:
-    """Add unexpired certificates to the revoked ones, and return until when each serial number stays on the list.
+    """Return a copy of ``revoked`` that also contains the unexpired certificates in ``serials``.
 
-    ``serials`` maps each serial number to its certificate's expiry, in seconds since the epoch.
+    ``revoked`` and the result map each serial number to the time until which it stays on the revocation list.
+    ``serials`` maps each serial number to its certificate's expiry. All times are in seconds since the epoch.
     """
     until = max(now + pki.CERTIFICATE_VALIDITY_DAYS * 86400, max(revoked.values(), default=0) + 1)
     new = {serial: until for serial, expiry in serials.items() if expiry > now and serial not in revoked}

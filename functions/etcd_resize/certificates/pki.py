@@ -118,7 +118,10 @@ def load_ca(certificate: object, key: object, now: float) -> CaKeyPair:
 
 
 def find_missing_strict_extensions(certificate: str) -> list[str]:
-    """Return the extensions that a CA certificate lacks for OpenSSL's strict checks, which Python 3.13 enables."""
+    """Return the X.509 extensions that OpenSSL's strict verification requires, but this CA certificate lacks.
+
+    Python 3.13 enables the strict verification by default.
+    """
     extensions = x509.load_pem_x509_certificate(certificate.encode()).extensions
     critical = {type(extension.value): extension.critical for extension in extensions}
     present = {
@@ -177,9 +180,11 @@ def needs_renewal(authority: CaKeyPair, certificate_pem: str, now: float) -> boo
 def renew_member_certificate(
     authorities: Sequence[CaKeyPair], identity: Identity, certificate_pem: str, now: float, domain: str = ""
 ) -> SignedCertificate | None:
-    """Issue a new certificate for the same key, or return None if the old one is not due and has the right names.
+    """Issue a new certificate for the public key in a member's old certificate.
 
-    The first of the ``authorities`` signs the new certificate. Raises InvalidRequest unless one of them has signed
+    Return None if the old certificate is not due for renewal and still has the right subject alternative names.
+
+    The first of the ``authorities`` signs the new certificate. Raise InvalidRequest unless one of them has signed
     ``certificate_pem`` for this member. The old certificate may have expired.
     """
     try:
@@ -203,9 +208,10 @@ def renew_member_certificate(
 
 
 def issue_ca_voucher(authority: CaKeyPair, ca_bundle: str, now: float) -> str:
-    """Issue a certificate that proves to an instance that trusts ``authority`` that it can also trust ``ca_bundle``.
+    """Issue a certificate whose common name is the SHA-256 hash of ``ca_bundle``, and return it in PEM.
 
-    The certificate's common name is the SHA-256 hash of the CA bundle. Its private key is discarded.
+    An instance that trusts ``authority`` accepts this certificate as proof that it can also trust the CAs in the
+    bundle. The certificate's private key is discarded.
     """
     unused_key = ec.generate_private_key(ec.SECP256R1()).public_key()
     bundle_hash = hashlib.sha256(ca_bundle.encode()).hexdigest()
@@ -270,7 +276,10 @@ def build_crl(authority: CaKeyPair, revoked: Mapping[str, float], now: float) ->
 
 
 def build_peer_common_name(cluster: str) -> str:
-    """Build the common name that the members of ``cluster`` have in their certificates, and require of their peers."""
+    """Build the common name of all member certificates, ``<cluster>-member``.
+
+    The members require this name in the certificates of their peers.
+    """
     return f"{cluster}-member"
 
 

@@ -9,7 +9,7 @@ from typing import Protocol
 
 from etcd_resize.cloudformation.request import Settings
 from etcd_resize.etcd import releases
-from etcd_resize.etcd.tuning import build_client_settings, build_raft_log_settings
+from etcd_resize.etcd.tuning import build_client_load_settings, build_raft_log_settings
 from etcd_resize.instance import userdata
 from etcd_resize.model.membership import Identity, build_metrics_url
 from etcd_resize.model.specs import EtcdSource, MemberSpec
@@ -43,7 +43,7 @@ def build_member_spec(
         *metrics,
         *releases.build_corruption_check_settings(etcd.version, user_configuration),
         *build_raft_log_settings(etcd.version, instance_type, user_configuration),
-        *build_client_settings(etcd.version, user_configuration),
+        *build_client_load_settings(etcd.version, user_configuration),
     )
     # The stack's parameters take precedence over the built-in values.
     not_overridden = [(name, value) for name, value in built_in if name not in dict(settings.tuning)]
@@ -60,9 +60,11 @@ def build_member_spec(
 
 
 def choose_etcd_source(settings: Settings, version: str | None) -> EtcdSource:
-    """Return the etcd that a new instance installs: from the user's mirror, or else a version that fits the cluster.
+    """Choose the etcd version that a new instance installs, and where the instance gets it from.
 
-    ``version`` is the etcd version of the cluster, or None if the instance starts a new cluster.
+    An archive or container image that the user has configured takes precedence. Otherwise, the choice depends on
+    the parameter EtcdVersion and on ``version``. ``version`` is the etcd version of the cluster, or None if the
+    instance starts a new cluster.
     """
     if settings.release or settings.image:
         mirror_version = releases.extract_version_from_url(

@@ -26,7 +26,7 @@ from etcd_resize.model.specs import (
     make_choice_parser,
     make_integer_parser,
     make_regex_parser,
-    make_stripping_parser,
+    make_whitespace_stripping_parser,
 )
 
 SETTINGS_RESOURCE_TYPE = "Custom::EtcdSettings"
@@ -190,10 +190,10 @@ class Request:
 
     @property
     def cluster(self) -> str:
-        """Return the name of the cluster.
+        """Return the name of the etcd cluster that the event refers to.
 
-        A Delete takes the name from the physical ID. It falls back to the properties if the resource never got a
-        response, because its ID then does not contain the name.
+        For a Delete, the name comes from the physical resource ID. If the resource never got a response, that ID
+        does not contain the name, and the property ``ClusterName`` is used instead.
         """
         cluster, slash, _ = self.previous_physical_id.partition("/")
         name_from_properties = str(dict(self.raw_properties).get("ClusterName", ""))
@@ -215,7 +215,7 @@ class Request:
 
     @property
     def previous_identity(self) -> Identity | None:
-        """Return the identity of the member that this resource represented before the event."""
+        """Parse the event's ``PhysicalResourceId`` as a member's identity. Return None if it has another format."""
         return Identity.parse(self.previous_physical_id)
 
 
@@ -287,7 +287,7 @@ def parse_properties(resource_type: str, raw: object) -> Properties:
 
 def _find_property_conflicts(values: Mapping[str, Any]) -> list[str]:
     """Return the problems of properties that are valid individually, but conflict with each other."""
-    problems = [*_find_tuning_conflicts(values)]
+    problems = [*_find_etcd_option_conflicts(values)]
     if {"EtcdUser", "EtcdPasswordSecret"} <= values.keys() and bool(values["EtcdUser"]) != bool(
         values["EtcdPasswordSecret"]
     ):
@@ -323,7 +323,7 @@ def _has_restore_source(values: Mapping[str, Any]) -> bool:
     return values.get("RestoreFrom", "off") not in {"", "off"}
 
 
-def _find_tuning_conflicts(values: Mapping[str, Any]) -> Iterator[str]:
+def _find_etcd_option_conflicts(values: Mapping[str, Any]) -> Iterator[str]:
     """Yield a problem for each combination of options that etcd would reject, or interpret in an unintended way."""
     heartbeat, election = values.get("HeartbeatMilliseconds"), values.get("ElectionMilliseconds")
     if heartbeat and election and election < MIN_HEARTBEATS_PER_ELECTION * heartbeat:
@@ -355,7 +355,7 @@ _MEMBER_NAME_PARSER = make_regex_parser(
 
 _INSTANCE_PARSERS: dict[str, Parser] = {
     "ImageId": make_regex_parser(r"ami-[0-9a-f]{8,17}", "an image ID like ami-0123456789abcdef0"),
-    "InstanceType": make_stripping_parser(
+    "InstanceType": make_whitespace_stripping_parser(
         make_regex_parser(r"[a-z0-9-]+\.[a-z0-9-]+", "an instance type like t4g.small")
     ),
     "VolumeSize": make_integer_parser(8, 16384),
@@ -389,6 +389,7 @@ def _summarize_launch_settings(values: Mapping[str, Any]) -> tuple[tuple[str, st
 
 
 def _build_settings(values: Mapping[str, Any]) -> Settings:
+    """Build ``Settings`` from the validated properties of ``Custom::EtcdSettings``."""
     base_user_data = values["BaseUserData"]
     ca_location = values["ExistingTlsBucketKey"]
     adopted, inherited = (ca_location, "") if values["ExistingEndpoints"] else ("", ca_location)
@@ -464,12 +465,12 @@ RESOURCE_SCHEMAS: dict[str, tuple[dict[str, Parser], Callable[[Mapping[str, Any]
             "ClusterSize": make_integer_parser(MIN_CLUSTER_SIZE, MAX_CLUSTER_SIZE),
             "ExistingEndpoints": validators.parse_client_urls,
             "Tls": validators.parse_on_off,
-            "TlsAuthorities": make_stripping_parser(validators.parse_ca_numbers),
+            "TlsAuthorities": make_whitespace_stripping_parser(validators.parse_ca_numbers),
             "ExistingTlsBucketKey": make_regex_parser(
                 r"([a-z0-9][a-z0-9.-]{2,62}/[A-Za-z0-9!_.*'()/-]{1,256})?",
                 "an object in a bucket like bucket/key",
             ),
-            "EtcdUser": make_stripping_parser(
+            "EtcdUser": make_whitespace_stripping_parser(
                 make_regex_parser(r"[A-Za-z0-9._@-]{0,64}", "up to 64 letters, digits or any of . _ @ -")
             ),
             "EtcdPasswordSecret": make_regex_parser(
@@ -481,9 +482,9 @@ RESOURCE_SCHEMAS: dict[str, tuple[dict[str, Parser], Callable[[Mapping[str, Any]
             ),
             "Dialect": make_choice_parser(*RENDERERS),
             "BaseUserData": validators.parse_base_user_data,
-            "EtcdVersion": make_stripping_parser(validators.parse_etcd_version),
-            "EtcdRelease": make_stripping_parser(validators.parse_release),
-            "EtcdImage": make_stripping_parser(validators.parse_container_image),
+            "EtcdVersion": make_whitespace_stripping_parser(validators.parse_etcd_version),
+            "EtcdRelease": make_whitespace_stripping_parser(validators.parse_release_archive_url),
+            "EtcdImage": make_whitespace_stripping_parser(validators.parse_container_image),
             **_INSTANCE_PARSERS,
             **{name: option.parser for name, option in ETCD_OPTIONS.items()},
             "Prometheus": validators.parse_on_off,
@@ -537,12 +538,13 @@ values are far shorter."""
 
 
 def normalize_event(event: object) -> dict[str, Any]:
-    """Normalize an event so that crhelper can respond to it: every envelope field is a string of limited length.
+    """Return a copy of a custom resource event in which invalid standard fields are replaced by safe values.
 
-    A real CloudFormation event is returned unchanged. If another event has invalid fields, they are listed under
+    crhelper can respond only if fields such as ``StackId`` and ``RequestId`` are strings of limited length. A real
+    CloudFormation event is copied unchanged. The invalid fields of any other event are listed under
     ``EnvelopeProblem``, and ``parse_request`` then rejects the event.
 
-    Raises InvalidRequest if the event has no response URL.
+    Raise InvalidRequest if the event has no response URL.
     """
     url = event.get("ResponseURL") if isinstance(event, Mapping) else None
     if not isinstance(event, Mapping) or not isinstance(url, str) or not url.startswith("https://"):
@@ -605,9 +607,10 @@ def omit_default_properties(raw: Mapping[str, Any]) -> tuple[tuple[str, Any], ..
 
 
 def parse_stored_settings(raw: Mapping[str, str], documents: Iterable[tuple[str, str]] = ()) -> Settings:
-    """Parse the settings from stored properties. Raise InvalidRequest if this release cannot read them.
+    """Parse the stored properties of ``Custom::EtcdSettings``. Raise InvalidRequest if they are invalid.
 
-    ``documents`` contains the UserData that ``BaseUserData`` refers to, in base64, by URI.
+    ``documents`` contains pairs of an S3 URI and the downloaded document in base64. If ``BaseUserData`` is one of
+    these URIs, the document takes its place.
     """
     base_user_data = raw.get("BaseUserData", "")
     settings = parse_properties(
@@ -618,4 +621,5 @@ def parse_stored_settings(raw: Mapping[str, str], documents: Iterable[tuple[str,
 
 
 def _is_valid_envelope_field(value: object) -> bool:
+    """Return whether a standard event field, such as ``StackId``, is a string within the size limit."""
     return isinstance(value, str) and len(value.encode(errors="replace")) <= _MAX_ENVELOPE_FIELD_BYTES

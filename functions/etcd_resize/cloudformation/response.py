@@ -49,10 +49,12 @@ _GLOBAL_REGION = "us-east-1"
 
 
 def check_event_origin(event: object, function_arn: str, *, local: bool = False) -> None:
-    """Raise InvalidRequest unless the event comes from a stack in this function's account and region.
+    """Raise InvalidRequest unless a custom resource event comes from a stack in this account and region.
 
-    ``function_arn`` is the ARN by which the function was invoked. A trailing version or alias is ignored. If
-    ``local`` is true, responses may only go to the loopback interface.
+    The event's ``ServiceToken`` must be this function, and its ``ResponseURL`` must point to CloudFormation's own
+    S3 bucket. If ``local`` is true, the URL must point to a loopback address instead.
+
+    ``function_arn`` is the ARN by which the function was invoked. A trailing version or alias is ignored.
 
     Error messages show only the host of the response URL, because the rest contains a signature that would allow
     anyone to respond.
@@ -155,7 +157,7 @@ def send_response(
         try:
             status, problem = _put_response(url, body, _compute_attempt_timeout(remaining)), ""
         except (OSError, HTTPException, ValueError) as error:
-            status, problem = 0, _describe_error(error)
+            status, problem = 0, _describe_error_without_url(error)
         if 200 <= status < 300:  # noqa: PLR2004 - These are HTTP's status codes for success.
             logger.info("sent the response to CloudFormation: %s", response.get("Status"))
             return True
@@ -184,7 +186,10 @@ def respond_to_event(
     *,
     failed: bool,
 ) -> None:
-    """Build and send the response to an event without crhelper, for a function without third-party packages."""
+    """Build a SUCCESS or FAILED response to a custom resource event, and send it to CloudFormation.
+
+    Lambda functions without third-party packages use this function instead of crhelper.
+    """
     response = {name: event[name] for name in ("StackId", "RequestId", "LogicalResourceId")}
     response |= {
         "Status": "FAILED" if failed else "SUCCESS",
@@ -199,6 +204,7 @@ def respond_to_event(
 
 
 def _compute_attempt_timeout(remaining: Callable[[], float]) -> float:
+    """Return the timeout for one upload of the response in seconds, given Lambda's remaining time."""
     return max(
         MIN_ATTEMPT_TIMEOUT_SECONDS, min(ATTEMPT_TIMEOUT_SECONDS, remaining() - RESERVED_LAMBDA_SECONDS)
     )
@@ -225,8 +231,11 @@ def _get_ssl_context() -> ssl.SSLContext:
     return ssl.create_default_context()
 
 
-def _describe_error(error: Exception) -> str:
-    """Describe an error without revealing the URL, which some errors of ``http.client`` contain."""
+def _describe_error_without_url(error: Exception) -> str:
+    """Describe a connection error without quoting its message.
+
+    Some messages of ``http.client`` contain the presigned URL, which must not be logged.
+    """
     if isinstance(error, TimeoutError):
         return "no answer in time"
     return (error.strerror if isinstance(error, OSError) else None) or type(error).__name__
@@ -240,8 +249,10 @@ _MIN_TRUNCATED_LENGTH = 80
 """The minimum number of characters that remain of a truncated attribute."""
 
 
-def compute_free_bytes(physical_id: str, stack_id: str, logical_id: str, data: Mapping[str, str]) -> int:
-    """Return how many bytes are still available in a response that carries ``data``."""
+def compute_free_response_bytes(
+    physical_id: str, stack_id: str, logical_id: str, data: Mapping[str, str]
+) -> int:
+    """Return how many more bytes fit into a CloudFormation response that contains the attributes ``data``."""
     body = {
         **_ENVELOPE_TEMPLATE,
         "PhysicalResourceId": physical_id,
@@ -255,9 +266,10 @@ def compute_free_bytes(physical_id: str, stack_id: str, logical_id: str, data: M
 def truncate_attributes(
     data: Mapping[str, str], free_bytes: Callable[[Mapping[str, str]], int]
 ) -> dict[str, str]:
-    """Return a copy of ``data`` whose informational attributes are truncated as far as the response size requires.
+    """Return a copy of a resource's attributes that is shortened to fit into a CloudFormation response.
 
-    ``free_bytes`` returns how many bytes are still available in a response with the given attributes.
+    Only ``Warnings``, ``Outdated`` and ``MemberList`` are truncated, in that order. ``free_bytes`` returns how many
+    bytes are still available in a response with the given attributes.
     """
     truncated = dict(data)
     for name in ("Warnings", "Outdated", "MemberList"):
@@ -280,9 +292,10 @@ def build_cluster_attributes(view: ClusterView) -> dict[str, str]:
 
 
 def format_outdated_members(state: State, attributes: Mapping[str, str]) -> str:
-    """List the members whose launch settings differ from ``attributes``, each with the settings that differ.
+    """Format a list of the members that were launched with other settings than those in ``attributes``.
 
-    The result is ``none`` if all members are up to date.
+    Each entry names the member and the settings that differ, such as ``etcd-1 (ImageId)``. The result is ``none``
+    if all members are up to date.
     """
     entries = []
     for managed in state.members:

@@ -17,10 +17,10 @@ since gained another attribute."""
 
 
 def get_first_part(user_data: str, available_bytes: int) -> str:
-    """Return the part of the UserData that ``Member`` responds with, which is all of it if it fits.
+    """Return the start of the base64 UserData that fits into the first response to CloudFormation.
 
-    If the UserData is split, the first part has a length that is invalid for base64. A template without the other
-    parts therefore cannot launch an instance with half a document.
+    The whole UserData is returned if it fits. Otherwise, the first part has a length that is invalid for base64. A
+    template without the other parts therefore cannot launch an instance with half a document.
     """
     return (
         user_data
@@ -29,16 +29,19 @@ def get_first_part(user_data: str, available_bytes: int) -> str:
     )
 
 
-def compute_max_length(available_bytes: int) -> int:
-    """Return the maximum total length of the UserData, given the space in the response of ``Member``."""
+def compute_max_user_data_length(available_bytes: int) -> int:
+    """Return the maximum length of UserData that can be split over the responses to CloudFormation.
+
+    ``available_bytes`` is the free space in the first response.
+    """
     return available_bytes - _BASE64_GROUP_LENGTH + EXTRA_PART_COUNT * PART_LENGTH
 
 
-def is_complete(first_part: str) -> bool:
-    """Return whether the first part is the complete UserData, so that no other parts follow."""
+def is_whole_user_data(first_part: str) -> bool:
+    """Return whether ``first_part`` is the whole UserData, so that no other parts follow."""
     return len(first_part) % _BASE64_GROUP_LENGTH == 0
 
 
 def get_extra_part(user_data: str, first_part: str, number: int) -> str:
-    """Return one of the parts that follow ``first_part``. The parts are numbered from 1."""
+    """Return a part of the UserData that follows ``first_part``. ``number`` counts these parts from 1."""
     return user_data[len(first_part) + (number - 1) * PART_LENGTH :][:PART_LENGTH]

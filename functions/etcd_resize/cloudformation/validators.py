@@ -97,10 +97,13 @@ def parse_members(value: Any) -> tuple[DesiredMember, ...]:
 
 
 def parse_replacements(value: Any) -> tuple[str, ...]:
-    """Parse the space-separated values of Members and Replace1 to Replace7 into one pair of markers per member.
+    """Parse the property ``Replacements`` into one string for each member, such as ``blue green``.
 
-    Members contains either one marker for all members, or one marker for each member. An empty string comes from a
-    template that does not have these parameters.
+    The property contains the values of the stack parameters Members and Replace1 to Replace7, separated by spaces.
+    Members has either one marker for all members, or one marker for each member. Each returned string has the
+    member's marker from Members, followed by the value of its own Replace parameter.
+
+    The property is empty for a template that does not have these parameters.
     """
     if value == "":
         return ()
@@ -113,13 +116,13 @@ def parse_replacements(value: Any) -> tuple[str, ...]:
 
 
 def parse_automatic_replacement(value: Any) -> AutomaticReplacement:
-    """Parse a replacement that the stack or ``etcd-resize`` has requested. The value may be empty."""
+    """Parse the property ``AutomaticReplacement``, which is empty or a value like ``3-2`` or ``4-all``."""
     if not re.fullmatch("(?:[1-9][0-9]{0,8}-(?:[1-7](?:,[1-7]){0,6}|all))?", str(value)):
         raise ValueError("must be empty, or like 3-2 or 4-all")
     return AutomaticReplacement.parse(str(value))
 
 
-def parse_release(value: Any) -> ReleaseArchive | None:
+def parse_release_archive_url(value: Any) -> ReleaseArchive | None:
     """Parse the URL of an etcd archive with its SHA-256 checksum. Return None for an empty string."""
     match = re.fullmatch(rf"(?:(https?://[!-~]{{1,512}})#sha256=({_SHA256_PATTERN}))?", str(value))
     if not match:
@@ -139,7 +142,10 @@ def parse_container_image(value: Any) -> str:
 
 
 def parse_etcd_version(value: Any) -> EtcdVersion:
-    """Parse an etcd version with an optional checksum of its download, ``distribution``, or an empty string."""
+    """Parse the property ``EtcdVersion``, such as ``3.6.17`` or ``3.6.17#sha256=<checksum>``.
+
+    The value may also be empty, or be ``distribution`` to select the etcd of the operating system.
+    """
     match = re.fullmatch(
         rf"(distribution|)|[vV]?([0-9]{{1,3}}(?:\.[0-9]{{1,3}}){{2}})(?:#sha256=({_SHA256_PATTERN}))?",
         str(value),

@@ -11,11 +11,11 @@ from etcd_resize.model.records import (
 )
 
 
-def get_legacy_merged_document(previous: StoredSettings | None) -> str:
-    """Return the ``BaseUserData`` that a release before 0.5.0 accepted and merged, or a dash for a new stack.
+def get_legacy_base_user_data(previous: StoredSettings | None) -> str:
+    """Return the value that the parameter ``BaseUserData`` had before the upgrade to etcd-resize 0.5.0.
 
-    ``previous`` holds the settings before this event, and is None for a new stack. The result is stored in
-    ``KeptSettings``.
+    The result is a dash if a later release created the stack. ``previous`` holds the settings before this event,
+    and is None for a new stack. The result is stored in ``StoredSettings``.
     """
     if previous is None:
         return "-"

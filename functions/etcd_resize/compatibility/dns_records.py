@@ -25,7 +25,9 @@ logger = logging.getLogger(__name__)
 
 
 def get_dns_record_owners(markers: Sequence[str], existing: Mapping[int, Collection[str]]) -> dict[str, str]:
-    """Return the owner of each member's DNS records, by the name of the attribute that the member's stack receives.
+    """Return for each member whether CloudFormation or the Lambda function writes its DNS records.
+
+    The keys are the attribute names ``Names1``, ``Names2`` and so on, which the members' stacks receive.
 
     ``existing`` maps each member's number to the resources of its nested stack.
 

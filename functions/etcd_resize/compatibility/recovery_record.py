@@ -12,7 +12,7 @@ from etcd_resize.model.records import RecoveryRecord
 def backfill_recovery_record(
     last_recovery: RecoveryRecord, uris: Iterable[str], now: float
 ) -> RecoveryRecord:
-    """Fill in the start time and the snapshot URI of a recovery, which release 0.5 did not store.
+    """Return the record of a recovery with the start time and snapshot URI that etcd-resize 0.5 did not store.
 
     The time is an estimate. The recovery ended before its last heartbeat, and before the first snapshot that
     contains its revisions.

@@ -25,7 +25,9 @@ LegacyRecords = tuple[Mapping[str, Any], Mapping[str, Mapping[str, Any]]]
 def find_legacy_records(
     services: Services, request: Request, settings: Settings, state: State
 ) -> LegacyRecords | None:
-    """Return this stack's records from release 0.2, or None if there are none or ``state`` supersedes them.
+    """Return the cluster and member records that etcd-resize 0.2 stored in S3 for this stack.
+
+    The result is None if there are no such records, or if ``state`` supersedes them.
 
     The records of release 0.2 are authoritative until an upgrade from it has succeeded. A rollback deletes the
     resource of this event, and release 0.2 may change the cluster afterwards. So every Create uses the records,
@@ -46,9 +48,9 @@ def find_legacy_records(
 
 
 def write_migrated_state(services: Services, prefix: str, state: State, version: str) -> None:
-    """Write the state that was migrated from release 0.2, if the stored state still has this ``version``.
+    """Write the cluster state that was migrated from etcd-resize 0.2, if the S3 object still has this ETag.
 
-    Raises Refused if another update has written the state in the meantime.
+    ``version`` is the ETag. Raises Refused if another update has written the state in the meantime.
     """
     try:
         services.state_store.write_state(prefix, state, version)
@@ -59,7 +61,10 @@ def write_migrated_state(services: Services, prefix: str, state: State, version:
 
 
 def get_legacy_cluster_size(records: LegacyRecords, stack_id: str) -> int:
-    """Return the size that release 0.2 recorded, or 0 if the cluster was never complete or is another stack's."""
+    """Return the cluster size that etcd-resize 0.2 recorded for this stack.
+
+    The result is 0 if the cluster was never complete, or if it belongs to another stack.
+    """
     record, members = records
     owner_stack_id = record.get("stack_id")
     if not owner_stack_id:  # Release 0.1 did not record the stack ID.
@@ -72,7 +77,10 @@ def get_legacy_cluster_size(records: LegacyRecords, stack_id: str) -> int:
 
 
 def build_state_from_legacy_records(cluster: str, stack_id: str, records: LegacyRecords) -> State:
-    """Convert the records of release 0.2 into a state in which no reconciliation has completed yet."""
+    """Convert the S3 records of etcd-resize 0.2 into the current format of the cluster state.
+
+    The new state has no completed reconciliation yet.
+    """
     record, members = records
     managed_members = tuple(
         member
@@ -96,10 +104,10 @@ def fill_in_instance_ids(state: State, desired_members: Iterable[DesiredMember])
     return replace(state, members=members)
 
 
-def find_takeover_obstacle(
+def find_legacy_upgrade_error(
     cluster: str, stack_id: str, records: LegacyRecords, view: ClusterView
 ) -> Refused | None:
-    """Return the error that prevents the upgrade from release 0.2, or None if the upgrade can proceed.
+    """Return an error if a member of another stack prevents the upgrade from etcd-resize 0.2, or else None.
 
     Another stack may have added a member with ``member.yaml`` of release 0.2. The events of that stack go to the
     same function, which could no longer remove the member after the upgrade.
@@ -117,7 +125,7 @@ def find_takeover_obstacle(
 
 
 def _get_foreign_stack_name(stack_id: str, record: Mapping[str, Any]) -> str:
-    """Return the name of the stack that added the member, or an empty string if it belongs to ``stack_id``."""
+    """Return the name of the other stack that added this member, or an empty string if ``stack_id`` did."""
     added_by = str(record.get("stack_id", ""))
     return "" if not added_by or is_nested_stack(stack_id, added_by) else parse_stack_name(added_by)
 

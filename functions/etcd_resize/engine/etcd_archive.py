@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
-from etcd_resize.etcd.releases import resolve_archive_url
+from etcd_resize.etcd.releases import substitute_architecture_in_url
 from etcd_resize.model.specs import ReleaseArchive
 
 logger = logging.getLogger(__name__)
@@ -33,15 +33,18 @@ def mirror_etcd_archive(
 
 
 def read_etcd_archive(services: Services, cluster: str, release: ReleaseArchive, architecture: str) -> bytes:
-    """Return etcd's archive from the bucket, or from the internet if the bucket does not have it."""
+    """Download and verify etcd's release archive, from the stack's bucket if possible, or from the internet."""
     url, name = _get_archive_url_and_name(release, architecture)
     uri = services.snapshots.find_etcd_archive(cluster, name)
     return _download_archive(services, services.snapshots.presign_get(uri) if uri else url, release)
 
 
 def _get_archive_url_and_name(release: ReleaseArchive, architecture: str) -> tuple[str, str]:
-    """Return the download URL of the archive, and its name in the bucket, which includes part of its checksums."""
-    url = resolve_archive_url(release.url, architecture)
+    """Return the download URL of etcd's release archive, and the name under which the bucket stores it.
+
+    The name begins with the first digits of the release's checksums.
+    """
+    url = substitute_architecture_in_url(release.url, architecture)
     return url, f"{'-'.join(checksum[:8] for checksum in release.checksums)}/{url.rpartition('/')[2]}"
 
 

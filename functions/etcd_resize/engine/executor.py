@@ -99,7 +99,7 @@ class ControlLoop:
             try:
                 observed = observe()
             except Retryable as observe_error:
-                self._wait_once(
+                self._sleep_or_give_up(
                     Wait(
                         "silence",
                         observe_error.problem.text,
@@ -114,14 +114,14 @@ class ControlLoop:
                 return observed
             step = current_plan.steps[0]
             try:
-                for step in _get_next_batch(current_plan.steps):
+                for step in _get_next_step_batch(current_plan.steps):
                     self._apply_step(step)
             except Retryable as step_error:
                 wait = Wait("retry", step_error.problem.text, remedy=step_error.problem.remedy)
                 if isinstance(step, JoinCommand | StopEtcd):  # The instance has reported what is wrong.
-                    self._wait_once(replace(wait, timeout=HEALTH_TIMEOUT_SECONDS))
+                    self._sleep_or_give_up(replace(wait, timeout=HEALTH_TIMEOUT_SECONDS))
                 else:  # etcd may need a long time, but a temporary refusal of etcd ends within seconds.
-                    self._wait_once(replace(wait, poll_quickly=True))
+                    self._sleep_or_give_up(replace(wait, poll_quickly=True))
 
     def apply_steps(self, steps: Iterable[Step]) -> None:
         """Apply the steps in order, without observing the cluster between them."""
@@ -133,10 +133,10 @@ class ControlLoop:
         if isinstance(step, Refuse):
             raise Refused(step.reason, step.remedy)
         if isinstance(step, Wait):
-            self._wait_once(step)
+            self._sleep_or_give_up(step)
             return
         if isinstance(step, WaitUntilStable):
-            self._wait_for_stabilization()
+            self._track_healthy_time_and_sleep()
             return
         self.handlers[type(step)](step)
         if not (isinstance(step, JoinCommand) and step.sent_early):
@@ -145,7 +145,7 @@ class ControlLoop:
         if not self.progress.healthy_for:
             self._healthy_since = None
 
-    def _wait_for_stabilization(self) -> None:
+    def _track_healthy_time_and_sleep(self) -> None:
         """Update how long the members have been healthy without interruption, and sleep for one poll interval."""
         now = self.clock.monotonic()
         self._wait_cause = ""
@@ -156,8 +156,8 @@ class ControlLoop:
             "the members have not been healthy for long enough", POLL_INTERVAL_SECONDS
         )
 
-    def _wait_once(self, wait: Wait) -> None:
-        """Sleep for one poll interval. Raises GaveUp if the same cause has been waited for longer than its timeout."""
+    def _sleep_or_give_up(self, wait: Wait) -> None:
+        """Sleep for one poll interval, or raise GaveUp if the wait for ``wait.cause`` has exceeded its timeout."""
         now = self.clock.monotonic()
         self._healthy_since = None
         self.progress = replace(self.progress, healthy_for=0.0)
@@ -193,8 +193,11 @@ class ControlLoop:
             logger.info("%s%s", PLAN_LOG_PREFIX, plan)
 
 
-def _get_next_batch(steps: tuple[Step, ...]) -> tuple[Step, ...]:
-    """Return the first step, and the steps directly after it that change no member and so need no new observation."""
+def _get_next_step_batch(steps: tuple[Step, ...]) -> tuple[Step, ...]:
+    """Return the leading steps of a plan that can be applied without observing the cluster again.
+
+    The batch has the first step, and the steps directly after it that do not change etcd's membership.
+    """
     return (
         steps[0],
         *takewhile(
@@ -204,7 +207,7 @@ def _get_next_batch(steps: tuple[Step, ...]) -> tuple[Step, ...]:
 
 
 def _advance_progress(step: Step, progress: Progress) -> Progress:  # noqa: C901 - one case for each step
-    """Return the progress after ``step`` has been applied."""
+    """Return a copy of the control loop's progress that records ``step`` as applied."""
     match step:
         case JoinCommand():
             changes = {
@@ -286,9 +289,9 @@ def _wait_for_snapshot(services: Services, cluster: str, name_prefix: str, deadl
 
 
 def find_drainable_instances(stack: Stack, members: Iterable[Member]) -> dict[int, Identity]:
-    """Return the stack's instances that support the drain command, by member ID.
+    """Return the stack's instances that can shut etcd down gracefully on request, by member ID.
 
-    Instances of older releases do not know that command.
+    Instances from older releases of etcd-resize do not know the drain command.
     """
     identity_by_address = {managed.identity.address: managed.identity for managed in stack.state.members}
     identities = {
@@ -333,13 +336,15 @@ class StepExecutor:
     def create_loop(
         self, gateway: Gateway | None, extra_handlers: Mapping[type, StepHandler] | None = None
     ) -> ControlLoop:
-        """Create a loop that applies the resize steps and ``extra_handlers``, each only while the lock is held.
+        """Create a control loop with the handlers for all resize steps, and with ``extra_handlers``.
+
+        Each handler first verifies that this event still holds the cluster's lock.
 
         Without a gateway, the loop can only protect and unprotect instances, and apply ``extra_handlers``.
         """
         handlers: dict[type, StepHandler] = {
-            ProtectInstance: lambda step: self._set_protection(step.instance, protected=True),
-            UnprotectInstance: lambda step: self._set_protection(step.instance, protected=False),
+            ProtectInstance: lambda step: self._set_termination_protection(step.instance, protected=True),
+            UnprotectInstance: lambda step: self._set_termination_protection(step.instance, protected=False),
             **(extra_handlers or {}),
         }
         if gateway:
@@ -366,10 +371,10 @@ class StepExecutor:
         observe: Callable[[], ObservationT],
         plan: Callable[[ObservationT, Progress], Plan],
     ) -> ObservationT:
-        """Run the loop until its plan is empty, and return the last observation.
+        """Run the control loop until no step is left, and return the last observation of the cluster.
 
-        If the time runs out and Lambda will retry the event, this raises Unfinished, and the next attempt
-        continues.
+        If the time runs out and Lambda will retry the event, this raises Unfinished. The next attempt then
+        continues the work.
         """
         try:
             return loop.run(observe, plan)
@@ -379,13 +384,19 @@ class StepExecutor:
             raise
 
     def wait_for_interrupted_change(self) -> None:
-        """Wait until any change that an interrupted event requested must have finished."""
+        """Sleep until any etcd change that the previous holder of the lock requested has had time to finish.
+
+        This returns immediately if the previous event is known to have ended.
+        """
         if self.stack.lock.previous_event_may_be_running:
             self.stack.services.clock.sleep(INTERRUPTED_CHANGE_SECONDS)
             self.stack.lock.previous_event_may_be_running = False
 
     def wait_until_unprotected(self, instances: Iterable[str]) -> None:
-        """Wait until EC2 shows these instances as unprotected, because CloudFormation terminates them next."""
+        """Wait until EC2 shows the termination protection of these instances as off, or a timeout expires.
+
+        CloudFormation terminates the instances next. A timeout is not an error.
+        """
         clock = self.stack.services.clock
         deadline = clock.monotonic() + UNPROTECT_TIMEOUT_SECONDS
         for instance in instances:
@@ -435,7 +446,9 @@ class StepExecutor:
         self.stack.services.proxy.send_command(desired.identity, command)
 
     def _issue_certificate(self, managed: ManagedMember) -> tuple[ManagedMember, str]:
-        """Sign a new certificate for the member, because with TLS every command must contain one.
+        """Sign a new TLS certificate for the member, to be sent with the next command to its instance.
+
+        With TLS, every command must contain a certificate.
 
         Returns the member with the certificate recorded, and the PEM text of the certificate and the revocation
         list. Without TLS, the text is empty.
@@ -469,7 +482,10 @@ class StepExecutor:
         return f"{OWN_DATA_SOURCE}{bump}" if recovery.number else "", token
 
     def stop_etcd(self, step: StopEtcd) -> None:
-        """Tell an instance to stop its etcd."""
+        """Tell a member's instance to stop etcd.
+
+        With TLS, a new certificate is issued for the command, and is recorded in the stored state.
+        """
         state = self.stack.state
         managed, pem = self._issue_certificate(
             next(managed for managed in state.members if managed.desired == step.desired)
@@ -478,7 +494,11 @@ class StepExecutor:
         self.stack.services.proxy.send_command(step.desired.identity, build_stop_command(pem))
 
     def _add_learner(self, gateway: Gateway, step: AddLearner) -> None:
-        """Add the learner, and remove it again if a later event has taken the lock in the meantime."""
+        """Add a new member to etcd as a learner.
+
+        If a later event has taken the cluster's lock in the meantime, the learner is removed again, and Overtaken
+        is raised.
+        """
         state = self.stack.state
         # The instance has moved its discarded data aside.
         if step.identity.address in state.recovery.stale_addresses:
@@ -497,10 +517,11 @@ class StepExecutor:
             raise
 
     def _choose_instance_to_drain(self, member: Member) -> Identity | None:
-        """Return the instance to drain before this member is removed, or None if it must not or cannot be drained.
+        """Return the instance whose etcd should shut down gracefully before this member is removed, or None.
 
-        Only a healthy voter is drained, and only once. If etcd refuses the removal, the drained member restarts,
-        and that restart may make etcd refuse again.
+        Only a healthy voter whose instance supports draining is drained. The attempt is remembered, so that no
+        member is drained twice. If etcd refuses the removal, the drained member restarts, and that restart may make
+        etcd refuse again.
         """
         if member.is_learner or not member.health.serving or member.id in self._drained_member_ids:
             return None
@@ -526,8 +547,8 @@ class StepExecutor:
     def _apply_snapshot_step(self, gateway: Gateway, step: TakeSnapshot) -> None:
         self.last_snapshot_uri = take_snapshot(self.stack, gateway, step.source, last=step.last)
 
-    def _set_protection(self, instance: str, *, protected: bool) -> None:
-        """Turn EC2's protection of an instance on or off, and record that in the stored state."""
+    def _set_termination_protection(self, instance: str, *, protected: bool) -> None:
+        """Turn an instance's stop and termination protection on or off, and record that in the stored state."""
         change = (
             self.stack.services.instances.protect if protected else self.stack.services.instances.unprotect
         )

@@ -21,7 +21,7 @@ from etcd_resize.planning.recovery import (
     select_candidate_snapshots,
 )
 from etcd_resize.planning.rules import find_quota_error
-from etcd_resize.planning.users import find_login_error
+from etcd_resize.planning.users import find_restored_cluster_login_error
 
 BCRYPT_MAX_BYTES = 72
 """bcrypt ignores everything in a password after this many bytes."""
@@ -53,7 +53,9 @@ class RestoreSources:
     def prepare_snapshot(
         self, uri: str, login_remedy: str = "set EtcdPasswordSecret to a secret with the snapshot's password"
     ) -> tuple[RestoreSnapshot, LeaseSummary]:
-        """Check that a snapshot can be restored, and return it prepared, together with a summary of its leases.
+        """Check that a snapshot can be restored, and remove the leases that must not survive the restore.
+
+        Returns the description of the resulting snapshot in S3, and a summary of its leases.
 
         The snapshot must fit the quota and the etcd version, and the functions must be able to log in to it.
         ``login_remedy`` is the remedy if EtcdUser has a different password in the snapshot.
@@ -65,7 +67,9 @@ class RestoreSources:
         obstacle = (
             find_quota_error(settings.quota, description.size)
             or releases.find_data_version_conflict(self.version, description.version, version_parameter)
-            or find_login_error(description.admins, settings.user, tls=settings.tls_settings is not None)
+            or find_restored_cluster_login_error(
+                description.admins, settings.user, tls=settings.tls_settings is not None
+            )
             or (
                 self._find_password_mismatch(description, login_remedy)
                 if description.admins and settings.user
@@ -74,10 +78,10 @@ class RestoreSources:
         )
         if obstacle:
             raise obstacle.with_context(f"cannot restore {uri}")
-        return self.prepare_parts([uri])
+        return self.prepare_snapshot_from_parts([uri])
 
     def prepare_own_snapshot(self, uri: str) -> tuple[RestoreSnapshot, LeaseSummary]:
-        """Check and prepare a snapshot for a restore, and raise Refused if it was taken of another cluster.
+        """Validate a snapshot and prepare it for a restore, and raise Refused if it comes from another cluster.
 
         The snapshot is recognized by its members, because the bucket has a record of every member that was ever
         added.
@@ -95,10 +99,11 @@ class RestoreSources:
             )
         return snapshot, lease_summary
 
-    def prepare_parts(self, parts: Sequence[str]) -> tuple[RestoreSnapshot, LeaseSummary]:
-        """Prepare the data in these S3 objects without further checks, and return it with a summary of its leases.
+    def prepare_snapshot_from_parts(self, parts: Sequence[str]) -> tuple[RestoreSnapshot, LeaseSummary]:
+        """Join these S3 objects into one snapshot, and remove the leases that must not survive the restore.
 
-        Data that a member has uploaded needs no checks, because the cluster has already worked with it.
+        Returns the description of the snapshot, and a summary of its leases. The quota, the version and the users
+        are not checked, because the cluster has already worked with data that a member uploads.
         """
         snapshot, lease_summary = self.services.restore_folder.prepare_snapshot(
             self.settings.cluster, parts, self.leases, summarize=self.summarize
@@ -106,20 +111,19 @@ class RestoreSources:
         logger.info("leases in the data: %d are revoked, %d stay", lease_summary.revoked, lease_summary.kept)
         return replace(snapshot, passwords=()), lease_summary
 
-    def choose_newest(
+    def choose_newest_source(
         self, members: Iterable[RecoverySource], last_recovery: RecoveryRecord
     ) -> tuple[list[RecoverySource], RestoreSnapshot | None, LeaseSummary | None]:
-        """Rank the members' data and the snapshots for a repair, and prepare the best source if it is a snapshot.
+        """Choose the member or snapshot with the newest usable data, from which a repair starts the cluster.
 
-        Returns the sources with the newest usable one first, followed by the prepared snapshot and its lease
-        summary. The last two are None if a member has the newest data. The list is empty if there is no data at
-        all.
+        Returns three values: all sources with the chosen one first, the prepared snapshot, and its lease summary.
+        The last two are None if a member has the newest data. The list is empty if there is no data at all.
 
-        Raises Refused if there are only snapshots that cannot be restored.
+        Raises Refused if the only sources are snapshots that cannot be restored.
         """
         snapshots = [
             *map(
-                self._describe_source,
+                self._describe_snapshot_as_source,
                 select_candidate_snapshots(
                     self.services.snapshots.list_snapshot_uris(self.settings.cluster), last_recovery
                 ),
@@ -158,8 +162,11 @@ class RestoreSources:
                 return self.services.restore_folder.describe_snapshot(newest[1]).members
         return ()
 
-    def _describe_source(self, uri: str) -> RecoverySource:
-        """Return a snapshot as a candidate for a repair, with its revision or the reason why it is unreadable."""
+    def _describe_snapshot_as_source(self, uri: str) -> RecoverySource:
+        """Describe the snapshot at ``uri`` as a candidate from which a repair could start.
+
+        The result has the snapshot's revision, or the reason why the snapshot is unreadable.
+        """
         try:
             return RecoverySource(
                 "",

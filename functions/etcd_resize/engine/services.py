@@ -53,7 +53,7 @@ RESPONSE_RESERVE_SECONDS = 15.0
 
 
 def create_services() -> Services:
-    """Create the real services for one event, configured from the function's environment variables."""
+    """Create the AWS clients and the other external services from the Lambda function's environment variables."""
     bucket = Bucket(os.environ["BUCKET"], os.environ.get("KMS_KEY", ""))
     return Services(
         proxy=ProxyClient(LambdaFunction(os.environ.get("INSIDE", "")).invoke, time),

@@ -34,7 +34,9 @@ logger = logging.getLogger(__name__)
 def is_rollback_request(
     services: Services, request: Request, current_settings: StoredSettings | None
 ) -> bool:
-    """Return whether an Update is part of a rollback, which the function never refuses.
+    """Return whether this CloudFormation Update is part of a stack rollback.
+
+    The Lambda function never refuses a rollback.
 
     The function has no permission to describe a stack that uses it from outside, as
     ``examples/one-more-member.yaml`` does. Such an Update counts as a rollback if it returns to the settings that
@@ -47,8 +49,8 @@ def is_rollback_request(
         return current_settings is not None and current_settings.previous_properties == request.raw_properties
 
 
-def with_published_releases(settings: Settings, published: ArchiveChecksums) -> Settings:
-    """Return a copy of the settings in which these newer etcd releases are known."""
+def with_published_etcd_releases(settings: Settings, published: ArchiveChecksums) -> Settings:
+    """Return a copy of the settings that can select the etcd releases whose checksums are in ``published``."""
     return replace(settings, version=replace(settings.version, published=published))
 
 
@@ -78,13 +80,16 @@ class Stack:
     def settings(self) -> Settings:
         """Return the stack's settings, parsed from ``stored_settings``."""
         stored = self.stored_settings
-        return with_published_releases(
+        return with_published_etcd_releases(
             parse_stored_settings(dict(stored.properties), stored.documents), stored.published_releases
         )
 
     @property
     def state(self) -> State:
-        """Return the state that the lock holds. Without the lock, the state is read from the bucket on every access."""
+        """Return the cluster's stored state.
+
+        While this event holds the lock, the state comes from memory. Otherwise, it is read from S3 on every access.
+        """
         return (
             self.lock.state if hasattr(self, "lock") else self.services.state_store.read_state(self.prefix)[0]
         )
@@ -103,19 +108,24 @@ class Stack:
         raise Missing(*(f"{self.prefix}/{name}" for name, exists in names.items() if not exists))
 
     def acquire_lock(self, request: Request) -> Lock:
-        """Acquire the cluster's lock for this request, and return it. See ``Lock``."""
+        """Take the cluster's lock over from any earlier event, and return it.
+
+        Raises Overtaken if this event has already lost the lock to a later one. See ``Lock``.
+        """
         self.lock = Lock(self.services.state_store, request, self.services.clock.time())
         return self.lock
 
     @contextmanager
     def hold_restart_lock(self, seconds: float) -> Iterator[None]:
-        """Hold the lock for restarting members between updates, for at most ``seconds``.
+        """Hold a lock in S3 that keeps other commands from restarting members, until the block ends.
+
+        The lock expires after ``seconds``.
 
         Two concurrent restarts could cost the quorum. Raises Refused if another command holds this lock.
         """
         store, now = self.services.state_store, self.services.clock.time()
-        locked_until = store.read_restart_lock(self.prefix)
-        if locked_until > now or not store.write_restart_lock(self.prefix, now + seconds):
+        locked_until = store.read_restart_lock_expiry(self.prefix)
+        if locked_until > now or not store.write_restart_lock_expiry(self.prefix, now + seconds):
             minutes = math.ceil((locked_until - now if locked_until > now else seconds) / 60)
             raise Refused(
                 "another command is restarting the members",
@@ -124,12 +134,12 @@ class Stack:
         try:
             yield
         finally:
-            store.write_restart_lock(self.prefix, 0.0)
+            store.write_restart_lock_expiry(self.prefix, 0.0)
 
-    def get_settings_with_latest_releases(self, version: str) -> Settings:
-        """Return a copy of the settings in which the newest patch releases of this etcd version are known, too."""
+    def get_settings_with_latest_etcd_releases(self, version: str) -> Settings:
+        """Look up the newest patch releases of this etcd version, and return settings that can select them."""
         known = self.settings.version.published
-        return with_published_releases(
+        return with_published_etcd_releases(
             self.settings, {**known, **self.services.find_published_releases(version)}
         )
 
@@ -140,7 +150,7 @@ class Stack:
         return CertificateAuthority(services.key_store, services.clock, self.cluster, tls) if tls else None
 
     def connect(self, state: State, *extra_endpoints: str, renew: bool = False) -> Gateway:
-        """Return a gateway to the stack's members and ``extra_endpoints``.
+        """Return an etcd client for the stack's members and ``extra_endpoints``.
 
         If none of the stack's members responds, the gateway uses the cluster's members outside this stack. Those
         can leave without an event, and another cluster may then reuse their addresses, so the cluster ID is checked
@@ -155,7 +165,7 @@ class Stack:
     def connect_to_endpoints(
         self, endpoints: Iterable[str], *, renew: bool = False, user: User | None = None
     ) -> Gateway:
-        """Return a gateway to the members at these client URLs, and to all other members that they list.
+        """Return an etcd client for these client URLs, which also uses the other members that it discovers.
 
         With ``renew``, the function's own certificate is renewed if that is due. ``user`` is used instead of
         EtcdUser.
@@ -196,12 +206,15 @@ class Stack:
         return state
 
     def check_ready_for_snapshot(self) -> None:
-        """Raise Missing if the final snapshot lacks the settings or, with TLS, a certificate for the functions."""
+        """Raise Missing if the settings or TLS credentials that a snapshot needs were deleted from the bucket."""
         if missing_keys := self._find_missing_pki_objects(FUNCTION_DOCUMENT, CA_DOCUMENT):
             raise Missing(*missing_keys)
 
     def _find_missing_pki_objects(self, *names: str) -> list[str]:
-        """Return the S3 keys of these objects if none of them exists, and the cluster has its own CA."""
+        """Return the S3 keys of these certificate objects if all of them are missing, or else an empty list.
+
+        The list is also empty if the cluster has no TLS, or uses a CA that the stack does not own.
+        """
         if (
             not self.settings.tls_settings
             or self.settings.tls_settings.adopted_ca_location
@@ -270,8 +283,10 @@ class Lock:
         self._version = self._state_store.write_state(self._prefix, state, self._version)
         self.state = state
 
-    def mark_ended(self) -> None:
-        """Record that this refused event changes nothing more, so that its rollback does not have to wait.
+    def mark_event_ended(self) -> None:
+        """Record in S3 that the event that holds the lock has failed, and will make no more changes.
+
+        The rollback then does not have to wait for this event.
 
         Nothing is recorded if the response to a change was lost, because that change may still be running.
         """

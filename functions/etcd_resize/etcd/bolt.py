@@ -74,7 +74,7 @@ class Database:
     def __init__(self, read: ReadAt) -> None:
         self.read = read
         self.page_size, root, self.page_count, self.transaction_id = _parse_newest_meta(read(0, HEAD_BYTES))
-        self.buckets = {entry.key: entry for entry in self._walk_tree(root)}
+        self.buckets = {entry.key: entry for entry in self._iter_tree_entries(root)}
 
     def get_root_page(self, bucket: bytes) -> int:
         """Return the number of a bucket's root page, or 0 if the bucket is inline or does not exist."""
@@ -84,7 +84,7 @@ class Database:
     def iter_entries(self, bucket: bytes) -> Iterator[Entry]:
         """Yield all entries of a bucket, or nothing if the bucket does not exist."""
         if root := self.get_root_page(bucket):
-            yield from self._walk_tree(root)
+            yield from self._iter_tree_entries(root)
         elif inline := self.buckets.get(bucket):
             yield from _parse_leaf_entries(
                 inline.value[_BUCKET_HEADER.size :], inline.offset + _BUCKET_HEADER.size
@@ -95,11 +95,14 @@ class Database:
         page_number = self.get_root_page(bucket)
         while page_number and (children := self.read_page(page_number)[0]):
             page_number = children[-1][1]
-        entries = self._walk_tree(page_number) if page_number else self.iter_entries(bucket)
+        entries = self._iter_tree_entries(page_number) if page_number else self.iter_entries(bucket)
         return max((entry.key for entry in entries), default=b"")
 
     def read_page(self, page_number: int) -> tuple[_Children, Iterator[Entry]]:
-        """Read a page, and return its children if it is a branch, and its entries if it is a leaf."""
+        """Read a page of the B+ tree, and return its child pages and its entries.
+
+        A branch page has only children, and a leaf page has only entries.
+        """
         offset = page_number * self.page_size
         page = self.read(offset, self.page_size).ljust(_PAGE_HEADER.size, b"\0")
         _, flags, count, overflow = _PAGE_HEADER.unpack_from(page)
@@ -111,7 +114,8 @@ class Database:
             children.append((page[start + position : start + position + length], child))
         return children, _parse_leaf_entries(page, offset)
 
-    def _walk_tree(self, root: int) -> Iterator[Entry]:
+    def _iter_tree_entries(self, root: int) -> Iterator[Entry]:
+        """Yield the entries of all leaf pages under the page ``root``, in the order of their keys."""
         pending, visited = [root], set[int]()
         while pending:
             page_number = pending.pop()
@@ -181,7 +185,7 @@ class _PageWriter:
         return self.write_leaves([*((entry.key, entry.value) for entry in entries), *pairs])
 
     def write_root(self, level: _Children) -> int:
-        """Write branch pages above ``level`` until one root remains, and return its page number."""
+        """Write branch pages above the pages in ``level`` until one root remains. Return the root's page number."""
         while len(level) > 1:
             level = self._write_branches(level)
         return level[0][1]
@@ -189,7 +193,7 @@ class _PageWriter:
     def write_leaves(self, pairs: KeyValuePairs, flags: int = 0) -> _Children:
         """Write the entries to one or more leaf pages, and return these pages."""
         level = _Children()
-        for part in _split_evenly(pairs):
+        for part in _split_into_page_groups(pairs):
             headers, content = b"", b""
             for index, (key, value) in enumerate(part):
                 position = (len(part) - index) * _LEAF_ELEMENT.size + len(content)
@@ -202,7 +206,7 @@ class _PageWriter:
 
     def _write_branches(self, children: _Children) -> _Children:
         level = _Children()
-        for part in _split_evenly(children):
+        for part in _split_into_page_groups(children):
             headers, content = b"", b""
             for index, (key, child) in enumerate(part):
                 headers += _BRANCH_ELEMENT.pack(
@@ -222,8 +226,11 @@ class _PageWriter:
         return page_number
 
 
-def _split_evenly(elements: Sequence[_T]) -> list[Sequence[_T]]:
-    """Split the elements into groups of about equal size, because bolt panics on a branch with only one child."""
+def _split_into_page_groups(elements: Sequence[_T]) -> list[Sequence[_T]]:
+    """Split the elements into groups of about equal size, with at most ``_FANOUT`` elements in each group.
+
+    The sizes are balanced because bolt panics on a branch page with only one child.
+    """
     count = max(1, -(-len(elements) // _FANOUT))
     return [
         elements[len(elements) * part // count : len(elements) * (part + 1) // count] for part in range(count)

@@ -60,7 +60,10 @@ a change of the users."""
 
 
 def needs_login(message: str, *, logged_in: bool) -> bool:
-    """Return whether a new token may fix this error. ``logged_in`` tells whether the failed call had a token."""
+    """Return whether logging in to etcd may fix the error ``message``.
+
+    ``logged_in`` tells whether the failed call already had a token.
+    """
     return any(
         text in message
         for text in (_STALE_TOKEN_MESSAGES if logged_in else (_NO_USER_MESSAGE, *_FORBIDDEN_MESSAGES))
@@ -231,9 +234,9 @@ class Connection:
         return ""
 
     def authenticate(self, user: User) -> str:
-        """Log in, and return a token that every member accepts. Raise grpc.RpcError on failure.
+        """Log in to etcd as ``user``, and return the token. Raise grpc.RpcError on failure.
 
-        A learner does not issue tokens.
+        Every member accepts the token. A learner does not issue tokens.
         """
         request = etcdrpc.AuthenticateRequest(name=user.name, password=user.password)
         return str(etcdrpc.AuthStub(self.client.channel).Authenticate(request, PROBE_TIMEOUT_SECONDS).token)
@@ -387,7 +390,10 @@ class EtcdClient:
         return view
 
     def _wake_stalled_members(self) -> None:
-        """Make the cluster apply a Raft entry that changes nothing, by listing the alarms.
+        """Send an alarm list request through Raft, so that stalled members start to serve clients.
+
+        The request creates a Raft entry that changes nothing. It is sent at most once in ``WAKE_INTERVAL_SECONDS``,
+        and errors are ignored.
 
         A member that has received its data as a snapshot believes that it is 5,000 entries behind, and does not
         serve clients until it applies another entry (etcd 3.6.17 and 3.7.4). If no client writes, that would not
@@ -410,7 +416,7 @@ class EtcdClient:
                 for url, probe in probes.items()
                 if needs_login(get_probe_problem(probe), logged_in=logged_in)
             ]
-            if urls_needing_login and (problem := self._log_in(self._user, urls_needing_login)):
+            if urls_needing_login and (problem := self._try_log_in(self._user, urls_needing_login)):
                 probes |= {url: replace_probe_problem(probes[url], problem) for url in urls_needing_login}
             elif urls_needing_login:
                 probes |= self._probe_in_parallel(urls_needing_login)
@@ -428,9 +434,10 @@ class EtcdClient:
         return probes
 
     def _is_dummy_login_rejected(self, url: str) -> bool:
-        """Probe for a quorum with a dummy login, and return whether the endpoint rejects the credentials.
+        """Try to log in as a nonexistent user, and return whether etcd reports that the authentication failed.
 
-        etcd can process a login only while it has a quorum.
+        etcd gives that response only if authentication is enabled and the cluster has a quorum. A successful login
+        proves the same, so the result is also true in that case.
         """
         try:
             self._get_connection(url).authenticate(DUMMY_USER)
@@ -474,11 +481,13 @@ class EtcdClient:
             problem = problem or ("" if status.isLearner else describe_rpc_error(list_error))
         return build_probe(status, raw_members, problem, read_seconds)
 
-    def _log_in(self, user: User, urls: Iterable[str] = ()) -> str:
-        """Get a token for all connections from a voter. Return an empty string, or the reason why that failed.
+    def _try_log_in(self, user: User, urls: Iterable[str] = ()) -> str:
+        """Log in at a voter, and store the token for all connections.
+
+        Return an empty string on success, or otherwise the reason for the failure. Raise LockedOut if the password
+        is wrong.
 
         ``urls`` are tried if no known voter issues a token. A learner does not issue tokens, but accepts them.
-        Raises LockedOut if the password is wrong.
         """
         reason = "no voting member is known"
         for url in dict.fromkeys((*map(self._get_member_url, self._healthy_voters), *urls)):
@@ -589,9 +598,10 @@ class EtcdClient:
 
     @contextmanager
     def hold_watch_stream(self, member: Member) -> Iterator[Callable[[], bool]]:
-        """Hold a watch stream to ``member`` open, and yield a function that tells whether the member has closed it.
+        """Keep a watch stream to ``member`` open for the duration of the context.
 
-        During a graceful shutdown, etcd waits a few seconds for its open streams, and keeps voting in the meantime.
+        The context yields a function that returns whether the member has closed the stream. During a graceful
+        shutdown, etcd waits a few seconds for its open streams, and keeps voting in the meantime.
         """
         requests = SimpleQueue[None]()
         stream = etcdrpc.WatchStub(self._get_member_client(member).channel).Watch(iter(requests.get, None))
@@ -702,7 +712,7 @@ class EtcdClient:
         )
 
     def measure_write(self, member: Member, key: str, value: str) -> float:
-        """Write one key through the voter ``member``, and return how many seconds it took a quorum to commit it."""
+        """Write one key through the voter ``member``, and return the duration of the write in seconds."""
         client = self._get_member_client(member)
         start_time = time.perf_counter()
         self._call_with_login(f"write through {member.label}", lambda: client.put(key, value))
@@ -763,9 +773,11 @@ class EtcdClient:
     def _call_on_voter(
         self, action: str, call: Callable[[Connection], _T], avoid: Member | None = None
     ) -> _T:
-        """Make one attempt to run ``call`` on a healthy voter, preferably the leader.
+        """Run ``call`` on the connection to a healthy voter, preferably the leader, and return its result.
 
-        The caller must observe the cluster again before it retries.
+        The voter ``avoid`` is used only if no other voter is healthy. Raise Retryable if no voter is healthy. A
+        failed call is not repeated on another voter, so the caller must observe the cluster again before it
+        retries.
         """
         voters = [
             member for member in self._healthy_voters if avoid is None or member.id != avoid.id
@@ -777,14 +789,15 @@ class EtcdClient:
         )
 
     def _call_with_login(self, action: str, call: Callable[[], _T]) -> _T:
-        """Return the result of ``call``, with its errors translated.
+        """Run ``call``, and translate gRPC errors into Refused or Retryable.
 
-        If the call is refused because the certificate grants only read access, log in as EtcdUser and repeat it.
+        If the call is refused and the client has not logged in yet, log in as the configured user, and repeat the
+        call once. This is needed if the client's certificate grants only read access.
         """
         try:
             return call_and_translate_errors(action, call, self._user)
         except Refused:
-            if self._user is None or self._interceptor.token or self._log_in(self._user):
+            if self._user is None or self._interceptor.token or self._try_log_in(self._user):
                 raise
         return call_and_translate_errors(action, call, self._user)
 
@@ -794,7 +807,10 @@ class EtcdClient:
         return self._connections[url]
 
     def _get_member_url(self, member: Member) -> str:
-        """Return the URL at which the member has responded, because its other URLs may lead to a different member."""
+        """Return a client URL at which the member has responded, or otherwise its first client URL.
+
+        The member's other URLs may lead to a different member.
+        """
         urls = (*member.client_urls, *self._seed_endpoints)
         return next(
             (url for url in urls if self._member_id_by_url.get(url) == member.id), member.client_urls[0]

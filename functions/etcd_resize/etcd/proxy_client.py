@@ -63,7 +63,7 @@ class ProxyClient:
         user: User | None,
         reload_user: Callable[[], User | None] = lambda: None,
     ) -> Gateway:
-        """Return a gateway to the cluster that has these client URLs.
+        """Return a ``Gateway`` for the etcd cluster that has these client URLs. No request is sent yet.
 
         ``credentials`` are for TLS, and ``user`` is the etcd user to log in as. ``reload_user`` reads the user
         again, because the password may change while the gateway is in use.
@@ -71,7 +71,10 @@ class ProxyClient:
         return Gateway(self, endpoints, {"credentials": credentials, "user": user}, reload_user)
 
     def get_instance_statuses(self, identities: Iterable[Identity]) -> dict[Identity, InstanceStatus]:
-        """Return the status of each instance. An instance that does not respond has the state ``SILENT``."""
+        """Ask the agent on each member's instance for its status, and return the statuses by member.
+
+        An instance that does not respond has the state ``UNREACHABLE``.
+        """
         targets = tuple(identities)
         return _parse_statuses(
             targets, unwrap_response(self.send_request("ask", {"identities": targets})) if targets else ()
@@ -164,7 +167,7 @@ class Gateway:
 
         Raises Retryable if no endpoint responds, and Refused if the endpoints belong to different clusters.
         """
-        return self._parse_view(self._call("view"))
+        return self._parse_view(self._call_operation("view"))
 
     def _parse_view(self, data: Any) -> ClusterView:
         """Deserialize a cluster view, and remember the client URLs of its members."""
@@ -179,41 +182,44 @@ class Gateway:
         targets = tuple(identities)
         if not targets:
             return self.view(), {}
-        view, statuses = self._call("look", identities=targets)
+        view, statuses = self._call_operation("look", identities=targets)
         return self._parse_view(view), _parse_statuses(targets, statuses)
 
     def examine(self, cluster_id: int, key: str, value: str) -> ClusterExamination:
-        """Return the view of the cluster, and measure a test write of ``key`` through each voter.
+        """Observe the cluster, and measure how long a test write of ``key`` takes through each healthy voter.
 
         Nothing is written if ``key`` is empty, or if the cluster has an ID other than ``cluster_id``.
         """
         return from_dict(
-            ClusterExamination, self._call("examine", cluster_id=cluster_id, key=key, value=value)
+            ClusterExamination, self._call_operation("examine", cluster_id=cluster_id, key=key, value=value)
         )
 
     def authorize(self) -> None:
-        """Raise Refused if etcd's authentication is enabled, and the functions have no user with the role root."""
-        self._call_once("authorize")
+        """Raise Refused if etcd requires authentication, and the Lambda functions' user lacks the root role."""
+        self._call_mutating_operation("authorize")
 
     def auth(self, *calls: tuple[str, Mapping[str, Any]], changes: bool = True) -> list[Mapping[str, Any]]:
         """Call methods of etcd's Auth service, and return their responses. See ``EtcdClient.auth``."""
-        return list(self._call("auth", changes=changes, calls=calls))
+        return list(self._call_operation("auth", changes=changes, calls=calls))
 
     def first_keys(self, ranges: Iterable[tuple[str, str]]) -> list[str]:
-        """Return the first key in each range. See ``EtcdClient.first_keys``."""
-        return list(self._call("first_keys", ranges=[*ranges]))
+        """Return the first etcd key in each range, or an empty string for a range without keys.
+
+        Each range includes its start and excludes its end. All keys are in base64.
+        """
+        return list(self._call_operation("first_keys", ranges=[*ranges]))
 
     def asks_for_users(self) -> bool:
         """Return whether etcd's authentication is enabled."""
-        return bool(self._call("asks_for_users"))
+        return bool(self._call_operation("asks_for_users"))
 
     def add_learner(self, peer_url: str) -> None:
         """Add a learner with this peer URL to the cluster."""
-        self._call_once("add_learner", peer_url=peer_url)
+        self._call_mutating_operation("add_learner", peer_url=peer_url)
 
     def promote(self, member: Member) -> None:
         """Promote a learner to a voter. Raises Retryable until the learner is in sync with the leader."""
-        self._call_once("promote", member=member)
+        self._call_mutating_operation("promote", member=member)
 
     def remove(self, member: Member, drain: Identity | None = None) -> None:
         """Remove a member from the cluster.
@@ -229,29 +235,29 @@ class Gateway:
         self._endpoints = tuple(url for url in known_urls if url not in member.client_urls) or self._endpoints
         # Release 0.5 does not know this argument.
         drain_argument: dict[str, Any] = {"drain": drain} if drain else {}
-        self._call_once("remove", member=member, **drain_argument)
+        self._call_mutating_operation("remove", member=member, **drain_argument)
 
     def drain(self, member: Member, identity: Identity) -> None:
         """Restart a member gracefully so that its clients move to other members, and wait until it stops responding."""
-        self._call_once("drain", member=member, drain=identity)
+        self._call_mutating_operation("drain", member=member, drain=identity)
 
     def move_leader(self, leader: Member, target: Member) -> None:
         """Transfer the leadership from ``leader`` to ``target``."""
-        self._call_once("move_leader", leader=leader, target=target)
+        self._call_mutating_operation("move_leader", leader=leader, target=target)
 
     def disarm(self, alarm: str = NOSPACE_ALARM) -> None:
         """Disarm every alarm of this kind, including the alarms of members that have left."""
         # Release 0.4 knows only NOSPACE.
         alarm_argument: dict[str, Any] = {} if alarm == NOSPACE_ALARM else {"alarm": alarm}
-        self._call_once("disarm", **alarm_argument)
+        self._call_mutating_operation("disarm", **alarm_argument)
 
     def publish(self, key: str, text: str) -> None:
-        """Write ``text`` to ``key`` in etcd, where the instances read it."""
-        self._call_once("publish", key=key, text=text)
+        """Write ``text`` to the etcd key ``key``, so that the members' instances can read it."""
+        self._call_mutating_operation("publish", key=key, text=text)
 
     def defragment(self, member: Member) -> None:
         """Defragment the database of a member. The member does not respond until that has finished."""
-        self._call_once("defragment", seconds=DEFRAGMENT_TIMEOUT_SECONDS, member=member)
+        self._call_mutating_operation("defragment", seconds=DEFRAGMENT_TIMEOUT_SECONDS, member=member)
 
     def copy(self, cluster: str, begin: str, source: Member, *, comparable: bool) -> str:
         """Stream a snapshot of ``source`` into the bucket, and return its URI.
@@ -260,26 +266,32 @@ class Gateway:
         that the snapshot check can compare them.
         """
         arguments = {"cluster": cluster, "begin": begin, "source": source, "comparable": comparable}
-        return str(self._call_once("copy", seconds=SNAPSHOT_TIMEOUT_SECONDS, **arguments))
+        return str(self._call_mutating_operation("copy", seconds=SNAPSHOT_TIMEOUT_SECONDS, **arguments))
 
-    def _call_once(
+    def _call_mutating_operation(
         self, operation: str, *, seconds: float = REQUEST_TIMEOUT_SECONDS, **arguments: Any
     ) -> Any:
-        """Send a request that has a deadline, and that is not retried after a lost response."""
-        return self._call(operation, seconds=seconds, changes=True, **arguments)
+        """Run an operation of the proxy function that may change the cluster, and return its result.
 
-    def _call(self, operation: str, **arguments: Any) -> Any:
-        """Send a request. If etcd rejects the login and the password has changed, retry once with the new password."""
+        The request has a deadline, and is not retried after a lost response.
+        """
+        return self._call_operation(operation, seconds=seconds, changes=True, **arguments)
+
+    def _call_operation(self, operation: str, **arguments: Any) -> Any:
+        """Run an operation of the proxy function, and return its result.
+
+        If etcd rejects the login and the password has changed, retry once with the new password.
+        """
         try:
-            return self._send(operation, **arguments)
+            return self._send_operation(operation, **arguments)
         except LockedOut:
             user = self._reload_user()
             if user is None or user == self._access["user"]:
                 raise
             self._access = {**self._access, "user": user}
-            return self._send(operation, **arguments)
+            return self._send_operation(operation, **arguments)
 
-    def _send(
+    def _send_operation(
         self,
         operation: str,
         *,
@@ -287,7 +299,10 @@ class Gateway:
         changes: bool = False,
         **arguments: Any,
     ) -> Any:
-        """Send one request with the connection details, update the removed members, and return the result."""
+        """Send an operation to the proxy function with the cluster's endpoints and credentials. Return its result.
+
+        The gateway also remembers the removed members that the response lists.
+        """
         connection = {"access": {**self._access, "endpoints": self._endpoints}, "left": self._removed_members}
         response = self._proxy.send_request(
             operation, arguments, connection, seconds=seconds, changes=changes

@@ -62,13 +62,15 @@ def fetch_checksums(version: str, url_template: str = releases.RELEASE_URL_TEMPL
 def fetch_newer_releases(
     version: str, known: ArchiveChecksums = releases.ARCHIVE_CHECKSUMS
 ) -> ArchiveChecksums:
-    """Fetch the patch releases of a minor version that are newer than the ``known`` releases.
+    """Find newer etcd patch releases on GitHub, and return their checksums by version and architecture.
 
-    ``version`` is the cluster's version, which is included in the result if it is newer than the known releases.
+    ``version`` is the cluster's version. The search covers the releases of the same minor version that are newer
+    than the ``known`` releases. This can include ``version`` itself.
+
     The result is empty for a cluster that is older than all known releases, because such a cluster uses the etcd of
     its operating system.
 
-    Raises Refused if GitHub cannot be reached.
+    Raise Refused if GitHub cannot be reached.
     """
     newest = releases.find_newer_patch_release(version, known) or version
     if not releases.uses_archives_by_default(newest):
@@ -89,9 +91,10 @@ def fetch_newer_releases(
 
 
 def fetch_newer_releases_cached(version: str) -> ArchiveChecksums:
-    """Return the patch releases that are newer than the built-in table, querying GitHub at most once an hour.
+    """Return the checksums of the patch releases that are newer than ``releases.ARCHIVE_CHECKSUMS``.
 
-    If GitHub cannot be reached, the previous result is returned.
+    Only the minor version of ``version`` is searched. GitHub is queried at most once an hour. If GitHub cannot be
+    reached, a warning is logged, and the previous result is returned.
     """
     current = releases.parse_version(version)
     if current is None:

@@ -155,7 +155,11 @@ def find_data_version_conflict(
 
 
 def _choose_next_version(target: Version, versions: Collection[Version]) -> Version:
-    """Return the highest version towards ``target`` that can join members of ``versions``, or else their lowest."""
+    """Choose the next etcd version on the upgrade path from the cluster's ``versions`` to ``target``.
+
+    Return ``target`` if a member of that version can join. Otherwise, return the highest known release that can
+    join, up to the minor version of ``target``. If there is none, return the cluster's lowest version.
+    """
     lowest = min(versions, default=target)
     highest = max(target, lowest)
     releases = [
@@ -283,7 +287,7 @@ def parse_checksums(text: str, version: str) -> dict[str, str]:
 
 
 def find_newer_patch_release(version: str, known: Iterable[str]) -> str:
-    """Return the newest ``known`` patch release above ``version``, or an empty string if there is none."""
+    """Return the newest release in ``known`` that is a later patch of ``version``, or an empty string."""
     current = parse_version(version)
     newer = [
         release
@@ -302,8 +306,11 @@ def uses_archives_by_default(version: str) -> bool:
     return current is not None and current[:2] >= min(_parse_versions(ARCHIVE_CHECKSUMS))[:2]
 
 
-def resolve_archive_url(url: str, architecture: str) -> str:
-    """Replace ``{arch}`` in an archive's URL with an architecture, given by its name in EC2 or ``uname -m``."""
+def substitute_architecture_in_url(url: str, architecture: str) -> str:
+    """Replace the placeholder ``{arch}`` in an archive's URL with etcd's name for a CPU architecture.
+
+    ``architecture`` is the name that EC2 or ``uname -m`` uses, such as ``x86_64``.
+    """
     return url.replace("{arch}", {"x86_64": "amd64", "aarch64": "arm64"}.get(architecture, architecture))
 
 
@@ -325,7 +332,11 @@ def choose_etcd_source(
         user_config
     ):
         known = archives if install_method == "archive" else IMAGE_DIGESTS
-        name = DEFAULT_VERSION if voters is None else _choose_matching_release(known, _parse_versions(voters))
+        name = (
+            DEFAULT_VERSION
+            if voters is None
+            else _choose_release_of_same_minor_version(known, _parse_versions(voters))
+        )
     else:
         name = DISTRIBUTION
     if name == DISTRIBUTION:
@@ -342,13 +353,13 @@ def choose_etcd_source(
 def choose_release_for_snapshot(
     written_by: str, requested: EtcdVersion, install_method: str
 ) -> ReleaseArchive:
-    """Choose the etcd archive that can restore a snapshot that the version ``written_by`` has written.
+    """Choose an etcd release archive that can restore a snapshot from the etcd version ``written_by``.
 
     The same release is preferred if its checksum is known, either from the built-in table or from ``requested``.
     The checksum that the user has set counts only if ``install_method`` is ``archive``. The fallback is the newest
     known release of the same minor version, or of the next one.
 
-    Raises Refused if all known releases are older, because they cannot read the data.
+    Raise Refused if all known releases are older, because they cannot read the data.
     """
     version = parse_version(written_by) or (0, 0, 0)
     archives = {
@@ -381,11 +392,14 @@ def _select_checksums(user_checksum: str, known_checksums: Mapping[str, str]) ->
     return (user_checksum,) if user_checksum else tuple(known_checksums.values())
 
 
-def _choose_matching_release(known: Iterable[str], voters: list[Version]) -> str:
-    """Choose the newest known release of the cluster's minor version, so that a join does not upgrade the cluster.
+def _choose_release_of_same_minor_version(known: Iterable[str], voters: list[Version]) -> str:
+    """Return the newest release in ``known`` that has the same minor version as the cluster's oldest voter.
 
-    If the cluster is older than all known releases, the result is ``DISTRIBUTION``. That is also the result if no
-    voter responds, but no member can join in that case.
+    A new member with that release does not upgrade the cluster. If the cluster is older than all known releases,
+    the result is ``DISTRIBUTION``. That is also the result if no voter responds, but no member can join in that
+    case.
+
+    Raise InvalidRequest if no release of a newer cluster's minor version is known.
     """
     releases = {version: name for name in known if (version := parse_version(name))}
     minor = min(voters, default=(0, 0, 0))[:2]
@@ -415,11 +429,11 @@ def _describe_uninstallable_version(name: str, install_method: str) -> str:
 
 
 def build_corruption_check_settings(version: str, user_config: bytes) -> tuple[tuple[str, str], ...]:
-    """Build the variable that makes etcd compare its data with its peers at each compaction.
+    """Build the environment variable that makes etcd compare its data with its peers at each compaction.
 
     The variable depends on ``version``. etcd 3.5 ignores the new form, and 3.7 ignores the old form. etcd 3.6
-    accepts either, but does not start with both, so the result is empty if ``user_config`` already configures a
-    check (https://etcd.io/docs/v3.6/op-guide/data_corruption/).
+    accepts either, but does not start with both. The result is therefore empty if ``user_config`` already
+    configures a check (https://etcd.io/docs/v3.6/op-guide/data_corruption/).
 
     etcd's other check, which runs at startup, stays disabled. It makes all other members hash their whole database,
     during which they accept no writes. It also makes members that start at the same time wait several seconds for

@@ -34,8 +34,8 @@ _SNAPSHOT_COUNT_PATTERN = re.compile(rb"snapshot.count", re.IGNORECASE)
 _CATCH_UP_ENTRIES_PATTERN = re.compile(rb"snapshot.catch.?up.entries", re.IGNORECASE)
 
 
-def _get_variable_name(option: str, version: str) -> str:
-    """Return the environment variable of an option that was experimental up to etcd 3.5.
+def _get_variable_name_for_version(option: str, version: str) -> str:
+    """Return the name of an option's environment variable, with ``EXPERIMENTAL_`` for etcd before 3.6.
 
     etcd 3.5 accepts only the old name, 3.6 accepts both names, and 3.7 only the new name. An unknown version comes
     from a Linux distribution, and is assumed to be 3.6 or older.
@@ -49,13 +49,16 @@ def _get_variable_name(option: str, version: str) -> str:
 def build_raft_log_settings(
     version: str, instance_type: str, user_config: bytes
 ) -> tuple[tuple[str, str], ...]:
-    """Build the variables that limit the Raft log in memory, with the names that this etcd ``version`` uses.
+    """Build the environment variables that limit how many Raft entries etcd keeps in memory.
 
-    etcd 3.4 has no option for the catch-up entries, and ignores that variable. ``user_config`` is the part of
-    ``BaseUserData`` that configures etcd. Options that are set there take precedence, and are left out.
+    The names of the variables depend on the etcd ``version``. etcd 3.4 has no option for the catch-up entries, and
+    ignores that variable.
+
+    ``user_config`` is the part of ``BaseUserData`` that configures etcd. Options that are set there take
+    precedence, and are left out.
     """
     entries = SMALL_INSTANCE_CATCH_UP_ENTRIES.get(instance_type.rpartition(".")[2], CATCH_UP_ENTRIES)
-    name = _get_variable_name("SNAPSHOT_CATCHUP_ENTRIES", version)
+    name = _get_variable_name_for_version("SNAPSHOT_CATCHUP_ENTRIES", version)
     return (
         *(
             (("ETCD_SNAPSHOT_COUNT", str(SNAPSHOT_COUNT)),)
@@ -88,12 +91,13 @@ again.
 """
 
 
-def build_client_settings(version: str, user_config: bytes) -> tuple[tuple[str, str], ...]:
-    """Build the variables for serving many clients, with the names that this etcd ``version`` uses.
+def build_client_load_settings(version: str, user_config: bytes) -> tuple[tuple[str, str], ...]:
+    """Build the environment variables that tune an etcd server for hundreds of clients.
 
-    ``user_config`` is the part of ``BaseUserData`` that configures etcd. Options that are set there are left out.
+    The names of the variables depend on the etcd ``version``. ``user_config`` is the part of ``BaseUserData`` that
+    configures etcd. Options that are set there are left out.
     """
-    progress_variable = _get_variable_name("WATCH_PROGRESS_NOTIFY_INTERVAL", version)
+    progress_variable = _get_variable_name_for_version("WATCH_PROGRESS_NOTIFY_INTERVAL", version)
     normalized_config = user_config.upper().replace(b"-", b"_")
     return tuple(
         (name, value)
@@ -103,13 +107,13 @@ def build_client_settings(version: str, user_config: bytes) -> tuple[tuple[str, 
 
 
 def is_quota_larger_than_memory(instance_type: str, quota: int) -> bool:
-    """Return whether a database that fills ``quota`` would not fit into the instance's memory, and start slowly.
+    """Return whether a database of ``quota`` bytes would not fit into the memory of this instance type.
 
-    etcd reads its whole database at startup. Data that is not in memory is read from the volume sequentially in
-    blocks of 4 KiB, because bbolt disables the kernel's readahead. A gp3 volume allows 3,000 reads per second, so
-    each GiB takes at least 87 seconds.
+    Such a member starts slowly, because etcd reads its whole database at startup. Data that is not in memory is
+    read from the volume sequentially in blocks of 4 KiB, because bbolt disables the kernel's readahead. A gp3
+    volume allows 3,000 reads per second, so each GiB takes at least 87 seconds.
 
-    The result is always false for the default quota, because small instances use that quota as well.
+    The result is always false up to the default quota, because small instances use that quota as well.
     """
     family, _, size = instance_type.partition(".")
     memory = MEMORY_GIB_BY_SIZE.get(size, math.inf) * _MEMORY_FACTOR_BY_FAMILY.get(family[:1], 1.0) * 1024**3

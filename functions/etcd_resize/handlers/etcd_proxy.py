@@ -74,9 +74,10 @@ SLOW_READ_THRESHOLD_SECONDS = 0.05
 
 
 def examine_cluster(etcd: EtcdClient, cluster_id: int, key: str, value: str) -> ClusterExamination:
-    """Return the view of the cluster, and the result of a test write of ``key`` through each voter that responds.
+    """Read the status of the etcd cluster, and test each serving voter by writing ``key`` through it.
 
-    Nothing is written if ``key`` is empty, or if the cluster has an ID other than ``cluster_id``.
+    The result also says whether etcd lets the Lambda functions administer the cluster. Nothing is written if
+    ``key`` is empty. No voter is tested if the cluster has an ID other than ``cluster_id``.
     """
     view = etcd.observe_cluster()
     if _get_slowest_read_seconds(view) > SLOW_READ_THRESHOLD_SECONDS:
@@ -87,15 +88,20 @@ def examine_cluster(etcd: EtcdClient, cluster_id: int, key: str, value: str) -> 
         return ClusterExamination(view)
     serving_voters = (member for member in view.voters if member.health.serving and member.client_urls)
     voter_tests = tuple(_test_voter(etcd, member, key, value) for member in serving_voters)
-    return ClusterExamination(view, voter_tests, _find_permission_problem(etcd) if view.has_quorum else "")
+    return ClusterExamination(
+        view, voter_tests, _find_etcd_permission_problem(etcd) if view.has_quorum else ""
+    )
 
 
 def _get_slowest_read_seconds(view: ClusterView) -> float:
     return max((member.health.read_seconds for member in view.members), default=0.0)
 
 
-def _find_permission_problem(etcd: EtcdClient) -> str:
-    """Return why etcd does not let the functions administer the cluster, or an empty string if it does."""
+def _find_etcd_permission_problem(etcd: EtcdClient) -> str:
+    """Return why etcd denies the Lambda functions administrative access, or an empty string.
+
+    The result is also empty if etcd is temporarily unavailable.
+    """
     try:
         etcd.authorize()
     except Refused as reason:
@@ -106,7 +112,10 @@ def _find_permission_problem(etcd: EtcdClient) -> str:
 
 
 def _test_voter(etcd: EtcdClient, member: Member, key: str, value: str) -> VoterCheck:
-    """Time a write through one voter, and check its certificate expiry and whether it serves the v2 API."""
+    """Time a test write through one voter, read its certificate expiry, and probe it for the v2 API.
+
+    The write is skipped if ``key`` is empty.
+    """
     seconds, problem = None, ""
     try:
         seconds = etcd.measure_write(member, key, value) if key else None
@@ -156,13 +165,13 @@ class EtcdProxy:
     _last_view: ClusterView | None = None
 
     def handle_request(self, event: Event) -> dict[str, Any]:
-        """Execute a request of ``ProxyClient``, and return the response as JSON data.
+        """Execute the etcd or instance operation that another Lambda function requests, and return JSON data.
 
         Errors are returned as part of the response, and are not raised.
         """
         response: dict[str, Any]
         try:
-            response = {"answer": self._execute(event)}
+            response = {"answer": self._dispatch_operation(event)}
         except (Refused, Retryable) as error:
             response = _serialize_error(error)
         except Exception as bug:  # noqa: BLE001 - its message may contain a secret
@@ -176,8 +185,8 @@ class EtcdProxy:
             response["left"] = self._etcd.exclude_removed_members({})
         return to_dict({**response, "now": self.clock.time()})
 
-    def _execute(self, event: Event) -> Any:
-        """Execute the operation that the event names, and return its result."""
+    def _dispatch_operation(self, event: Event) -> Any:
+        """Execute the etcd, instance or network operation that the event names, and return its result."""
         action, arguments = event["do"], event["told"]
         if "access" in event:
             return self._execute_etcd_operation(self._get_etcd_client(event["access"], event["left"]), event)
@@ -203,22 +212,23 @@ class EtcdProxy:
         """Read the cluster view and the instance statuses concurrently, because instances respond slowly."""
         with ThreadPoolExecutor(1, thread_name_prefix="instances") as pool:
             statuses = pool.submit(self._get_instance_statuses, identities)
-            return self._read_view(etcd), statuses.result()
+            return self._read_and_cache_cluster_view(etcd), statuses.result()
 
-    def _read_view(self, etcd: EtcdClient) -> ClusterView:
-        """Read the cluster view, and cache it for a change that follows immediately."""
+    def _read_and_cache_cluster_view(self, etcd: EtcdClient) -> ClusterView:
+        """Read the members and their health from etcd, and cache the result for the next operation."""
         self._last_view = view = etcd.observe_cluster()
         self._last_view_at = self.clock.time()
         return view
 
     def _execute_etcd_operation(self, etcd: EtcdClient, event: Event) -> Any:
-        """Execute an operation on the cluster.
+        """Execute the etcd operation that the event names, and return its result.
 
-        A change first gets a recent view, and is checked against its deadline.
+        Before a change, this makes sure that the view of the cluster is recent. Raises Retryable if the event's
+        deadline has passed, if a promotion or removal would cost the quorum, or if a member cannot be drained now.
         """
         action, arguments = event["do"], event["told"]
         if action == "view":
-            return self._read_view(etcd)
+            return self._read_and_cache_cluster_view(etcd)
         if action == "look":
             return self._read_view_and_statuses(etcd, arguments["identities"])
         if action == "examine":
@@ -229,7 +239,7 @@ class EtcdProxy:
             or action in {"remove", "drain"}
             or self.clock.time() - self._last_view_at >= MAX_VIEW_AGE_SECONDS
         ):
-            view = self._read_view(etcd)
+            view = self._read_and_cache_cluster_view(etcd)
         self._last_view_at = 0.0
         self._check_deadline(event)
         parsed: dict[str, Any] = {
@@ -239,7 +249,7 @@ class EtcdProxy:
         if action in {"promote", "remove"}:
             _check_quorum_after_change(view, action, parsed["member"])
         if (drain := parsed.pop("drain", None)) and can_drain_member(view, parsed["member"]):
-            change = self._drain_member if action == "drain" else self._drain_and_remove
+            change = self._drain_member if action == "drain" else self._drain_and_remove_member
             return change(etcd, event, parsed["member"], from_dict(Identity, drain))
         if action == "drain":
             raise Retryable(
@@ -250,7 +260,11 @@ class EtcdProxy:
         return _ALLOWED_ETCD_METHODS[action](etcd)(**parsed)
 
     def _drain_member(self, etcd: EtcdClient, event: Event, member: Member, identity: Identity) -> None:
-        """Tell the member's instance to shut etcd down gracefully, and wait until etcd accepts no new requests."""
+        """Tell the member's instance to shut etcd down gracefully, and wait until etcd stops responding.
+
+        The wait has a short timeout. If the instance does not accept the command, the failure is logged and is not
+        raised.
+        """
         credentials = event["access"]["credentials"]
         try:
             self.agent_client.send_command(
@@ -264,8 +278,10 @@ class EtcdProxy:
             self._wait_until(lambda: not etcd.is_responding(member))
             self.clock.sleep(DRAIN_GRACE_SECONDS)
 
-    def _drain_and_remove(self, etcd: EtcdClient, event: Event, member: Member, identity: Identity) -> None:
-        """Drain a member, and remove it once its clients send their requests to the other members.
+    def _drain_and_remove_member(
+        self, etcd: EtcdClient, event: Event, member: Member, identity: Identity
+    ) -> None:
+        """Shut a member's etcd down gracefully, and then remove the member from the cluster.
 
         A removed member fails its pending requests, and a client must not retry a write that may have been applied.
         An etcd that is shutting down finishes its pending requests instead, and accepts no new ones.
@@ -290,7 +306,10 @@ class EtcdProxy:
             raise Retryable(f"it is too late to {event['do'].replace('_', ' ')}, so nothing was changed")
 
     def _get_etcd_client(self, access: Event, removed: Mapping[str, int]) -> EtcdClient:
-        """Return the cached etcd client, or a new one if the connection details changed or it was idle too long."""
+        """Return the cached etcd client, and reconnect first if its settings changed or it was idle too long.
+
+        The client is told to exclude the members in ``removed``.
+        """
         now = self.clock.time()
         if (
             self._etcd is None
@@ -313,7 +332,7 @@ class EtcdProxy:
 
 
 def _serialize_error(error: Refused | Retryable) -> dict[str, Any]:
-    """Return the response for an error.
+    """Convert an error into the JSON response that the calling Lambda function receives.
 
     The response also has the error as text, because during an upgrade the caller can be a function of release 0.5,
     which does not know the key ``problem``.
@@ -354,7 +373,7 @@ _ALLOWED_ETCD_METHODS = {name: attrgetter(name) for name in (
 
 @cache
 def _get_proxy() -> EtcdProxy:
-    """Return the proxy, which is cached so that later invocations reuse its connections."""
+    """Return the shared ``EtcdProxy``, so that warm Lambda invocations reuse its connections."""
     gc.freeze()  # Keep the garbage collector from scanning the imported modules.
     return EtcdProxy(EtcdClient, AgentClient(), Bucket(os.environ["BUCKET"]).upload_snapshot, time)
 

@@ -26,7 +26,7 @@ from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, LockedOut, Missing, Problem, Refused, Unreached
 from etcd_resize.etcd import releases
 from etcd_resize.etcd.proxy_client import Gateway
-from etcd_resize.maintenance.healing import heal_dead_member, refresh_old_members
+from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
 from etcd_resize.maintenance.report import (
     HEALTHY,
     MAX_CHECK_AGE_HOURS,
@@ -53,14 +53,14 @@ def check_cluster_health(
     read_only: bool = False,
     check_memory_mb: int = 0,
 ) -> HealthReport | None:
-    """Check the stack's cluster, and return its health report, or None if the cluster is not complete yet.
+    """Test the stack's etcd cluster, and return a health report, or None if its creation has not finished.
 
-    ``max_snapshot_age`` and ``max_check_age`` are the maximum ages, in seconds, of the newest snapshot and of the last
-    snapshot check. None means that there is no limit. With ``read_only``, the test write is skipped.
+    ``max_snapshot_age`` and ``max_check_age`` are the maximum ages, in seconds, of the newest snapshot and of the
+    last snapshot check. None means that there is no limit. With ``read_only``, the test write is skipped.
     ``check_memory_mb`` is the current memory size of the function that checks snapshots.
 
-    Raises Refused if the bucket cannot be read, and Unreached if the proxy function does not respond. A cluster that
-    does not respond is not an error, and is described in the report.
+    Raises Refused if the bucket cannot be read, and Unreached if the proxy function does not respond. A cluster
+    that does not respond is not an error, and is described in the report.
     """
     services, cluster, state = stack.services, stack.cluster, stack.reload()
     if not state.reconciled_member_lists:
@@ -81,26 +81,31 @@ def check_cluster_health(
         quota=stack.settings.quota,
     )
     if tls := stack.settings.tls_settings:
-        observed = replace(observed, clients=_read_clients_or_problem(stack), authorities=tls.authorities)
+        observed = replace(
+            observed, clients=_read_client_registry_or_problem(stack), authorities=tls.authorities
+        )
     if bucket := stack.settings.copy_bucket:
         observed = replace(observed, copy_status=services.state_store.read_copy_status(stack.prefix, bucket))
-    observed = _add_member_tests(stack.connect(state), observed, "" if read_only else HEALTH_KEY)
+    observed = _add_member_test_results(stack.connect(state), observed, "" if read_only else HEALTH_KEY)
     if (problem := observed.problem) and problem.kind in {"login", "password"}:
-        observed = replace(observed, problem=replace(problem, command=_suggest_login_command(problem, stack)))
+        observed = replace(
+            observed, problem=replace(problem, command=_suggest_command_to_fix_login(problem, stack))
+        )
     if (view := observed.view) and stack.settings.version.name != releases.DISTRIBUTION:
         archives = {**releases.ARCHIVE_CHECKSUMS, **services.find_published_releases(view.version)}
         observed = replace(observed, newer_etcd=releases.find_newer_patch_release(view.version, archives))
     return build_report(
-        _add_image_details(
+        _add_ami_details(
             stack, replace(observed, members_without_data=_find_members_without_data(services, observed))
         )
     )
 
 
-def _suggest_login_command(problem: Problem, stack: Stack) -> str:
-    """Return the etcdctl command that makes etcd accept the functions.
+def _suggest_command_to_fix_login(problem: Problem, stack: Stack) -> str:
+    """Return the etcdctl command that an operator can run when etcd rejects the Lambda functions' login.
 
-    Without TLS and without EtcdUser, the result is empty, because an operator must choose the functions' user.
+    The result is empty if the stack has neither TLS nor EtcdUser, because the operator must first choose a user for
+    the functions.
     """
     etcdctl, user = "etcdctl --user root user", stack.settings.user
     if problem.kind == "password":
@@ -112,7 +117,7 @@ def _suggest_login_command(problem: Problem, stack: Stack) -> str:
 
 
 def _read_cluster_size_parameter(stack: Stack) -> int:
-    """Return the stack's ClusterSize, or 0 during an update or if the stack cannot be described.
+    """Return the stack parameter ClusterSize, or 0 if the stack is not in a complete state or is unreadable.
 
     The cluster can have a different size after a rollback that skipped the resource ``Cluster``.
     """
@@ -124,7 +129,7 @@ def _read_cluster_size_parameter(stack: Stack) -> int:
 
 
 def _read_last_snapshot_check(stack: Stack) -> SnapshotCheckResult | None:
-    """Return the result of the last snapshot check.
+    """Read the result of the last test restore of a snapshot from S3, or return None if there was none.
 
     A deleted result may have been a failure, so it is treated as a check that is too old.
     """
@@ -134,15 +139,16 @@ def _read_last_snapshot_check(stack: Stack) -> SnapshotCheckResult | None:
         return SnapshotCheckResult(0.0, "")
 
 
-def _read_clients_or_problem(stack: Stack) -> ClientRegistry | Problem:
+def _read_client_registry_or_problem(stack: Stack) -> ClientRegistry | Problem:
+    """Read the registry of issued client certificates from S3, or return a problem if it was deleted."""
     try:
-        return stack.services.state_store.read_clients(stack.prefix)
+        return stack.services.state_store.read_client_registry(stack.prefix)
     except Missing as reason:
         return reason.problem
 
 
-def _add_image_details(stack: Stack, observed: Observations) -> Observations:
-    """Return the observations with the newest image and the creation times of all images added.
+def _add_ami_details(stack: Stack, observed: Observations) -> Observations:
+    """Return a copy of the observations with the newest AMI, and the creation time of each AMI in use.
 
     If the lookup fails, the problem is recorded, and the report is made without those details.
     """
@@ -154,7 +160,7 @@ def _add_image_details(stack: Stack, observed: Observations) -> Observations:
             if member.image
         }
         observed = replace(observed, image_creation_times=created)
-        newest = images.get_newest(stack.name)
+        newest = images.get_newest_image_id(stack.name)
         return replace(
             observed,
             newest_image=newest,
@@ -182,10 +188,11 @@ def _find_members_without_data(services: Services, observed: Observations) -> fr
     )
 
 
-def _add_member_tests(gateway: Gateway, observed: Observations, key: str) -> Observations:
-    """Return the observations with the cluster view and the test results added, or with the reason for a failure.
+def _add_member_test_results(gateway: Gateway, observed: Observations, key: str) -> Observations:
+    """Test the etcd members, and return a copy of the observations with the results.
 
-    Raises Unreached if the proxy function could not be invoked. In that case, there is no report.
+    Each serving voter is tested with a write of ``key``, unless ``key`` is empty. If the cluster cannot be
+    examined, the copy holds the reason instead. Raises Unreached if the proxy function could not be invoked.
     """
     try:
         result = gateway.examine(observed.state.cluster_id, key, f"{observed.now:.0f}")
@@ -207,7 +214,11 @@ READ_ONLY_ACTION = "look"
 
 
 def handler(event: object, context: Any) -> dict[str, Any]:
-    """Handle a Lambda invocation, and return the health report. Raises Refused if the bucket cannot be read."""
+    """Check the cluster's health, start any automatic member replacement, and return the health report.
+
+    The report is also logged, and its metrics are sent to CloudWatch. The event ``{"action": "look"}`` only returns
+    the report. Raises Refused if the bucket cannot be read.
+    """
     read_only = isinstance(event, Mapping) and event.get("action") == READ_ONLY_ACTION
     stack = Stack(create_services(), os.environ["STATE_PREFIX"])
     max_snapshot_age = compute_max_snapshot_age(
@@ -224,15 +235,15 @@ def handler(event: object, context: Any) -> dict[str, Any]:
         check_memory_mb=check_memory_mb,
     )
     if report is None:
-        if not read_only and _is_being_created(stack):
-            heartbeat.emit_sample(stack.name, stack.services.clock.time())
+        if not read_only and _is_stack_being_created(stack):
+            heartbeat.emit_heartbeat_metric(stack.name, stack.services.clock.time())
         return {"text": ["the cluster is not complete yet"]}
     if minutes := int(os.environ["HEAL_AFTER_MINUTES"]):
         report = replace(report, healing=heal_dead_member(stack, report, minutes * 60.0, read_only=read_only))
     if days := int(os.environ["REFRESH_DAYS"]):
         hour = os.environ["REFRESH_HOUR"]
         report = replace(
-            report, refreshing=refresh_old_members(stack, report, days, hour, read_only=read_only)
+            report, refreshing=replace_outdated_members_if_due(stack, report, days, hour, read_only=read_only)
         )
     if not read_only:
         _log_report(report, stack.name, context.aws_request_id)
@@ -243,7 +254,7 @@ def handler(event: object, context: Any) -> dict[str, Any]:
     return {"text": format_report_lines(report), **serialize_report(report)}
 
 
-def _is_being_created(stack: Stack) -> bool:
+def _is_stack_being_created(stack: Stack) -> bool:
     """Return whether CloudFormation is still creating the stack, or is rolling its creation back.
 
     Only then may a heartbeat be sent. A complete stack whose stored state has no cluster must fire an alarm.
@@ -273,6 +284,7 @@ def _log_report(report: HealthReport, stack: str, request_id: str) -> None:
 
 
 def _emit_metrics(stack: str, member: str, metrics: list[Metric]) -> None:
+    """Log the metrics of the stack, or of one ``member``, in CloudWatch's embedded metric format."""
     emitter = EphemeralMetrics(namespace=heartbeat.METRIC_NAMESPACE)
     emitter.add_dimension(name="Stack", value=stack)
     if member:

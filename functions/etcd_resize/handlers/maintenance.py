@@ -24,11 +24,12 @@ from etcd_resize.planning import housekeeping
 logger = logging.getLogger(__name__)
 
 
-def run_action(stack: Stack, event: object, budget: float) -> dict[str, Any]:
-    """Run the action that the event ``{"action": …}`` names, and return its result.
+def run_maintenance_action(stack: Stack, event: object, budget: float) -> dict[str, Any]:
+    """Run the maintenance action that the event names, such as a snapshot, and return its result.
 
-    ``budget`` is the number of seconds that are left. Raises InvalidRequest for any other event, and passes on the
-    errors of the action.
+    The event has the form ``{"action": …}``, and ``budget`` is the number of seconds that are left. Nothing is run
+    if the cluster has no data yet. Raises InvalidRequest for any other event, and passes on the errors of the
+    action.
     """
     arguments: Mapping[str, Any] = event if isinstance(event, Mapping) else {}
     action = arguments.get("action")
@@ -45,7 +46,11 @@ def run_action(stack: Stack, event: object, budget: float) -> dict[str, Any]:
 
 
 def take_and_copy_snapshot(context: MaintenanceContext) -> Attributes:
-    """Take a snapshot of a healthy voter, preferably not the leader, and copy it to ``SnapshotCopyBucket``."""
+    """Store an etcd snapshot in the stack's bucket, and copy it to the offsite bucket if there is one.
+
+    The snapshot comes from a healthy voter, preferably not the leader. The parameter ``SnapshotCopyBucket`` names
+    the offsite bucket.
+    """
     attributes: Attributes = {}
 
     def apply_snapshot_step(step: TakeSnapshot) -> None:
@@ -78,4 +83,6 @@ ACTIONS: dict[str, Callable[[MaintenanceContext], dict[str, Any]]] = {
 
 def handler(event: object, context: Any) -> dict[str, Any]:
     """Handle a Lambda invocation, such as ``{"action": "snapshot"}`` or ``{"action": "defragment"}``."""
-    return run_action(Stack(create_services(), os.environ["STATE_PREFIX"]), event, get_time_budget(context))
+    return run_maintenance_action(
+        Stack(create_services(), os.environ["STATE_PREFIX"]), event, get_time_budget(context)
+    )

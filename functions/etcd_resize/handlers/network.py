@@ -30,7 +30,7 @@ from etcd_resize.compatibility import dns_records
 from etcd_resize.errors import REPORT_BUG_REMEDY, EtcdResizeError, Refused
 from etcd_resize.planning import vpc
 from etcd_resize.planning.check_memory import EARLIER_STACK_MB
-from etcd_resize.planning.vpc import EndpointStep, plan_acquire_endpoint, plan_release_endpoint
+from etcd_resize.planning.vpc import EndpointStep, plan_acquire_s3_endpoint, plan_release_s3_endpoint
 
 KEEP_ACTIVE_EVENT = {"awake": True}
 """The event that a schedule sends every day, so that Lambda keeps the function active."""
@@ -88,7 +88,7 @@ def handler(event: object, context: Any) -> None:
 
 
 def handle_vpc_guard_resource(request: Event) -> ResourceResponse:
-    """Handle ``Custom::EtcdVpcGuard``, which raises Refused if ``VpcId`` changes.
+    """Handle an event of ``Custom::EtcdVpcGuard``, and raise Refused if it moves the stack to another VPC.
 
     The physical ID remembers the VPC. A refused update keeps that ID, so its rollback is accepted.
     """
@@ -98,13 +98,13 @@ def handle_vpc_guard_resource(request: Event) -> ResourceResponse:
     requested = properties["VpcId"]
     if request["RequestType"] == "Create":
         current = _find_previous_vpc(request["StackId"], properties["Provider"], requested) or requested
-    if problem := vpc.check_vpc_unchanged(current, requested):
+    if problem := vpc.find_vpc_change_problem(current, requested):
         raise Refused.from_problem(problem)
     return ResourceResponse(current)
 
 
 def _find_previous_vpc(stack: str, provider: str, requested: str) -> str | None:
-    """Return the VPC of the stack's members if it is not the requested one.
+    """Return the VPC in which the stack's instances run, or None if there are none or it is ``requested``.
 
     A stack of release 0.6 or earlier has no guard yet, and the update that adds it may also change ``VpcId``.
     """
@@ -117,27 +117,35 @@ def _find_previous_vpc(stack: str, provider: str, requested: str) -> str | None:
 
 
 def handle_s3_endpoint_resource(request: Event) -> ResourceResponse:
-    """Handle ``Custom::EtcdS3Endpoint``: use or create the VPC's shared S3 endpoint, or release it on Delete."""
+    """Make the stack a user of the VPC's shared S3 gateway endpoint, or release the endpoint on Delete.
+
+    This handles ``Custom::EtcdS3Endpoint``. An endpoint is created if the VPC has none that the stack can use.
+    """
     properties, stack = request["ResourceProperties"], request["StackId"]
     endpoints = S3Endpoints(properties["VpcId"], uuid4().hex)
     if request["RequestType"] == "Delete":
-        reconcile_endpoints(
+        reconcile_s3_endpoints(
             endpoints,
-            lambda: plan_release_endpoint(endpoints.list_endpoints(), stack, needed=endpoints.are_needed()),
+            lambda: plan_release_s3_endpoint(
+                endpoints.list_endpoints(), stack, needed=endpoints.are_needed_by_any_cluster()
+            ),
         )
     else:
         route_tables = frozenset(table.strip() for table in properties["RouteTableIds"])
-        reconcile_endpoints(
+        reconcile_s3_endpoints(
             endpoints,
-            lambda: _add_stack_tags(
-                plan_acquire_endpoint(endpoints.list_endpoints(), route_tables, stack), stack
+            lambda: _add_stack_tags_to_endpoint_step(
+                plan_acquire_s3_endpoint(endpoints.list_endpoints(), route_tables, stack), stack
             ),
         )
     return ResourceResponse("s3-endpoint")
 
 
-def _add_stack_tags(step: EndpointStep | None, stack: str) -> EndpointStep | None:
-    """Add the stack's tags to a step that creates an endpoint, because a company policy may require them."""
+def _add_stack_tags_to_endpoint_step(step: EndpointStep | None, stack: str) -> EndpointStep | None:
+    """Return the step with the stack's tags added if it creates a VPC endpoint, and otherwise unchanged.
+
+    A company policy may require those tags. If they cannot be read, the failure is logged and is not raised.
+    """
     if not isinstance(step, vpc.CreateEndpoint):
         return step
     try:
@@ -148,11 +156,18 @@ def _add_stack_tags(step: EndpointStep | None, stack: str) -> EndpointStep | Non
 
 
 def handle_network_defaults_resource(request: Event) -> ResourceResponse:
-    """Handle ``Custom::EtcdNetworkDefaults``, which preserves the defaults of the release that created the stack.
+    """Return the defaults that depend on which release of etcd-resize created the stack.
 
-    The defaults are recorded in the physical ID, which never changes. In a stack of release 0.4 or earlier, members
-    still get public addresses if their subnets assign them, because that may be their only internet access. A stack of
-    release 0.6 or earlier keeps the memory size of its snapshot check.
+    This handles ``Custom::EtcdNetworkDefaults``. The attributes say whether members get public addresses, how much
+    memory the snapshot check has, and who owns each member's DNS records. The defaults are recorded in the physical
+    ID, which never changes.
+
+    In a stack of release 0.4 or earlier, members still get public addresses if their subnets assign them, because
+    that may be their only internet access. A stack of release 0.6 or earlier keeps the memory size of its snapshot
+    check.
+
+    Raises Refused if another cluster uses the domain, or if the members of a new stack would lack the internet
+    access that they need.
     """
     properties, physical_id = request["ResourceProperties"], request.get("PhysicalResourceId")
     if request["RequestType"] == "Delete":
@@ -161,10 +176,12 @@ def handle_network_defaults_resource(request: Event) -> ResourceResponse:
         _check_domain_available(properties["HostedZoneId"], properties["Domain"], properties["Provider"])
     markers = properties["Markers"]
     if not physical_id:
-        has_members = retry_while_refused(lambda: NetworkInterfaces().has_members(properties["Provider"]))
+        has_members = retry_while_refused(
+            lambda: NetworkInterfaces().has_member_instances(properties["Provider"])
+        )
         physical_id = LEGACY_ID_PREFIX + ",".join(markers) if has_members else NEW_STACK_ID
         if physical_id == NEW_STACK_ID and not properties["PublicAddresses"]:
-            _check_internet_access(properties["Internet"], properties["SubnetIds"])
+            _check_user_data_has_internet_access(properties["Internet"], properties["SubnetIds"])
         # The template of release 0.6 lacks this property.
         if physical_id == NEW_STACK_ID and "NewSnapshotCheckMemory" in properties:
             physical_id += CHECK_MEMORY_SEPARATOR + properties["NewSnapshotCheckMemory"]
@@ -191,15 +208,15 @@ def handle_network_defaults_resource(request: Event) -> ResourceResponse:
 
 
 def _check_domain_available(zone: str, domain: str, provider: str) -> None:
-    """Raise Refused if only another cluster has DNS records in the domain.
+    """Raise Refused if the domain has DNS records of another cluster and none of this cluster.
 
-    The clients of that cluster would connect to this one. If this cluster has records there too, nothing is
-    refused, because the event may be a rollback.
+    The clients of the other cluster would connect to this one. If this cluster has records there too, nothing is
+    refused, because the event may be a rollback. The check is skipped if AWS denies the lookup.
     """
     interfaces = NetworkInterfaces()
     try:
-        members = retry_while_refused(lambda: HostedZone(zone).list_members(domain))
-        providers = retry_while_refused(lambda: interfaces.find_providers(members))
+        members = retry_while_refused(lambda: HostedZone(zone).list_member_names_by_address(domain))
+        providers = retry_while_refused(lambda: interfaces.find_provider_function_arns(members))
     except Refused as reason:  # The service role of an earlier release forbids the call.
         logger.warning("cannot check whether another cluster uses the domain: %s", reason.full_message)
         return
@@ -208,11 +225,12 @@ def _check_domain_available(zone: str, domain: str, provider: str) -> None:
         raise Refused(f"Domain {domain} has the members of another cluster ({names})", "set another Domain")
 
 
-def _check_internet_access(dependency: str, subnets: Sequence[str]) -> None:
-    """Raise Refused if BaseUserData needs the internet, and the members could reach it only with public addresses.
+def _check_user_data_has_internet_access(dependency: str, subnets: Sequence[str]) -> None:
+    """Raise Refused if the user's UserData needs the internet, and one of the subnets is public.
 
-    ``dependency`` names what needs the internet, and is empty if nothing does. Up to release 0.4, members got
-    public addresses from their subnets by default.
+    Members get no public address by default, so they have no internet access in a subnet that assigns public
+    addresses at launch. Up to release 0.4, they did get one. ``dependency`` names the part of BaseUserData that
+    needs the internet, and is empty if nothing does.
     """
     interfaces = NetworkInterfaces()
     if dependency and any(
@@ -225,11 +243,11 @@ def _check_internet_access(dependency: str, subnets: Sequence[str]) -> None:
         )
 
 
-def handle_names_resource(request: Event) -> ResourceResponse:
-    """Handle ``Custom::EtcdNames``: write or delete the DNS records of one member.
+def handle_dns_records_resource(request: Event) -> ResourceResponse:
+    """Write the Route 53 records of one member, or delete them on Delete.
 
-    The change is retried, because Route 53 refuses concurrent changes of a zone, on which CloudFormation may give
-    up.
+    This handles ``Custom::EtcdNames``. The change is retried, because Route 53 refuses concurrent changes of a
+    zone. CloudFormation's own record resources may give up in that situation.
     """
     properties = request["ResourceProperties"]
     zone, domain, name, marker = (properties[key] for key in ("HostedZoneId", "Domain", "Name", "Marker"))
@@ -245,12 +263,15 @@ def handle_names_resource(request: Event) -> ResourceResponse:
     return ResourceResponse(f"{zone}/{domain}/{name}-{marker}")
 
 
-def handle_zone_resource(request: Event) -> ResourceResponse:
-    """Handle ``Custom::EtcdZone``: on Delete, wait until the hosted zone is empty.
+def handle_hosted_zone_resource(request: Event) -> ResourceResponse:
+    """Delay the deletion of a Route 53 hosted zone until its records are gone or a timeout expires.
 
-    The physical ID is the ID of the hosted zone. After a change of ``Domain``, CloudFormation deletes the old zone
-    while the members' stacks are still deleting their records in it, and it tries only three times. A leftover zone
-    prevents its name from being used in the VPC again.
+    This handles ``Custom::EtcdZone``, whose physical ID is the ID of the hosted zone. Create and Update only return
+    that ID.
+
+    After a change of ``Domain``, CloudFormation deletes the old zone while the members' stacks are still deleting
+    their records in it. CloudFormation tries only three times. A leftover zone prevents its name from being used in
+    the VPC again.
     """
     if request["RequestType"] != "Delete":
         return ResourceResponse(request["ResourceProperties"]["HostedZoneId"])
@@ -282,16 +303,19 @@ def handle_public_address_resource(request: Event) -> ResourceResponse:
 
 HANDLERS: Mapping[str, Callable[[Event], ResourceResponse]] = {
     "Custom::EtcdVpcGuard": handle_vpc_guard_resource,
-    "Custom::EtcdNames": handle_names_resource,
-    "Custom::EtcdZone": handle_zone_resource,
+    "Custom::EtcdNames": handle_dns_records_resource,
+    "Custom::EtcdZone": handle_hosted_zone_resource,
     "Custom::EtcdS3Endpoint": handle_s3_endpoint_resource,
     "Custom::EtcdNetworkDefaults": handle_network_defaults_resource,
     "Custom::EtcdPublicAddress": handle_public_address_resource,
 }
 
 
-def reconcile_endpoints(endpoints: S3Endpoints, plan: Callable[[], EndpointStep | None]) -> None:
-    """Apply steps to the S3 endpoints until ``plan`` returns none. Raises Refused if EC2 refuses for too long."""
+def reconcile_s3_endpoints(endpoints: S3Endpoints, plan: Callable[[], EndpointStep | None]) -> None:
+    """Call ``plan`` and apply its step to the VPC's S3 gateway endpoints, until ``plan`` returns None.
+
+    Raises Refused if EC2 keeps rejecting a call for ``RETRY_TIMEOUT_SECONDS``.
+    """
 
     def apply_next_step() -> bool:
         step = plan()

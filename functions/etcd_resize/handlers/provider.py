@@ -49,7 +49,7 @@ from etcd_resize.errors import (
     Unfinished,
 )
 from etcd_resize.maintenance import client_certificates
-from etcd_resize.maintenance.renewal import renew_all_stacks
+from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.model.client_registry import CLIENT_EVENT_KEY
 from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State, parse_stack_name
 from etcd_resize.recovery import procedure
@@ -69,7 +69,7 @@ def dispatch_request(services: Services, request: Request, budget: float) -> Att
     Overtaken or Unfinished if no response must be sent.
     """
     available_bytes = partial(
-        response.compute_free_bytes, request.physical_id, request.stack_id, request.logical_id
+        response.compute_free_response_bytes, request.physical_id, request.stack_id, request.logical_id
     )
     return response.truncate_attributes(_route_to_resource(services, request, budget), available_bytes)
 
@@ -77,14 +77,14 @@ def dispatch_request(services: Services, request: Request, budget: float) -> Att
 def _route_to_resource(services: Services, request: Request, budget: float) -> Attributes:
     """Pass the request to the module that handles its resource type, and return the attributes."""
     if request.resource_type == SETTINGS_RESOURCE_TYPE:
-        return _handle_settings(services, request, budget)
+        return _handle_settings_event(services, request, budget)
     if request.resource_type == MEMBER_RESOURCE_TYPE:
         return member.handle_member_resource(services, request)
     if request.resource_type == CLUSTER_RESOURCE_TYPE:
         stack = Stack(services, request.prefix)
         if request.action == "Delete":
             prepare_state_for_deletion(stack, request)
-        elif not _is_change_allowed(stack, request):
+        elif not _is_cluster_change_allowed(stack, request):
             # A rollback adds no new member, so it needs only the state and the settings.
             stack.reload()
         return cluster.handle_cluster_resource(services, request, budget)
@@ -92,10 +92,10 @@ def _route_to_resource(services: Services, request: Request, budget: float) -> A
     return {}
 
 
-def _is_change_allowed(stack: Stack, request: Request) -> bool:
-    """Return whether the stored state allows a change of the cluster.
+def _is_cluster_change_allowed(stack: Stack, request: Request) -> bool:
+    """Return True if the cluster may be changed, and otherwise raise Refused, or return False in a rollback.
 
-    Returns False only during a rollback. Otherwise, a state that forbids the change raises Refused.
+    A change is forbidden if objects are missing from the stack's bucket, or if a recovery is unfinished.
     """
     try:
         stack.check_ready_for_change()
@@ -107,20 +107,21 @@ def _is_change_allowed(stack: Stack, request: Request) -> bool:
     return True
 
 
-def _handle_settings(services: Services, request: Request, budget: float) -> Attributes:
-    """Handle an event of ``Custom::EtcdSettings``, which is the first resource in every deployment.
+def _handle_settings_event(services: Services, request: Request, budget: float) -> Attributes:
+    """Validate and store the stack's settings, and on Create also write the cluster's initial state to S3.
 
-    A Create therefore writes the initial stored state, and an Update is refused here if that state is missing.
+    ``Custom::EtcdSettings`` is the first resource in every deployment. An Update is therefore refused here if the
+    stored state is missing. A Create also sends the first sample of the health metric.
     """
     is_update = request.action == "Update" and request.previous_physical_id == request.prefix
-    if is_update and not _is_change_allowed(Stack(services, request.prefix), request):
-        return settings.build_unchanged_response(services, request)
+    if is_update and not _is_cluster_change_allowed(Stack(services, request.prefix), request):
+        return settings.build_rollback_response_without_storing(services, request)
     attributes = settings.handle_settings_resource(services, request, budget)
     if request.action == "Create" and not services.state_store.read_state(request.prefix)[1]:
         with suppress(Overtaken):  # Another event has already written the state.
             services.state_store.write_state(request.prefix, State(stack_id=request.stack_id), "")
     if request.action == "Create":
-        heartbeat.emit_sample(parse_stack_name(request.stack_id), services.clock.time())
+        heartbeat.emit_heartbeat_metric(parse_stack_name(request.stack_id), services.clock.time())
     return attributes
 
 
@@ -143,7 +144,7 @@ class _CfnResourceHelper(CfnResource):
     """The reason why no response is sent to CloudFormation, or why the response did not arrive."""
 
     def _send(self, status: Any = None, reason: str = "", _: object = None) -> None:
-        """Send the response with its full reason, unless ``no_response_reason`` is set."""
+        """Send the response to CloudFormation with an untruncated reason, unless ``no_response_reason`` is set."""
         if self.no_response_reason:
             return
         remaining_millis = self._context.get_remaining_time_in_millis  # type: ignore[attr-defined]
@@ -157,9 +158,9 @@ class _CfnResourceHelper(CfnResource):
         super()._send(status, reason, send)  # type: ignore[misc]
 
     def _timeout(self) -> None:
-        """Send a FAILED response half a second before Lambda times out, except for an event of ``Cluster``.
+        """Send a FAILED response just before Lambda times out, unless the resource is ``Custom::EtcdCluster``.
 
-        Lambda retries the event of ``Cluster``, and the next attempt continues the change.
+        Lambda retries an event of that resource, and the next attempt continues the change.
         """
         if self._event["ResourceType"] != CLUSTER_RESOURCE_TYPE:  # type: ignore[attr-defined]
             super()._timeout()  # type: ignore[misc]
@@ -179,13 +180,13 @@ def handler(event: object, context: Any) -> Attributes | None:
     retry the event.
     """
     if event == RENEW_CERTIFICATES_EVENT:
-        return renew_all_stacks(create_services())
+        return renew_certificates_of_all_stacks(create_services())
     if isinstance(event, dict) and RECOVERY_EVENT_KEY in event:
         return procedure.handle_recovery_request(
             create_services(), event[RECOVERY_EVENT_KEY], get_time_budget(context)
         )
     if isinstance(event, dict) and CLIENT_EVENT_KEY in event:
-        return client_certificates.handle_client_request(
+        return client_certificates.handle_client_certificate_request(
             create_services(), event[CLIENT_EVENT_KEY], get_time_budget(context)
         )
     try:

@@ -42,7 +42,7 @@ from etcd_resize.planning.users import (
     PrefixUsage,
     build_usage_rows,
     compute_usage_by_prefix,
-    select_snapshots_to_compare,
+    select_snapshots_to_measure_growth,
 )
 
 SNAPSHOT_COPIES_ON_DISK, RESERVE_BYTES = 2, 400 * 10**6
@@ -72,22 +72,27 @@ class Limits:
     keys: int = 0
     """The number of keys in the snapshot, or 0 if it is unknown. It determines how much memory is recommended."""
 
-    def build_error(self, resource: str) -> Refused:
-        """Build the error for running out of ``resource`` ("time" or "memory"). It names the parameter to increase."""
-        return Refused.from_problem(check_memory.describe_shortage(resource, self.memory_mb, self.keys))
+    def build_limit_exceeded_error(self, resource: str) -> Refused:
+        """Build the error for a Lambda invocation that has run out of ``resource``, which is "time" or "memory".
+
+        The error names the stack parameter to increase.
+        """
+        return Refused.from_problem(
+            check_memory.build_resource_shortage_problem(resource, self.memory_mb, self.keys)
+        )
 
     def check_deadline(self) -> None:
         """Raise Refused if the deadline has passed."""
         if time.monotonic() >= self.deadline:
-            raise self.build_error("time")
+            raise self.build_limit_exceeded_error("time")
 
-    def check_exit(self, status: int | None, output: bytes) -> None:
-        """Raise Refused if a program has exited because it ran out of memory.
+    def check_not_out_of_memory(self, status: int | None, output: bytes) -> None:
+        """Raise Refused if a subprocess's exit status or output shows that it ran out of memory.
 
         In a Lambda function, only the kernel's out-of-memory killer sends SIGKILL.
         """
         if status == -signal.SIGKILL or any(failure in output for failure in _ALLOCATION_FAILURES):
-            raise self.build_error("memory")
+            raise self.build_limit_exceeded_error("memory")
 
 
 def check_disk_space(folder: Path, size: int) -> None:
@@ -140,11 +145,11 @@ class RestoredEtcd:
             raise Refused(f"{path}: {error}", _SEE_DOCS_REMEDY) from error
         return document
 
-    def read_contents(self, revision: int) -> KeyspaceSummary:
-        """Return the key summary at ``revision``, or at the latest revision if that is lower or ``revision`` is 0.
+    def read_keyspace_summary(self, revision: int) -> KeyspaceSummary:
+        """Return the number of keys and the hash of the keyspace at ``revision``.
 
-        The hash covers every key and value. The keys are only counted, because etcd would load their values into
-        memory to list them.
+        The latest revision is used if ``revision`` is 0, or is higher than the latest one. The hash covers every
+        key and value. The keys are only counted, because etcd would load their values into memory to list them.
         """
         status = self.call_api("/v3/maintenance/status")
         read_revision = min(revision, int(status["header"]["revision"])) or int(status["header"]["revision"])
@@ -200,28 +205,28 @@ def run_etcd_on_snapshot(snapshot: Path, bin_dir: Path, limits: Limits) -> Itera
         f"--advertise-client-urls=http://{_HOST}:{port}",
     ]
     command += [f"--listen-peer-urls=http://{_HOST}:{peer_port}", f"--quota-backend-bytes={_QUOTA_BYTES}"]
-    with log.open("wb") as output, _start_with_memory_limit(command, output, limits) as process:
+    with log.open("wb") as output, _start_process_with_memory_limit(command, output, limits) as process:
         try:
             client = RestoredEtcd(port, limits.deadline)
             _wait_until_healthy(process, client, log, limits.deadline)
             yield client
         except Refused:
-            limits.check_exit(process.poll(), log.read_bytes())
+            limits.check_not_out_of_memory(process.poll(), log.read_bytes())
             limits.check_deadline()
             raise
         finally:
             process.kill()
 
 
-def _start_with_memory_limit(
+def _start_process_with_memory_limit(
     command: Sequence[str | Path], output: BinaryIO, limits: Limits
 ) -> subprocess.Popen[bytes]:
-    """Start one of etcd's programs so that it fails before it exhausts the function's memory.
+    """Start etcd or etcdutl with a memory limit that is below the memory size of the Lambda function.
 
-    Otherwise, Lambda would kill the whole function, and no reason would be reported. The data segment limit does not
-    count the database, which etcd maps from its file.
+    Without the limit, Lambda would kill the whole function, and no reason would be reported. The data segment limit
+    does not count the database, which etcd maps from its file.
     """
-    limit = check_memory.compute_etcd_limit(limits.memory_mb)
+    limit = check_memory.compute_etcd_memory_limit(limits.memory_mb)
     return subprocess.Popen(
         ["/bin/sh", "-c", f'ulimit -d {limit // 1024}; exec "$@"', "sh", *command],
         env={"GOMEMLIMIT": str(int(limit * check_memory.HEAP_SHARE))},
@@ -231,15 +236,15 @@ def _start_with_memory_limit(
 
 
 def _restore_snapshot(command: Sequence[str | Path], log: Path, limits: Limits) -> None:
-    """Run etcdutl within the limits. Raises Refused if it fails."""
-    with log.open("wb") as output, _start_with_memory_limit(command, output, limits) as etcdutl:
+    """Run the ``etcdutl snapshot restore`` command, and raise Refused if it fails or exceeds the limits."""
+    with log.open("wb") as output, _start_process_with_memory_limit(command, output, limits) as etcdutl:
         try:
             status = etcdutl.wait(max(0.0, limits.deadline - time.monotonic()))
         except subprocess.TimeoutExpired as problem:
             etcdutl.kill()
-            raise limits.build_error("time") from problem
+            raise limits.build_limit_exceeded_error("time") from problem
     if status:
-        limits.check_exit(status, log.read_bytes())
+        limits.check_not_out_of_memory(status, log.read_bytes())
         raise Refused(
             f"etcd's own tool does not restore it: {_get_last_line(log.read_bytes())}", _SEE_DOCS_REMEDY
         )
@@ -296,7 +301,7 @@ def check_newest_snapshot(stack: Stack, budget: float, memory_mb: int) -> Attrib
     result = SnapshotCheckResult(0.0, snapshot.uri, memory_mb=memory_mb)
     limits = Limits(started_at + budget, memory_mb, snapshot.contents.keys if snapshot.contents else 0)
     try:
-        result = replace(result, keys=_verify_and_count_keys(stack, snapshot, limits))
+        result = replace(result, keys=_test_restore_and_count_keys(stack, snapshot, limits))
         if older_snapshot := find_revision_regression(
             services.snapshots.list_snapshot_uris(settings.cluster)
         ):
@@ -318,13 +323,14 @@ def check_newest_snapshot(stack: Stack, budget: float, memory_mb: int) -> Attrib
     return {"Checked": snapshot.uri, "Keys": str(result.keys), "Seconds": str(seconds)}
 
 
-def _verify_and_count_keys(stack: Stack, stored: StoredSnapshot, limits: Limits) -> int:
-    """Restore the snapshot, compare it with the recorded contents, and return its number of keys.
+def _test_restore_and_count_keys(stack: Stack, stored: StoredSnapshot, limits: Limits) -> int:
+    """Restore the snapshot into a temporary etcd, verify its contents, and return its number of keys.
 
-    Raises Refused with what is wrong with the snapshot.
+    The contents are compared with the summary that was stored with the snapshot, if there is one. Raises Refused if
+    the snapshot cannot be restored, or if the contents differ.
     """
     services, expected = stack.services, stored.contents
-    settings = stack.get_settings_with_latest_releases(stored.version)
+    settings = stack.get_settings_with_latest_etcd_releases(stored.version)
     release = releases.choose_release_for_snapshot(
         stored.version, settings.version, userdata.RENDERERS[settings.dialect].install_method
     )
@@ -335,15 +341,18 @@ def _verify_and_count_keys(stack: Stack, stored: StoredSnapshot, limits: Limits)
         snapshot = work_dir / "snapshot.db"
         services.snapshots.download_snapshot(stored, str(snapshot))
         with run_etcd_on_snapshot(snapshot, work_dir, limits) as etcd:
-            contents = etcd.read_contents(expected.revision if expected else 0)
+            contents = etcd.read_keyspace_summary(expected.revision if expected else 0)
     if expected and (problem := describe_snapshot_mismatch(expected, contents)):
         raise Refused(problem, _SEE_DOCS_REMEDY)
     return contents.keys
 
 
-def report_prefix_usage(stack: Stack, limits: Limits) -> dict[str, Any]:
-    """Return how much space the keys under each prefix use in the newest snapshot, and how much that has grown."""
-    snapshots = select_snapshots_to_compare(stack.services.snapshots.list_snapshot_uris(stack.cluster))
+def report_key_prefix_usage(stack: Stack, limits: Limits) -> dict[str, Any]:
+    """Return the size of each etcd key prefix in the newest snapshot, and its growth since an earlier one.
+
+    Raises Refused if there is no snapshot.
+    """
+    snapshots = select_snapshots_to_measure_growth(stack.services.snapshots.list_snapshot_uris(stack.cluster))
     if not snapshots:
         raise Refused("there is no snapshot yet", "run etcd-resize snapshot")
     current, *earlier = (_read_prefix_usage(stack.services, uri, limits) for _, uri in snapshots)
@@ -354,34 +363,38 @@ def report_prefix_usage(stack: Stack, limits: Limits) -> dict[str, Any]:
 
 
 def _read_prefix_usage(services: Services, uri: str, limits: Limits) -> dict[str, PrefixUsage]:
+    """Download the snapshot at ``uri``, and return how much space the keys under each prefix use."""
     with tempfile.TemporaryDirectory(prefix="snapshot-") as folder:
         path = Path(folder, "snapshot.db")
         services.snapshots.download_snapshot(StoredSnapshot(uri, 0), str(path))
         with path.open("rb") as file, bolt.open_mmap_reader(file) as read:
-            return compute_usage_by_prefix(enforce_limits(iter_revision_sizes(read), limits))
+            return compute_usage_by_prefix(iterate_within_limits(iter_revision_sizes(read), limits))
 
 
-def enforce_limits(entries: Iterable[_T], limits: Limits) -> Iterator[_T]:
+def iterate_within_limits(entries: Iterable[_T], limits: Limits) -> Iterator[_T]:
     """Yield the entries, and raise Refused before this process runs out of time or memory."""
     max_bytes = (limits.memory_mb - _HEADROOM_MB) * check_memory.MEGABYTE
     for number, entry in enumerate(entries):
         if number % _REVISIONS_PER_LIMIT_CHECK == 0:
             limits.check_deadline()
             if _measure_own_memory() > max_bytes:
-                raise limits.build_error("memory")
+                raise limits.build_limit_exceeded_error("memory")
         yield entry
 
 
 def _measure_own_memory() -> int:
-    """Return the bytes that this process has in memory, without mapped files, which the kernel can evict."""
+    """Return the resident memory of this process in bytes, not counting memory-mapped files.
+
+    The kernel can evict the pages of those files.
+    """
     _, resident, file_backed, *_ = map(int, Path("/proc/self/statm").read_text(encoding="ascii").split())
     return (resident - file_backed) * os.sysconf("SC_PAGE_SIZE")
 
 
 def handler(event: object, context: Any) -> dict[str, Any]:
-    """Handle a Lambda invocation. ``{"action": "prefixes"}`` reports the usage, and any other event runs the check."""
+    """Test-restore the newest snapshot, or report the size of its key prefixes for ``{"action": "prefixes"}``."""
     stack = Stack(create_services(), os.environ["STATE_PREFIX"])
     budget, memory_mb = get_time_budget(context), int(context.memory_limit_in_mb)
     if isinstance(event, Mapping) and event.get("action") == "prefixes":
-        return report_prefix_usage(stack, Limits(time.monotonic() + budget, memory_mb))
+        return report_key_prefix_usage(stack, Limits(time.monotonic() + budget, memory_mb))
     return check_newest_snapshot(stack, budget, memory_mb)

@@ -50,7 +50,10 @@ def download_verified(url: str, checksums: Iterable[str]) -> bytes:
 
 
 def check_urls_reachable(urls: Iterable[str]) -> None:
-    """Raise Refused if new instances cannot download from these URLs. The error says what the subnets need."""
+    """Raise Refused if any of these download URLs is unreachable from the subnets of this Lambda function.
+
+    New instances use the same subnets. The error says what the subnets need.
+    """
     for url in urls:
         host = urlsplit(url).hostname
         try:
@@ -81,7 +84,7 @@ def _test_tcp_connection(url: str) -> None:
 
 
 def can_resolve(name: str) -> bool:
-    """Return whether a DNS name resolves here.
+    """Return whether a DNS name resolves from the network in which this process runs.
 
     A private name does not resolve in a VPC without DNS support, or in another VPC.
     """
@@ -119,12 +122,13 @@ class AgentClient:
         if not targets:
             return {}
         with ThreadPoolExecutor(max_workers=len(targets), thread_name_prefix="instance") as pool:
-            return dict(zip(targets, pool.map(_get_status, targets), strict=True))
+            return dict(zip(targets, pool.map(_fetch_instance_status, targets), strict=True))
 
     def send_command(self, identity: Identity, text: str) -> None:
-        """Send a command to an instance, such as the join command or new certificates.
+        """Send a command to the agent on an instance, such as the join command or new certificates.
 
-        Raises Retryable if the instance does not respond, or with its response if it rejects the command.
+        Raises Retryable if the instance does not respond or rejects the command. The error contains the instance's
+        response.
         """
         name = identity.name
         try:
@@ -156,7 +160,7 @@ def build_join_command(
 
 
 def build_stop_command(pem: str = "") -> str:
-    """Build the command that stops etcd until another command starts it.
+    """Build the command that tells an instance to stop etcd, and to keep it stopped until a later command.
 
     ``pem`` holds the member's certificate and the revocation list.
     """
@@ -181,7 +185,7 @@ def build_drain_command(certificate: str = "") -> str:
 
 
 def build_upload_command(name: str, part_bytes: int, urls: Iterable[str], pem: str = "") -> str:
-    """Build the command that uploads the member's database as a snapshot, with one part for each URL.
+    """Build the command that tells an instance to upload its etcd database, in one part for each URL.
 
     The instance's status then reports the result under ``name``. Without URLs, the instance only reads the
     revision. ``pem`` holds the member's certificate and the revocation list.
@@ -197,7 +201,8 @@ def build_start_command(pem: str = "") -> str:
     return f"{START_COMMAND}\n{pem}"
 
 
-def _get_status(identity: Identity) -> InstanceStatus:
+def _fetch_instance_status(identity: Identity) -> InstanceStatus:
+    """Ask an instance's agent for its status, and return the status "unreachable" if the connection fails."""
     try:
         return parse_status(_send_and_receive(identity.address, ""))
     except OSError:

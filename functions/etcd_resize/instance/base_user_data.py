@@ -51,10 +51,11 @@ _DOCUMENT_PREFIXES = (
 
 
 def decode_document(data: bytes) -> bytes:
-    """Return the plain UTF-8 document in ``data``, which may be gzipped and base64-encoded a second time.
+    """Convert the user's UserData into plain UTF-8, by undoing any gzip compression and base64 encoding.
 
-    A byte order mark, blank lines and a ``---`` at the start are removed, because no reader of UserData needs them,
-    and most readers fail on them. Raises ValueError with a message that continues a sentence about ``data``.
+    A byte order mark, blank lines and a ``---`` at the start are removed. No reader of UserData needs them, and
+    most readers fail on them. Raises ValueError if the document is too large or is not UTF-8. The message has no
+    subject, such as "is damaged gzip", so that the caller can put the document's name first.
     """
     for _ in range(3):
         unpacked = _gunzip(data) if data.startswith(_GZIP_MAGIC) else _decode_if_base64(data)
@@ -82,7 +83,10 @@ def decode_document(data: bytes) -> bytes:
 
 
 def _decode_if_base64(data: bytes) -> bytes:
-    """Decode ``data`` if it is a document in base64, which is how EC2 shows UserData. Otherwise, return it as it is."""
+    """Decode ``data`` if it is UserData in base64, and otherwise return it unchanged.
+
+    EC2 shows UserData in base64, so users often pass it in that form.
+    """
     if not _BASE64_PATTERN.fullmatch(data):
         return data
     try:
@@ -131,7 +135,7 @@ def is_multipart(base: bytes) -> bool:
 
 
 def wrap_as_mime_part(base: bytes) -> bytes:
-    """Return the user's document as a MIME part, byte for byte.
+    """Wrap the user's UserData in a MIME part, without changing its content.
 
     A multipart document is returned as it is, because cloud-init finds nested parts.
     """
@@ -262,7 +266,9 @@ _quote_short = partial(quote_value, limit=64)
 
 
 def find_ignition_problems(document: Document, version: tuple[int, int]) -> Iterator[str]:
-    """Yield one error message for each kind of problem that Ignition would ignore or refuse in the document.
+    """Yield an error message for each kind of mistake in the user's Ignition document.
+
+    These are mistakes that Ignition would silently ignore, or that would stop the boot.
 
     ``version`` is the specification version of the merged document.
     """
@@ -311,7 +317,7 @@ def _find_schema_violations(
 
 
 def _suggest_decimal_mode(text: str) -> str:
-    """Return a hint with the decimal number for a file mode that was written as a string."""
+    """Return a hint such as " like 420", which gives the decimal number for a file mode written as a string."""
     octal = re.fullmatch("0[0-7]{3}", text) or (text.isdigit() and int(text) in _MODES_MEANT_AS_OCTAL)
     return f" like {int(text, 8) if octal else 420}"
 
@@ -371,7 +377,7 @@ def _find_unit_problems(document: Document) -> Iterator[Finding]:
                 ", which does nothing without [Install]: add it to the unit",
             )
         if not all(
-            _get_entry_name(dropin).endswith(".conf") for dropin in filter_objects(unit.get("dropins"))
+            _get_entry_name(dropin).endswith(".conf") for dropin in filter_json_objects(unit.get("dropins"))
         ):
             yield "a drop-in without the suffix .conf", "systemd.units", name, ""
 
@@ -391,7 +397,9 @@ def _find_storage_problems(document: Document, version: tuple[int, int]) -> Iter
                 yield f"the mode {mode}", section, path, ending
             elif isinstance(mode, int) and not 0 <= mode <= max_mode:
                 yield f"the mode {mode}", section, path, f", of which Ignition takes only {mode & max_mode}"
-            for source in filter_objects([node.get("contents"), *filter_objects(node.get("append"))]):
+            for source in filter_json_objects(
+                [node.get("contents"), *filter_json_objects(node.get("append"))]
+            ):
                 if isinstance(url := source.get("source"), str) and not _SOURCE_URL_PATTERN.fullmatch(url):
                     yield (
                         "a source that is not a URL",
@@ -404,10 +412,10 @@ def _find_storage_problems(document: Document, version: tuple[int, int]) -> Iter
 def get_section_entries(document: Document, section: str, kind: str) -> list[Document]:
     """Return the JSON objects in the list ``document[section][kind]``, and ignore values of any other type."""
     section_value = document.get(section)
-    return filter_objects(section_value.get(kind)) if isinstance(section_value, dict) else []
+    return filter_json_objects(section_value.get(kind)) if isinstance(section_value, dict) else []
 
 
-def filter_objects(value: object) -> list[Document]:
+def filter_json_objects(value: object) -> list[Document]:
     """Return the JSON objects in ``value``, or an empty list if ``value`` is not a list."""
     return [entry for entry in value if isinstance(entry, dict)] if isinstance(value, list) else []
 
@@ -428,17 +436,18 @@ _OTHER_FORMAT_HINTS = {
 
 
 def strip_comments(base: bytes) -> str:
-    """Return the document without comment lines, and with continued lines joined.
+    """Return the user's UserData without comment lines, and with backslash-continued lines joined.
 
     The stack searches this text for etcd settings, proxies and packages.
     """
     return re.sub(r"\\\r?\n", " ", _COMMENT_PATTERN.sub("", base.decode(errors="replace")))
 
 
-def check_cloud_init(base: bytes) -> None:
-    """Raise InvalidRequest if cloud-init would ignore the document, if its YAML is invalid, or if it is generated.
+def validate_cloud_init_document(base: bytes) -> None:
+    """Raise InvalidRequest if the user's UserData is not a usable cloud-init document.
 
-    A generated document is the UserData of an instance that a stack has created.
+    The document is refused if cloud-init would ignore it, or if its YAML is invalid. UserData that etcd-resize
+    generated for another instance is refused, too.
     """
     from etcd_resize.instance import cloud_config  # noqa: PLC0415 - Most events do not need yaml.
 
@@ -470,8 +479,12 @@ def check_cloud_init(base: bytes) -> None:
         cloud_config.parse_yaml(base)
 
 
-def check_coreos(base: bytes) -> None:
-    """Raise InvalidRequest if coreos-cloudinit would ignore any of the document, or if it is invalid or generated."""
+def validate_coreos_cloud_config(base: bytes) -> None:
+    """Raise InvalidRequest if the user's UserData is not a usable ``#cloud-config`` for coreos-cloudinit.
+
+    The document is refused if its YAML is invalid, or if coreos-cloudinit would ignore any of it. UserData that
+    etcd-resize generated for another instance is refused, too.
+    """
     from etcd_resize.instance import cloud_config  # noqa: PLC0415 - Most events do not need yaml.
 
     text = base.decode()
@@ -486,8 +499,12 @@ def check_coreos(base: bytes) -> None:
         raise InvalidRequest(*problems)
 
 
-def check_ignition(base: bytes) -> None:
-    """Raise InvalidRequest if no instance would boot with this Ignition document, or if a stack generated it."""
+def validate_ignition_document(base: bytes) -> None:
+    """Raise InvalidRequest if the user's UserData is not a usable Ignition document.
+
+    The document is refused if it would stop the boot, or if Ignition would ignore a part of it. UserData that
+    etcd-resize generated for another instance is refused, too.
+    """
     expected = "Ignition's JSON with ignition.version, as butane --strict writes it"
     try:
         document = json.loads(base)
@@ -504,7 +521,7 @@ def check_ignition(base: bytes) -> None:
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise InvalidRequest(f"BaseUserData must be {expected}") from error
     units = [unit.get("name") for unit in get_section_entries(document, "systemd", "units")]
-    merges_generated = any(map(_is_generated_reference, filter_objects(config.get("merge"))))
+    merges_generated = any(map(_embeds_generated_user_data, filter_json_objects(config.get("merge"))))
     if (
         "etcd-talk.socket" in units
         or merges_generated
@@ -518,8 +535,8 @@ def check_ignition(base: bytes) -> None:
         raise InvalidRequest(*problems)
 
 
-def _is_generated_reference(reference: dict[str, Any]) -> bool:
-    """Return whether this merge reference contains the document that a stack generated for another instance."""
+def _embeds_generated_user_data(reference: dict[str, Any]) -> bool:
+    """Return whether an entry of ``ignition.config.merge`` embeds UserData that etcd-resize has generated."""
     kind, _, packed = str(reference.get("source")).partition(",")
     with suppress(ValueError):
         return kind == "data:;base64" and b'"etcd-talk.socket"' in decode_document(packed.encode())
@@ -539,7 +556,8 @@ def _find_duplicate_entries(document: dict[str, Any]) -> Iterator[str]:
     ]
     lists = {"storage": ("path", nodes), "systemd.units": ("name", units)}
     lists |= {
-        f"the dropins of {unit.get('name')}": ("name", filter_objects(unit.get("dropins"))) for unit in units
+        f"the dropins of {unit.get('name')}": ("name", filter_json_objects(unit.get("dropins")))
+        for unit in units
     }
     for path in [str(node.get("path") or "/") for node in nodes]:
         if (normal := posixpath.normpath(path)) != path:

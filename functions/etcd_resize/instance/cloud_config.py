@@ -53,7 +53,10 @@ class _LimitedLoader(yaml.SafeLoader):
 
 
 def parse_yaml(config: bytes) -> yaml.Node | None:
-    """Return the root node of the document. Raises InvalidRequest if the YAML is invalid or is not a mapping."""
+    """Parse a ``#cloud-config`` document, and return its root YAML node.
+
+    Raises InvalidRequest if the YAML is invalid, is too large, or is not a mapping.
+    """
     try:
         root: yaml.Node | None = yaml.compose(config.decode(), Loader=_LimitedLoader)
     except UnicodeDecodeError as error:

@@ -63,7 +63,9 @@ _FETCH_CONTENT_TYPE = "text/x-etcd-resize"
 
 
 def render(spec: MemberSpec, base: bytes) -> bytes:
-    """Render the script for cloud-init, or a multipart document if the user has a document ``base``.
+    """Render a member's UserData for cloud-init, as a boothook script that installs etcd and the agent.
+
+    If the user has a document ``base``, the result is a MIME multipart document that contains both.
 
     Raises InvalidRequest if the settings or the user's document cannot work with cloud-init.
     """
@@ -72,10 +74,12 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
             "EtcdImage does not work with Dialect=cloud-init: leave it empty, and set EtcdVersion"
         )
     if base and not spec.already_validated:
-        base_user_data.check_cloud_init(base)
+        base_user_data.validate_cloud_init_document(base)
     script = join_lines(
         "#cloud-boothook\n#!/bin/sh",
-        instance_files.render_first_boot_script(_build_files(spec, base), ETCD_UNIT, "INSTANCE=$INSTANCE_ID"),
+        instance_files.render_first_boot_script(
+            _build_first_boot_files(spec, base), ETCD_UNIT, "INSTANCE=$INSTANCE_ID"
+        ),
         f"{_RUN_BEFORE_CLOUD_FINAL} systemctl enable --now {' '.join(instance_files.ENABLED_UNITS)}",
     ).encode()
     return (
@@ -89,7 +93,9 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
 
 
 def render_fetcher(url: str, sha256: str) -> bytes:
-    """Render a short document that is replaced with the one at ``url``, if that has this hexadecimal SHA-256.
+    """Render short UserData that makes cloud-init download the full UserData from ``url``.
+
+    The download must have the hexadecimal checksum ``sha256``.
 
     This works because cloud-init runs a part handler while it reads the UserData, before it uses any of it
     (https://docs.cloud-init.io/en/latest/explanation/format.html).
@@ -101,15 +107,15 @@ def render_fetcher(url: str, sha256: str) -> bytes:
     )
 
 
-def _build_files(spec: MemberSpec, base: bytes) -> dict[str, str]:
-    """Return the contents of all files that the script writes, by path."""
+def _build_first_boot_files(spec: MemberSpec, base: bytes) -> dict[str, str]:
+    """Return the contents of all files that the UserData writes at the instance's first boot, by path."""
     launcher_path = "/usr/local/bin/etcd" if spec.release else "/usr/bin/etcd"
     etcd_path = "/usr/lib/etcd-resize/etcd" if spec.release else f"{INSTANCE_CONFIG_DIR}/etcd"
     files = {
         f"{SYSTEMD_UNIT_DIR}/{ETCD_UNIT}.d/99-etcd-resize.conf": _render_drop_in(spec, launcher_path),
         PROFILE_PATH: render_shell_profile(spec),
-        **instance_files.build_agent_files_with_wrapper(
-            spec, ETCD_UNIT, spec.build_environment(), launcher_path, etcd_path
+        **instance_files.build_agent_files_with_etcd_wrapper(
+            spec, ETCD_UNIT, spec.build_etcd_environment(), launcher_path, etcd_path
         ),
     }
     if spec.release:
@@ -132,9 +138,10 @@ def _build_files(spec: MemberSpec, base: bytes) -> dict[str, str]:
 
 
 def _render_drop_in(spec: MemberSpec, launcher_path: str) -> str:
-    """Render the drop-in for etcd's unit, which mounts ``run.sh`` over ``launcher_path``.
+    """Render the systemd drop-in that makes etcd's unit start etcd through the wrapper script ``run.sh``.
 
-    The mount exists only inside this unit, so other programs see the real etcd at that path.
+    The wrapper is bind-mounted over ``launcher_path``. The mount exists only inside this unit, so other programs
+    see the real etcd at that path.
     """
     return instance_files.render_drop_in(
         "User=etcd",

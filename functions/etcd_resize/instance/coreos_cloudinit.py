@@ -15,7 +15,12 @@ import shlex
 
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import base_user_data, instance_files
-from etcd_resize.instance.instance_files import JOIN_FILE, SYSTEMD_UNIT_DIR, join_lines, render_write_command
+from etcd_resize.instance.instance_files import (
+    JOIN_FILE,
+    SYSTEMD_UNIT_DIR,
+    join_lines,
+    render_write_file_command,
+)
 from etcd_resize.instance.on_instance import read_program
 from etcd_resize.model.membership import get_url_scheme
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec
@@ -49,7 +54,7 @@ _DROP_IN = instance_files.render_drop_in(
 
 
 def render(spec: MemberSpec, base: bytes) -> bytes:
-    """Render the boot script, which contains the user's document ``base``.
+    """Render a member's UserData for coreos-cloudinit, as a boot script that embeds the user's document ``base``.
 
     Raises InvalidRequest if the settings or the user's document cannot work with coreos-cloudinit.
     """
@@ -60,16 +65,16 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
             f" The image's {ETCD_UNIT} runs its own etcd"
         )
     if base and not spec.already_validated:
-        base_user_data.check_coreos(base)
+        base_user_data.validate_coreos_cloud_config(base)
     return join_lines(
         "#!/bin/bash",
         "umask 022",
         instance_files.render_first_boot_script(
-            _build_files(spec), ETCD_UNIT, f"MEMBER={spec.identity.name}@{spec.identity.address}"
+            _build_first_boot_files(spec), ETCD_UNIT, f"MEMBER={spec.identity.name}@{spec.identity.address}"
         ),
-        render_write_command(RESTORE_DROP_IN_PATH, _RESTORE_DROP_IN),
-        render_write_command(
-            "/run/systemd/system/etcd-resize-restored.service", _render_restore_cleanup_unit(spec)
+        render_write_file_command(RESTORE_DROP_IN_PATH, _RESTORE_DROP_IN),
+        render_write_file_command(
+            "/run/systemd/system/etcd-resize-restored.service", _render_drop_in_cleanup_unit(spec)
         ),
         # The document is in base64, because coreos-cloudinit would also replace $private_ipv4 in this script.
         f"(umask 077 && base64 -d | put {USER_DOCUMENT_PATH} 600) <<'end-of-document'",
@@ -79,7 +84,9 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
 
 
 def render_fetcher(url: str, sha256: str) -> bytes:
-    """Render a short script that fetches the full script, verifies its hexadecimal SHA-256, and runs it.
+    """Render a short UserData script that downloads the full script from ``url``, verifies it, and runs it.
+
+    ``sha256`` is the hexadecimal checksum of the full script.
 
     The download is retried for at least ten minutes. The fetched script is kept on disk, because it runs at every
     boot and the URL expires.
@@ -98,11 +105,11 @@ def render_fetcher(url: str, sha256: str) -> bytes:
     ).encode()
 
 
-def _build_files(spec: MemberSpec) -> dict[str, str]:
-    """Return the contents of all files that the script writes at the first boot, by path."""
+def _build_first_boot_files(spec: MemberSpec) -> dict[str, str]:
+    """Return the contents of all files that the UserData writes at the instance's first boot, by path."""
     environment = {
         **dict.fromkeys(instance_files.UNSET_VARIABLES, ""),  # etcd ignores an empty variable.
-        **spec.build_environment("/var/lib/etcd2"),
+        **spec.build_etcd_environment("/var/lib/etcd2"),
         "ETCD_LISTEN_CLIENT_URLS": LISTEN_CLIENT_URLS.format(scheme=get_url_scheme(tls=spec.identity.tls)),
         # Otherwise, etcd would send its peer traffic to the instance's HTTP proxy.
         "NO_PROXY": "*",
@@ -120,8 +127,11 @@ def _build_files(spec: MemberSpec) -> dict[str, str]:
     }
 
 
-def _render_restore_cleanup_unit(spec: MemberSpec) -> str:
-    """Render the unit that removes 99-restore.conf once the member is healthy, without restarting etcd."""
+def _render_drop_in_cleanup_unit(spec: MemberSpec) -> str:
+    """Render a systemd unit that waits until the member is healthy, and then deletes a temporary etcd drop-in.
+
+    The drop-in is ``99-restore.conf``, which turns a former etcd proxy into a member. etcd is not restarted.
+    """
     options = "".join(f"--{flag} {path} " for flag, path in instance_files.get_client_tls_paths(spec).items())
     return join_lines(
         "[Service]",

@@ -51,7 +51,9 @@ etcd."""
 
 
 def render(spec: MemberSpec, base: bytes) -> bytes:
-    """Render the Ignition document as compact JSON in UTF-8, merged with the user's document ``base``.
+    """Render a member's UserData as an Ignition document that merges the user's document ``base`` with its own.
+
+    The result is compact JSON in UTF-8.
 
     Raises InvalidRequest if the settings or the user's document cannot work with Ignition.
     """
@@ -60,7 +62,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
             "EtcdRelease does not work with Dialect=ignition, whose etcd is a container: leave it empty, and set"
             " EtcdVersion or EtcdImage"
         )
-    environment = spec.build_environment(DATA_DIR, CONTAINER_CERTIFICATE_DIR)
+    environment = spec.build_etcd_environment(DATA_DIR, CONTAINER_CERTIFICATE_DIR)
     for name, value in environment.items():
         # Flatcar's wrapper writes the variables into a file, one per line.
         if "\n" in value or "\r" in value:
@@ -101,17 +103,17 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
         },
     }
     if base and not spec.already_validated:
-        base_user_data.check_ignition(base)
+        base_user_data.validate_ignition_document(base)
     merge = [
-        _build_inline_reference(part_text)
+        _build_inline_merge_entry(part_text)
         for part_text in (base, _dump_compact_json(stack_document))
         if part_text
     ]
     return _dump_compact_json({"ignition": {"version": SPEC_VERSION, "config": {"merge": merge}}})
 
 
-def _build_inline_reference(document: bytes) -> dict[str, str]:
-    """Return a reference for Ignition's merge list that contains the gzipped document.
+def _build_inline_merge_entry(document: bytes) -> dict[str, str]:
+    """Return an entry for ``ignition.config.merge`` that embeds the document as a gzipped ``data:`` URL.
 
     Ignition merges the references in order, so the last one wins. With ``mtime=0``, the same document always gives
     the same bytes. Otherwise, every Update would look like a change.
@@ -121,7 +123,9 @@ def _build_inline_reference(document: bytes) -> dict[str, str]:
 
 
 def render_fetcher(url: str, sha256: str) -> bytes:
-    """Render a short document that Ignition replaces with the one at ``url``, if that has this hexadecimal SHA-256.
+    """Render short UserData that makes Ignition download the full document from ``url``.
+
+    The download must have the hexadecimal checksum ``sha256``.
 
     Ignition keeps waiting for a server that does not respond, and stops the boot if the checksum is wrong
     (https://coreos.github.io/ignition/operator-notes/).
@@ -132,7 +136,7 @@ def render_fetcher(url: str, sha256: str) -> bytes:
 
 def _build_storage_section(spec: MemberSpec, environment: Mapping[str, str]) -> dict[str, Any]:
     data_dir = environment["ETCD_DATA_DIR"]
-    texts = instance_files.build_agent_files_with_wrapper(
+    texts = instance_files.build_agent_files_with_etcd_wrapper(
         spec, ETCD_UNIT, environment, _ETCD_LAUNCHERS, f"{INSTANCE_CONFIG_DIR}/etcd"
     )
     texts[f"{INSTANCE_CONFIG_DIR}/container.sh"] = read_program("container.sh")

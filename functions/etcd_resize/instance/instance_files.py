@@ -123,13 +123,15 @@ AGENT_UNIT, PREPARE_UNIT = "etcd-talk", "etcd-prepare"
 """The names of the units, without their suffixes."""
 
 
-def get_flag_name(variable: str) -> str:
+def get_etcd_flag_name(variable: str) -> str:
     """Return the name of etcd's command-line flag for an environment variable, without the leading dashes."""
     return variable.removeprefix("ETCD_").lower().replace("_", "-")
 
 
 def render_drop_in(*settings: str, timeout: str = "infinity") -> str:
-    """Render a drop-in that restarts etcd after a failure, and that adds ``settings`` to the service section.
+    """Render a systemd drop-in that lets etcd start only after a join command, and restarts it on failure.
+
+    ``settings`` are added to the service section.
 
     etcd must not start without ``JOIN_FILE``, because it would create a cluster of its own.
 
@@ -146,7 +148,9 @@ def render_drop_in(*settings: str, timeout: str = "infinity") -> str:
 
 
 def render_member_drop_in(environment: Mapping[str, str]) -> str:
-    """Render a drop-in that restarts etcd, sets its environment, and runs ``data.sh`` around each start.
+    """Render the systemd drop-in that sets etcd's environment variables and its restart policy.
+
+    The drop-in also runs ``data.sh`` before and after each start, so that etcd does not start if its data was lost.
 
     systemd applies ``UnsetEnvironment`` last, so etcd never sees the variables that are listed there.
     """
@@ -171,7 +175,10 @@ def build_agent_files(
     refused: Mapping[str, str] | None = None,
     **settings: str,
 ) -> dict[str, str]:
-    """Return the agent's scripts and configuration files by path, including the check that runs before joining.
+    """Return the contents of the scripts and configuration files of the instance's agent, by path.
+
+    The agent receives the commands of the Lambda functions. The files include the script that checks the user's
+    etcd options before the instance joins.
 
     ``unit`` is the unit that runs etcd with ``environment``. ``refused`` adds options in the format of
     ``_NEWLY_REFUSED_OPTIONS``. ``settings`` are additional variables for the scripts.
@@ -180,7 +187,7 @@ def build_agent_files(
         variable: name for name, variable in STACK_MANAGED_VARIABLES.items() if variable in environment
     }
     stack_options = {
-        get_flag_name(variable).replace("-", "."): f"which the stack sets: use its parameter {name}"
+        get_etcd_flag_name(variable).replace("-", "."): f"which the stack sets: use its parameter {name}"
         for variable, name in parameters.items()
     }
     options = (
@@ -210,23 +217,26 @@ def build_agent_files(
 
 
 def get_overridable_variables(spec: MemberSpec) -> dict[str, str]:
-    """Return the etcd variables that the user may override, because the stack has no parameter for them."""
+    """Return the etcd environment variables that the user's own UserData may override.
+
+    These are the variables for which the stack has no parameter.
+    """
     enforced = (*STACK_MANAGED_VARIABLES.values(), "ETCD_LISTEN_METRICS_URLS")
     return {name: value for name, value in spec.settings if name not in enforced}
 
 
-def build_agent_files_with_wrapper(
+def build_agent_files_with_etcd_wrapper(
     spec: MemberSpec, unit: str, environment: Mapping[str, str], launcher_path: str, etcd_path: str
 ) -> dict[str, str]:
-    """Return the files of ``build_agent_files``, and the wrapper ``run.sh``, which enforces the member's settings.
+    """Return the files of the instance's agent, plus a script that wraps etcd to enforce its settings, by path.
 
-    Inside the unit, ``run.sh`` is mounted over ``launcher_path``, the program that starts etcd. The real program is
-    then at ``etcd_path``.
+    The wrapper is ``run.sh``. Inside the unit, it is mounted over ``launcher_path``, the program that starts etcd.
+    The real program is then at ``etcd_path``.
     """
     overridable = get_overridable_variables(spec)
     enforced = {name: value for name, value in environment.items() if name not in overridable}
     replaced_flags = [
-        get_flag_name(name)
+        get_etcd_flag_name(name)
         for name in (*enforced, *JOIN_VARIABLES, *UNSET_VARIABLES)
         if name != "ETCD_FORCE_NEW_CLUSTER"
     ]
@@ -250,14 +260,17 @@ def build_agent_files_with_wrapper(
 
 
 def render_first_boot_script(files: Mapping[str, str], unit: str, instance_marker: str) -> str:
-    """Render the shell code that writes the files at an instance's first boot. The file ``settings`` comes last.
+    """Render the shell code that writes ``files`` at an instance's first boot.
+
+    The file ``settings`` is written last, and marks the first boot as done. If the image was made from another
+    member, the code first removes that member's configuration, and moves its data aside.
 
     ``instance_marker`` is a ``NAME=value`` assignment that distinguishes this instance from the instance from which
     its image was made.
     """
     settings_path = f"{INSTANCE_CONFIG_DIR}/settings"
     write_commands = "\n".join(
-        render_write_command(path, text) for path, text in files.items() if path != settings_path
+        render_write_file_command(path, text) for path, text in files.items() if path != settings_path
     )
     return f"""\
 {base_user_data.SCRIPT_MARKER} It makes the instance ready to become a member.
@@ -277,8 +290,11 @@ systemctl daemon-reload
 fi"""
 
 
-def render_write_command(path: str, text: str) -> str:
-    """Render the shell command that writes one file. It needs ``put`` from ``render_first_boot_script``."""
+def render_write_file_command(path: str, text: str) -> str:
+    """Render a shell command that writes ``text`` to the file at ``path``.
+
+    The command calls the shell function ``put``, which ``render_first_boot_script`` defines.
+    """
     return f"put {path} {'755' if text.startswith('#!') else '644'} {_render_heredoc(text)}"
 
 
@@ -289,8 +305,12 @@ def _render_heredoc(text: str) -> str:
 
 
 def _build_option_pattern(variable: str) -> str:
-    """Return a pattern that matches the user's own setting of this variable, even under an older name."""
-    name = get_flag_name(variable).removeprefix("experimental-").replace("-", ".")
+    """Return a regular expression that finds this etcd option as either a flag or an environment variable.
+
+    The expression also matches older names of the option. The instance uses it to detect that the user has set the
+    option.
+    """
+    name = get_etcd_flag_name(variable).removeprefix("experimental-").replace("-", ".")
     return _CORRUPTION_CHECK_PATTERN if re.search(_CORRUPTION_CHECK_PATTERN, name) else name
 
 

@@ -55,7 +55,10 @@ RENDERERS: dict[str, Renderer] = {
 
 
 def render(dialect: str, spec: MemberSpec, base: bytes) -> bytes:
-    """Render the complete UserData from ``spec`` and the user's document ``base``. Raises InvalidRequest."""
+    """Render a member's complete UserData in this dialect, including the user's own document ``base``.
+
+    Raises InvalidRequest if the document or the settings cannot work with the dialect.
+    """
     try:
         document = base_user_data.decode_document(base)
     except ValueError as error:
@@ -64,7 +67,7 @@ def render(dialect: str, spec: MemberSpec, base: bytes) -> bytes:
 
 
 def extract_configuration_text(base: bytes) -> bytes:
-    """Return the user's document decoded and without comments, so that it can be searched for etcd settings.
+    """Return the user's UserData decoded and without comments, so that it can be searched for etcd settings.
 
     The result is empty if the document cannot be decoded.
     """
@@ -80,7 +83,7 @@ def render_fetcher(dialect: str, url: str, document: bytes) -> bytes:
 
 
 def encode(dialect: str, document: bytes, available_bytes: int) -> str:
-    """Encode the document in base64. It is gzipped first if that is needed to fit, and the dialect supports it.
+    """Encode UserData in base64, and gzip it first if it is too large and the dialect supports gzip.
 
     Raises TooLarge, with the sizes in the message, if the document exceeds EC2's limit or ``available_bytes``.
     """
@@ -104,7 +107,10 @@ def encode(dialect: str, document: bytes, available_bytes: int) -> str:
 
 
 def get_http_tokens_option(dialect: str) -> str:
-    """Return HttpTokens for ``MetadataOptions``: ``required``, or ``optional`` if the dialect predates IMDSv2."""
+    """Return the value of EC2's metadata option HttpTokens for instances that boot with this dialect.
+
+    The value is ``required``, or ``optional`` if the program that reads the UserData does not support IMDSv2.
+    """
     return "required" if _get_renderer(dialect).supports_imdsv2 else "optional"
 
 

@@ -40,15 +40,17 @@ def list_users(context: MaintenanceContext) -> dict[str, Any]:
     have no user.
     """
     accounts, _ = _read_users_and_roles(context)
-    issued = context.stack.services.state_store.read_clients(context.stack.prefix)
+    issued = context.stack.services.state_store.read_client_registry(context.stack.prefix)
     has_kubernetes = any(context.gateway.first_keys(users.encode_key_ranges(clients.KUBERNETES_KEY_RANGES)))
     # These keys are reported under LockedOut.
     kubernetes = users.UserAccount("Kubernetes", (), clients.KUBERNETES_KEY_RANGES)
-    ranges, unowned = users.find_unowned_ranges([*accounts, kubernetes]), list[str]()
+    ranges, unowned = users.find_root_only_key_ranges([*accounts, kubernetes]), list[str]()
     while ranges and len(unowned) < MAX_UNOWNED_PREFIXES:
         keys = context.gateway.first_keys(ranges)
         remainders = [
-            users.skip_key_prefix(key, end) for key, (_, end) in zip(keys, ranges, strict=True) if key
+            users.get_prefix_and_remaining_range(key, end)
+            for key, (_, end) in zip(keys, ranges, strict=True)
+            if key
         ]
         unowned += [prefix for prefix, _ in remainders]
         ranges = [remaining_range for _, remaining_range in remainders]
@@ -63,9 +65,10 @@ def list_users(context: MaintenanceContext) -> dict[str, Any]:
 
 
 def add_user(context: MaintenanceContext) -> Attributes:
-    """Add a user who can access the keys under the event's ``prefix``, or everything with ``"root": "yes"``.
+    """Add the etcd user that the event describes, with access to one key prefix or with the role root.
 
-    The result also names the other users who can read those keys.
+    The event has the keys ``user``, ``password``, and either ``prefix`` or ``"root": "yes"``. The result says
+    whether authentication is enabled, and names the other users who can read the same keys.
     """
     name, prefix, password = (str(context.event.get(key, "")) for key in ("user", "prefix", "password"))
     if not password:
@@ -83,7 +86,7 @@ def add_user(context: MaintenanceContext) -> Attributes:
 
 
 def remove_user(context: MaintenanceContext) -> Attributes:
-    """Remove a user and the user's role."""
+    """Remove the etcd user that the event names, together with the user's role."""
     accounts, roles = _read_users_and_roles(context)
     name = str(context.event.get("user", ""))
     context.gateway.auth(
@@ -93,9 +96,10 @@ def remove_user(context: MaintenanceContext) -> Attributes:
 
 
 def enable_authentication(context: MaintenanceContext) -> Attributes:
-    """Enable etcd's authentication, and disable it again if etcd then rejects the functions.
+    """Enable etcd's authentication, after creating root users for etcd and for the Lambda functions.
 
-    A temporary rescue user makes it possible to undo the change.
+    If etcd then rejects the functions, authentication is disabled again, and the error is raised. A temporary
+    rescue user makes it possible to undo the change.
     """
     settings = context.stack.settings
     function_user = settings.user or (CERTIFICATE_USER if settings.tls_settings else "")

@@ -58,10 +58,11 @@ class ClientCertRequest:
     """Whether the command restarts the members next. It may also do that for an earlier revocation."""
 
 
-def handle_client_request(services: Services, event: Mapping[str, Any], budget: float) -> Reply:
-    """Run the action that ``event`` requests, and return the reply. See ``ClientCertRequest``.
+def handle_client_certificate_request(services: Services, event: Mapping[str, Any], budget: float) -> Reply:
+    """Issue, renew, revoke or list client certificates, or disconnect all clients, as ``event`` requests.
 
-    A refusal is returned under the key "Refused", because a raised error would fire an alarm.
+    ``ClientCertRequest`` describes the event. A refusal is returned under the key "Refused", because a raised error
+    would fire an alarm.
     """
     request = from_dict(ClientCertRequest, event)
     stack = Stack(services, request.stack)
@@ -79,7 +80,7 @@ def handle_client_request(services: Services, event: Mapping[str, Any], budget: 
             case "revoke":
                 return _revoke_certificates(stack, authority, request)
             case "disconnect":
-                return _disconnect_clients(stack, authority, budget)
+                return _restart_members_to_disconnect_clients(stack, authority, budget)
             case _:
                 return _list_certificates(stack, authority)
     except EtcdResizeError as reason:
@@ -87,7 +88,11 @@ def handle_client_request(services: Services, event: Mapping[str, Any], budget: 
 
 
 def _list_certificates(stack: Stack, authority: CertificateAuthority) -> Reply:
-    now, clients = stack.services.clock.time(), renewal.record_shared_bundle(stack, authority)
+    """Return the issued client certificates, each with its current state.
+
+    This first records the stack's shared client certificate in the registry, if it is not there yet.
+    """
+    now, clients = stack.services.clock.time(), renewal.record_shared_client_certificate(stack, authority)
     return {
         "Certificates": [
             {
@@ -105,14 +110,14 @@ def _issue_certificate(stack: Stack, authority: CertificateAuthority, request: C
     A renewal of the shared bundle returns no files, because the bucket has the newest bundle.
     """
     name, now = request.name, stack.services.clock.time()
-    if not authority.is_shared_key(request.proof):
+    if not authority.matches_shared_key_checksum(request.proof):
         raise Refused(
             "the request does not prove access to the shared bundle", "run etcd-resize client again"
         )
     if (request.action, name) == ("renew", SHARED_CLIENT_NAME):
         if request.dry_run:
-            return {"Kubernetes": False, "Secret": "", "Authentication": _read_authentication(stack)}
-        renewal.record_shared_bundle(stack, authority, everywhere=True)
+            return {"Kubernetes": False, "Secret": "", "Authentication": _read_authentication_status(stack)}
+        renewal.record_shared_client_certificate(stack, authority, everywhere=True)
         return {"Kubernetes": False, "Secret": ""}
 
     def check_and_get_previous(clients: ClientRegistry) -> IssuedCertificate | None:
@@ -123,13 +128,13 @@ def _issue_certificate(stack: Stack, authority: CertificateAuthority, request: C
         decisions.check_new_client_name(clients, name, reserved_names, kubernetes=request.kubernetes)
         return None
 
-    previous = check_and_get_previous(stack.services.state_store.read_clients(stack.prefix))
+    previous = check_and_get_previous(stack.services.state_store.read_client_registry(stack.prefix))
     kubernetes = previous.kubernetes if previous else request.kubernetes
     if kubernetes:
         _add_kubernetes_user(stack, name, dry_run=request.dry_run)
     reply = {"Kubernetes": kubernetes, "Secret": previous.secret if previous else ""}
     if request.dry_run:
-        return {**reply, "Authentication": _read_authentication(stack)}
+        return {**reply, "Authentication": _read_authentication_status(stack)}
     signed = authority.issue_application_certificate(name, is_user=kubernetes)
     issued = IssuedCertificate(
         name, signed.serial, signed.expires, authority.trusted_ca_numbers, kubernetes, request.secret
@@ -140,7 +145,7 @@ def _issue_certificate(stack: Stack, authority: CertificateAuthority, request: C
         check_and_get_previous(clients)
         return decisions.add_certificate(clients, issued, now)
 
-    renewal.update_client_records(stack, add_certificate)
+    renewal.update_client_registry(stack, add_certificate)
     renewal.try_update_offsite_copy(stack)
     files = dict(
         zip(CLIENT_BUNDLE_FILES, (authority.get_ca_bundle(), signed.certificate, signed.key), strict=True)
@@ -148,8 +153,11 @@ def _issue_certificate(stack: Stack, authority: CertificateAuthority, request: C
     return {**reply, "Files": files, "Serial": signed.serial, "Expires": signed.expires}
 
 
-def _read_authentication(stack: Stack) -> str:
-    """Return ``enabled``, ``disabled`` or ``unknown``. A certificate must also be issued while etcd is down."""
+def _read_authentication_status(stack: Stack) -> str:
+    """Return whether etcd's authentication is "enabled" or "disabled", or "unknown" if etcd cannot be asked.
+
+    A failure is not raised, because certificates must also be issued while etcd is down.
+    """
     try:
         return "enabled" if stack.connect(stack.state).asks_for_users() else "disabled"
     except EtcdResizeError as error:
@@ -175,7 +183,7 @@ def _add_kubernetes_user(stack: Stack, name: str, *, dry_run: bool) -> None:
 
 
 def _revoke_certificates(stack: Stack, authority: CertificateAuthority, request: ClientCertRequest) -> Reply:
-    """Revoke the requested certificates, and distribute the new revocation list.
+    """Revoke the requested client certificates, and send the new revocation list to the members.
 
     The key "Unfinished" in the reply says where the certificates may still work. Repeating the request retries
     those places.
@@ -202,13 +210,19 @@ def _revoke_certificates(stack: Stack, authority: CertificateAuthority, request:
             clients, selected, members, authority.count_revoked_certificates()
         )
 
-    renewal.update_client_records(stack, mark_revoked)
+    renewal.update_client_registry(stack, mark_revoked)
     unfinished = renewal.distribute_crl(stack, authority, is_new=bool(selected))
     return {"Revoked": len(selected), "Unfinished": [*map(str, unfinished)]}
 
 
-def _disconnect_clients(stack: Stack, authority: CertificateAuthority, budget: float) -> Reply:
-    """Restart the members one at a time, as a CA rotation does, because only a restart closes open connections."""
+def _restart_members_to_disconnect_clients(
+    stack: Stack, authority: CertificateAuthority, budget: float
+) -> Reply:
+    """Close all client connections by restarting the members one at a time.
+
+    A revoked certificate keeps working on an open connection, and only a restart closes that connection. Raises
+    Refused while the stack is being updated or repaired.
+    """
     services = stack.services
     state, version = services.state_store.read_state(stack.prefix)
     gateway = stack.connect(state)

@@ -24,7 +24,7 @@ class MaintenanceContext:
     """The Lambda event, with the name of the action and its arguments."""
 
     def read_view(self) -> ClusterView:
-        """Return the current view of the cluster.
+        """Return the cluster's current members and their health.
 
         If no member responds, this reconnects once, because an update may have replaced all members in the
         meantime.

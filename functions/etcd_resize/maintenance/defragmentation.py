@@ -77,15 +77,18 @@ class Defragmentation:
         return housekeeping.plan_defragmentation(view, progress, quotas=state.quotas, draining=drainable)
 
     def _drain_member(self, step: Drain) -> None:
-        """Restart a member gracefully under the restart lock, so that its clients move to other members."""
-        seconds = self._check_time_left(step.member)
+        """Restart a member gracefully, so that its clients move to other members before it is defragmented.
+
+        The first call acquires the lock that prevents concurrent restarts.
+        """
+        seconds = self._require_seconds_left(step.member)
         if not self._has_lock:
             self._lock.enter_context(self.context.stack.hold_restart_lock(seconds))
             self._has_lock = True
         self.context.gateway.drain(step.member, (self._drainable_instances or {})[step.member.id])
 
     def _defragment_member(self, step: Defragment) -> None:
-        seconds = self._check_time_left(step.member)
+        seconds = self._require_seconds_left(step.member)
         self.context.gateway.defragment(step.member)
         self._longest_seconds = max(self._longest_seconds, seconds - self._seconds_left)
         self._sizes_before[step.member.name] = step.member.health.db_size
@@ -94,8 +97,11 @@ class Defragmentation:
     def _seconds_left(self) -> float:
         return self.context.deadline - self.context.stack.services.clock.monotonic()
 
-    def _check_time_left(self, member: Member) -> float:
-        """Return the seconds that are left. Raises GaveUp if the slowest member so far took longer than that."""
+    def _require_seconds_left(self, member: Member) -> float:
+        """Return the seconds until the deadline, or raise GaveUp if they are too few to defragment this member.
+
+        The slowest defragmentation so far serves as the estimate.
+        """
         if self._longest_seconds > self._seconds_left:
             raise GaveUp(
                 f"no time was left for {member.label}",

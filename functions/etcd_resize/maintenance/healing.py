@@ -22,12 +22,12 @@ from etcd_resize.planning.replacement import (
     RefreshState,
     build_refresh_record,
     build_replacement_parameter,
+    compute_current_outages,
     find_self_update_problem,
     has_refresh_failed,
     is_in_refresh_window,
     plan_healing,
     plan_refresh,
-    track_outages,
     wait_if_stack_busy,
 )
 
@@ -35,13 +35,13 @@ logger = logging.getLogger(__name__)
 HANDLED_BY_ANOTHER_RUN = Wait("another", "another health check has just handled this")
 
 
-def _run_automation(
+def _run_automatic_action_if_safe(
     report: HealthReport, act: Callable[[ClusterView], AutomationStatus], *, alarm: bool
 ) -> AutomationStatus:
-    """Return the result of ``act``, unless a recovery is unfinished or no member responds.
+    """Run the automatic member replacement ``act``, and return its status.
 
-    If AWS refuses a call, the error is returned in the status and is not raised. ``alarm`` says whether such an
-    error fires an alarm.
+    ``act`` is skipped if a recovery is unfinished or no member responds. If AWS refuses a call, the error is
+    returned in the status and is not raised. ``alarm`` says whether such an error fires an alarm.
     """
     if report.observed.state.recovery.unfinished:
         return AutomationStatus(
@@ -59,7 +59,9 @@ def _run_automation(
 def heal_dead_member(
     stack: Stack, report: HealthReport, replace_after: float, *, read_only: bool = False
 ) -> AutomationStatus:
-    """Start the first step of the healing plan, which starts, reboots or replaces the instance of a dead member.
+    """Start, reboot or replace the EC2 instance of a dead member if that is due, and return the status.
+
+    Each call takes at most one step, and records the members' outages in S3.
 
     ``report`` must be current. ``replace_after`` is the number of seconds after which a dead member is replaced.
     With ``read_only``, the step is only returned, and nothing is started or written.
@@ -69,13 +71,13 @@ def heal_dead_member(
     def plan_and_heal(view: ClusterView) -> AutomationStatus:
         now, previous = services.clock.time(), services.state_store.read_outages(prefix)
         desired_members = tuple(managed.desired for managed in report.observed.state.members)
-        current = track_outages(now, view, desired_members, previous)
+        current = compute_current_outages(now, view, desired_members, previous)
         healing = HealingState(
             now=now,
             view=view,
             managed_members=desired_members,
             instances={
-                desired.instance: services.instances.get_condition(desired.instance)
+                desired.instance: services.instances.get_ec2_status(desired.instance)
                 for desired in desired_members
             },
             outages={outage.instance: outage for outage in current.members},
@@ -109,10 +111,11 @@ def heal_dead_member(
         obstacle = find_self_update_problem(healing.stack)
         return AutomationStatus(step, (*retirement_warnings, *filter(None, [obstacle])), bool(obstacle))
 
-    return _run_automation(report, plan_and_heal, alarm=True)
+    return _run_automatic_action_if_safe(report, plan_and_heal, alarm=True)
 
 
 def _start_healing_step(stack: Stack, step: Step, healing: HealingState) -> None:
+    """Start or reboot a dead member's instance, or begin the stack update that replaces the member."""
     if isinstance(step, StartInstance):
         stack.services.instances.start(step.desired.instance)
     elif isinstance(step, RebootInstance):
@@ -124,29 +127,34 @@ def _start_healing_step(stack: Stack, step: Step, healing: HealingState) -> None
 
 
 def build_replacement_parameters(stack: Stack, deployed: StackDescription, *members: int) -> dict[str, str]:
-    """Return the parameter change that makes the stack replace the members with these numbers, or all members."""
+    """Return the stack parameter values that make CloudFormation replace the members with these numbers.
+
+    Without numbers, all members are replaced.
+    """
     stack.reload()  # An update may have changed the markers since the report was made.
     return build_replacement_parameter(deployed.parameters, stack.stored_settings.markers, members)
 
 
-def _get_next_etcd_version(stack: Stack, cluster_version: str) -> str:
-    """Return the etcd release that new members would get, or an empty string if the settings pin it."""
+def _get_etcd_version_for_new_members(stack: Stack, cluster_version: str) -> str:
+    """Return the etcd version that new members would get, or an empty string if it is pinned or unknown."""
     settings = stack.settings
     if settings.version.name or settings.release or settings.image:
         return ""
     try:
         return choose_etcd_source(
-            stack.get_settings_with_latest_releases(cluster_version), cluster_version
+            stack.get_settings_with_latest_etcd_releases(cluster_version), cluster_version
         ).version
     except InvalidRequest as reason:
         logger.warning("%s", reason)
         return ""
 
 
-def refresh_old_members(
+def replace_outdated_members_if_due(
     stack: Stack, report: HealthReport, days: int, hour: str, *, read_only: bool = False
 ) -> AutomationStatus:
-    """Start a stack update that replaces all members, if ``plan_refresh`` calls for it. The update is not awaited.
+    """Start a stack update that replaces all members if they are outdated, and return the status.
+
+    The update is not awaited. ``plan_refresh`` decides whether it is due.
 
     ``report`` must be current. ``days`` is the maximum age of a member's image, and ``hour`` is the hour of the
     week in which members may be replaced. With ``read_only``, the step is only returned, and nothing is started or
@@ -159,7 +167,7 @@ def refresh_old_members(
         # failed.
         last = services.state_store.read_last_refresh(prefix)
         now, managed_members = services.clock.time(), report.observed.state.members
-        newest = services.images.get_newest(stack.name, bypass_cache=is_in_refresh_window(now, hour))
+        newest = services.images.get_newest_image_id(stack.name, bypass_cache=is_in_refresh_window(now, hour))
         refreshing = RefreshState(
             now=now,
             view=view,
@@ -171,7 +179,7 @@ def refresh_old_members(
             },
             stack=services.stacks.describe(stack.name),
             last_refresh=last,
-            release=_get_next_etcd_version(stack, view.version),
+            release=_get_etcd_version_for_new_members(stack, view.version),
             snapshot_age_ratio=report.snapshot_age_ratio,
             healing=report.healing.step_text if report.healing else "",
         )
@@ -200,4 +208,4 @@ def refresh_old_members(
         obstacle = find_self_update_problem(refreshing.stack, REFRESH_PARAMETER)
         return AutomationStatus(step, (obstacle,) if obstacle else (), has_refresh_failed(refreshing))
 
-    return _run_automation(report, plan_and_refresh, alarm=False)
+    return _run_automatic_action_if_safe(report, plan_and_refresh, alarm=False)

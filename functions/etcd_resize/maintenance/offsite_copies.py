@@ -28,13 +28,16 @@ logger = logging.getLogger(__name__)
 
 
 def get_stack_folder(stack_id: str) -> str:
-    """Return the stack's folder in the copy bucket. watch.yaml and template.yaml permit access to no other folder."""
+    """Return the stack's key prefix in the bucket for offsite copies: ``<account>/<region>/<stack>/``.
+
+    The IAM policies in watch.yaml and template.yaml permit access to no other prefix.
+    """
     _, _, _, region, account, _ = stack_id.split(":")
     return f"{account}/{region}/{parse_stack_name(stack_id)}/"
 
 
 def copy_parameters_and_authority(stack: Stack, state: State) -> None:
-    """Write the stack's parameters and its certificate authority to the copy bucket, if the stack has one.
+    """Write the stack's parameters and its certificate authority to the offsite bucket, if one is configured.
 
     With these and a snapshot, a new cluster looks the same to its clients as the lost one.
     """
@@ -54,7 +57,10 @@ def copy_parameters_and_authority(stack: Stack, state: State) -> None:
     bucket.write_object(f"{folder}{PARAMETERS_FILE}", document.encode())
     written_clients = None
     # A client certificate may be revoked during the write. Repeat it then, so that the last copy is not outdated.
-    while stack.authority and (clients := services.state_store.read_clients(stack.prefix)) != written_clients:
+    while (
+        stack.authority
+        and (clients := services.state_store.read_client_registry(stack.prefix)) != written_clients
+    ):
         bucket.write_object(
             f"{folder}{AUTHORITY_EXPORT_FILE}", stack.authority.export_authorities(state.members, clients)
         )
@@ -62,13 +68,14 @@ def copy_parameters_and_authority(stack: Stack, state: State) -> None:
 
 
 def _get_pinned_etcd_version(stack: Stack, cluster_version: str) -> str:
-    """Return the EtcdVersion that selects the etcd of the next member, or an empty string for the image's etcd.
+    """Return the value of the parameter EtcdVersion that selects the etcd that a new member would get now.
 
-    A release that is not in the built-in table includes its checksum.
+    The result is empty if members run the etcd of their operating system. For a release that is not in the built-in
+    table, the value includes the checksum.
     """
     stored = stack.stored_settings
     version = choose_etcd_source(replace(stack.settings, release=None, image=""), cluster_version).version
-    architecture = releases.resolve_archive_url("{arch}", stored.architecture)
+    architecture = releases.substitute_architecture_in_url("{arch}", stored.architecture)
     checksum = stored.published_releases.get(version, {}).get(architecture)
     return (
         f"{version}#sha256={checksum}" if checksum and version not in releases.ARCHIVE_CHECKSUMS else version
@@ -76,9 +83,9 @@ def _get_pinned_etcd_version(stack: Stack, cluster_version: str) -> str:
 
 
 def copy_snapshot(stack: Stack, snapshot: str) -> None:
-    """Copy the snapshot at this URI to the copy bucket, if the stack has one.
+    """Copy the snapshot at this S3 URI to the offsite bucket, if one is configured.
 
-    A failure is recorded for the health report and is not raised, because the snapshot itself is good.
+    The outcome is recorded for the health report. A failure is not raised, because the snapshot itself is good.
     """
     services, bucket_name = stack.services, stack.settings.copy_bucket
     started_at = services.clock.time()

@@ -31,11 +31,11 @@ CLUSTER_EVENT_TIMEOUT_SECONDS = 3600.0
 logger = logging.getLogger(__name__)
 
 
-def renew_all_stacks(services: Services) -> Attributes:
-    """Renew the due certificates of every stack that uses this function, and return the renewed members by stack.
+def renew_certificates_of_all_stacks(services: Services) -> Attributes:
+    """Renew the expiring certificates of every stack in the bucket, and return the renewed members by stack.
 
-    The newest certificate authorities are also written to each copy bucket again, because a lifecycle rule may have
-    deleted the previous copy.
+    Incomplete revocations are finished, too. The newest certificate authorities are also written to each offsite
+    bucket again, because a lifecycle rule may have deleted the previous copy.
 
     After an error, the remaining stacks are still processed, and the first error is raised at the end. The next
     attempt is within the hour.
@@ -45,7 +45,7 @@ def renew_all_stacks(services: Services) -> Attributes:
         stack = Stack(services, prefix)
         try:
             renewed[prefix] = ", ".join(_renew_member_certificates(stack))
-            _maintain_client_records(stack)
+            _record_shared_certificate_and_resend_crl(stack)
             _update_offsite_copy(stack)
         except EtcdResizeError as error:
             logger.warning("cannot renew or copy the certificates of %s: %s", prefix, error)
@@ -56,13 +56,16 @@ def renew_all_stacks(services: Services) -> Attributes:
 
 
 def _update_offsite_copy(stack: Stack) -> None:
-    """Copy the parameters and the CA to the copy bucket, if the stack is complete and is not being deleted."""
+    """Copy the stack's parameters and its certificate authority to the offsite bucket.
+
+    Nothing is copied while the stack is being created or deleted.
+    """
     if (state := stack.state).reconciled_member_lists and not state.deleting:
         offsite_copies.copy_parameters_and_authority(stack, state)
 
 
 def try_update_offsite_copy(stack: Stack) -> bool:
-    """Copy the CA and the client records to the copy bucket now, and return whether that succeeded.
+    """Copy the stack's parameters, CA and client records to the offsite bucket, and return False on failure.
 
     This does not wait for the hourly run, because the region could be lost before then.
     """
@@ -75,7 +78,11 @@ def try_update_offsite_copy(stack: Stack) -> bool:
 
 
 def _renew_member_certificates(stack: Stack) -> list[str]:
-    """Renew the due certificates of one stack, and return the names of the members that received a new one."""
+    """Renew the expiring certificates of one stack, and return the names of the members that got a new one.
+
+    The Lambda functions' own certificate is renewed, too, and the members receive the current revocation list.
+    Nothing is done while the stack is being updated or deleted.
+    """
     services, prefix = stack.services, stack.prefix
     state, version = services.state_store.read_state(prefix)
     if not state.members or state.deleting:
@@ -89,7 +96,7 @@ def _renew_member_certificates(stack: Stack) -> list[str]:
     current_certificates = _fetch_current_certificates(
         services, (managed.identity for managed in state.members)
     )
-    certificates = _renew_if_due(authority, current_certificates)
+    certificates = _renew_certificates_if_due(authority, current_certificates)
     # If a resize has begun, send nothing, because removed members must not get a new certificate.
     if services.state_store.read_state(prefix)[1] != version:
         return []
@@ -99,29 +106,31 @@ def _renew_member_certificates(stack: Stack) -> list[str]:
     ]
 
 
-def update_client_records(stack: Stack, change: Callable[[ClientRegistry], ClientRegistry]) -> ClientRegistry:
-    """Apply ``change`` to the record of client certificates, store the result, and return it.
+def update_client_registry(
+    stack: Stack, change: Callable[[ClientRegistry], ClientRegistry]
+) -> ClientRegistry:
+    """Apply ``change`` to the registry of client certificates in S3, and return the new registry.
 
-    If another command writes the record first, ``change`` is applied again to the new record.
+    If another command writes the registry first, ``change`` is applied again to the newer registry.
     """
     store = stack.services.state_store
     while True:
-        before = store.read_clients(stack.prefix)
-        if (after := change(before)) == before or store.write_clients(stack.prefix, after):
+        before = store.read_client_registry(stack.prefix)
+        if (after := change(before)) == before or store.write_client_registry(stack.prefix, after):
             return after
 
 
-def record_shared_bundle(
+def record_shared_client_certificate(
     stack: Stack, authority: CertificateAuthority, *, everywhere: bool = False
 ) -> ClientRegistry:
-    """Add the current shared bundle to the record of client certificates, and return the record.
+    """Add the stack's shared client certificate to the registry of issued certificates, and return the registry.
 
-    Each bundle is recorded because clients keep using it after the bucket has a newer one. With ``everywhere``, the
-    user replaces all earlier bundles, so those are dropped from the record. See
+    Each version is recorded, because clients keep using it after the bucket has a newer one. ``everywhere`` means
+    that the user replaces all earlier versions, so those are dropped from the registry. See
     ``planning.clients.add_shared_certificate``.
     """
     bundle, now = authority.read_shared_certificate(), stack.services.clock.time()
-    return update_client_records(
+    return update_client_registry(
         stack,
         lambda clients: (
             decisions.add_shared_certificate(clients, bundle, now, everywhere=everywhere)
@@ -131,27 +140,28 @@ def record_shared_bundle(
     )
 
 
-def _maintain_client_records(stack: Stack) -> None:
-    """Record the shared bundle, and finish an incomplete revocation.
+def _record_shared_certificate_and_resend_crl(stack: Stack) -> None:
+    """Record the stack's shared client certificate, and resend the revocation list if a delivery has failed.
 
     This is safe during a resize, because no member gets a new certificate.
     """
     state = stack.state
     if not state.reconciled_member_lists or state.deleting or not stack.authority:
         return
-    clients = record_shared_bundle(stack, stack.authority)
+    clients = record_shared_client_certificate(stack, stack.authority)
     if clients.members_missing_crl or clients.crl_copy_pending:
         for problem in distribute_crl(stack, stack.authority):
             logger.warning("%s", problem)
 
 
 def distribute_crl(stack: Stack, authority: CertificateAuthority, *, is_new: bool = False) -> list[Problem]:
-    """Send the revocation list to all members and to the copy bucket, and return a problem for each failure.
+    """Update the revocation list, send it to all members and the offsite bucket, and return the failures.
 
-    ``is_new`` means that no member has this list yet, including the members of other stacks.
+    The members that did not receive the list are recorded, so that the hourly run can retry them. ``is_new`` means
+    that no member has this list yet, including the members of other stacks.
     """
     services, bucket = stack.services, stack.settings.copy_bucket
-    before = services.state_store.read_clients(stack.prefix)
+    before = services.state_store.read_client_registry(stack.prefix)
     crl = authority.revoke_certificates(before.revoked_serials)
     state = stack.state  # A member that joins later gets the new list with its join command.
     members = {managed.identity.address: managed.identity for managed in state.members}
@@ -177,21 +187,26 @@ def distribute_crl(stack: Stack, authority: CertificateAuthority, *, is_new: boo
     uncopied = not try_update_offsite_copy(stack) and before.crl_copy_pending
 
     def record_crl_delivery(clients: ClientRegistry) -> ClientRegistry:
-        """Record which members still lack the list, unless a later revocation has happened, which does that itself."""
+        """Return the client registry with the members that still lack the revocation list.
+
+        If a later revocation has happened, the registry is returned unchanged. That revocation records its own
+        delivery.
+        """
         is_latest = clients.revoked_serials.keys() <= before.revoked_serials.keys()
         return (
             replace(clients, members_missing_crl=missed, crl_copy_pending=uncopied) if is_latest else clients
         )
 
-    update_client_records(stack, record_crl_delivery)
+    update_client_registry(stack, record_crl_delivery)
     names = {address: identity.name or address for address, identity in members.items()}
-    return [*decisions.find_incomplete_revocations(record_crl_delivery(before), names, bucket, state.members)]
+    return [*decisions.find_crl_delivery_problems(record_crl_delivery(before), names, bucket, state.members)]
 
 
-def revoke_removed_members(stack: Stack, gateway: Gateway, view: ClusterView) -> None:
-    """Revoke the certificates of the stack's members that are no longer in ``view``.
+def revoke_certificates_of_removed_members(stack: Stack, gateway: Gateway, view: ClusterView) -> None:
+    """Revoke the certificates of the stack's members that have left the cluster, and distribute the new CRL.
 
-    An instance that does not accept the revocation list now receives it within the hour.
+    A failure is logged and is not raised. An instance that does not accept the revocation list now receives it
+    within the hour.
     """
     removed = [
         managed
@@ -214,7 +229,10 @@ def revoke_removed_members(stack: Stack, gateway: Gateway, view: ClusterView) ->
 
 
 def build_member_identity(cluster: str, member: Member) -> Identity:
-    """Return the identity of a cluster member, which another stack may have added through this function."""
+    """Build the identity (cluster, name and address) of a TLS member from its entry in etcd's member list.
+
+    The stored state is not used, because another stack may have added the member.
+    """
     return Identity(cluster, member.name, parse_host(member.peer_urls[0]), tls=True)
 
 
@@ -227,10 +245,13 @@ def _fetch_current_certificates(services: Services, members: Iterable[Identity])
     return {identity: status.certificate for identity, status in statuses.items() if status.certificate}
 
 
-def _renew_if_due(
+def _renew_certificates_if_due(
     authority: CertificateAuthority, current_certificates: Mapping[Identity, str]
 ) -> dict[Identity, str]:
-    """Return the certificate that each member should use from now on. A member whose renewal is refused is omitted."""
+    """Return each member's certificate, replaced with a newly signed one if its renewal is due.
+
+    A member whose renewal is refused is omitted.
+    """
     certificates = {}
     for identity, certificate in current_certificates.items():
         try:
@@ -253,10 +274,11 @@ def _send_certificates(services: Services, crl: str, certificates: Mapping[Ident
     return received
 
 
-def rotate_authority(executor: StepExecutor) -> None:
-    """Move all members to the certificate authorities in the settings, if those have changed.
+def rotate_certificate_authority(executor: StepExecutor) -> None:
+    """Switch all members to the certificate authorities in the settings, if those have changed.
 
-    A rollback is never refused. If it leaves the rotation unfinished, the next update completes it.
+    The members get new certificates, and restart one at a time. A rollback is never refused. If a rollback leaves
+    the rotation unfinished, the next update completes it.
     """
     stack, lock = executor.stack, executor.stack.lock
     tls, authority, state = stack.settings.tls_settings, stack.authority, lock.state
@@ -306,7 +328,10 @@ class AuthorityRotation:
         self._authority, self._gateway = authority, gateway
 
     def observe(self) -> tuple[ClusterView, dict[int, MemberTrust]]:
-        """Return the cluster view, and by member ID whether each member's certificate and trusted CAs are current."""
+        """Return the cluster's status, and whether each member has a current certificate and CA bundle.
+
+        The second value is a dictionary by member ID. It omits the members whose instances report no certificate.
+        """
         view = self._gateway.view()
         members = {member.id: build_member_identity(self._cluster, member) for member in view.members}
         statuses = self._proxy.get_instance_statuses(members.values())
@@ -325,10 +350,14 @@ class AuthorityRotation:
         self._send_certificate(step.member, "")
 
     def restart_with_new_authorities(self, step: RestartMember) -> None:
-        """Send a member the new certificate authorities. The instance responds after it has restarted etcd."""
+        """Send the new CA bundle to a member's instance, and wait until the instance has restarted etcd."""
         self._send_certificate(step.member, self._authority.build_vouched_ca_bundle())
 
     def _send_certificate(self, member: Member, authorities: str) -> None:
+        """Send a member its certificate, the revocation list, and the CA bundle ``authorities``, if any.
+
+        The certificate is renewed first if that is due.
+        """
         identity = build_member_identity(self._cluster, member)
         current_certificate = self._proxy.get_instance_statuses([identity])[identity].certificate
         certificate = self._authority.renew_member_certificate(identity, current_certificate)
@@ -344,7 +373,9 @@ def add_dns_names_to_certificates(stack: Stack) -> bool:
     outdated = [managed.identity for managed in state.members if managed.launch_settings["Domain"] != domain]
     if not authority or not outdated:
         return True
-    certificates = _renew_if_due(authority, _fetch_current_certificates(stack.services, outdated))
+    certificates = _renew_certificates_if_due(
+        authority, _fetch_current_certificates(stack.services, outdated)
+    )
     updated = _send_certificates(stack.services, authority.build_crl(), certificates) if certificates else []
     members = tuple(
         replace(managed, settings=tuple({**managed.launch_settings, "Domain": domain}.items()))

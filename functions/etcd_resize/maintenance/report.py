@@ -226,10 +226,11 @@ def _compute_snapshot_age_ratio(observed: Observations) -> float | None:
     return (observed.now - since) / observed.max_snapshot_age if observed.max_snapshot_age else None
 
 
-def _compute_copy_age_ratio(observed: Observations) -> float | None:
-    """Return the age of the newest copy divided by the maximum age of a snapshot.
+def _compute_offsite_copy_age_ratio(observed: Observations) -> float | None:
+    """Return the age of the newest offsite snapshot copy divided by the maximum age of a snapshot.
 
-    If there is no maximum age, a failed copy counts as overdue.
+    The result is None if the stack makes no copies. If there is no maximum age, a failed copy counts as overdue,
+    and the result is otherwise None.
     """
     if not observed.copy_status:
         return None
@@ -250,14 +251,14 @@ def _find_snapshot_warnings(observed: Observations) -> Iterable[Problem]:
         )
     if copy_status and copy_status.problem:
         yield Problem("snapshot", f"the newest snapshot was not copied: {copy_status.problem}")
-    elif copy_status and (_compute_copy_age_ratio(observed) or 0) > 1:
+    elif copy_status and (_compute_offsite_copy_age_ratio(observed) or 0) > 1:
         yield Problem(
             "snapshot", f"{copy_status.bucket} has no copy of the last {hours:g} hours", "", SNAPSHOT_COMMAND
         )
 
 
 def _find_snapshot_check_problem(observed: Observations) -> str:
-    """Return why the last snapshot check cannot be relied on, or an empty string if it can or is turned off."""
+    """Return a message if the daily test restore of a snapshot has failed or is overdue, or an empty string."""
     last_check, max_age = observed.last_check, observed.max_check_age
     if max_age is None:
         return ""
@@ -268,10 +269,11 @@ def _find_snapshot_check_problem(observed: Observations) -> str:
     return ""
 
 
-def _choose_check_command(observed: Observations) -> str:
-    """Return the command that fixes a failed snapshot check.
+def _suggest_command_to_fix_snapshot_check(observed: Observations) -> str:
+    """Return the shell command that an operator should run after the test restore of a snapshot has failed.
 
-    If the check hit a limit that is still in place, the command raises the limit. Otherwise, it repeats the check.
+    If the test hit a limit that is still in place, the command increases that limit. Otherwise, the command repeats
+    the test.
     """
     last = observed.last_check
     if last and last.command and observed.check_memory_mb <= last.memory_mb:
@@ -336,8 +338,8 @@ def build_report(observed: Observations) -> HealthReport:
     )
 
 
-def _get_function_certificate_days(observed: Observations) -> float | None:
-    """Return the days until the function's own certificate expires, or None if it has none."""
+def _get_days_until_function_certificate_expires(observed: Observations) -> float | None:
+    """Return the days until the Lambda function's etcd client certificate expires, or None without TLS."""
     return (observed.certificate_expiry - observed.now) / DAY_SECONDS if observed.certificate_expiry else None
 
 
@@ -376,6 +378,7 @@ def _find_managed_member(state: State, member: Member) -> ManagedMember | None:
 
 
 def _format_member_location(member: DesiredMember) -> str:
+    """Format a member as "<name> at <address> on <instance ID>"."""
     return f"{member.name} at {member.identity.address} on {member.instance}"
 
 
@@ -383,13 +386,13 @@ def _find_warnings(members: Sequence[MemberReport], observed: Observations) -> I
     """Yield the warnings about snapshots, certificates, quotas, memory, old releases and images."""
     yield from _find_snapshot_warnings(observed)
     if check_problem := _find_snapshot_check_problem(observed):
-        yield Problem("snapshot", check_problem, command=_choose_check_command(observed))
+        yield Problem("snapshot", check_problem, command=_suggest_command_to_fix_snapshot_check(observed))
     lifetimes = {
         f"the certificate of {member_report.member.label}": member_report.certificate_days
         for member_report in members
     }
     for name, days in {
-        "the function's certificate": _get_function_certificate_days(observed),
+        "the function's certificate": _get_days_until_function_certificate_expires(observed),
         **lifetimes,
     }.items():
         # Provider renews certificates two years before they expire.
@@ -446,7 +449,7 @@ def _find_client_certificate_warnings(
     }
     names |= {managed.identity.address: managed.name for managed in observed.state.members}
     copy_bucket = observed.copy_status.bucket if observed.copy_status else ""
-    yield from clients.find_incomplete_revocations(
+    yield from clients.find_crl_delivery_problems(
         observed.clients, names, copy_bucket, observed.state.members
     )
     yield from clients.find_certificate_warnings(
@@ -455,10 +458,12 @@ def _find_client_certificate_warnings(
 
 
 def _find_rejected_clients(observed: Observations) -> list[str] | None:
-    """Return the names of the applications that cannot connect, or None if the record of clients is unreadable."""
+    """Return the names of the clients whose certificates etcd rejects, or None if the registry is unreadable."""
     if isinstance(observed.clients, Problem):
         return None
-    return clients.find_rejected(observed.clients, observed.authorities, observed.now)
+    return clients.find_clients_with_invalid_certificates(
+        observed.clients, observed.authorities, observed.now
+    )
 
 
 def _has_outdated_quota(member: MemberReport, observed: Observations) -> bool:
@@ -497,7 +502,10 @@ def _find_cluster_problems(observed: Observations, members: Sequence[MemberRepor
 
 
 def _get_enabled_automations(report: HealthReport) -> dict[str, AutomationStatus]:
-    """Return the status of healing and of refreshing by name, for those that are turned on."""
+    """Return the status of each automatic replacement feature that is turned on, by the feature's name.
+
+    The feature "healing" replaces dead members, and "refreshing" replaces members that have old images.
+    """
     statuses = {"healing": report.healing, "refreshing": report.refreshing}
     return {name: status for name, status in statuses.items() if status}
 
@@ -510,7 +518,10 @@ def _collect_all_warnings(report: HealthReport) -> list[Problem]:
 
 
 def _describe_automatic_steps(report: HealthReport) -> Iterator[Problem]:
-    """Yield the current steps of healing and refreshing. A step that AWS refused is among the warnings instead."""
+    """Yield a notice for each automatic action on dead or outdated members that is running or waiting.
+
+    An action that AWS refused is among the warnings instead.
+    """
     for name, status in _get_enabled_automations(report).items():
         if isinstance(step := status.step, Wait):
             yield Problem("automatic", f"{name}: {step.reason}", command=step.command)
@@ -591,7 +602,7 @@ def serialize_report(report: HealthReport) -> dict[str, Any]:
         "snapshot_used": report.snapshot_age_ratio,
         "copy_age": observed.copy_age,
         "snapshot_checked": to_dict(observed.last_check) if observed.last_check else None,
-        "certificate_days": _get_function_certificate_days(observed),
+        "certificate_days": _get_days_until_function_certificate_expires(observed),
         "rejected_clients": _find_rejected_clients(observed),
         "healing": report.healing.step_text if report.healing else "off",
         "refreshing": report.refreshing.step_text if report.refreshing else "off",
@@ -615,7 +626,10 @@ def _find_elected_leader_id(view: ClusterView) -> str:
 
 
 def _serialize_managed_member(managed: ManagedMember) -> dict[str, Any]:
-    """Serialize a member's entry in the stored state, which is available even if no member responds."""
+    """Return the name, address, instance ID and quota of one of the stack's members as JSON data.
+
+    These values come from the stored state, so they are available even if no member responds.
+    """
     identity = managed.identity
     return {
         "name": identity.name,
@@ -689,11 +703,15 @@ def build_metrics(report: HealthReport) -> list[Metric]:
 
 
 def select_alarm_metrics(metrics: Iterable[Metric]) -> list[Metric]:
-    """Return only the metrics that an alarm needs now, because CloudWatch charges by the hour for each metric."""
+    """Return the cluster metrics that are beyond an alarm threshold, and the metric that is always sent.
+
+    The other metrics are dropped, because CloudWatch charges by the hour for each metric.
+    """
     return [metric for metric in metrics if not metric.member and _is_needed_by_alarm(metric)]
 
 
 def _is_needed_by_alarm(metric: Metric) -> bool:
+    """Return whether the metric is beyond its alarm's threshold, or must be sent with every report."""
     name, value = metric.name, metric.value
     return (
         name == ALWAYS_SENT_METRIC
@@ -717,7 +735,10 @@ def _build_cluster_metrics(report: HealthReport) -> Iterator[Metric]:
     if members:
         yield Metric("QuotaUsed", "Percent", max(member.quota_used for member in members) * 100)
         yield Metric("LagEntries", "Count", max(member.lag for member in members))
-    lifetimes = [*(member.certificate_days for member in members), _get_function_certificate_days(observed)]
+    lifetimes = [
+        *(member.certificate_days for member in members),
+        _get_days_until_function_certificate_expires(observed),
+    ]
     if isinstance(observed.clients, ClientRegistry):
         lifetimes += clients.compute_days_until_expiry(
             observed.clients, observed.authorities, observed.now
@@ -727,7 +748,9 @@ def _build_cluster_metrics(report: HealthReport) -> Iterator[Metric]:
     if (age := observed.get_age(observed.snapshot_at)) is not None:
         yield Metric("SnapshotAgeSeconds", "Seconds", age)
     if age_ratios := [
-        value for value in (report.snapshot_age_ratio, _compute_copy_age_ratio(observed)) if value is not None
+        value
+        for value in (report.snapshot_age_ratio, _compute_offsite_copy_age_ratio(observed))
+        if value is not None
     ]:
         yield Metric("SnapshotAgeUsed", "Percent", max(age_ratios) * 100)
     if observed.copy_age is not None:

@@ -45,17 +45,20 @@ class ClientRegistry:
     crl_copy_pending: bool = False
     """Whether the latest revocation list still has to be copied to ``SnapshotCopyBucket``."""
 
-    def find_unrevoked(self, name: str) -> list[IssuedCertificate]:
-        """Return a client's certificates that are not revoked, oldest first. They may have expired."""
+    def find_unrevoked_certificates(self, name: str) -> list[IssuedCertificate]:
+        """Return the unrevoked certificates of the named client, oldest first, including expired ones."""
         return [issued for issued in self.certificates if issued.name == name and not issued.revoked]
 
     @property
     def newest_certificates(self) -> list[IssuedCertificate]:
-        """Return the newest unrevoked certificate of each application, sorted by name."""
+        """Return the newest unrevoked certificate of each client application, sorted by name.
+
+        The certificate of the shared client bundle is not included.
+        """
         by_name = {issued.name: issued for issued in self.certificates if not issued.revoked}
         return [by_name[name] for name in sorted(by_name) if name != SHARED_CLIENT_NAME]
 
     @property
     def revoked_serials(self) -> dict[str, float]:
-        """Return the expiry time of each revoked certificate, by serial number."""
+        """Return a mapping from the serial number of each revoked certificate to its expiry time."""
         return {issued.serial: issued.expires for issued in self.certificates if issued.revoked}

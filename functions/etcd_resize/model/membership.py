@@ -78,7 +78,10 @@ class Identity:
         return build_client_url(self.address, tls=self.tls)
 
     def build_dns_names(self, domain: str) -> tuple[str, ...]:
-        """Return the member's own DNS name and the cluster's DNS name, or nothing if ``domain`` is empty."""
+        """Return the member's DNS name, ``<name>.<domain>``, and the cluster's DNS name, ``<domain>``.
+
+        Return an empty tuple if ``domain`` is empty.
+        """
         return (f"{self.name}.{domain}", domain) if domain else ()
 
     @classmethod
@@ -108,9 +111,9 @@ class DesiredMember:
 
     @classmethod
     def parse(cls, text: str) -> DesiredMember | None:
-        """Parse the string form of a desired member. Return None if ``text`` does not have the expected format.
+        """Parse a string like ``etcd-1@10.0.0.5/i-0abc``. Return None if the string has another format.
 
-        The string does not contain the cluster name, so the caller must add it with ``with_cluster``.
+        The string does not contain the cluster name, so the caller must add the name with ``with_cluster``.
         """
         member, _, instance = text.partition("/")
         identity = Identity.parse(f"?/{member}")
@@ -160,7 +163,7 @@ def format_hex_id(member_id: int) -> str:
 
 
 def compute_quorum_size(voters: int) -> int:
-    """Return how many of ``voters`` must agree to commit a write or a membership change."""
+    """Return the number of votes that form a majority in a cluster with ``voters`` voting members."""
     return voters // 2 + 1
 
 
@@ -205,16 +208,16 @@ class Member:
 
     @cached_property
     def hosts(self) -> frozenset[str]:
-        """Return the hosts in the member's URLs, which identify the member regardless of port and scheme.
+        """Return the host names and IP addresses in the member's peer URLs and client URLs.
 
-        Both kinds of URLs are included, because ``etcdctl member update`` can change the peer URLs, whereas the
-        member itself advertises its client URLs.
+        These hosts identify the member regardless of port and scheme. Both kinds of URLs are included, because
+        ``etcdctl member update`` can change the peer URLs, whereas the member itself advertises its client URLs.
         """
         return frozenset(map(parse_host, (*self.peer_urls, *self.client_urls)))
 
     @property
     def started(self) -> bool:
-        """Return whether the member has ever started, and thus published its name to the cluster."""
+        """Return whether the member has ever started. etcd lists a member without a name until its first start."""
         return bool(self.name)
 
     @property
@@ -228,9 +231,10 @@ _DUPLICATE_NAME_PATTERN = re.compile(r"(\S+) (\([0-9a-f]{12,16}\))(.* )\1 (?!\2)
 
 
 def strip_member_ids(text: str) -> str:
-    """Remove the IDs from the member labels in ``text``, and leave only the names.
+    """Remove the hexadecimal member IDs from a message, so that ``etcd-1 (<ID>)`` becomes ``etcd-1``.
 
-    During a replacement, two members have the same name. They are then called "the old" and "the new one".
+    During a replacement, a message can mention two members with the same name. The result then calls them "the old
+    etcd-1" and "the new one".
     """
     return _MEMBER_ID_PATTERN.sub("", _DUPLICATE_NAME_PATTERN.sub(r"the old \1\3the new one", text))
 
@@ -367,7 +371,10 @@ def build_probe(status: Any, raw_members: Iterable[Any], problem: str, read_seco
 
 
 def get_probe_problem(result: Probe | str) -> str:
-    """Return a short reason why the probed endpoint is unhealthy, or an empty string if it is healthy."""
+    """Return the reason why a probed endpoint is unhealthy, or an empty string if it is healthy.
+
+    If the endpoint did not respond, ``result`` is a string that already is the reason.
+    """
     return result if isinstance(result, str) else result.health.problem
 
 
@@ -379,6 +386,7 @@ def replace_probe_problem(result: Probe | str, problem: str) -> Probe | str:
 
 
 def _parse_member(raw_member: Any) -> Member:
+    """Convert a member from etcd's ``MemberList`` response to a ``Member``."""
     return Member(
         id=raw_member.ID,
         name=raw_member.name,
@@ -408,10 +416,11 @@ def select_newest_member_list(probes: Mapping[str, Probe | str]) -> tuple[Member
             )
         raise Retryable.from_problem(Problem(kind, f"no endpoint answers: {reasons}", remedy))
     _check_same_cluster(responses)
-    return max(responses.values(), key=_rank_by_freshness).members
+    return max(responses.values(), key=_compute_freshness_sort_key).members
 
 
-def _rank_by_freshness(probe: Probe) -> tuple[bool, bool, int]:
+def _compute_freshness_sort_key(probe: Probe) -> tuple[bool, bool, int]:
+    """Return a sort key that is highest for the probe with the most up-to-date member list."""
     return (bool(probe.members), probe.health.serving and not probe.is_learner, probe.health.raft_index)
 
 
@@ -455,7 +464,10 @@ def build_cluster_view(listed_members: tuple[Member, ...], probes: Mapping[str, 
 def _get_member_health(
     member: Member, probes_by_id: Mapping[int, Probe], probes: Mapping[str, Probe | str]
 ) -> Health:
-    """Return the health that a member has reported, or an unhealthy status that explains why it has not."""
+    """Return the health from the member's own probe result.
+
+    If the member did not respond, return an unhealthy status that contains the reason.
+    """
     if member.id in probes_by_id:
         return probes_by_id[member.id].health
     problems = [problem for url in member.client_urls if isinstance(problem := probes.get(url), str)]

@@ -259,10 +259,11 @@ PLAN_LOG_PREFIX, _DONE_TEXT = "plan: ", "done"
 _FIRST_STEP_PATTERN = re.compile(rf"{PLAN_LOG_PREFIX}[^:]+: ([^;]+)")
 
 
-def parse_first_step(line: str) -> tuple[str, bool]:
-    """Extract the first step from a logged plan, and return its description and whether it is a wait.
+def parse_first_step_from_log_line(line: str) -> tuple[str, bool]:
+    """Parse a log line that contains a plan, and describe the plan's first step.
 
-    The description is empty if the log line contains no step.
+    Return the description of the step, and a flag that is true for a ``Wait`` step. The description is empty if the
+    log line contains no step.
     """
     match, wait_prefix = _FIRST_STEP_PATTERN.search(line), Wait.text.format(reason="")
     text = match[1].strip() if match and match[1].strip() != _DONE_TEXT else ""

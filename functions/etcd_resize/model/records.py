@@ -59,7 +59,11 @@ class AutomaticReplacement:
 
     @classmethod
     def parse(cls, text: str) -> AutomaticReplacement:
-        """Parse a value like ``3-2``, ``4-1,3`` or ``5-all``. An empty string requests no replacement."""
+        """Parse a value of the stack parameter ``AutomaticReplacement``, such as ``4-1,3`` or ``5-all``.
+
+        The sequence number comes before the hyphen, and the numbers of the members follow it. An empty string
+        requests no replacement.
+        """
         number, _, members = text.partition("-")
         return cls(
             int(number or 0), () if members in {"", _ALL_MEMBERS} else tuple(map(int, members.split(",")))
@@ -93,14 +97,18 @@ def parse_stack_name(stack_id: str) -> str:
 
 
 def build_cluster_token(cluster: str, stack_id: str, recoveries: int = 0) -> str:
-    """Build etcd's initial cluster token for a stack. Each recovery gets a different token."""
+    """Build etcd's ``initial-cluster-token`` from the cluster's name and the stack's ID.
+
+    The token also contains the number of past recoveries, so that each restore or repair gets a different token.
+    """
     return "-".join([cluster, stack_id.rsplit("/", 1)[-1][:8], *([str(recoveries)] if recoveries else [])])
 
 
 def is_nested_stack(parent: str, stack_id: str) -> bool:
-    """Return whether ``stack_id`` belongs to a stack that is, or was, nested in ``parent``.
+    """Return whether ``stack_id`` has the form of the ARN of a stack that is nested in ``parent``.
 
-    CloudFormation names a nested stack ``<parent>-<logical ID>-<6 to 13 capital letters and digits>``.
+    CloudFormation names a nested stack ``<parent>-<logical ID>-<6 to 13 capital letters and digits>``. The function
+    compares only the ARNs, so it also recognizes a nested stack that has been deleted.
     """
     name_pattern = rf"{re.escape(parse_stack_name(parent))}-[A-Za-z0-9]+-[A-Z0-9]{{6,13}}"
     same_account = parent.partition("/")[0] == stack_id.partition("/")[0]
@@ -152,9 +160,10 @@ class ManagedMember:
 
     @property
     def launch_settings(self) -> dict[str, str]:
-        """Return the settings that the member's instance was created with.
+        """Return the stack settings with which the member's instance was launched, by property name.
 
-        Settings that an older release did not record are empty, or have etcd's default values.
+        Older releases of etcd-resize did not record ``Domain``, ``Release`` and the optional etcd options. If they
+        are missing, the first two are empty, and the options have their default values.
         """
         return {"Domain": "", "Release": "", **OPTIONAL_OPTION_DEFAULTS, **dict(self.settings)}
 
@@ -165,7 +174,7 @@ class ManagedMember:
 
     @property
     def quota(self) -> int:
-        """Return the maximum size of the member's database in bytes, which never changes for an instance."""
+        """Return the member's database quota in bytes. The quota is fixed when the instance is launched."""
         return int({**ETCD_DEFAULTS, **dict(self.settings)}["QuotaBackendBytes"])
 
 
@@ -281,9 +290,10 @@ class State:
 
     @property
     def external_endpoints(self) -> tuple[str, ...]:
-        """Return the client URLs of the members that this stack does not manage, as last observed.
+        """Return the last known client URLs of the cluster's members that this stack does not manage.
 
-        Such members can leave the cluster without any event reaching this stack.
+        The result may be outdated, because such members can leave the cluster without any event reaching this
+        stack.
         """
         all_endpoints = dict(self.response).get("Endpoints", "").split(",")
         return tuple(url for url in all_endpoints if url and url not in self.endpoints)
@@ -295,24 +305,30 @@ class State:
 
     @property
     def restarts_on_new_instances(self) -> bool:
-        """Return whether new instances will restart the cluster from a snapshot, because no member has its data."""
+        """Return whether a recovery is waiting for new instances to start the cluster from a snapshot.
+
+        This happens when none of the old members still has its data.
+        """
         return bool(self.recovery.number and not self.recovery.unfinished and not self.cluster_id)
 
     @property
     def has_data(self) -> bool:
-        """Return whether the stack was ever created completely, so that it has data to lose.
+        """Return whether the creation of the cluster ever finished, so that the cluster may hold user data.
 
-        A stack of release 0.2 always counts as complete.
+        The result is always true for a cluster that release 0.2 of etcd-resize created.
         """
         return bool(self.reconciled_member_lists or (self.cluster_id and not self.bootstrap_member))
 
     @property
     def version(self) -> str:
-        """Return the lowest etcd version in the cluster at the last reconciliation, or an empty string before it."""
+        """Return the lowest etcd version that the members ran at the last successful reconciliation.
+
+        Return an empty string if no reconciliation has succeeded yet.
+        """
         return dict(self.response).get("Version", "")
 
     def with_member(self, member: ManagedMember) -> State:
-        """Return a copy of the state that contains this member, replacing any entry with the same identity."""
+        """Return a copy of the state with ``member`` added. An entry with the same identity is replaced."""
         other_members = tuple(managed for managed in self.members if managed.identity != member.identity)
         return replace(self, members=(*other_members, member))
 
@@ -467,10 +483,14 @@ class StoredSettings:
 
     @property
     def lenient(self) -> bool:
-        """Return whether new members ignore ineffective options in ``BaseUserData``, as in earlier releases."""
+        """Return whether unsupported options in the parameter ``BaseUserData`` are ignored instead of refused.
+
+        Releases before 0.5.0 ignored options that have no effect. That behaviour is kept for a document that such a
+        release accepted, until the user changes the document.
+        """
         return self.legacy_user_data in {None, dict(self.properties).get("BaseUserData", "")}
 
 
 def get_member_record_key(identity: Identity) -> str:
-    """Return the S3 key of a member's record."""
+    """Return the S3 key under which the ``MemberRecord`` of the given member is stored."""
     return f"{identity.cluster}/members/{identity.name}@{identity.address}.json"

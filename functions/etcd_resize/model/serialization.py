@@ -33,25 +33,26 @@ _RESTORE_VERSION = "copy an earlier version of this object over it in S3"
 
 
 def json_keys(**keys: str) -> Callable[[type[_T]], type[_T]]:
-    """Declare the JSON keys of those fields of a dataclass whose key differs from their name.
+    """Return a class decorator that maps dataclass fields to different key names in JSON.
 
-    Other releases read the same JSON, so a key must stay when its field is renamed.
+    Each keyword argument has the form ``field_name="json_key"``. Other releases read the same JSON, so a key must
+    stay the same when its field is renamed.
     """
 
-    def declare(record_type: type[_T]) -> type[_T]:
+    def attach_json_keys(record_type: type[_T]) -> type[_T]:
         record_type.__json_keys__ = keys  # type: ignore[attr-defined]
         return record_type
 
-    return declare
+    return attach_json_keys
 
 
 def to_json(value: Any) -> str:
-    """Serialize a value, including all dataclasses in it."""
+    """Serialize a value to a JSON string. Dataclasses at any depth become JSON objects."""
     return json.dumps(value, default=_encode_dataclass)
 
 
 def to_dict(value: Any) -> dict[str, Any]:
-    """Convert a dataclass or a mapping to a JSON object that contains only JSON's own types."""
+    """Convert a dataclass or a mapping to a dictionary that contains only JSON-compatible types."""
     document: dict[str, Any] = json.loads(to_json(value))
     return document
 
@@ -73,7 +74,7 @@ def from_dict(record_type: type[_T], data: Any, object_key: str = "") -> _T:
 
 
 def parse_json_object(body: bytes, object_key: str) -> dict[str, Any]:
-    """Parse the content of an S3 object. Raise MalformedRecord unless the content is a JSON object."""
+    """Parse the body of an S3 object as JSON. Raise MalformedRecord unless the body is a JSON object."""
     try:
         document = json.loads(body)
     except ValueError:
@@ -90,25 +91,31 @@ class _MismatchError(Exception):
 
 
 @cache
-def _map_fields_to_keys(record_type: type[Any]) -> dict[str, str]:
+def _map_fields_to_json_keys(record_type: type[Any]) -> dict[str, str]:
     """Return the JSON key of each field of a dataclass."""
     declared = getattr(record_type, "__json_keys__", {})
     return {field.name: declared.get(field.name, field.name) for field in fields(record_type)}
 
 
 def _encode_dataclass(record: Any) -> dict[str, Any]:
-    """Return the values of a dataclass by their JSON keys. ``json`` calls this again for nested dataclasses."""
+    """Convert a dataclass instance to a dictionary from JSON keys to field values.
+
+    The conversion is shallow, because ``json.dumps`` calls this function again for each nested dataclass.
+    """
     record_type: Any = type(record)
-    return {key: getattr(record, name) for name, key in _map_fields_to_keys(record_type).items()}
+    return {key: getattr(record, name) for name, key in _map_fields_to_json_keys(record_type).items()}
 
 
 def _decode_dataclass(record_type: Any, data: Any) -> Any:
-    """Build a dataclass from the keys of a JSON object that the dataclass knows."""
+    """Deserialize a dataclass from a JSON object, and ignore unknown keys.
+
+    Raise ``_MismatchError`` if a required key is missing or a value has the wrong type.
+    """
     _check_type((dict,), data)
     values = {}
     for name, key, decode, is_required in _build_field_decoders(record_type):
         if key in data:
-            values[name] = _decode_at(f".{key}", decode, data[key])
+            values[name] = _decode_nested_value(f".{key}", decode, data[key])
         elif is_required:
             raise _MismatchError(f"lacks the key {key}")
     return record_type(**values)
@@ -120,7 +127,7 @@ def _build_field_decoders(record_type: Any) -> list[tuple[str, str, _Decoder, bo
 
     The result is cached, because evaluating the annotations takes longer than reading the JSON.
     """
-    annotations, keys = get_type_hints(record_type), _map_fields_to_keys(record_type)
+    annotations, keys = get_type_hints(record_type), _map_fields_to_json_keys(record_type)
     return [
         (
             field.name,
@@ -133,7 +140,7 @@ def _build_field_decoders(record_type: Any) -> list[tuple[str, str, _Decoder, bo
 
 
 def _build_decoder(annotation: Any) -> _Decoder:
-    """Build the function that checks and converts a JSON value for an annotation."""
+    """Build a function that validates a JSON value and converts it to the type in ``annotation``."""
     origin, arguments = get_origin(annotation), get_args(annotation)
     if is_dataclass(annotation):
         return partial(_decode_dataclass, annotation)
@@ -161,17 +168,23 @@ def _decode_tuple(decoders: list[_Decoder], value: Any, *, is_variable: bool) ->
         decoders = decoders * len(value)
     if len(value) != len(decoders):
         raise _MismatchError(f"must have {len(decoders)} items, but has {len(value)}")
-    return tuple(_decode_at(f"[{index}]", decoders[index], item) for index, item in enumerate(value))
+    return tuple(
+        _decode_nested_value(f"[{index}]", decoders[index], item) for index, item in enumerate(value)
+    )
 
 
 def _decode_mapping(decode: _Decoder, value: Any) -> dict[str, Any]:
-    """Check and convert each value of a JSON object whose keys are data."""
+    """Apply ``decode`` to each value of a JSON object, and return a dictionary with the same keys."""
     _check_type((dict,), value)
-    return {key: _decode_at(f".{key}", decode, item) for key, item in value.items()}
+    return {key: _decode_nested_value(f".{key}", decode, item) for key, item in value.items()}
 
 
-def _decode_at(location: str, decode: _Decoder, value: Any) -> Any:
-    """Decode a nested value, and add its location to the path of a mismatch."""
+def _decode_nested_value(location: str, decode: _Decoder, value: Any) -> Any:
+    """Apply ``decode`` to a nested JSON value.
+
+    If the value has the wrong type, prepend ``location`` to the error's path, and raise the error again.
+    ``location`` is the value's key or index.
+    """
     try:
         return decode(value)
     except _MismatchError as mismatch:
@@ -180,7 +193,10 @@ def _decode_at(location: str, decode: _Decoder, value: Any) -> Any:
 
 
 def _check_type(allowed: tuple[type, ...], value: Any) -> Any:
-    """Return the value if it has exactly one of the allowed types, so that a boolean does not pass as a number."""
+    """Return ``value`` if its type is one of ``allowed``. Otherwise, raise ``_MismatchError``.
+
+    Subclasses are not accepted, so that a boolean does not pass as an integer.
+    """
     if type(value) not in allowed:
         actual = _JSON_TYPE_NAMES.get(type(value), type(value).__name__)
         raise _MismatchError(f"must be {_JSON_TYPE_NAMES[allowed[0]]}, but is {actual}")

@@ -27,9 +27,10 @@ class SnapshotName(NamedTuple):
 
 
 def format_name_prefix(now: float, *, last: bool) -> str:
-    """Format the start of a snapshot's name, which is known before the member reports its revision.
+    """Format the timestamp with which a snapshot's name starts, such as ``20261220T155503Z``.
 
-    ``now`` is in seconds since the epoch. ``last`` marks the final snapshot of a cluster.
+    ``now`` is in seconds since the epoch. If ``last`` is true, the timestamp gets the prefix ``last-``, which marks
+    the final snapshot of a cluster. The rest of the name is added after the member has reported its revision.
     """
     return (_FINAL_PREFIX if last else "") + datetime.fromtimestamp(now, UTC).strftime(_TIME_FORMAT)
 
@@ -40,7 +41,7 @@ def format_name(prefix: str, revision: int, member: str) -> str:
 
 
 def parse_name(uri: str) -> SnapshotName | None:
-    """Parse the snapshot name at the end of a URI or key. Return None if the file has a custom name."""
+    """Parse the snapshot name at the end of an S3 URI or key. Return None if the name has another format."""
     if match := _SNAPSHOT_NAME_PATTERN.match(uri.rpartition("/")[2]):
         with suppress(ValueError):  # The digits are not a valid date.
             time = datetime.strptime(match[2], _TIME_FORMAT).replace(tzinfo=UTC)
@@ -49,10 +50,13 @@ def parse_name(uri: str) -> SnapshotName | None:
 
 
 def extract_timestamp(uri: str) -> str | None:
-    """Return the timestamp with which a file's name begins, as text that sorts by time, or None if it has none.
+    """Return the timestamp at the start of a snapshot's file name, or None if the name has no timestamp.
 
-    Unlike ``parse_name``, this accepts a name without a revision, like ``20261220T155503Z-manual.db``. The stack has
-    not written such a file, so only a restore that the user asks for may choose it. A repair must use ``parse_name``.
+    The timestamp is a string that sorts chronologically.
+
+    Unlike ``parse_name``, this function accepts a name without a revision, like ``20261220T155503Z-manual.db``. The
+    stack has not written such a file, so only a restore that the user asks for may choose it. A repair must use
+    ``parse_name``.
     """
     match = _TIMESTAMP_PATTERN.match(uri.rpartition("/")[2])
     return match[2] if match else None

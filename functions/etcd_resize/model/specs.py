@@ -17,8 +17,11 @@ from etcd_resize.model.serialization import json_keys
 Parser: TypeAlias = Callable[[Any], Any]
 
 
-def make_stripping_parser(parser: Parser) -> Parser:
-    """Wrap a parser so that it ignores surrounding whitespace, which pasted values often have."""
+def make_whitespace_stripping_parser(parser: Parser) -> Parser:
+    """Wrap a parser so that whitespace is stripped from both ends of a string before it is parsed.
+
+    Values that users paste often have such whitespace.
+    """
     return lambda value: parser(value.strip() if isinstance(value, str) else value)
 
 
@@ -261,7 +264,7 @@ ETCD_OPTIONS = {
         required=True,
     ),
     "AutoCompactionRetention": EtcdOption(
-        make_stripping_parser(
+        make_whitespace_stripping_parser(
             make_regex_parser(
                 r"0|[1-9][0-9]{0,3}[hm]|[1-9][0-9]{0,8}", "a time like 1h or 30m, a number of revisions, or 0"
             )
@@ -358,7 +361,7 @@ class MemberSpec:
     """Whether a release before 0.5.0 accepted the UserData. If so, options that have no effect are ignored instead
     of refused."""
 
-    def build_environment(
+    def build_etcd_environment(
         self, data_dir: str = "/var/lib/etcd/default", folder: str = INSTANCE_CONFIG_DIR
     ) -> dict[str, str]:
         """Build the environment variables that configure etcd.

@@ -19,18 +19,20 @@ name. Other loopback addresses are allowed, because the playground assigns them 
 
 
 def collect_dns_names(view: ClusterView) -> set[str]:
-    """Collect the host names in the members' URLs that must resolve in DNS.
+    """Return the DNS names in the members' peer URLs and client URLs.
 
-    Names without a dot are left out, because each host completes them with its own search domain.
+    IP addresses are left out. Names without a dot are also left out, because each host completes them with its own
+    search domain.
     """
     hosts = {host for member in view.members for host in member.hosts}
     return {host for host in hosts if "." in host and not _is_ip_address(host)}
 
 
 def refuse_if_unreachable_urls(members: Iterable[Member], unresolved_names: Collection[str]) -> Refuse | None:
-    """Return a refusal if a member advertises only peer URLs or only client URLs that other hosts cannot reach.
+    """Return a ``Refuse`` step if all peer URLs or all client URLs of a member are unreachable, or else None.
 
-    One reachable URL of each kind is enough. ``unresolved_names`` contains the host names that DNS cannot resolve.
+    A URL counts as unreachable if its host refers to the local machine, or is in ``unresolved_names``. That
+    collection contains the host names that DNS cannot resolve.
     """
 
     def is_unreachable(url: str) -> bool:
@@ -66,5 +68,6 @@ def _is_ip_address(host: str) -> bool:
 
 
 def _format_suggested_url(url: str) -> str:
+    """Replace the host in ``url`` with a placeholder, for a command that an error message suggests."""
     parts = urlsplit(url)
     return f"{parts.scheme}://<its address>:{parts.port}"

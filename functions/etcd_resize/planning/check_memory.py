@@ -23,28 +23,30 @@ BYTES_PER_KEY = 400
 """The memory that etcd needs for each key, with a margin. The values stay on the disk."""
 
 
-def compute_etcd_limit(memory_mb: int) -> int:
-    """Return how many bytes etcd may allocate in a function with this much memory."""
+def compute_etcd_memory_limit(memory_mb: int) -> int:
+    """Return how many bytes etcd may allocate in a Lambda function with ``memory_mb`` megabytes of memory."""
     return (memory_mb - RESERVED_MB) * MEGABYTE
 
 
-def recommend_memory(memory_mb: int, keys: int) -> int | None:
-    """Return the next larger memory size that should hold this many keys, or None if Lambda has no larger one.
+def recommend_lambda_memory(memory_mb: int, keys: int) -> int | None:
+    """Return a Lambda memory size in megabytes that exceeds ``memory_mb`` and should fit ``keys`` etcd keys.
 
-    Pass 0 for ``keys`` if their number is unknown.
+    Return the largest size if no size is sufficient, and None if ``memory_mb`` already is the largest size. Pass 0
+    for ``keys`` if their number is unknown.
     """
     larger = [step for step in STEPS_MB if step > memory_mb]
-    sufficient = (step for step in larger if compute_etcd_limit(step) >= keys * BYTES_PER_KEY)
+    sufficient = (step for step in larger if compute_etcd_memory_limit(step) >= keys * BYTES_PER_KEY)
     return next(sufficient, max(larger, default=None))
 
 
-def describe_shortage(resource: str, memory_mb: int, keys: int) -> Problem:
-    """Build the problem for a snapshot check that ran out of ``resource``, which is "memory" or "time".
+def build_resource_shortage_problem(resource: str, memory_mb: int, keys: int) -> Problem:
+    """Build a ``Problem`` for a snapshot check that ran out of ``resource``, which is "memory" or "time".
 
-    More memory also helps against a timeout, because Lambda allocates CPU time in proportion to memory.
+    The remedy recommends a larger Lambda memory size. More memory also helps against a timeout, because Lambda
+    allocates CPU time in proportion to memory. If there is no larger size, the remedy is to turn the check off.
     """
     text = f"the snapshot may be intact, but the function ran out of {resource} with {memory_mb} MB"
-    recommended = recommend_memory(memory_mb, keys)
+    recommended = recommend_lambda_memory(memory_mb, keys)
     command = "etcd-resize deploy " + (
         f"SnapshotCheckMemory={recommended}" if recommended else "SnapshotCheck=off"
     )

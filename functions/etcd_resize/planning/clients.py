@@ -30,7 +30,7 @@ KUBERNETES_KEY_RANGES = ((b"/registry/", b"/registry0"), (b"compact_rev_key", b"
 def check_new_client_name(
     clients: ClientRegistry, name: str, reserved_names: Collection[str], *, kubernetes: bool = False
 ) -> None:
-    """Raise Refused if a new application cannot have this name.
+    """Raise Refused if the name for a new client certificate is invalid, reserved or already in use.
 
     ``reserved_names`` comes from ``users.get_reserved_user_names``.
     """
@@ -41,7 +41,7 @@ def check_new_client_name(
         )
     if name in {*reserved_names, SHARED_CLIENT_NAME}:
         raise Refused(f"the cluster itself uses the name {name}", "choose another one")
-    existing = clients.find_unrevoked(name)
+    existing = clients.find_unrevoked_certificates(name)
     if existing and kubernetes and not existing[-1].kubernetes:  # A renewal would keep the kind.
         raise Refused(
             f"the client {name} exists, and its certificate is not for Kubernetes",
@@ -54,7 +54,7 @@ def check_new_client_name(
 
 
 def check_kubernetes_user(account: UserAccount) -> None:
-    """Raise Refused if Kubernetes cannot use this existing user.
+    """Raise Refused if the etcd user that Kubernetes would log in as has roles, but not the root role.
 
     Kubernetes needs the root role. Granting that role to a restricted user would give root access to anyone who
     knows that user's password.
@@ -68,17 +68,18 @@ def check_kubernetes_user(account: UserAccount) -> None:
 
 def require_unrevoked_certificates(clients: ClientRegistry, name: str) -> list[IssuedCertificate]:
     """Return a client's certificates that are not revoked, oldest first. Raise Refused if there are none."""
-    if certificates := clients.find_unrevoked(name):
+    if certificates := clients.find_unrevoked_certificates(name):
         return certificates
     if revoked := [issued for issued in clients.certificates if issued.name == name]:
         raise Refused(
-            f"the certificate of {name} is revoked", f"for a new one, run {_format_add_command(revoked[-1])}"
+            f"the certificate of {name} is revoked",
+            f"for a new one, run {_format_client_add_command(revoked[-1])}",
         )
     raise Refused(f"there is no client {name}", "run etcd-resize client list")
 
 
-def _format_add_command(previous: IssuedCertificate) -> str:
-    """Build the command that issues a certificate of the same kind as ``previous``, into the same secret."""
+def _format_client_add_command(previous: IssuedCertificate) -> str:
+    """Format an ``etcd-resize client add`` command with the same name and options as ``previous``."""
     words = ["etcd-resize", "client", "add", previous.name]
     if previous.kubernetes:
         words.append("--kubernetes")
@@ -100,16 +101,16 @@ def add_certificate(clients: ClientRegistry, new: IssuedCertificate, now: float)
 def add_shared_certificate(
     clients: ClientRegistry, bundle: IssuedCertificate, now: float, *, everywhere: bool = False
 ) -> ClientRegistry:
-    """Return a copy of the registry that contains the certificate of the shared bundle.
+    """Return a copy of the registry that contains ``bundle``, the certificate that clients share.
 
-    ``everywhere`` means that the user is replacing all earlier shared bundles. Those are then dropped from the
-    registry, because their expiry no longer matters.
+    ``everywhere`` means that the user installs this certificate on all clients. The earlier shared certificates are
+    then dropped from the registry, because their expiry no longer matters.
     """
     if all(issued.serial != bundle.serial for issued in clients.certificates):
         clients = add_certificate(clients, bundle, now)
     superseded = [
         issued
-        for issued in clients.find_unrevoked(SHARED_CLIENT_NAME)
+        for issued in clients.find_unrevoked_certificates(SHARED_CLIENT_NAME)
         if everywhere and issued.serial != bundle.serial
     ]
     return replace(
@@ -120,9 +121,12 @@ def add_shared_certificate(
 def select_certificates_to_revoke(
     clients: ClientRegistry, name: str, *, old: bool = False, serial: str = ""
 ) -> list[IssuedCertificate]:
-    """Select an application's certificates to revoke: all, only the ``old`` ones, or the one with ``serial``.
+    """Return the certificates of the client ``name`` that a revocation applies to.
 
-    Raises Refused if no certificate matches.
+    By default, these are all unrevoked certificates of the client. ``old`` excludes the newest certificate, and
+    ``serial`` selects a single certificate.
+
+    Raise Refused if no certificate matches, or if ``name`` is the name of the shared client bundle.
     """
     if name == SHARED_CLIENT_NAME:
         raise Refused(
@@ -159,10 +163,10 @@ def mark_certificates_revoked(
 
 
 def get_certificate_state(issued: IssuedCertificate, authorities: Sequence[int], now: float) -> str:
-    """Return whether a certificate is ``valid``, ``revoked``, ``expired`` or ``untrusted``.
+    """Return the state of a client certificate: ``valid``, ``revoked``, ``expired`` or ``untrusted``.
 
-    It is valid only if the members trust the client, and the client trusts the members. ``authorities`` is the
-    value of TlsAuthorities.
+    The state is ``untrusted`` if the members do not trust the client's CA, or the client does not trust the
+    members' CA. ``authorities`` is the value of the parameter TlsAuthorities.
     """
     if issued.revoked:
         return "revoked"
@@ -175,10 +179,13 @@ def get_certificate_state(issued: IssuedCertificate, authorities: Sequence[int],
 def compute_days_until_expiry(
     clients: ClientRegistry, authorities: Sequence[int], now: float
 ) -> dict[IssuedCertificate, float]:
-    """Compute the days until each application's newest certificate and the oldest valid shared certificate expire."""
+    """Return the number of days until expiry for the newest certificate of each client application.
+
+    The result also contains the oldest valid certificate of the shared client bundle, if there is one.
+    """
     shared = [
         issued
-        for issued in clients.find_unrevoked(SHARED_CLIENT_NAME)
+        for issued in clients.find_unrevoked_certificates(SHARED_CLIENT_NAME)
         if get_certificate_state(issued, authorities, now) == "valid"
     ]
     return {
@@ -186,8 +193,10 @@ def compute_days_until_expiry(
     }
 
 
-def find_rejected(clients: ClientRegistry, authorities: Sequence[int], now: float) -> list[str]:
-    """Return the names of the applications that cannot connect, because their files have expired or are untrusted."""
+def find_clients_with_invalid_certificates(
+    clients: ClientRegistry, authorities: Sequence[int], now: float
+) -> list[str]:
+    """Return the names of the client applications whose newest certificate is expired or untrusted."""
     return [
         issued.name
         for issued in clients.newest_certificates
@@ -198,9 +207,13 @@ def find_rejected(clients: ClientRegistry, authorities: Sequence[int], now: floa
 def find_certificate_warnings(
     clients: ClientRegistry, authorities: Sequence[int], now: float, limit: float
 ) -> Iterator[Problem]:
-    """Yield warnings for the clients that cannot connect now or soon. ``limit`` is the warning period in days.
+    """Yield warnings about client certificates that are expired, untrusted, expiring soon or outdated.
 
-    There is one warning for each cause, the most urgent first, because a cause often affects all clients at once.
+    A certificate expires soon if it has less than ``limit`` days left. It is outdated if it was issued before the
+    last change of the trusted CAs.
+
+    There is one warning for each cause, because a cause often affects all clients at once. The most urgent warning
+    comes first.
     """
     remaining = compute_days_until_expiry(clients, authorities, now)
     expired, untrusted, valid = (
@@ -212,7 +225,9 @@ def find_certificate_warnings(
         for state in ("expired", "untrusted", "valid")
     )
     expiring = [issued for issued in valid if remaining[issued] < limit]
-    outdated = [issued for issued in valid if issued not in expiring and _is_outdated(issued, authorities)]
+    outdated = [
+        issued for issued in valid if issued not in expiring and _predates_ca_change(issued, authorities)
+    ]
 
     install = "and install the new files"
     if expired:
@@ -248,18 +263,19 @@ def find_certificate_warnings(
         )
 
 
-def _is_outdated(issued: IssuedCertificate, authorities: Sequence[int]) -> bool:
-    """Return whether a client got its files before the last change of TlsAuthorities."""
+def _predates_ca_change(issued: IssuedCertificate, authorities: Sequence[int]) -> bool:
+    """Return whether a client certificate was issued before the last change of the cluster's trusted CAs."""
     return issued.authorities[0] != authorities[0] or not {*authorities} <= {*issued.authorities}
 
 
 def _build_client_warning(
     affected: Sequence[IssuedCertificate], singular: str, plural: str, advice: str
 ) -> Problem:
-    """Build one warning for clients with the same problem. Its command renews the first of them.
+    """Build a single warning for all client certificates that have the same problem.
 
-    ``singular`` is the whole text for one client, and ``plural`` follows the number of several. ``advice`` ends the
-    remedy.
+    The warning suggests the command that renews the first certificate. ``singular`` is the whole text if one client
+    is affected. ``plural`` is the text after "<number> clients" if several are affected. ``advice`` is appended to
+    the remedy.
     """
     command = f"etcd-resize client renew {affected[0].name}"
     if len(affected) == 1:
@@ -270,12 +286,15 @@ def _build_client_warning(
     )
 
 
-def find_incomplete_revocations(
+def find_crl_delivery_problems(
     clients: ClientRegistry, members: Mapping[str, str], copy_bucket: str, managed: Iterable[ManagedMember]
 ) -> Iterator[Problem]:
-    """Yield a problem for the members and for the copy bucket if they lack the latest revocation list.
+    """Yield a problem for each kind of destination that lacks the latest certificate revocation list.
 
-    ``members`` has the names of all members by address, and ``managed`` are the stack's own members.
+    One problem lists the affected members. Another problem names ``copy_bucket``, the bucket with the off-site
+    copies of the snapshots.
+
+    ``members`` maps the address of each member to its name. ``managed`` contains the stack's own members.
     """
     if names := sorted(members[address] for address in clients.members_missing_crl if address in members):
         text = (
@@ -329,7 +348,7 @@ def find_locked_out_clients(
         unused = next(
             name
             for name in candidates
-            if not clients.find_unrevoked(name) and ROOT in roles.get(name, (ROOT,))
+            if not clients.find_unrevoked_certificates(name) and ROOT in roles.get(name, (ROOT,))
         )
         yield Problem(
             "client",

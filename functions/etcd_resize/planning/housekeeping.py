@@ -103,7 +103,10 @@ towards the quota."""
 
 
 def plan_snapshot(view: ClusterView, progress: Progress) -> Plan:
-    """Plan a snapshot outside a resize. The plan refuses while the CORRUPT alarm is active."""
+    """Plan a snapshot of a healthy voter.
+
+    The plan waits while the cluster has no quorum, and refuses while etcd's CORRUPT alarm is active.
+    """
     goal = "take a snapshot"
     if progress.snapshot_taken:
         return Plan(goal)
@@ -116,15 +119,17 @@ def plan_snapshot(view: ClusterView, progress: Progress) -> Plan:
 def plan_defragmentation(
     view: ClusterView, progress: Progress, *, quotas: Mapping[str, int], draining: Collection[int]
 ) -> Plan:
-    """Plan to defragment all members one at a time, the leader last, because a member is unresponsive meanwhile.
+    """Plan to defragment all voters one at a time, ending with the leader.
 
-    ``quotas`` maps each member's address to its quota in bytes. If all members have enough space afterwards, the
-    plan disarms the NOSPACE alarm, so that etcd accepts writes again. ``draining`` contains the IDs of the members
-    whose instances support draining.
+    A member does not respond during its defragmentation. If all members have enough space afterwards, the plan
+    disarms the NOSPACE alarm, so that etcd accepts writes again.
+
+    ``quotas`` maps each member's address to its quota in bytes. ``draining`` contains the IDs of the members whose
+    instances support draining.
     """
     goal = "defragment the cluster"
     remaining = [member for member in view.voters if member.id not in progress.defragmented]
-    blocker = _wait_for_drained_member(view, progress) or (
+    blocker = _wait_if_drained_member_unhealthy(view, progress) or (
         _find_defragmentation_blocker(view, quotas)
         if remaining
         else wait_if_no_quorum(view) or refuse_if_corrupt(view) or wait_if_unhealthy(view.voters, quotas)
@@ -142,16 +147,19 @@ def plan_auto_defragmentation(
     draining: Collection[int],
     resizing: bool,
 ) -> Plan:
-    """Plan the automatic defragmentation of the members that benefit from it, unless something blocks it.
+    """Plan to defragment the voters whose databases contain enough unused space.
 
-    Members that are skipped are considered again in the next run. However, if a member is unhealthy after its
-    defragmentation, the plan waits for that member, and eventually fails with its name. ``resizing`` tells whether
-    a resize is in progress.
+    The plan is empty while a resize is in progress (``resizing``), or while the cluster is unhealthy. Members that
+    are skipped are considered again in the next run.
+
+    However, if a member is unhealthy after the defragmentation has begun, the plan waits for that member, and
+    eventually fails with its name.
     """
     goal = "defragment the members for which it is worth it"
     has_begun = progress.defragmented or progress.drained
     if has_begun and (
-        wait_step := _wait_for_drained_member(view, progress) or wait_if_unhealthy(view.voters, quotas)
+        wait_step := _wait_if_drained_member_unhealthy(view, progress)
+        or wait_if_unhealthy(view.voters, quotas)
     ):
         return Plan(goal, (wait_step,))
     if resizing or _find_defragmentation_blocker(view, quotas):
@@ -166,12 +174,19 @@ def plan_auto_defragmentation(
 
 
 def needs_drain_before_defragmentation(member: Member) -> bool:
-    """Return whether a member's defragmentation could take longer than the short leases of its clients last."""
+    """Return whether a member has so much data that its clients should move away before it is defragmented.
+
+    A member renews no leases during its defragmentation, so a long pause would let short leases expire.
+    """
     return member.health.db_in_use > DRAIN_THRESHOLD_BYTES
 
 
 def is_worth_defragmenting(health: Health, quota: int) -> bool:
-    """Return whether a defragmentation would free enough space, and is safe in the member's etcd version."""
+    """Return whether a member should be defragmented automatically.
+
+    The defragmentation must free enough space, and must be safe in the member's etcd version. A large database is
+    defragmented only if it is close to its ``quota``.
+    """
     free, size = health.db_size - health.db_in_use, health.db_size
     is_urgent = size > NEARLY_FULL_FRACTION * quota
     if health.db_in_use > LARGE_DATABASE_BYTES and not is_urgent:
@@ -182,9 +197,9 @@ def is_worth_defragmenting(health: Health, quota: int) -> bool:
 
 
 def can_pause_for_hashing(member: Member) -> bool:
-    """Return whether the member can afford to pause writes while it hashes its whole database.
+    """Return whether a member may hash its whole database, which pauses its writes.
 
-    Hashing takes about half a second per gigabyte.
+    The result is false only for a leader with a large database. Hashing takes about half a second per gigabyte.
     """
     return member.health.leader != member.id or member.health.db_in_use <= LARGE_DATABASE_BYTES
 
@@ -238,8 +253,8 @@ def _find_defragmentation_blocker(view: ClusterView, own_hosts: Collection[str])
     )
 
 
-def _wait_for_drained_member(view: ClusterView, progress: Progress) -> Wait | None:
-    """Return a wait step until the member that was drained is healthy again."""
+def _wait_if_drained_member_unhealthy(view: ClusterView, progress: Progress) -> Wait | None:
+    """Return a ``Wait`` step if a member that was restarted to drain its clients is not healthy yet."""
     wait_step = wait_if_unhealthy(
         [voter for voter in view.voters if voter.id in progress.drained - progress.defragmented]
     )

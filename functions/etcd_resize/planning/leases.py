@@ -43,7 +43,7 @@ def select_leases_to_revoke(lease_ttls: Mapping[int, int], policy: str) -> froze
 def plan_lease_revocation(
     lease_ttls: Mapping[int, int], changes: Iterable[tuple[bytes, bytes | None, int]], policy: str
 ) -> LeaseRevocation:
-    """Determine which leases and keys to remove from a snapshot, and summarize the result.
+    """Determine which leases and attached keys to remove from a snapshot, and summarize its leases.
 
     ``changes`` comes from ``snapshot_file.iter_key_changes``. Only the last revision of a key determines which
     lease the key is attached to.
@@ -87,6 +87,9 @@ def plan_lease_revocation(
 
 
 def _format_key_prefix(prefix: bytes) -> str:
-    """Decode, truncate and escape a key prefix, because keys are arbitrary bytes and must not control a terminal."""
+    """Convert a key prefix to printable text from its first 200 bytes.
+
+    Keys are arbitrary bytes, so control characters are escaped before they can reach a terminal.
+    """
     text = prefix[:200].decode(errors="backslashreplace")
     return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)

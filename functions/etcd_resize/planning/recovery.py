@@ -43,12 +43,15 @@ class SurvivingMembers:
 
     @property
     def responding_members(self) -> list[ManagedMember]:
-        """Return the members whose instances respond."""
+        """Return the members whose instances respond and report the state ``READY``."""
         return [managed for managed in self.members if self.get_instance_status(managed).state == READY]
 
     @property
     def legacy_member_names(self) -> tuple[str, ...]:
-        """Return the names of the responding members that are too old to upload their data or resume etcd."""
+        """Return the names of the responding members that etcd-resize 0.5 or older has launched.
+
+        The instances of these members can neither upload their data nor start etcd again after a stop command.
+        """
         return tuple(
             managed.name
             for managed in self.responding_members
@@ -63,8 +66,12 @@ def has_quorum_without_unreachable(view: ClusterView, survivors: SurvivingMember
     return len(staying) >= compute_quorum_size(len(view.voters))
 
 
-def find_old_release_error(members: Iterable[ManagedMember], *, has_quorum: bool) -> Refused | None:
-    """Return an error if any member's release is too old to support the command to stop etcd, or otherwise None."""
+def find_stop_unsupported_error(members: Iterable[ManagedMember], *, has_quorum: bool) -> Refused | None:
+    """Return an error if any member's instance does not support the command to stop etcd, or else None.
+
+    The command is missing on instances that a release of etcd-resize before 0.5.0 has launched. ``has_quorum``
+    selects the error's remedy.
+    """
     old_members = [
         managed
         for managed in members
@@ -101,7 +108,7 @@ def plan_stop_members(survivors: SurvivingMembers, commanded_instances: frozense
 
 def _find_stop_blockers(survivors: SurvivingMembers, running: Iterable[ManagedMember]) -> Iterable[Step]:
     """Yield a refusal for members that are too old to be stopped, and a wait step for unreachable instances."""
-    if error := find_old_release_error(running, has_quorum=False):
+    if error := find_stop_unsupported_error(running, has_quorum=False):
         yield Refuse(error.problem.text, error.problem.remedy)
     if unreachable := [
         managed for managed in running if survivors.get_instance_status(managed).state == UNREACHABLE
@@ -115,7 +122,10 @@ def _find_stop_blockers(survivors: SurvivingMembers, running: Iterable[ManagedMe
 def _build_stop_steps(
     running: Iterable[ManagedMember], commanded_instances: frozenset[str]
 ) -> Iterable[Step]:
-    """Yield a stop command for each member that has not received one, and a wait step for the others."""
+    """Yield a ``StopEtcd`` step for each running member that has not received the stop command yet.
+
+    Then yield one ``Wait`` step if any member has received the command, but is still running.
+    """
     stopping = [managed for managed in running if managed.instance in commanded_instances]
     yield from (StopEtcd(managed.desired) for managed in running if managed not in stopping)
     if stopping:

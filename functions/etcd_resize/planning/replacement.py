@@ -60,9 +60,11 @@ OPPOSITE_MARKER = {"blue": "green", "green": "blue"}
 def compute_next_markers(
     previous: ReplacementMarkers, parameters: tuple[str, ...], automatic: AutomaticReplacement
 ) -> ReplacementMarkers:
-    """Compute the markers after an update, by flipping the marker of each member whose replacement is requested.
+    """Compute the members' blue/green markers after a stack update. Flipping a marker replaces the member.
 
-    The ``automatic`` replacement counts only if its sequence number is higher than that of all earlier ones.
+    A member's marker is flipped if its entry in ``parameters`` has changed, or if ``automatic`` includes the
+    member. ``automatic`` counts only if its sequence number is higher than that of all earlier automatic
+    replacements.
     """
     replaced = {
         number for number in MEMBER_NUMBERS if parameters[number - 1] != previous.parameter_values[number - 1]
@@ -79,7 +81,10 @@ def compute_next_markers(
 def build_replacement_parameter(
     parameters: Mapping[str, str], markers: ReplacementMarkers, members: Iterable[int] = ()
 ) -> dict[str, str]:
-    """Build the parameter change that replaces the members with the given numbers, or all if no number is given.
+    """Build a new value for the stack parameter ``AutomaticReplacement``, which triggers a replacement.
+
+    Return a mapping from the parameter's name to the value. ``members`` contains the numbers of the members to
+    replace, or is empty to replace all members.
 
     ``parameters`` and ``markers`` are the stack's current values. Both are needed because the markers have the
     higher sequence number after a rollback, or after a deployment with old parameters.
@@ -95,10 +100,11 @@ def build_replacement_parameter(
 def compute_initial_markers(
     parameters: tuple[str, ...], automatic: AutomaticReplacement, existing: Mapping[int, str]
 ) -> ReplacementMarkers:
-    """Compute the markers for a stack that has none stored yet, such that no member is replaced.
+    """Compute the members' blue/green replacement markers for a stack that has not stored any yet.
 
-    ``existing`` maps the number of each existing member to its marker. The other members get the markers that
-    releases before 0.5 derived from the parameters.
+    ``existing`` maps the number of each existing member to its marker. These members keep their markers, so that
+    none of them is replaced. The other members get the markers that releases before 0.5 derived from the
+    parameters.
     """
     current = tuple(
         existing.get(number, "blue" if len({*values.split()}) == 1 else "green")
@@ -108,7 +114,7 @@ def compute_initial_markers(
 
 
 def roll_back_markers(latest: ReplacementMarkers, previous: ReplacementMarkers) -> ReplacementMarkers:
-    """Return the markers from before an update that is being rolled back.
+    """Return the members' blue/green replacement markers from before a stack update that is rolled back.
 
     The highest sequence number is kept, so that the update's automatic replacement is not treated as new again.
     """
@@ -120,13 +126,19 @@ def roll_back_markers(latest: ReplacementMarkers, previous: ReplacementMarkers) 
 
 
 def format_replace_one_output(parameters: tuple[str, ...], size: int) -> str:
-    """Format the output ``ReplaceOne``, which lists the parameter value that replaces each single member."""
+    """Format the stack output ``ReplaceOne``, such as ``Replace1=green Replace2=green``.
+
+    Each entry is the parameter assignment with which a user can replace one member.
+    """
     flipped = (OPPOSITE_MARKER[values.split()[1]] for values in parameters[:size])
     return " ".join(f"Replace{number}={marker}" for number, marker in enumerate(flipped, 1))
 
 
 def format_replace_all_output(parameters: tuple[str, ...], size: int) -> str:
-    """Format the output ``ReplaceAll``, which is the parameter value that replaces all members."""
+    """Format the stack output ``ReplaceAll``, such as ``Members=green``.
+
+    The output is the parameter assignment with which a user can replace all members.
+    """
     flipped = [OPPOSITE_MARKER[values.split()[0]] for values in parameters]
     return "Members=" + (flipped[0] if len({*flipped[:size]}) == 1 else ",".join(flipped))
 
@@ -159,12 +171,13 @@ class HealingState:
     if there is no maximum."""
 
 
-def track_outages(
+def compute_current_outages(
     now: float, view: ClusterView, members: Iterable[DesiredMember], previous: Outages
 ) -> Outages:
-    """Return the current outages: keep the ongoing ones, add new ones, and drop those of recovered members.
+    """Return an outage record for each member that is unhealthy now.
 
-    The previous outages are returned unchanged while it is impossible to tell which members are down.
+    An ongoing outage keeps its record from ``previous``, unless that observation is too old. ``previous`` is
+    returned unchanged while it is impossible to tell which members are down.
     """
     if _wait_if_health_uncertain(view):
         return previous
@@ -186,9 +199,9 @@ def track_outages(
 
 
 def plan_healing(healing: HealingState, replace_after_seconds: float) -> Plan:
-    """Plan the next steps to heal the cluster.
+    """Plan to restart or replace the instances of unhealthy members.
 
-    The plan is empty if all members are healthy, and AWS has not scheduled any instance to be stopped.
+    An instance that AWS has scheduled to be stopped is also replaced. The plan is empty if no member is affected.
     ``replace_after_seconds`` is how long a member must be down before it is replaced.
     """
     goal = "heal the cluster"
@@ -274,7 +287,11 @@ def _wait_if_health_uncertain(view: ClusterView) -> Wait | None:
 
 
 def _plan_instance_restart(healing: HealingState, desired: DesiredMember) -> Step | None:
-    """Return the step that starts or reboots a dead member's instance. This is attempted once for each outage."""
+    """Return the step that starts or reboots the instance of an unhealthy member.
+
+    Return None during the grace period, after one attempt in the same outage, or if the instance is neither stopped
+    nor running.
+    """
     outage, state = healing.outages[desired.instance], healing.instances[desired.instance].state
     if outage.restart_attempted or healing.now - outage.started_at < HEALING_GRACE_SECONDS:
         return None
@@ -289,14 +306,17 @@ def _plan_member_replacement(
     """Return the step that replaces the member, or a wait step that explains why it cannot be replaced yet."""
     return (
         _wait_if_replacement_unsafe(healing.view, desired)
-        or _wait_for_member_to_return(healing, desired, replace_after_seconds)
+        or _wait_if_outage_too_short(healing, desired, replace_after_seconds)
         or _wait_if_stack_not_ready(healing, desired)
         or ReplaceMember(desired)
     )
 
 
 def _wait_if_replacement_unsafe(view: ClusterView, desired: DesiredMember) -> Wait | None:
-    """Return a wait step unless this member is the cluster's only problem. Members are replaced one at a time."""
+    """Return a ``Wait`` step if another voter is unhealthy, an alarm is active, or a learner exists.
+
+    Members are replaced one at a time, so ``desired`` must be the only member with a problem.
+    """
     affected_member, name = view.find_member_by_url(desired.identity.peer_url), desired.name
     if other_unhealthy := [
         member for member in view.voters if member != affected_member and not member.health.serving
@@ -308,13 +328,13 @@ def _wait_if_replacement_unsafe(view: ClusterView, desired: DesiredMember) -> Wa
     return Wait("cluster", blocked.reason) if blocked else None
 
 
-def _wait_for_member_to_return(
+def _wait_if_outage_too_short(
     healing: HealingState, desired: DesiredMember, replace_after_seconds: float
 ) -> Wait | None:
-    """Return a wait step that gives the member time to recover.
+    """Return a ``Wait`` step if the member has been unhealthy for less than ``replace_after_seconds``.
 
-    There is no wait if its instance has been terminated, or if the member is replaced only because AWS will stop
-    its instance.
+    Return None if the member's instance has been terminated. Also return None for a healthy member, which is
+    replaced because AWS will stop its instance.
     """
     outage = healing.outages.get(desired.instance)
     if (
@@ -386,7 +406,7 @@ def is_newer_image(image: str, other_image: str, creation_times: Mapping[str, fl
 
 
 def has_refresh_failed(state: RefreshState) -> bool:
-    """Return whether the last refresh has ended without replacing all members that are outdated."""
+    """Return whether the last automatic replacement of all members has ended and left outdated members."""
     return (
         state.now - state.last_refresh.started_at > _UPDATE_START_TIMEOUT_SECONDS
         and _has_unreplaced_members(state)
@@ -394,7 +414,10 @@ def has_refresh_failed(state: RefreshState) -> bool:
 
 
 def build_refresh_record(state: RefreshState) -> RefreshRecord:
-    """Build the record of a refresh, which must be stored before the members are replaced."""
+    """Build the record of a new attempt to replace all members automatically.
+
+    The caller must store the record before it starts the stack update.
+    """
     failed_images = (
         (*state.last_refresh.failed_images, state.last_refresh.image)
         if _has_unreplaced_members(state)
@@ -431,21 +454,25 @@ def plan_refresh(state: RefreshState, days: int, hour: str) -> Plan:
         return Plan(goal)
     wait_step = (
         _wait_if_operator_needed(state)
-        or _wait_for_refresh_window(state, reason, hour)
+        or _wait_if_outside_refresh_window(state, reason, hour)
         or _wait_if_refresh_unsafe(state)
     )
     return Plan(goal, (wait_step or ReplaceAllMembers(state.newest_image),))
 
 
 def _has_older_patch_release(managed: ManagedMember, release: str) -> bool:
-    """Return whether the member was created with an earlier patch release of the same minor version."""
+    """Return whether the member was launched with an earlier etcd patch release than ``release``.
+
+    The result is false if the minor versions differ.
+    """
     return bool(releases.find_newer_patch_release(managed.launch_settings.get("EtcdVersion", ""), [release]))
 
 
 def _has_unreplaced_members(state: RefreshState) -> bool:
-    """Return whether outdated members remain that the last refresh was supposed to replace.
+    """Return whether the last automatic replacement of all members has left any outdated member in place.
 
-    This is also true if the refresh has been recorded, but its stack update has not started yet.
+    The result is false while a stack operation is in progress. It is true if the replacement has been recorded, but
+    its stack update has not started yet.
     """
     remaining = [
         managed for managed in state.managed_members if managed.instance in state.last_refresh.instances
@@ -478,7 +505,11 @@ def _has_outdated_image(state: RefreshState, managed: ManagedMember, days: int) 
 
 
 def _wait_if_operator_needed(state: RefreshState) -> Wait | None:
-    """Return a wait step if an operator must act before the stack can refresh its members."""
+    """Return a ``Wait`` step if an operator must act before all members can be replaced automatically.
+
+    This is the case if the stack cannot update itself, if the newest image has been tried before, or if new members
+    would get a different minor version of etcd.
+    """
     if not wait_if_stack_busy(state.stack) and (
         reason := find_self_update_problem(state.stack, REFRESH_PARAMETER)
     ):
@@ -513,7 +544,8 @@ def _wait_if_minor_upgrade(state: RefreshState) -> Wait | None:
     return Wait("upgrade", reason)
 
 
-def _wait_for_refresh_window(state: RefreshState, reason: str, hour: str) -> Wait | None:
+def _wait_if_outside_refresh_window(state: RefreshState, reason: str, hour: str) -> Wait | None:
+    """Return a ``Wait`` step unless it is ``hour``, the hour of the week for replacing outdated members."""
     if is_in_refresh_window(state.now, hour):
         return None
     return Wait("hour", f"{reason}: {ALL_MEMBERS_TEXT} are replaced on {hour} UTC")

@@ -105,7 +105,7 @@ class DesiredState:
 
     @property
     def addresses(self) -> frozenset[str]:
-        """Return the addresses of the stack's members. All other members are managed outside this stack."""
+        """Return the IP addresses of all members of this stack, including the members that must leave."""
         return frozenset(entry.identity.address for entry in (*self.members, *self.managed_members))
 
     @property
@@ -133,7 +133,9 @@ class ObservedState:
 
 
 def plan_reconciliation(target: DesiredState, observed: ObservedState, progress: Progress) -> Plan:
-    """Plan the steps to the desired members: wait for the new instances, add them, then remove the old members.
+    """Plan the next steps that make the cluster's members match the desired members.
+
+    The plan waits for the new instances, adds their members, and then removes the old members.
 
     The cluster is not changed until all new instances are ready, and no member leaves until all new members have
     joined. CloudFormation deletes instances only after this event. If a step fails, the update is therefore rolled
@@ -145,26 +147,29 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
     ]
     if view is None:
         steps = (
-            _refuse_failed_instances(observed, new_members, ())
-            or _wait_for_instances(target, observed, new_members)
+            _refuse_if_new_instance_failed(observed, new_members, ())
+            or _wait_if_new_instances_not_ready(target, observed, new_members)
             or _plan_bootstrap(target, observed, progress)
         )
     else:
         steps = (
-            _plan_conflict_resolution(target, view)
+            _plan_removal_or_refusal_for_duplicate_member(target, view)
             # Disarm NOSPACE after all members with a full database have left, and also before the first member
             # joins, because a restored snapshot may contain the alarm.
             or plan_disarm_alarm(view, target.quotas, disarmed=progress.disarmed)
             or (new_members and _find_join_blocker(target, view))
-            or _refuse_failed_instances(
+            or _refuse_if_new_instance_failed(
                 observed, new_members, [member.health.version for member in view.voters]
             )
             or _plan_early_join_commands(target, view, observed, progress, new_members)
-            or _wait_for_instances(target, observed, new_members)
+            or _wait_if_new_instances_not_ready(target, observed, new_members)
             or _plan_join(target, view, observed, progress, new_members)
             or plan_instance_protection(target, progress)
             or _plan_stabilization(target, view, progress)
-            or (*_plan_removals(target, view, progress), *_plan_unprotect_removed(target, view, progress))
+            or (
+                *_plan_voter_removals(target, view, progress),
+                *_plan_unprotect_removed_instances(target, view, progress),
+            )
         )
         if steps and isinstance(steps[0], RemoveMember) and (blocked := wait_if_no_quorum(view)):
             steps = (blocked,)  # etcd would not respond, and a rollback would wait for it.
@@ -189,11 +194,14 @@ def _is_departing(target: DesiredState, member: Member) -> bool:
     )
 
 
-def _plan_conflict_resolution(target: DesiredState, view: ClusterView) -> tuple[Step, ...]:
-    """Handle an existing member that already has the address or the name of a desired member.
+def _plan_removal_or_refusal_for_duplicate_member(
+    target: DesiredState, view: ClusterView
+) -> tuple[Step, ...]:
+    """Return a step for an existing member that already has the address or the name of a desired member.
 
-    The change is refused if this stack does not manage that member. If the member belongs to an earlier instance of
-    this stack with the same address, it is removed.
+    The step is ``Refuse`` if this stack does not manage the existing member. The step is ``RemoveMember`` if the
+    member belongs to an earlier instance of this stack with the same address. The result is empty if there is no
+    such member.
     """
     for member in view.members:
         desired = _find_desired_member(target.members, member)
@@ -210,7 +218,7 @@ def _plan_conflict_resolution(target: DesiredState, view: ClusterView) -> tuple[
 
 
 def _find_join_blocker(target: DesiredState, view: ClusterView) -> tuple[Step, ...]:
-    """Return the step that blocks all joins because of the cluster's state, regardless of the new instances.
+    """Return a ``Wait`` or ``Refuse`` step if the cluster cannot accept new members now, or an empty tuple.
 
     A dead member that is about to leave does not block joins. A full database does not block them either, because a
     restored snapshot can contain the NOSPACE alarm, and because a rollback must bring members back. The
@@ -227,10 +235,13 @@ def _find_join_blocker(target: DesiredState, view: ClusterView) -> tuple[Step, .
     return (blocker,) if blocker else ()
 
 
-def _refuse_failed_instances(
+def _refuse_if_new_instance_failed(
     observed: ObservedState, new_members: Sequence[DesiredMember], voter_versions: Sequence[str]
 ) -> tuple[Step, ...]:
-    """Return a refusal if a new instance has failed or has an incompatible etcd, before the cluster is changed."""
+    """Return a ``Refuse`` step if a new instance has failed, or if its etcd is incompatible with the cluster.
+
+    Otherwise, return an empty tuple.
+    """
     statuses = [(desired.name, observed.get_instance_status(desired)) for desired in new_members]
     names_by_message: dict[str, list[str]] = {}
     for name, status in statuses:
@@ -242,18 +253,18 @@ def _refuse_failed_instances(
     ]
     remedies = ["correct BaseUserData, the image, EtcdVersion or EtcdRelease"] if names_by_message else []
     for name, status in statuses:
-        if error := releases.find_version_conflict(status.version, voter_versions) or v2_api.diagnose_crash(
-            status.last_message
-        ):
+        if error := releases.find_version_conflict(
+            status.version, voter_versions
+        ) or v2_api.find_v2_crash_error(status.last_message):
             problems.append(f"{name} cannot join: {error.problem.text}")
             remedies.append(error.problem.remedy)
     return (Refuse("; ".join(problems), "; ".join(dict.fromkeys(remedies))),) if problems else ()
 
 
-def _wait_for_instances(
+def _wait_if_new_instances_not_ready(
     target: DesiredState, observed: ObservedState, new_members: Sequence[DesiredMember]
 ) -> tuple[Step, ...]:
-    """Return a wait step until all new instances are ready."""
+    """Return a ``Wait`` step if any new instance is not ready to join, or otherwise an empty tuple."""
     statuses = [(desired.name, observed.get_instance_status(desired)) for desired in new_members]
     reasons = [f"{name} {status.not_ready_reason}" for name, status in statuses if status.state != READY]
     remedy = "increase TimeoutSeconds. A program of BaseUserData that keeps running must be a systemd unit"
@@ -289,7 +300,11 @@ def _plan_early_join_commands(
 
 
 def _plan_bootstrap(target: DesiredState, observed: ObservedState, progress: Progress) -> tuple[Step, ...]:
-    """Plan the bootstrap of a new cluster by the first desired member. Its instance refuses if it already has data."""
+    """Plan the next step to start a new cluster on the first desired member.
+
+    The step sends the start command, or waits for etcd if the command has been sent. The step is ``Refuse`` if the
+    instance could not restore its snapshot. An instance that already has data rejects the command.
+    """
     first = target.members[0]
     command = JoinCommand(first, f"{first.identity.name}={first.identity.peer_url}", "new")
     if command in progress.accepted_commands:
@@ -338,10 +353,13 @@ def _plan_add_learner(
     progress: Progress,
     new_members: Sequence[DesiredMember],
 ) -> tuple[Step, ...]:
-    """Plan the join command for the next instance, and add it as a learner once it has reached the other members.
+    """Plan the steps that add the first of ``new_members`` to the cluster as a learner.
 
-    To save time, the following instance receives its command while this instance's etcd contacts the members, and
-    EC2 protection is enabled while this instance's etcd receives the data.
+    The instance receives its join command first. The learner is added once its etcd has reached the other members.
+    The plan refuses the change if the learner has failed to start ``MAX_JOIN_ATTEMPTS`` times.
+
+    To save time, the following instance receives its command while this instance's etcd contacts the members. For
+    the same reason, EC2 protection is enabled while this instance's etcd receives the data.
     """
     desired = new_members[0]
     name, status = desired.name, observed.get_instance_status(desired)
@@ -360,7 +378,9 @@ def _plan_add_learner(
     unsent_commands = [
         later_command for later_command in later_commands if later_command not in progress.accepted_commands
     ]
-    protection = (ProtectInstance(desired.instance),) if _needs_protection(target, progress, desired) else ()
+    protection = (
+        (ProtectInstance(desired.instance),) if _needs_instance_protection(target, progress, desired) else ()
+    )
     add_steps = (AddLearner(desired.identity), StartEtcd(desired), *protection)
     if command not in progress.accepted_commands:
         return (command, *unsent_commands, *add_steps)
@@ -392,18 +412,22 @@ def _plan_promotion(
     desired = _find_desired_member(target.members, learner)
     assert desired  # noqa: S101 - for mypy
     status = observed.get_instance_status(desired)
-    protection = (ProtectInstance(desired.instance),) if _needs_protection(target, progress, desired) else ()
-    if pending_step := _plan_learner_catch_up(learner, desired, status, progress):
+    protection = (
+        (ProtectInstance(desired.instance),) if _needs_instance_protection(target, progress, desired) else ()
+    )
+    if pending_step := _plan_step_for_unready_learner(learner, desired, status, progress):
         has_joined = isinstance(pending_step, Wait) and pending_step.cause in {"data", "not serving"}
         return (*protection, pending_step) if has_joined else (pending_step,)
-    return (*protection, _wait_for_v2_probation(view, learner, progress) or Promote(learner))
+    return (*protection, _wait_if_v2_request_may_crash_learner(view, learner, progress) or Promote(learner))
 
 
-def _wait_for_v2_probation(view: ClusterView, learner: Member, progress: Progress) -> Wait | None:
-    """Return a wait step until a learner that lacks the v2 API has stayed healthy for the probation period.
+def _wait_if_v2_request_may_crash_learner(
+    view: ClusterView, learner: Member, progress: Progress
+) -> Wait | None:
+    """Return a ``Wait`` step that briefly delays the promotion of an etcd 3.6 learner in an older cluster.
 
-    A v2 request can crash the etcd of a learner that has already responded, and etcd would still allow its
-    promotion.
+    etcd 3.6 has no v2 API. A v2 request from the older members can crash a learner that has already responded, and
+    etcd would still allow its promotion. The learner must therefore stay healthy for ``v2_api.PROBATION_SECONDS``.
     """
     cause = f"probation {learner.id}"
     passed = progress.waited_for == cause and progress.waited >= v2_api.PROBATION_SECONDS
@@ -412,13 +436,17 @@ def _wait_for_v2_probation(view: ClusterView, learner: Member, progress: Progres
     return Wait(cause, f"{learner.label} must be healthy before it votes")
 
 
-def _plan_learner_catch_up(
+def _plan_step_for_unready_learner(
     learner: Member, desired: DesiredMember, status: InstanceStatus, progress: Progress
 ) -> Step | None:
-    """Return the next step until the learner is healthy, or None once it is."""
+    """Return the next step for a learner that is not ready for promotion, or None if the learner is ready.
+
+    The step usually starts the learner's etcd or waits for it. If that etcd crashes or does not start, the step
+    removes the learner or refuses the change.
+    """
     name = desired.name
-    if not learner.health.serving and v2_api.diagnose_crash(status.last_message):
-        return RemoveMember(learner)  # ``_refuse_failed_instances`` then refuses the change.
+    if not learner.health.serving and v2_api.find_v2_crash_error(status.last_message):
+        return RemoveMember(learner)  # The next plan then refuses the change.
     if status.exit_count >= MAX_ETCD_EXITS:
         return Refuse(
             f"{name} has joined, but its etcd stopped {status.exit_count} times: {status.last_message}",
@@ -500,17 +528,21 @@ def _build_initial_cluster(target: DesiredState, view: ClusterView, new_member: 
     return ",".join(f"{name}={url}" for name, url in (*other_entries, *desired_entries))
 
 
-def _needs_protection(target: DesiredState, progress: Progress, desired: DesiredMember) -> bool:
+def _needs_instance_protection(target: DesiredState, progress: Progress, desired: DesiredMember) -> bool:
+    """Return whether EC2's stop and termination protection still has to be enabled for a member's instance."""
     return target.protect and desired.instance not in target.protected | progress.protected
 
 
 def plan_instance_protection(target: DesiredState, progress: Progress) -> tuple[Step, ...]:
-    """Plan the steps that protect all instances of the desired members, or none, once all these members vote."""
+    """Plan to enable or disable EC2's stop and termination protection for the desired members' instances.
+
+    ``target.protect`` selects the setting. Call this function only after all desired members have become voters.
+    """
     if target.protect:
         return tuple(
             ProtectInstance(desired.instance)
             for desired in target.members
-            if _needs_protection(target, progress, desired)
+            if _needs_instance_protection(target, progress, desired)
         )
     protected = (target.protected | progress.protected) - progress.unprotected
     return tuple(
@@ -527,7 +559,7 @@ def _plan_stabilization(target: DesiredState, view: ClusterView, progress: Progr
     has_departing_voters = any(_is_departing(target, member) for member in view.voters)
     if not progress.joined and not (progress.left and has_departing_voters):
         return ()
-    if blocked := wait_if_no_quorum(view) or _wait_for_staying_members(
+    if blocked := wait_if_no_quorum(view) or _wait_if_staying_member_unhealthy(
         target, [member for member in view.voters if not _is_departing(target, member)]
     ):
         return (blocked,)
@@ -537,7 +569,7 @@ def _plan_stabilization(target: DesiredState, view: ClusterView, progress: Progr
     return () if settled else (WaitUntilStable(target.stabilization_seconds),)
 
 
-def _wait_for_staying_members(target: DesiredState, staying: Sequence[Member]) -> Wait | None:
+def _wait_if_staying_member_unhealthy(target: DesiredState, staying: Sequence[Member]) -> Wait | None:
     """Return a wait step if any of the members that stay is unhealthy.
 
     A rollback does not wait, because an unhealthy member may be the cause of the rollback.
@@ -545,11 +577,13 @@ def _wait_for_staying_members(target: DesiredState, staying: Sequence[Member]) -
     return None if target.rollback else wait_if_unhealthy(staying, target.addresses)
 
 
-def _plan_removals(target: DesiredState, view: ClusterView, progress: Progress) -> tuple[Step, ...]:
-    """Plan a snapshot, a leadership transfer to a member that stays, and the removals, with dead members first.
+def _plan_voter_removals(target: DesiredState, view: ClusterView, progress: Progress) -> tuple[Step, ...]:
+    """Plan to remove the voters that are no longer desired, starting with the unhealthy ones.
 
-    All removals are checked before the first one starts. After each removal, the healthy voters must still be a
-    quorum.
+    Before the first removal, the plan takes a snapshot, and transfers the leadership to a member that stays.
+
+    All removals are checked in advance. The plan waits if the healthy voters would not be a quorum after each
+    removal. It refuses to remove the last voter.
     """
     departing = sorted(
         (member for member in view.voters if _is_departing(target, member)),
@@ -568,7 +602,7 @@ def _plan_removals(target: DesiredState, view: ClusterView, progress: Progress) 
     if (
         blocked := wait_if_no_quorum(view)
         or refuse_if_corrupt(view)
-        or _wait_for_staying_members(target, staying)
+        or _wait_if_staying_member_unhealthy(target, staying)
         or _wait_if_removals_break_quorum(view.voters, departing)
     ):
         return (blocked,)
@@ -600,10 +634,13 @@ def _wait_if_removals_break_quorum(voters: Sequence[Member], departing: Sequence
     return None
 
 
-def _plan_unprotect_removed(target: DesiredState, view: ClusterView, progress: Progress) -> tuple[Step, ...]:
-    """Plan to unprotect the instances of removed members, so that CloudFormation can terminate them.
+def _plan_unprotect_removed_instances(
+    target: DesiredState, view: ClusterView, progress: Progress
+) -> tuple[Step, ...]:
+    """Plan to disable EC2's stop and termination protection for the instances of removed members.
 
-    Without a quorum, the member list may be stale, so no member counts as removed.
+    CloudFormation cannot terminate a protected instance. Without a quorum, the member list may be stale, so no
+    member counts as removed.
 
     The stored state may be missing a protection if a function ended before recording it. If protection is enabled,
     the instances of all removed members are therefore unprotected, whatever the stored state says.
@@ -630,7 +667,10 @@ def _plan_unprotect_removed(target: DesiredState, view: ClusterView, progress: P
 
 
 def plan_final_snapshot(view: ClusterView, progress: Progress) -> Plan:
-    """Plan the snapshot before the whole cluster is deleted. The plan waits for an election without a timeout."""
+    """Plan the snapshot that is taken before the whole cluster is deleted.
+
+    Without a quorum, the plan waits. The wait has no timeout if enough voters are reachable to elect a leader.
+    """
     goal = "take the last snapshot"
     if progress.snapshot_taken:
         return Plan(goal)

@@ -129,7 +129,7 @@ DISARM_QUOTA_FRACTION = 0.9
 
 
 def has_quota_headroom(size: int, quota: float) -> bool:
-    """Return whether a database of ``size`` bytes is well below its member's ``quota``."""
+    """Return whether a database of ``size`` bytes uses less than ``DISARM_QUOTA_FRACTION`` of ``quota``."""
     return size < DISARM_QUOTA_FRACTION * quota
 
 
@@ -198,7 +198,10 @@ def wait_if_unhealthy(voters: Sequence[Member], own_hosts: Collection[str] | Non
 
 
 def wait_if_learner_pending(view: ClusterView) -> Wait | None:
-    """Return a wait step if a learner was added outside this stack, because etcd allows only one learner."""
+    """Return a ``Wait`` step if the cluster has a learner, or otherwise None.
+
+    etcd allows only one learner at a time, so no other member can join until that learner is promoted or removed.
+    """
     if not view.learners:
         return None
     reason = (
@@ -254,10 +257,11 @@ def find_volume_size_error(volume_gib: int, quota: int) -> Refused | None:
 
 
 def find_volume_size_warning(volume_gib: int, image: ImageDescription) -> Problem | None:
-    """Return a warning if the image needs more than ``volume_gib``, so that new members get a larger volume.
+    """Return a warning if the AMI needs a larger root volume than ``volume_gib``, or otherwise None.
 
-    EC2 cannot launch the image on a smaller volume. This is not an error, because an error would block every
-    replacement, including automatic ones, as soon as a larger image is published.
+    EC2 cannot launch the image on a smaller volume, so new members get a volume of the image's size. This is not an
+    error, because an error would block every replacement, including automatic ones, as soon as a larger image is
+    published.
     """
     if image.size <= volume_gib:
         return None
@@ -280,9 +284,10 @@ def can_restart_voter(view: ClusterView) -> bool:
 
 
 def can_drain_member(view: ClusterView, member: Member) -> bool:
-    """Return whether a member's etcd can shut down safely in order to move its clients to other members.
+    """Return whether a member's etcd can be shut down safely to move its clients to other members.
 
-    The etcd restarts afterwards, unless the member is removed.
+    The member must be a follower, all voters must be healthy, and the other voters must form a quorum. The member's
+    etcd restarts afterwards, unless the member is removed.
     """
     is_follower = any(voter.id == member.id and voter != view.leader for voter in view.voters)
     return is_follower and can_restart_voter(view)
@@ -317,12 +322,12 @@ class RequestedChange:
 
 
 def preflight_check(view: ClusterView, change: RequestedChange, unresolved_names: Collection[str]) -> Plan:
-    """Check the cluster before any instance is created, and return a plan that contains only the blocker, if any.
+    """Check whether the cluster can accept a requested change, before any instance is created.
 
-    ``unresolved_names`` contains the host names from ``collect_dns_names`` that DNS cannot resolve.
+    Return an empty plan if the change can proceed. Otherwise, return a plan with one ``Wait`` or ``Refuse`` step.
 
-    The URLs of an existing cluster are checked only when a stack joins that cluster. A stack that has already
-    joined may stay.
+    ``unresolved_names`` contains the host names from ``collect_dns_names`` that DNS cannot resolve. The URLs of an
+    existing cluster are checked only when a stack joins that cluster. A stack that has already joined may stay.
     """
     external_voters = [member for member in view.voters if not member.hosts & change.managed_addresses]
     blocker = wait_if_no_quorum(view) or refuse_if_alarm(view, change.quota)
@@ -343,8 +348,10 @@ def preflight_check(view: ClusterView, change: RequestedChange, unresolved_names
     return Plan("look at the cluster before instances are made", (blocker,) if blocker else ())
 
 
-def find_pending_restore(failed_stacks: Iterable[Mapping[str, str]]) -> str:
-    """Return the snapshot that the last failed stack was supposed to restore, or an empty string if there was none.
+def find_restore_uri_of_failed_stack(failed_stacks: Iterable[Mapping[str, str]]) -> str:
+    """Return the snapshot URI in the parameter ``RestoreFrom`` of the newest failed stack that has one.
+
+    Return an empty string if no stack has set the parameter, or if its newest value is ``off``.
 
     ``failed_stacks`` contains the parameters of each failed stack, newest first. Stacks without ``RestoreFrom`` are
     skipped, because they were refused on account of an earlier stack.

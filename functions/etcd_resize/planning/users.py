@@ -46,7 +46,10 @@ class UserAccount:
 
 
 def build_account_queries(users: Sequence[str], roles: Sequence[str]) -> list[AuthCall]:
-    """Build the calls that read the given users and roles. Pass their responses to ``parse_accounts``."""
+    """Build the calls to etcd's Auth service that read the given users and roles.
+
+    Pass the responses to ``parse_accounts``.
+    """
     return [
         *(("UserGet", {"name": user}) for user in users),
         *(("RoleGet", {"role": role}) for role in roles),
@@ -56,7 +59,10 @@ def build_account_queries(users: Sequence[str], roles: Sequence[str]) -> list[Au
 def parse_accounts(
     users: Sequence[str], roles: Sequence[str], responses: Sequence[Mapping[str, Any]]
 ) -> list[UserAccount]:
-    """Build the user accounts from the responses to the calls of ``build_account_queries``."""
+    """Build a ``UserAccount`` for each user from etcd's ``UserGet`` and ``RoleGet`` responses.
+
+    The responses must be in the order of the calls from ``build_account_queries``.
+    """
     ranges = {
         role: tuple(map(_parse_key_range, response.get("perm", ())))
         for role, response in zip(roles, responses[len(users) :], strict=True)
@@ -102,12 +108,14 @@ def plan_add_user(
     roles: Collection[str],
     reserved_names: Collection[str],
 ) -> tuple[list[AuthCall], list[str]]:
-    """Return the calls that add a user, and the names of the other users that can read the new user's keys.
+    """Return the calls to etcd's Auth service that add a user with access to the keys under ``prefix``.
+
+    The second result lists the other users that can already read keys under that prefix.
 
     If ``prefix`` is None, the user gets the root role. ``roles`` contains the names of all existing roles.
     ``reserved_names`` contains the user names of the functions and the members.
 
-    Raises Refused if the name or the prefix cannot be used.
+    Raise Refused if the name or the prefix cannot be used.
     """
     if not USER_NAME_PATTERN.fullmatch(name):
         raise Refused(
@@ -125,11 +133,11 @@ def plan_add_user(
         return [add_call, ("UserGrantRole", {"user": name, "role": ROOT})], []
     if name in roles:
         raise Refused(f"etcd has a role {name}, which other users may have", "choose another name")
-    other_readers = _find_overlapping_users(prefix, existing)
+    other_readers = _validate_prefix_and_find_other_readers(prefix, existing)
     permission = {
         "permType": "READWRITE",
-        "key": _encode_key(prefix.encode()),
-        "rangeEnd": _encode_key(_compute_prefix_end(prefix.encode())),
+        "key": _encode_key_base64(prefix.encode()),
+        "rangeEnd": _encode_key_base64(_compute_prefix_end(prefix.encode())),
     }
     return [
         add_call,
@@ -139,10 +147,10 @@ def plan_add_user(
     ], other_readers
 
 
-def _find_overlapping_users(prefix: str, existing: Collection[UserAccount]) -> list[str]:
-    """Return the users that can already read keys under ``prefix``.
+def _validate_prefix_and_find_other_readers(prefix: str, existing: Collection[UserAccount]) -> list[str]:
+    """Validate a new user's key prefix, and return the existing users that can read keys under that prefix.
 
-    Raises Refused if the prefix is invalid, or if it contains a whole key range of another user.
+    Raise Refused if the prefix is invalid, or if it contains a whole key range of another user.
     """
     if not prefix:
         raise Refused("the prefix is empty, which would be all keys", "choose one like /service/orders/")
@@ -174,11 +182,14 @@ def _find_overlapping_users(prefix: str, existing: Collection[UserAccount]) -> l
 
 def encode_key_ranges(ranges: Iterable[tuple[bytes, bytes]]) -> list[tuple[str, str]]:
     """Encode key ranges in base64, as ``EtcdClient.first_keys`` expects them."""
-    return [(_encode_key(start), _encode_key(end)) for start, end in ranges]
+    return [(_encode_key_base64(start), _encode_key_base64(end)) for start, end in ranges]
 
 
-def find_unowned_ranges(existing: Collection[UserAccount]) -> list[tuple[str, str]]:
-    """Return the key ranges that only users with the root role can read, encoded for ``EtcdClient.first_keys``."""
+def find_root_only_key_ranges(existing: Collection[UserAccount]) -> list[tuple[str, str]]:
+    """Return the key ranges that only users with the root role can read, with their bounds in base64.
+
+    The keys under ``RESERVED_PREFIX`` are left out. Pass the result to ``EtcdClient.first_keys``.
+    """
     owned = [
         (RESERVED_PREFIX.encode(), _compute_prefix_end(RESERVED_PREFIX.encode())),
         *(key_range for account in existing for key_range in account.ranges),
@@ -186,13 +197,16 @@ def find_unowned_ranges(existing: Collection[UserAccount]) -> list[tuple[str, st
     ranges, gap_start = [], b"\0"
     for start, end in sorted([*owned, (END_OF_KEYSPACE, END_OF_KEYSPACE)]):
         if gap_start < start:
-            ranges.append((_encode_key(gap_start), _encode_key(start)))
+            ranges.append((_encode_key_base64(gap_start), _encode_key_base64(start)))
         gap_start = max(gap_start, end)
     return ranges
 
 
-def skip_key_prefix(key: str, end: str) -> tuple[str, tuple[str, str]]:
-    """Return the prefix of a base64-encoded key, and the remaining range from after that prefix up to ``end``.
+def get_prefix_and_remaining_range(key: str, end: str) -> tuple[str, tuple[str, str]]:
+    """Return the two-level prefix of an etcd key, and the key range from after that prefix up to ``end``.
+
+    A caller can thus list all prefixes by reading only one key of each. ``key``, ``end`` and the returned range are
+    in base64. The prefix is plain text, such as ``/service/orders/``.
 
     If the key has fewer than two levels, the whole key takes the place of the prefix.
     """
@@ -202,19 +216,19 @@ def skip_key_prefix(key: str, end: str) -> tuple[str, tuple[str, str]]:
     skipped, next_key = (
         (prefix, _compute_prefix_end(prefix)) if has_two_levels else (decoded_key, decoded_key + b"\0")
     )
-    return skipped.decode(errors="replace"), (_encode_key(next_key), end)
+    return skipped.decode(errors="replace"), (_encode_key_base64(next_key), end)
 
 
-def _encode_key(key: bytes) -> str:
+def _encode_key_base64(key: bytes) -> str:
     return b64encode(key).decode()
 
 
 def plan_remove_user(
     name: str, existing: Collection[UserAccount], roles: Collection[str], reserved_names: Collection[str]
 ) -> list[AuthCall]:
-    """Return the calls that remove a user, and also its role unless another user has that role.
+    """Return the calls to etcd's Auth service that remove a user and the role of the same name.
 
-    Raises Refused if the user does not exist, or if its name is reserved.
+    The role is kept if another user has it. Raise Refused if the user does not exist, or if its name is reserved.
     """
     if name in reserved_names:
         raise Refused(f"the cluster itself uses the user {name}, so it cannot be removed", "name another one")
@@ -226,7 +240,10 @@ def plan_remove_user(
 
 
 def plan_ensure_root_user(name: str, password: str, existing: Collection[UserAccount]) -> list[AuthCall]:
-    """Return the calls that ensure that a user exists and has the root role. An existing user keeps its password."""
+    """Return the calls to etcd's Auth service that create a missing user and grant it the root role.
+
+    An existing user keeps its password. The result is empty if the user already has the root role.
+    """
     account = next((account for account in existing if account.name == name), None)
     calls: list[AuthCall] = [] if account else [("UserAdd", {"name": name, "password": password})]
     if not account or ROOT not in account.roles:
@@ -286,8 +303,11 @@ def build_usage_rows(
     return sorted(table, key=lambda row: row[3], reverse=True)
 
 
-def select_snapshots_to_compare(uris: Iterable[str]) -> list[tuple[datetime, str]]:
-    """Return the time and URI of the newest snapshot, and of the baseline for measuring growth, if there is one.
+def select_snapshots_to_measure_growth(uris: Iterable[str]) -> list[tuple[datetime, str]]:
+    """Return the time and URI of the newest snapshot, followed by those of an older baseline snapshot.
+
+    The baseline is the newest snapshot that is at least ``GROWTH_PERIOD`` older, or otherwise the oldest snapshot.
+    The list is shorter if there are fewer than two snapshots.
 
     ``uris`` must be sorted oldest first. The snapshots after a final snapshot belong to a different cluster, and
     are not compared with those before it.
@@ -319,12 +339,12 @@ def get_reserved_user_names(cluster: str, user: str) -> set[str]:
     return {ROOT, CERTIFICATE_USER, RESCUE_USER, f"{cluster}-member", user}
 
 
-def find_login_error(admins: Collection[str], user: str, *, tls: bool) -> Refused | None:
-    """Return an error if the functions could not log in to a cluster restored from a snapshot, or otherwise None.
+def find_restored_cluster_login_error(admins: Collection[str], user: str, *, tls: bool) -> Refused | None:
+    """Return an error if the Lambda functions would lack etcd's root role after a restore, or else None.
 
     ``admins`` contains the snapshot's users with the root role, and is empty if authentication is disabled.
-    ``user`` is the value of the parameter EtcdUser. If it is empty, etcd identifies the functions by the common
-    name of their certificate.
+    ``user`` is the value of the parameter EtcdUser. If ``user`` is empty, etcd identifies the functions by the
+    common name of their certificate.
     """
     if not admins or (user or (CERTIFICATE_USER if tls else "")) in admins:
         return None

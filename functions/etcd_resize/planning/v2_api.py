@@ -50,7 +50,7 @@ def build_upgrade_error(v2_members: Sequence[str]) -> Refused:
 
 
 def build_v2_warning(v2_members: Sequence[str], version: str, user_config: bytes) -> str:
-    """Build a warning if new members of ``version`` would not serve the v2 API, although existing members do.
+    """Return a warning if existing members serve etcd's v2 API, but new members of ``version`` would not.
 
     ``user_config`` is the part of ``BaseUserData`` that configures etcd. The result is empty if v2 clients are not
     affected.
@@ -63,8 +63,8 @@ def build_v2_warning(v2_members: Sequence[str], version: str, user_config: bytes
     )
 
 
-def diagnose_crash(last_message: str) -> Refused | None:
-    """Return an error if the last log message of a new member's etcd shows a crash caused by v2 data, or else None."""
+def find_v2_crash_error(last_message: str) -> Refused | None:
+    """Return an error if etcd's last log message shows a crash that v2 data has caused, or otherwise None."""
     if "disallowed custom content in v2store" in last_message:
         return Refused(
             "the cluster has old keys of the v2 API",

@@ -16,8 +16,8 @@ DNS_TTL_SECONDS = 10
 """The TTL of every record. It is short, so that clients learn a new address long before the old member leaves."""
 
 
-def check_vpc_unchanged(current: str, requested: str) -> Problem | None:
-    """Return the reason to refuse an update that moves the stack to another VPC, or None if the VPC stays."""
+def find_vpc_change_problem(current: str, requested: str) -> Problem | None:
+    """Return a problem if a stack update requests a different VPC than the current one, or otherwise None."""
     if requested == current:
         return None
     return Problem(
@@ -30,11 +30,13 @@ def check_vpc_unchanged(current: str, requested: str) -> Problem | None:
 def build_dns_records(
     domain: str, name: str, address: str, marker: str, *, tls: bool
 ) -> list[dict[str, Any]]:
-    """Build a member's DNS records in the format of Route 53.
+    """Build a member's A and SRV records as Route 53 resource record sets.
 
-    While a member is being replaced, its name has records for both markers. AWS does not document whether two such
-    records may have the same value, so the weight of the SRV records depends on the marker to keep the values
-    distinct.
+    ``marker`` is ``blue`` or ``green``, and distinguishes a member from its replacement. During a replacement, the
+    member's name has records for both markers.
+
+    AWS does not document whether two such records may have the same value. The weight of the SRV records therefore
+    depends on the marker, which keeps the values distinct.
     """
     ssl_suffix, weight = "-ssl" if tls else "", 2 if marker == "green" else 1
     values = {
@@ -135,12 +137,13 @@ class DeleteEndpoint:
 EndpointStep: TypeAlias = CreateEndpoint | MoveRouteTables | TagEndpoint | UntagEndpoint | DeleteEndpoint
 
 
-def plan_acquire_endpoint(
+def plan_acquire_s3_endpoint(
     endpoints: Sequence[GatewayEndpoint], tables: frozenset[str], stack: str
 ) -> EndpointStep | None:
-    """Return the next step to give every route table an endpoint that exists for as long as ``stack`` does.
+    """Return the next step to connect all given route tables to an S3 gateway endpoint, or None when done.
 
-    Return None when nothing is left to do.
+    The stacks in a VPC share the endpoint. ``stack`` tags the endpoint, so that no other stack deletes it while
+    ``stack`` exists.
     """
     managed = [endpoint for endpoint in endpoints if ROUTE_TABLES_TAG in endpoint.tags]
     stack_tag = {STACK_TAG_PREFIX + parse_stack_name(stack): stack}
@@ -177,13 +180,15 @@ def plan_acquire_endpoint(
     return None
 
 
-def plan_release_endpoint(
+def plan_release_s3_endpoint(
     endpoints: Sequence[GatewayEndpoint], stack: str, *, needed: bool
 ) -> EndpointStep | None:
-    """Return the next step to release the endpoint of ``stack``, and to delete it if it is no longer used.
+    """Return the next step to end a stack's use of the shared S3 gateway endpoint, or None when done.
+
+    The steps remove the stack's tag, or delete the endpoint if nothing else uses it.
 
     ``needed`` tells whether the VPC still has members. They may belong to a stack that has not tagged the endpoint,
-    or to this stack if an update is being rolled back. Return None when nothing is left to do.
+    or to this stack if an update is being rolled back.
     """
     stack_tag = STACK_TAG_PREFIX + parse_stack_name(stack)
     used_endpoint = next((endpoint for endpoint in endpoints if stack_tag in endpoint.tags), None)
@@ -220,20 +225,24 @@ def _plan_endpoint_deletion(endpoint: GatewayEndpoint) -> EndpointStep:
 
 
 def _is_resource_of_stack(endpoint: GatewayEndpoint, stack: str) -> bool:
-    return _is_from_template(endpoint) and endpoint.tags.get("aws:cloudformation:stack-id") == stack
+    """Return whether CloudFormation created the endpoint as the resource ``S3Endpoint`` of ``stack``."""
+    return (
+        _was_created_by_cloudformation(endpoint) and endpoint.tags.get("aws:cloudformation:stack-id") == stack
+    )
 
 
 def _is_left_by_earlier_stack(endpoint: GatewayEndpoint, stack: str) -> bool:
     """Return whether an earlier stack of the same name left the endpoint behind, as release 0.4 did."""
     name = endpoint.tags.get("aws:cloudformation:stack-name")
     return (
-        _is_from_template(endpoint)
+        _was_created_by_cloudformation(endpoint)
         and name == parse_stack_name(stack)
         and not _is_resource_of_stack(endpoint, stack)
     )
 
 
-def _is_from_template(endpoint: GatewayEndpoint) -> bool:
+def _was_created_by_cloudformation(endpoint: GatewayEndpoint) -> bool:
+    """Return whether the endpoint was created as the template resource ``S3Endpoint`` of any stack."""
     return endpoint.tags.get("aws:cloudformation:logical-id") == "S3Endpoint"
 
 

@@ -39,11 +39,14 @@ class MemberDataClient:
     """The deadline in monotonic seconds."""
 
     def read_revision(self, member: DesiredMember) -> int:
-        """Return the revision in the member's database, or 0 without readable data. etcd may be running or stopped."""
+        """Return the etcd revision in the member's database file, or 0 if the member has no readable data.
+
+        etcd may be running or stopped.
+        """
         return self._request_upload(member, uuid4().hex, []).revision
 
     def upload_database(self, member: DesiredMember) -> list[str]:
-        """Have the instance upload its database as a snapshot, and return the URIs of the parts.
+        """Make the member's instance upload its etcd database to S3, and return the URIs of the uploaded parts.
 
         etcd must not write to the database during the upload.
         """
@@ -56,11 +59,18 @@ class MemberDataClient:
         return [uri for uri, _ in parts[: upload.parts]]
 
     def resume_etcd(self, member: DesiredMember) -> None:
-        """Restart the etcd of a member that a command has stopped. For any other member, nothing happens."""
+        """Tell the member's instance to start etcd again after a recovery has stopped it.
+
+        The command has no effect on a member that was not stopped in that way.
+        """
         self._send_command_with_retries(member, build_resume_command(self._get_command_pem(member)))
 
     def _request_upload(self, member: DesiredMember, name: str, urls: list[str]) -> UploadResult:
-        """Send the upload command, and wait until the instance reports its result under ``name``."""
+        """Tell the member's instance to upload its database to the presigned ``urls``, and wait for the result.
+
+        ``name`` identifies the upload in the instance's status. Without URLs, the instance only reports its
+        revision.
+        """
         self._send_command_with_retries(
             member, build_upload_command(name, UPLOAD_PART_BYTES, urls, self._get_command_pem(member))
         )
@@ -78,24 +88,24 @@ class MemberDataClient:
             return Plan(goal, () if upload.name == name else (wait,))
 
         loop = ControlLoop({}, self.stack.services.clock, self.deadline)
-        return loop.run(lambda: self._get_status(member).upload, plan_wait) or UploadResult()
+        return loop.run(lambda: self._get_instance_status(member).upload, plan_wait) or UploadResult()
 
-    def _get_status(self, member: DesiredMember) -> InstanceStatus:
+    def _get_instance_status(self, member: DesiredMember) -> InstanceStatus:
         return self.stack.services.proxy.get_instance_statuses([member.identity])[member.identity]
 
     def _get_command_pem(self, member: DesiredMember) -> str:
-        """Return the certificate and the CRL that authenticate a command, or an empty string without TLS.
+        """Return the certificate and the CRL that authenticate a command to the member's instance, in PEM.
 
-        The instance's current certificate is reused, because a new one would have to be recorded in the stored
-        state.
+        The result is empty without TLS. The instance's current certificate is reused, because a new one would have
+        to be recorded in the stored state. Raises Refused if the instance does not belong to this stack.
         """
         if not self.stack.authority:
             return ""
         self.stack.services.instances.verify_member_instance(member, self.stack_id)
-        return self._get_status(member).certificate + self.stack.authority.build_crl()
+        return self._get_instance_status(member).certificate + self.stack.authority.build_crl()
 
     def _send_command_with_retries(self, member: DesiredMember, text: str) -> None:
-        """Send a command, and retry it for a while. That is safe, because these commands are idempotent."""
+        """Send an idempotent command to the member's instance, and retry it until a timeout expires."""
         proxy, clock = self.stack.services.proxy, self.stack.services.clock
         call_with_retries(
             lambda: proxy.send_command(member.identity, text), (Retryable,), HEALTH_TIMEOUT_SECONDS, 1, clock

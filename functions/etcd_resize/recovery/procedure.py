@@ -47,7 +47,7 @@ from etcd_resize.model.serialization import from_dict, json_keys, to_dict
 from etcd_resize.model.specs import UNREACHABLE, RestoreSnapshot
 from etcd_resize.planning.recovery import (
     SurvivingMembers,
-    find_old_release_error,
+    find_stop_unsupported_error,
     has_quorum_without_unreachable,
     plan_stop_members,
     sort_stopped_members_by_revision,
@@ -94,9 +94,9 @@ class RecoveryRequest:
 
 
 def handle_recovery_request(services: Services, event: Mapping[str, Any], budget: float) -> Reply:
-    """Preview or run the recovery that ``event`` requests, and return the reply. See ``RecoveryRequest``.
+    """Preview or run the cluster repair or snapshot restore that ``event`` requests, and return the reply.
 
-    The reply can have these keys:
+    ``RecoveryRequest`` describes the event. The reply can have these keys:
 
     - "Refused": why nothing was changed, or what went wrong
     - "Unfinished": why the recovery did not finish before Lambda's timeout. The same request resumes it
@@ -161,14 +161,14 @@ class _RecoveryProcedure:
             )
 
     def preview(self) -> Reply:
-        """Return what ``run`` would do, and raise the errors that can be detected in advance.
+        """Describe what the repair or restore would do, and raise the errors that can be detected in advance.
 
-        The reply says whether etcd's users are "replaced" by those of the snapshot, or "disabled" because the
-        snapshot predates authentication.
+        The cluster is not changed. For a restore, the reply also says what happens to etcd's users. They are
+        "replaced" by those of the snapshot, or "disabled" because the snapshot predates authentication.
         """
         state = self._initial_state
         try:
-            view, survivors = self._observe_and_check(state)
+            view, survivors = self._observe_and_check_recoverable(state)
         except _WorksElsewhere:
             if self._requested_snapshot:
                 raise
@@ -196,15 +196,17 @@ class _RecoveryProcedure:
             {"Revision": str(self._requested_snapshot.revision), "Users": users, "Outlook": preview}
         )
 
-    def _observe_and_check(self, state: State) -> tuple[ClusterView | None, SurvivingMembers]:
-        """Return the view of the cluster and the status of its instances.
+    def _observe_and_check_recoverable(self, state: State) -> tuple[ClusterView | None, SurvivingMembers]:
+        """Return the cluster's status and its instances' statuses, or raise Refused if a recovery is impossible.
 
-        Raises Refused if the members would have to be stopped, but cannot be.
+        A recovery is impossible if the members would have to be stopped, but come from a release that cannot stop
+        them. The cluster must also have no members outside this stack. A restore of a working cluster needs
+        administrative access to etcd.
         """
         view, survivors = self._read_own_cluster_view(state), self._read_instance_statuses(state)
         is_working = bool(view and view.has_quorum)
         if (self._requested_snapshot or not is_working) and (
-            obstacle := find_old_release_error(survivors.responding_members, has_quorum=is_working)
+            obstacle := find_stop_unsupported_error(survivors.responding_members, has_quorum=is_working)
         ):
             raise obstacle
         if self._requested_snapshot and is_working:
@@ -214,7 +216,7 @@ class _RecoveryProcedure:
     def _check_upload_allowed(
         self, last_recovery: RecoveryRecord, survivors: SurvivingMembers, *, has_quorum: bool
     ) -> None:
-        """Raise Refused if S3 would deny an upload without which this request cannot succeed."""
+        """Raise Refused if the recovery needs a member to upload its database, and S3 would deny the upload."""
         if self._requested_snapshot:
             self._check_upload_for_restore(last_recovery, survivors, has_quorum=has_quorum)
         else:
@@ -245,14 +247,18 @@ class _RecoveryProcedure:
         try:
             self._services.restore_folder.check_writable(self._stack.cluster)
         except Refused as denial:
-            sources, _ = self._rank_sources(survivors)  # This can be slow, so it is done only after a denial.
+            sources, _ = self._rank_repair_sources(
+                survivors
+            )  # This can be slow, so it is done only after a denial.
             newest = sources[0].member if sources else ""
             if newest and newest not in {self._recovery_request.keep_data_of, *survivors.legacy_member_names}:
                 remedy = f"{denial.problem.remedy}. With --leases keep, a repair needs no upload"
                 raise Refused.from_problem(replace(denial.problem, remedy=remedy)) from denial
 
-    def _rank_sources(self, survivors: SurvivingMembers) -> tuple[list[RecoverySource], LeaseSummary | None]:
-        """Rank the sources that a repair can use, and return them with the newest first.
+    def _rank_repair_sources(
+        self, survivors: SurvivingMembers
+    ) -> tuple[list[RecoverySource], LeaseSummary | None]:
+        """Return the members and snapshots from which a repair could start, with the newest data first.
 
         The second value is the lease summary of the newest source if that is a snapshot, and otherwise None.
         """
@@ -265,7 +271,7 @@ class _RecoveryProcedure:
                     sources.append(RecoverySource(name, revision=revision))
             except Refused as reason:
                 sources.append(RecoverySource(name, problem=reason.full_message))
-        sources, _, lease_summary = self._restore_sources.choose_newest(
+        sources, _, lease_summary = self._restore_sources.choose_newest_source(
             sources, self._get_last_recovery(self._initial_state)
         )
         return sources, lease_summary
@@ -273,10 +279,11 @@ class _RecoveryProcedure:
     def _preview_repair_sources(self, survivors: SurvivingMembers) -> RecoveryPreview:
         """Compare the data of the members and the snapshots, and return which one a repair would start from.
 
-        No member is stopped for this comparison.
+        No member is stopped for this comparison. The member with the newest data may upload its database to S3, so
+        that its leases can be summarized.
         """
         members = self._find_members_with_data(survivors)
-        sources, lease_summary = self._rank_sources(survivors)
+        sources, lease_summary = self._rank_repair_sources(survivors)
         first = sources[0] if sources else RecoverySource()
         if (
             first.member
@@ -285,7 +292,7 @@ class _RecoveryProcedure:
             and self._recovery_request.leases != LEASES_KEEP
         ):
             try:
-                _, lease_summary = self._restore_sources.prepare_parts(
+                _, lease_summary = self._restore_sources.prepare_snapshot_from_parts(
                     self._member_data.upload_database(members[first.member])
                 )
                 sources[0] = replace(
@@ -298,7 +305,10 @@ class _RecoveryProcedure:
         )
 
     def _find_members_with_data(self, survivors: SurvivingMembers) -> dict[str, DesiredMember]:
-        """Return the members that have data of the cluster, by name. Members that missed a restore are skipped."""
+        """Return the responding members that still have the cluster's data on disk, by name.
+
+        Members that missed a restore are skipped, because their data is stale.
+        """
         discarded = self._initial_state.recovery.stale_addresses if self._initial_state.cluster_id else ()
         return {
             managed.name: managed.desired
@@ -312,20 +322,24 @@ class _RecoveryProcedure:
         }
 
     def _get_last_recovery(self, state: State) -> RecoveryRecord:
-        """Return the record of the last recovery, with its start time derived from the snapshots if it has none."""
+        """Return the record of the last repair or restore.
+
+        If the record has no start time, the time is estimated from the snapshots in the bucket.
+        """
         snapshots = self._services.snapshots.list_snapshot_uris(self._stack.cluster)
         return backfill_recovery_record(state.recovery, snapshots, self._services.clock.time())
 
     # --- Steps that change the cluster ---
 
     def run(self) -> Reply:
-        """Run the recovery, and return the members to replace or what the command must do first.
+        """Repair or restore the cluster, and return the reply for the ``etcd-resize`` command.
 
-        After a failure, the recovery is undone if that is safe, and another command can start immediately.
+        The reply names the members to replace, or says that no member has its data any more. After a failure, the
+        recovery is undone if that is safe. Another command can then start immediately.
         """
         foreign_view = None
         try:
-            self._observe_and_check(self._initial_state)
+            self._observe_and_check_recoverable(self._initial_state)
         except _WorksElsewhere as reason:
             if self._requested_snapshot:
                 raise
@@ -349,7 +363,7 @@ class _RecoveryProcedure:
         except (Refused, Retryable) as reason:
             is_undone = False
             with suppress(EtcdResizeError):
-                is_undone = self._try_undo()
+                is_undone = self._try_undo_recovery()
             if is_undone:
                 raise reason.with_context("the cluster is unchanged") from reason
             with suppress(EtcdResizeError):  # A later event may hold the lock.
@@ -361,13 +375,17 @@ class _RecoveryProcedure:
             raise
 
     def _recover_cluster(self) -> Reply:
-        """Stop the members and bootstrap the cluster again, or resume a recovery that was interrupted."""
+        """Stop all members and bootstrap the cluster again, or resume a recovery that was interrupted.
+
+        A restore takes a final snapshot before the bootstrap. A repair of a cluster that has a quorum only returns
+        the members to replace.
+        """
         lock = self._stack.lock
         last_recovery = self._get_last_recovery(lock.state)
         # A restore was interrupted before its bootstrap.
-        if last_recovery.paused_instances and not self._requested_snapshot and self._try_undo():
+        if last_recovery.paused_instances and not self._requested_snapshot and self._try_undo_recovery():
             return {"Replace": self._format_members_to_replace(self._read_own_cluster_view(lock.state))}
-        view, survivors = self._observe_and_check(lock.state)
+        view, survivors = self._observe_and_check_recoverable(lock.state)
         is_working = bool(view and view.has_quorum)
         if is_working and not self._requested_snapshot and not last_recovery.unfinished:
             return {"Replace": self._format_members_to_replace(view)}
@@ -380,7 +398,7 @@ class _RecoveryProcedure:
             raise Refused("the cluster has just lost its quorum", "run etcd-resize repair again")
         self._check_upload_allowed(last_recovery, survivors, has_quorum=is_working)
         if view and is_working and survivors.legacy_member_names:
-            take_snapshot(self._stack, self._connect(), choose_snapshot_source(view), last=True)
+            take_snapshot(self._stack, self._connect_to_cluster(), choose_snapshot_source(view), last=True)
         elif is_working:
             running = (
                 managed
@@ -444,8 +462,11 @@ class _RecoveryProcedure:
         )
         logger.info("snapshot from %s: %s", newest, uri)
 
-    def _try_undo(self) -> bool:
-        """Restart the stopped members, and write the initial state back. Returns False if that would be unsafe."""
+    def _try_undo_recovery(self) -> bool:
+        """Restart the members that this recovery stopped, and write the previous cluster state back to S3.
+
+        Returns False, and changes nothing, if undoing the recovery would be unsafe.
+        """
         initial_state, lock = self._initial_state, self._stack.lock
         if initial_state.recovery.unfinished and not initial_state.recovery.paused_instances:
             return False
@@ -478,14 +499,15 @@ class _RecoveryProcedure:
         return True
 
     def _wait_for_quorum(self, restarted_count: int) -> None:
-        """Wait until the restarted members are healthy, if they are enough for a quorum.
+        """Wait until the restarted members are healthy, or until a timeout expires.
 
-        Otherwise, the command would exit or check the cluster while the members are still starting.
+        Without the wait, the command would exit or check the cluster while the members are still starting. This
+        returns immediately if too few members were restarted for a quorum.
         """
         clock, state = self._services.clock, self._initial_state
         deadline = min(clock.monotonic() + HEALTH_TIMEOUT_SECONDS, self._deadline)
         while 2 * restarted_count > len(state.members) and clock.monotonic() < deadline:
-            view = self._try_read_view(state.endpoints)
+            view = self._try_read_cluster_view(state.endpoints)
             if view and sum(member.health.serving for member in view.voters) >= restarted_count:
                 return
             clock.sleep(0.5)
@@ -506,7 +528,7 @@ class _RecoveryProcedure:
                     and not self._find_members_with_data(survivors)
                 ):
                     # There is no data to start from, so allow the stack to be deleted.
-                    if not source and not self._try_undo():
+                    if not source and not self._try_undo_recovery():
                         state = self._stack.state
                         self._write_state_with_heartbeat(
                             replace(state, recovery=replace(state.recovery, unfinished=False))
@@ -536,10 +558,13 @@ class _RecoveryProcedure:
     def _choose_repair_source(
         self, survivors: SurvivingMembers, failed_members: Sequence[DesiredMember]
     ) -> tuple[RecoverySource | None, RestoreSnapshot | None, DesiredMember | None]:
-        """Choose the newest data for a repair.
+        """Choose the member or snapshot with the newest data, from which a repair starts the cluster.
 
         Returns the source, the snapshot to restore, and the member that starts from its own data. At most one of
-        the last two is set, and all three are None if there is no data.
+        the last two is set, and all three are None if there is no data. A member may have to upload its database,
+        so that its leases can be revoked.
+
+        Raises Refused if the newest data is older than the revision that the user has accepted.
         """
         request, members = self._recovery_request, self._find_members_with_data(survivors)
         candidates = [
@@ -547,7 +572,7 @@ class _RecoveryProcedure:
             for name, member in members.items()
             if member not in failed_members or name not in survivors.legacy_member_names
         ]
-        sources, snapshot, _ = self._restore_sources.choose_newest(
+        sources, snapshot, _ = self._restore_sources.choose_newest_source(
             candidates, self._get_last_recovery(self._initial_state)
         )
         if not sources and failed_members:
@@ -567,7 +592,7 @@ class _RecoveryProcedure:
         if owner in failed_members or not (
             name in {request.keep_data_of, *survivors.legacy_member_names} or request.leases == LEASES_KEEP
         ):
-            snapshot, lease_summary = self._restore_sources.prepare_parts(
+            snapshot, lease_summary = self._restore_sources.prepare_snapshot_from_parts(
                 self._member_data.upload_database(owner)
             )
             if owner in failed_members or lease_summary.revoked:
@@ -577,7 +602,10 @@ class _RecoveryProcedure:
     def _record_bootstrap(
         self, survivors: SurvivingMembers, snapshot: RestoreSnapshot | None, first: list[DesiredMember]
     ) -> None:
-        """Record which member bootstraps the cluster, before its command is sent, so that two members never do."""
+        """Store in S3 which member bootstraps the recovered cluster, and from which snapshot and revision.
+
+        Call this before the member gets its command, so that two members never bootstrap a cluster each.
+        """
         state = self._stack.state
         source_revision = snapshot.revision if snapshot else survivors.statuses[first[0].identity].revision
         revisions = (status.revision for status in survivors.statuses.values())
@@ -607,7 +635,9 @@ class _RecoveryProcedure:
         )
 
     def _join_members(self, desired_members: tuple[DesiredMember, ...]) -> Reply:
-        """Let the first member bootstrap the cluster if there is none yet, and let the other members join.
+        """Add these members to the recovered cluster, and return the names of the members that need replacing.
+
+        If there is no cluster yet, the first member bootstraps it. The recovery is then recorded as finished.
 
         The state keeps the desired members that CloudFormation last sent, because a rollback needs them. It also
         keeps the members that are down, so that the next update unprotects their instances.
@@ -639,7 +669,7 @@ class _RecoveryProcedure:
                 recovery=recovery,
             )
         )
-        return {"Replace": self._format_members_to_replace(self._connect().view())}
+        return {"Replace": self._format_members_to_replace(self._connect_to_cluster().view())}
 
     # --- Observation ---
 
@@ -660,7 +690,10 @@ class _RecoveryProcedure:
         )
 
     def _observe_instances(self) -> SurvivingMembers:
-        """Poll the instances, pass their statuses to the executor, and write a heartbeat if one is due."""
+        """Poll the members' instances, and return their statuses.
+
+        This also passes the statuses to the executor, and refreshes the recovery's heartbeat in S3 if that is due.
+        """
         survivors = self._read_instance_statuses(self._stack.state)
         self._executor.statuses |= survivors.statuses
         self._write_heartbeat_if_due()
@@ -676,7 +709,7 @@ class _RecoveryProcedure:
         return SurvivingMembers(
             members,
             statuses,
-            {desired.instance: instances.get_condition(desired.instance).state for desired in unreachable},
+            {desired.instance: instances.get_ec2_status(desired.instance).state for desired in unreachable},
         )
 
     def _find_responding_members(self) -> tuple[DesiredMember, ...]:
@@ -695,9 +728,11 @@ class _RecoveryProcedure:
         restore could not take its final snapshot. Raises Refused if the cluster has members outside this stack,
         because they would continue as the old cluster.
         """
-        view = self._try_read_view(state.endpoints)
-        if view is None and (other_endpoints := [*state.external_endpoints, *self._get_snapshot_endpoints()]):
-            view = self._try_read_view(other_endpoints)
+        view = self._try_read_cluster_view(state.endpoints)
+        if view is None and (
+            other_endpoints := [*state.external_endpoints, *self._get_client_urls_from_snapshot()]
+        ):
+            view = self._try_read_cluster_view(other_endpoints)
             # Another cluster now has these addresses.
             if view and view.cluster_id != state.cluster_id:
                 view = None
@@ -722,7 +757,7 @@ class _RecoveryProcedure:
         _check_no_foreign_members(foreign_members, has_quorum=has_quorum)
         return view
 
-    def _get_snapshot_endpoints(self) -> list[str]:
+    def _get_client_urls_from_snapshot(self) -> list[str]:
         """Return the client URLs of the members listed in the snapshot to restore, or else in the newest snapshot."""
         members = (
             self._requested_snapshot.members
@@ -732,8 +767,11 @@ class _RecoveryProcedure:
         tls = self._stack.settings.tls_settings is not None
         return [build_client_url(text.partition("@")[2], tls=tls) for text in members]
 
-    def _try_read_view(self, endpoints: Iterable[str]) -> ClusterView | None:
-        """Return the view of the cluster at these endpoints, or None if it cannot be read. LockedOut is passed on."""
+    def _try_read_cluster_view(self, endpoints: Iterable[str]) -> ClusterView | None:
+        """Return the members and health of the cluster at these endpoints, or None if they cannot be read.
+
+        Raises LockedOut if etcd rejects the login of the Lambda functions.
+        """
         try:
             return self._stack.connect_to_endpoints(endpoints).view()
         except LockedOut:
@@ -742,7 +780,7 @@ class _RecoveryProcedure:
             logger.info("%s", reason)
             return None
 
-    def _connect(self) -> Gateway:
+    def _connect_to_cluster(self) -> Gateway:
         return self._stack.connect_to_endpoints(self._stack.state.endpoints)
 
     def _format_members_to_replace(self, view: ClusterView | None) -> str:
@@ -772,7 +810,11 @@ class _RecoveryProcedure:
             self._write_state_with_heartbeat(state)
 
     def _build_cluster_request(self, state: State, desired_members: tuple[DesiredMember, ...]) -> Request:
-        """Express this recovery as an Update of ``Cluster``, so that a later CloudFormation event stops it."""
+        """Build a synthetic CloudFormation Update request of ``Custom::EtcdCluster`` for this recovery.
+
+        The recovery acquires the cluster's lock with this request, so that a later CloudFormation event stops the
+        recovery.
+        """
         cluster = self._stack.cluster
         properties = ClusterProperties(cluster, desired_members, state.digest)
         raw = (("ClusterName", cluster),)
@@ -783,7 +825,7 @@ class _RecoveryProcedure:
 
 
 def _check_no_foreign_members(foreign_members: Collection[str], *, has_quorum: bool) -> None:
-    """Raise Refused if ``foreign_members``, the members that do not belong to this stack, is not empty."""
+    """Raise Refused if the cluster has any members that do not belong to this stack."""
     if foreign_members:
         remedy = "remove them from the cluster first"
         if not has_quorum:

@@ -23,8 +23,8 @@ from etcd_resize.errors import REPAIR_COMMAND, GaveUp, Missing, OutOfTime, Refus
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.renewal import (
     add_dns_names_to_certificates,
-    revoke_removed_members,
-    rotate_authority,
+    revoke_certificates_of_removed_members,
+    rotate_certificate_authority,
 )
 from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, format_hex_id
 from etcd_resize.model.plan import ProtectInstance
@@ -43,7 +43,7 @@ logger = logging.getLogger(__name__)
 
 
 def prepare_state_for_deletion(stack: Stack, request: Request) -> None:
-    """Make sure that the stored objects exist that the deletion of the cluster needs.
+    """Make sure that the stack's bucket has the objects that are needed to delete the cluster.
 
     If the state was deleted from the bucket, it is rebuilt from the members that the event lists.
 
@@ -80,9 +80,11 @@ def prepare_state_for_deletion(stack: Stack, request: Request) -> None:
 
 
 def delete_cluster(executor: StepExecutor) -> None:
-    """Take a final snapshot, and unprotect the instances so that CloudFormation can terminate them.
+    """Take a final snapshot, and turn off termination protection so that the instances can be deleted.
 
-    Raises Refused if the cluster is healthy but the snapshot fails. All instances then stay protected.
+    Raises Refused if a recovery is unfinished, or if the cluster is healthy but the snapshot fails. A deletion is
+    also refused if an update caused it, or if it would cost members of another stack their quorum. All instances
+    then stay protected.
     """
     stack, state = executor.stack, executor.stack.state
     if state.recovery.unfinished and not state.deleting:
@@ -167,13 +169,13 @@ def _take_final_snapshot(executor: StepExecutor) -> None:
 
 
 def _check_no_stopped_instances(stack: Stack) -> None:
-    """Raise Refused if instances are stopped, because their members may have the newest data.
+    """Raise Refused if any EC2 instance of the stack is stopped, because it may hold the newest data.
 
     An outage of EC2 does not block the deletion of the stack, but a missing permission does.
     """
     instances = [managed.instance for managed in stack.state.members if managed.instance]
     try:
-        states = {instance: stack.services.instances.get_condition(instance).state for instance in instances}
+        states = {instance: stack.services.instances.get_ec2_status(instance).state for instance in instances}
     except Forbidden as reason:
         raise reason.with_context("cannot take the last snapshot, and instances may be stopped") from reason
     except Refused as reason:
@@ -186,7 +188,7 @@ def _check_no_stopped_instances(stack: Stack) -> None:
 
 
 def _check_no_foreign_voters(view: ClusterView, executor: StepExecutor) -> None:
-    """Raise Refused if the cluster has a quorum and healthy voters outside this stack, which would lose that quorum.
+    """Raise Refused if deleting this stack would take the quorum from healthy voters outside the stack.
 
     CloudFormation deletes the functions even after this refusal, so the final snapshot must be taken first.
     """
@@ -203,7 +205,7 @@ def _check_no_foreign_voters(view: ClusterView, executor: StepExecutor) -> None:
 
 
 def _may_have_quorum(gateway: Gateway) -> bool:
-    """Return whether the cluster has a quorum, and assume that it has one if the proxy function is unreachable."""
+    """Return whether the cluster has a quorum, or True if the Lambda function that queries etcd is unreachable."""
     try:
         return gateway.view().has_quorum
     except Unreached:
@@ -219,10 +221,11 @@ MAX_PENDING_JOINS = 2
 
 
 def handle_cluster_resource(services: Services, request: Request, budget: float) -> Attributes:
-    """Handle an event of ``Custom::EtcdCluster`` under the lock, and return the attributes for the response.
+    """Create, resize or delete the etcd cluster for a CloudFormation event, and return the response attributes.
 
-    ``budget`` is the number of seconds that this attempt may take. Raises Refused with the reason for the stack's
-    events. Raises Overtaken or Unfinished if no response must be sent.
+    This handles ``Custom::EtcdCluster``, and acquires the cluster's lock first. ``budget`` is the number of seconds
+    that this attempt may take. Raises Refused with the reason for the stack's events. Raises Overtaken or
+    Unfinished if no response must be sent.
     """
     deadline, stack = services.clock.monotonic() + budget, Stack(services, request.prefix)
     lock = stack.acquire_lock(request)
@@ -238,7 +241,7 @@ def handle_cluster_resource(services: Services, request: Request, budget: float)
         else:
             delete_cluster(reconciler.executor)
     except Refused:
-        lock.mark_ended()
+        lock.mark_event_ended()
         raise
     return {}
 
@@ -268,11 +271,13 @@ class ClusterReconciler:
         return not view.has_quorum or any(not member.hosts & state.quotas.keys() for member in view.members)
 
     def reconcile(self) -> Attributes:
-        """Add and remove members until the cluster has the desired members, and return the response attributes.
+        """Bring the cluster's members and certificate authorities in line with the CloudFormation stack.
 
-        This handles a Create, an Update and a rollback. A rollback is never refused. A member that cannot rejoin in
-        time stays out, and the health report shows that. CloudFormation terminates instances next, so the instances
-        of members that may still vote are then protected, even with ProtectMachines=false.
+        Returns the attributes for the response. This handles a Create, an Update and a rollback.
+
+        A rollback is never refused. A member that cannot rejoin in time stays out, and the health report shows
+        that. CloudFormation terminates instances next, so the instances of members that may still vote are then
+        protected, even with ProtectMachines=false.
         """
         state, desired_entries = self._stack.state, tuple(map(str, self._desired_members))
         # This must be a rollback. The recovery that stopped the members continues.
@@ -298,12 +303,16 @@ class ClusterReconciler:
                 replace(self._stack.state, settled=True, digest=self._settings_digest)
             )
         else:
-            self._resize_or_roll_back(desired_entries)
-        rotate_authority(self.executor)
+            self._resize_tolerating_failed_rollback(desired_entries)
+        rotate_certificate_authority(self.executor)
         return self._build_response_attributes()
 
-    def _resize_or_roll_back(self, desired_entries: tuple[str, ...]) -> None:
-        """Resize the cluster. If that is refused during a rollback, accept the cluster as it is instead of failing."""
+    def _resize_tolerating_failed_rollback(self, desired_entries: tuple[str, ...]) -> None:
+        """Resize the cluster, and tolerate a failure if CloudFormation is rolling the stack back.
+
+        After such a failure, the cluster stays as it is, and the instances of the leaving members are protected
+        from termination.
+        """
         try:
             self.resize(HEALTH_TIMEOUT_SECONDS if self._is_rollback else self._settings.timeout)
         except Refused as reason:
@@ -326,7 +335,11 @@ class ClusterReconciler:
             self._stack.lock.write_state(replace(state, reconciled_member_lists=accepted, settled=False))
 
     def _protect_leaving_instances(self, leaving: Sequence[DesiredMember], reason: Refused) -> None:
-        """Protect the instances that CloudFormation terminates next, because they may have the only data."""
+        """Turn on termination protection for the instances of members that a rollback could not remove.
+
+        CloudFormation would terminate these instances next, and they may have the only copy of the data. Raises
+        Refused if EC2 rejects the change.
+        """
         try:
             self.executor.create_loop(None).apply_steps(
                 [ProtectInstance(desired.instance) for desired in leaving]
@@ -373,7 +386,7 @@ class ClusterReconciler:
         try:
             observed = self.executor.run_loop(
                 loop,
-                lambda: self._observe(gateway),
+                lambda: self._observe_cluster_and_instances(gateway),
                 lambda observed, progress: resize.plan_reconciliation(
                     self._build_desired_state(timeout), observed, progress
                 ),
@@ -382,10 +395,10 @@ class ClusterReconciler:
             raise
         except GaveUp as reason:
             raise Refused(
-                reason.problem.text + self._format_console_hint(), reason.problem.remedy
+                reason.problem.text + self._format_console_output_hint(), reason.problem.remedy
             ) from reason
         if observed.view:  # The view is None if there is no cluster.
-            revoke_removed_members(self._stack, gateway, observed.view)
+            revoke_certificates_of_removed_members(self._stack, gateway, observed.view)
             self._record_reconciliation(observed.view)
         self.executor.wait_until_unprotected(loop.progress.unprotected)
 
@@ -412,9 +425,10 @@ class ClusterReconciler:
 
     @cached_property
     def _smallest_quota(self) -> int:
-        """Return the smallest database quota, in bytes, among the desired members that have not joined yet.
+        """Return the smallest etcd database quota in bytes among the stack's setting and the joining members.
 
-        In a rollback, these can be old instances whose quota is smaller than the stack's current setting.
+        In a rollback, the joining members can be old instances whose quota is smaller than the stack's current
+        setting.
         """
         state = self._stack.state
         joining_quotas = [
@@ -425,7 +439,7 @@ class ClusterReconciler:
         ]
         return min([self._settings.quota, *joining_quotas])
 
-    def _observe(self, gateway: Gateway) -> ObservedState:
+    def _observe_cluster_and_instances(self, gateway: Gateway) -> ObservedState:
         """Observe the cluster, and poll the instances whose members have not joined or are not healthy yet."""
         now = self._services.clock.monotonic()
         is_poll_due = now - self._statuses_polled_at >= STATUS_POLL_INTERVAL_SECONDS
@@ -484,10 +498,11 @@ class ClusterReconciler:
             )
         return view
 
-    def _format_console_hint(self) -> str:
-        """Return a suffix for an error message with the last console line of an instance that never responded.
+    def _format_console_output_hint(self) -> str:
+        """Return text for an error message that quotes the last EC2 console line of an unreachable instance.
 
-        The console is the only place that can show why the instance is silent.
+        The console is the only place that can show why the instance is silent. The result is empty if there is no
+        such instance or line.
         """
         unreachable_members = [
             desired
@@ -522,8 +537,12 @@ class ClusterReconciler:
     # --- The response ---
 
     def _build_response_attributes(self) -> Attributes:
-        """Return the attributes from the last completed reconciliation, and the members whose settings are outdated."""
-        use_dns_names = self._ensure_dns_names()
+        """Return the attributes for CloudFormation, such as the endpoints and the members with outdated settings.
+
+        The attributes come from the last completed reconciliation. This first renews the member certificates that
+        lack their DNS names.
+        """
+        use_dns_names = self._ensure_dns_names_usable()
         state = self._stack.state
         current_settings = {**dict(self._settings.launch_settings), "Release": AGENT_VERSION}
         attributes_to_send = {
@@ -534,10 +553,10 @@ class ClusterReconciler:
             attributes_to_send["Endpoints"] = response.format_dns_endpoints(state, self._settings.domain)
         return attributes_to_send
 
-    def _ensure_dns_names(self) -> bool:
+    def _ensure_dns_names_usable(self) -> bool:
         """Add missing DNS names to the members' certificates, and return whether clients can use those names.
 
-        That requires that the domain resolves in the VPC, and that every member's certificate has its names.
+        Clients can use the names if the domain resolves in the VPC, and every member's certificate has its names.
         """
         domain = self._settings.domain
         try:

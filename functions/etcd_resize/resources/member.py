@@ -22,9 +22,10 @@ logger = logging.getLogger(__name__)
 
 
 def handle_member_resource(services: Services, request: Request) -> Attributes:
-    """Handle an event of ``Custom::EtcdMember``, and return the attributes for the response.
+    """Return the UserData and launch properties of a member's EC2 instance, for a CloudFormation event.
 
-    Create and Update return the properties of the instance. Delete records that the member has left.
+    This handles ``Custom::EtcdMember``. The properties of a new member are stored in its record in S3. Delete
+    records that the member has left, and returns nothing.
     """
     properties, previous = request.properties, request.previous_identity
     if isinstance(properties, UserDataPartProperties):
@@ -34,7 +35,7 @@ def handle_member_resource(services: Services, request: Request) -> Attributes:
             services.state_store.overwrite_member_record(previous, replace(record, state="left"))
         return {}
     record = services.state_store.read_member_record(properties.identity)
-    if record and _should_repeat_response(record, request):
+    if record and _should_reuse_stored_response(record, request):
         # Records of release 0.2 lack RootDevice.
         return _truncate_user_data(request, {"RootDevice": DEFAULT_ROOT_DEVICE, **dict(record.response)})
     stack = Stack(services, properties.settings_prefix)
@@ -47,8 +48,8 @@ def handle_member_resource(services: Services, request: Request) -> Attributes:
 
 
 def _get_user_data_capacity(request: Request, attributes: Attributes) -> int:
-    """Return how many bytes the response has left for UserData, next to the other attributes."""
-    return response.compute_free_bytes(
+    """Return how many bytes of UserData fit into the CloudFormation response beside the other attributes."""
+    return response.compute_free_response_bytes(
         request.physical_id, request.stack_id, request.logical_id, {**attributes, "UserData": ""}
     )
 
@@ -64,11 +65,12 @@ def _truncate_user_data(request: Request, attributes: Attributes) -> Attributes:
 
 
 def _get_user_data_part(services: Services, properties: UserDataPartProperties) -> str:
-    """Return a further part of the UserData in the member's record.
+    """Return one part of a member's UserData that did not fit into the first CloudFormation response.
 
-    If the member's response already contained the whole UserData, the part is empty and the record is not read.
+    The part is cut from the member's record in S3. If the first response contained the whole UserData, the part is
+    empty and the record is not read. Raises Missing if the record does not have that UserData.
     """
-    if user_data_parts.is_complete(properties.first_part):
+    if user_data_parts.is_whole_user_data(properties.first_part):
         return ""
     record = services.state_store.read_member_record(properties.identity)
     user_data = dict(record.response).get("UserData", "") if record else ""
@@ -77,11 +79,12 @@ def _get_user_data_part(services: Services, properties: UserDataPartProperties) 
     return user_data_parts.get_extra_part(user_data, properties.first_part, properties.number)
 
 
-def _should_repeat_response(record: MemberRecord, request: Request) -> bool:
-    """Return whether the event gets the response that is stored in the member's record.
+def _should_reuse_stored_response(record: MemberRecord, request: Request) -> bool:
+    """Return whether CloudFormation should get the same response for this member as before.
 
-    The response is repeated if the member stays, if a rollback returns to it, and if Lambda retries the event. It
-    is not repeated for a new member that has the address of a member that has left.
+    The response is stored in the member's record. It is reused if the member stays, if a rollback returns to the
+    member, and if Lambda retries the event. It is not reused for a new member that has the address of a member that
+    has left.
     """
     if not record.response:
         return False
@@ -91,7 +94,11 @@ def _should_repeat_response(record: MemberRecord, request: Request) -> bool:
 
 
 def _create_member_record(stack: Stack, request: Request, properties: MemberProperties) -> Attributes:
-    """Build the attributes of a new member, including its UserData, store them in its record, and return them."""
+    """Build the UserData and launch properties of a new member's instance, store them in S3, and return them.
+
+    This also copies etcd's release archive into the bucket if the instance needs it. Raises Refused if the member's
+    etcd version conflicts with the cluster's.
+    """
     services, state = stack.services, stack.state
     if request.action == "Update" and state.cluster_id and not state.reconciled_member_lists:
         raise Refused(
@@ -155,7 +162,7 @@ def _build_user_data(services: Services, settings: Settings, spec: MemberSpec, a
         return userdata.encode(settings.dialect, fetch_document, available_bytes)
     try:
         return userdata.encode(
-            settings.dialect, fetch_document, user_data_parts.compute_max_length(available_bytes)
+            settings.dialect, fetch_document, user_data_parts.compute_max_user_data_length(available_bytes)
         )
     except userdata.TooLarge as error:
         raise Refused(

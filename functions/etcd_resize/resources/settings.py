@@ -22,7 +22,7 @@ from etcd_resize.cloudformation.member_spec import build_member_spec, choose_etc
 from etcd_resize.cloudformation.request import Request, Settings, parse_stored_settings
 from etcd_resize.cloudformation.validators import parse_replacements
 from etcd_resize.compatibility import takeover
-from etcd_resize.compatibility.base_user_data import get_legacy_merged_document
+from etcd_resize.compatibility.base_user_data import get_legacy_base_user_data
 from etcd_resize.engine.etcd_archive import mirror_etcd_archive
 from etcd_resize.engine.executor import ControlLoop
 from etcd_resize.engine.restore_sources import RestoreSources
@@ -31,7 +31,7 @@ from etcd_resize.engine.stack import (
     Stack,
     build_next_lock_record,
     is_rollback_request,
-    with_published_releases,
+    with_published_etcd_releases,
 )
 from etcd_resize.errors import GaveUp, InvalidRequest, Overtaken, Refused, Retryable
 from etcd_resize.etcd import releases
@@ -63,7 +63,7 @@ from etcd_resize.planning.rules import (
     RESTORE_FROM_OFF,
     Progress,
     RequestedChange,
-    find_pending_restore,
+    find_restore_uri_of_failed_stack,
     find_volume_size_error,
     find_volume_size_warning,
     preflight_check,
@@ -77,11 +77,11 @@ _T = TypeVar("_T")
 def load_base_user_data_documents(
     services: Services, uri: str, previous: StoredSettings | None
 ) -> tuple[tuple[str, str], ...]:
-    """Return the ``BaseUserData`` documents to store with the settings, as pairs of URI and base64 text.
+    """Return the user's current and previous UserData documents, as pairs of S3 URI and base64 text.
 
-    These are the document at ``uri``, and the previous document, which a rollback needs. ``uri`` is
-    ``s3://bucket/key``, or empty if ``BaseUserData`` contains the document itself. Raises Refused or
-    InvalidRequest.
+    The documents are stored with the settings, because a rollback needs the previous one. ``uri`` is
+    ``s3://bucket/key``, or empty if the parameter ``BaseUserData`` contains the document itself. A document that is
+    already stored is not downloaded again. Raises Refused or InvalidRequest.
     """
     previous_uri = dict(previous.properties).get("BaseUserData", "") if previous else ""
     stored = (
@@ -99,7 +99,10 @@ def load_base_user_data_documents(
 
 
 def _read_base_user_data(services: Services, uri: str) -> bytes:
-    """Read ``BaseUserData`` from S3, with one byte more than the limit so that an oversized document is detected."""
+    """Download the user's UserData document from S3.
+
+    At most one byte more than the size limit is read, so that the caller can detect an oversized document.
+    """
     return _retry_until_permitted(
         services, lambda: services.snapshots.read_user_document(uri, base_user_data.MAX_DOCUMENT_BYTES + 1)
     )
@@ -108,9 +111,9 @@ def _read_base_user_data(services: Services, uri: str) -> bytes:
 def _retry_until_permitted(
     services: Services, call: Callable[[], _T], error_type: type[Refused] = Forbidden
 ) -> _T:
-    """Return the result of ``call``, and retry while it raises Retryable or ``error_type`` for lack of a permission.
+    """Return the result of ``call``, and retry it while a new IAM permission has not taken effect yet.
 
-    Raises Refused after ``PERMISSION_TIMEOUT_SECONDS``.
+    The call is retried after Retryable or ``error_type``. Raises Refused after ``PERMISSION_TIMEOUT_SECONDS``.
     """
     return call_with_retries(
         call,
@@ -127,13 +130,13 @@ MARKER_PARAMETER = "Colour"
 """The parameter of ``member.yaml`` that holds the replacement marker."""
 
 
-def get_current_markers(
+def get_current_replacement_markers(
     services: Services, request: Request, settings: Settings, stored: StoredSettings | None
 ) -> ReplacementMarkers:
-    """Return the replacement markers from before this event, or empty markers if the template does not use them.
+    """Return each member's replacement marker, which is a value whose change replaces the member's instance.
 
-    If the bucket does not have the markers, as after an upgrade from release 0.4, they are read from the members'
-    nested stacks.
+    These are the markers from before this event. They are empty if the template does not use markers. If the bucket
+    does not have the markers, as after an upgrade from release 0.4, they are read from the members' nested stacks.
     """
     if not settings.replacement_parameters:
         return ReplacementMarkers()
@@ -143,12 +146,17 @@ def get_current_markers(
     return compute_initial_markers(
         previous_requests or settings.replacement_parameters,
         settings.automatic_replacement,
-        _read_markers_from_stacks(services, request),
+        _read_replacement_markers_from_stacks(services, request),
     )
 
 
-def compute_markers_after_update(current: ReplacementMarkers, settings: Settings) -> ReplacementMarkers:
-    """Return the replacement markers after an update to these settings."""
+def compute_replacement_markers_after_update(
+    current: ReplacementMarkers, settings: Settings
+) -> ReplacementMarkers:
+    """Return each member's replacement marker after a stack update to these settings.
+
+    CloudFormation replaces the instance of each member whose marker changes.
+    """
     return (
         compute_next_markers(current, settings.replacement_parameters, settings.automatic_replacement)
         if settings.replacement_parameters
@@ -156,10 +164,12 @@ def compute_markers_after_update(current: ReplacementMarkers, settings: Settings
     )
 
 
-def compute_markers_after_rollback(
+def compute_replacement_markers_after_rollback(
     previous: ReplacementMarkers, current: ReplacementMarkers, settings: Settings
 ) -> ReplacementMarkers:
-    """Return the replacement markers after a rollback to these settings.
+    """Return each member's replacement marker after a stack rollback to these settings.
+
+    CloudFormation replaces the instance of each member whose marker changes.
 
     ``previous`` holds the markers from before the last update. After several updates that failed without a
     rollback, the settings are older than ``previous``. The markers are then derived from the requested
@@ -168,12 +178,16 @@ def compute_markers_after_rollback(
     return (
         roll_back_markers(current, previous)
         if settings.replacement_parameters == previous.parameter_values
-        else compute_markers_after_update(current, settings)
+        else compute_replacement_markers_after_update(current, settings)
     )
 
 
-def build_marker_attributes(markers: ReplacementMarkers, settings: Settings) -> Attributes:
-    """Return the marker attributes for the members' nested stacks and for the stack's outputs."""
+def build_replacement_marker_attributes(markers: ReplacementMarkers, settings: Settings) -> Attributes:
+    """Return the custom resource attributes through which the template replaces members.
+
+    Each member's nested stack receives its replacement marker. ``ReplaceOne`` and ``ReplaceAll`` are for the
+    stack's outputs.
+    """
     if not markers.current:
         return {}
     return {
@@ -183,8 +197,8 @@ def build_marker_attributes(markers: ReplacementMarkers, settings: Settings) -> 
     }
 
 
-def _read_markers_from_stacks(services: Services, request: Request) -> dict[int, str]:
-    """Return the marker of each member's nested stack, by member number.
+def _read_replacement_markers_from_stacks(services: Services, request: Request) -> dict[int, str]:
+    """Read the parameter that triggers a replacement from each member's nested stack, by member number.
 
     Raises Refused if the nested stacks cannot be described.
     """
@@ -251,7 +265,7 @@ def handle_settings_resource(services: Services, request: Request, budget: float
         previous_name = request.previous_physical_id.partition("/")[0]
         raise Refused("ClusterName cannot be changed", f"set it to {previous_name} again")
     previous, lock = _acquire_settings_lock(services, request)
-    current_markers = get_current_markers(services, request, settings, previous)
+    current_markers = get_current_replacement_markers(services, request, settings, previous)
     if previous and previous.properties == request.raw_properties:
         # This is a repeated event, or the rollback of an update that was refused here.
         record = replace(previous, markers=current_markers)
@@ -266,7 +280,9 @@ def handle_settings_resource(services: Services, request: Request, budget: float
         record = replace(record, published_releases=running_release, warnings=())
         record = replace(
             record,
-            markers=compute_markers_after_rollback(previous.previous_markers, current_markers, settings),
+            markers=compute_replacement_markers_after_rollback(
+                previous.previous_markers, current_markers, settings
+            ),
             previous_markers=current_markers,
         )
         _ensure_certificate_authorities(Stack(services, prefix, settings), is_rollback=True)
@@ -280,24 +296,27 @@ def handle_settings_resource(services: Services, request: Request, budget: float
         )
         record = replace(
             record,
-            markers=compute_markers_after_update(current_markers, settings),
+            markers=compute_replacement_markers_after_update(current_markers, settings),
             previous_markers=current_markers,
         )
-        record = replace(record, legacy_user_data=get_legacy_merged_document(previous))
+        record = replace(record, legacy_user_data=get_legacy_base_user_data(previous))
         record = replace(record, published_releases=previous.published_releases if previous else {})
         settings = parse_stored_settings(dict(request.raw_properties), record.documents)
-        record = _validate_settings(Stack(services, prefix, settings), request, record, budget)
-    _write_settings_if_locked(services, prefix, replace(record, lock=lock))
+        record = _validate_and_prepare_settings(Stack(services, prefix, settings), request, record, budget)
+    _write_settings_if_lock_held(services, prefix, replace(record, lock=lock))
     return _build_response_attributes(request, settings, record.markers, record.warnings)
 
 
-def build_unchanged_response(services: Services, request: Request) -> Attributes:
-    """Return the attributes for a rollback during which stored objects are missing. They replace no member."""
+def build_rollback_response_without_storing(services: Services, request: Request) -> Attributes:
+    """Return the response attributes for a rollback, without validating or storing the settings.
+
+    Use this when objects are missing from the stack's bucket. The attributes cause no member to be replaced.
+    """
     settings, stored = request.properties, services.state_store.read_settings(request.prefix)
     assert isinstance(settings, Settings)  # noqa: S101 - This narrows the type for mypy.
-    markers = get_current_markers(services, request, settings, stored)
+    markers = get_current_replacement_markers(services, request, settings, stored)
     if stored and stored.properties != request.raw_properties:
-        markers = compute_markers_after_rollback(stored.previous_markers, markers, settings)
+        markers = compute_replacement_markers_after_rollback(stored.previous_markers, markers, settings)
     return _build_response_attributes(request, settings, markers)
 
 
@@ -311,7 +330,7 @@ def _build_response_attributes(
     return {
         "Digest": _hash_properties(request.raw_properties),
         "Domain": settings.domain,
-        **build_marker_attributes(markers, settings),
+        **build_replacement_marker_attributes(markers, settings),
         **(template_attributes if settings.replacement_parameters else {}),
     }
 
@@ -326,7 +345,9 @@ def find_internet_dependency(document: bytes) -> str:
 
 
 def _acquire_settings_lock(services: Services, request: Request) -> tuple[StoredSettings | None, LockRecord]:
-    """Acquire the lock on the settings, and return the settings before this Update (or None) and the new lock.
+    """Acquire the lock on the stack's settings in S3, and return the previous settings and the new lock.
+
+    The previous settings are None unless the event is an Update of a stack that has stored settings.
 
     CloudFormation sends the event of a rollback while the function of the cancelled update may still be running.
     The lock is therefore written first, so that the older event can no longer write. Raises Overtaken if this event
@@ -343,7 +364,7 @@ def _acquire_settings_lock(services: Services, request: Request) -> tuple[Stored
             return stored if request.action == "Update" else None, lock
 
 
-def _write_settings_if_locked(services: Services, prefix: str, record: StoredSettings) -> None:
+def _write_settings_if_lock_held(services: Services, prefix: str, record: StoredSettings) -> None:
     """Store the settings. Raises Overtaken, and writes nothing, if a later event holds the lock."""
     stored = services.state_store.read_settings(prefix)
     is_overtaken = stored and stored.stack_id == record.stack_id and stored.lock != record.lock
@@ -356,7 +377,10 @@ def _hash_properties(properties: tuple[tuple[str, object], ...]) -> str:
 
 
 def _check_no_downgrade(settings: Settings, previous: StoredSettings | None) -> None:
-    """Raise Refused if a newer release has deployed the stack, because this release may not understand its state."""
+    """Raise Refused if a newer release of etcd-resize has deployed the stack.
+
+    This release may not understand the state that the newer one has stored.
+    """
     deployed_release = dict(previous.properties).get("Release", "0") if previous else "0"
     if tuple(map(int, deployed_release.split("."))) > settings.template_release:
         this_release = ".".join(map(str, settings.template_release))
@@ -366,13 +390,15 @@ def _check_no_downgrade(settings: Settings, previous: StoredSettings | None) -> 
         )
 
 
-def _validate_settings(
+def _validate_and_prepare_settings(
     stack: Stack, request: Request, record: StoredSettings, budget: float
 ) -> StoredSettings:
-    """Run all checks of new settings, and return ``record`` completed with what the checks have looked up.
+    """Validate new stack settings, prepare what they need, and return the settings record to store.
 
-    This also creates missing certificate authorities, copies etcd's archive into the bucket, and takes over a
-    cluster of release 0.2. Raises Refused or InvalidRequest for settings that cannot work.
+    The result is ``record`` with the values that the checks have looked up, such as the image's root device. The
+    preparation creates missing certificate authorities, copies etcd's archive into the bucket, prepares the
+    snapshot to restore, and takes over a cluster of release 0.2. Raises Refused or InvalidRequest for settings that
+    cannot work.
     """
     services, settings = stack.services, stack.settings
     state, state_version = services.state_store.read_state(request.prefix)
@@ -395,13 +421,13 @@ def _validate_settings(
     record = replace(
         record, root_device=image.root_device, architecture=image.architecture, image_size=image.size
     )
-    _check_restore_from(settings, state, dict(record.previous_properties).get("RestoreFrom"))
+    _check_restore_from_unchanged(settings, state, dict(record.previous_properties).get("RestoreFrom"))
     if request.action == "Create" and not (dict(record.properties)["RestoreFrom"] or settings.endpoints):
         _check_no_forgotten_restore(services, request.stack_id)
     stack.stored_settings = record
     _check_credentials(stack)
     if settings.copy_bucket not in {"", previous_properties.get("SnapshotCopyBucket")}:
-        _check_copy_bucket(stack, state)
+        _check_offsite_bucket(stack, state)
     version, warnings = "", [stack.authority.build_strict_client_warning() if stack.authority else ""]
     warnings.append(str(find_volume_size_warning(settings.volume_gib, image) or ""))
     if state.restarts_on_new_instances:
@@ -416,18 +442,22 @@ def _validate_settings(
             stack, state, budget, becomes_standalone=becomes_standalone, changes_members=changes_members
         )
         if legacy_records and (
-            obstacle := takeover.find_takeover_obstacle(
+            obstacle := takeover.find_legacy_upgrade_error(
                 settings.cluster, request.stack_id, legacy_records, view
             )
         ):
             raise obstacle
         version = view.version
-        warnings.append(_check_v2_api(stack, state, record, view, changes_members=changes_members))
+        warnings.append(
+            _check_upgrade_keeps_v2_api(stack, state, record, view, changes_members=changes_members)
+        )
     longest_identity = Identity(
         settings.cluster, f"{settings.cluster}-7", "255.255.255.255", settings.tls_settings is not None
     )
-    record = replace(record, published_releases=_find_published_releases(services, settings, record, version))
-    stack.settings = with_published_releases(settings, record.published_releases)
+    record = replace(
+        record, published_releases=_find_published_etcd_checksums(services, settings, record, version)
+    )
+    stack.settings = with_published_etcd_releases(settings, record.published_releases)
     # Release 0.2 accepted the document, but did not store it.
     spec = replace(
         build_member_spec(stack.settings, stack.authority, longest_identity, "", version),
@@ -447,13 +477,13 @@ def _validate_settings(
     return record
 
 
-def _check_v2_api(
+def _check_upgrade_keeps_v2_api(
     stack: Stack, state: State, record: StoredSettings, view: ClusterView, *, changes_members: bool
 ) -> str:
-    """Raise Refused for an upgrade that removes the v2 API while a member serves it.
+    """Raise Refused if an etcd upgrade would remove the v2 API while a member still serves that API.
 
-    Returns a warning, or an empty string. Replacing single members, as healing does, is not an upgrade unless the
-    same update also selects a different etcd.
+    Otherwise, return a warning about the v2 API, or an empty string. Replacing single members, as healing does, is
+    not an upgrade unless the same update also selects a different etcd.
     """
     settings, before, after = stack.settings, dict(record.previous_properties), dict(record.properties)
     selects_other_etcd = any(
@@ -462,7 +492,7 @@ def _check_v2_api(
     if not v2_api.is_supported_by(view.version) or not (changes_members or selects_other_etcd):
         return ""
     new_version = choose_etcd_source(
-        with_published_releases(settings, record.published_releases), view.version
+        with_published_etcd_releases(settings, record.published_releases), view.version
     ).version
     loses_v2_api = v2_api.is_removed_by_upgrade(view.version, new_version) and (
         selects_other_etcd
@@ -483,19 +513,19 @@ def _check_v2_api(
 
 
 def _replaces_all_members(record: StoredSettings, size: int) -> bool:
-    """Return whether this update changes the replacement marker of every member."""
+    """Return whether this stack update replaces the instance of every member."""
     markers = [*zip(record.markers.current[:size], record.previous_markers.current[:size], strict=False)]
     return bool(markers) and all(new != old for new, old in markers)
 
 
-def _find_published_releases(
+def _find_published_etcd_checksums(
     services: Services, settings: Settings, record: StoredSettings, version: str
 ) -> ArchiveChecksums:
-    """Return the published etcd releases that new members can get, in addition to the built-in table.
+    """Return the checksums of the etcd releases that new members can get beyond the built-in list.
 
-    ``version`` is the etcd version of the cluster. New releases are looked up only if all members are replaced, or
-    if the cluster runs a release that is newer than all known ones. A release that cannot be downloaded is ignored,
-    so that the update does not fail.
+    ``version`` is the etcd version of the cluster. New releases are looked up in two cases: all members are
+    replaced, or the cluster runs a release that is newer than all known ones. The archive of the chosen release is
+    copied into the bucket. A release that cannot be downloaded is ignored, so that the update does not fail.
     """
     known = {**record.published_releases, **releases.ARCHIVE_CHECKSUMS}
     is_behind = version not in known and not releases.find_newer_patch_release(version, known)
@@ -504,7 +534,7 @@ def _find_published_releases(
         return record.published_releases
     published = {**record.published_releases, **services.find_published_releases(version)}
     try:
-        etcd = choose_etcd_source(with_published_releases(settings, published), version)
+        etcd = choose_etcd_source(with_published_etcd_releases(settings, published), version)
         if etcd.version in published and etcd.release:
             mirror_etcd_archive(services, settings.cluster, etcd.release, record.architecture)
     except (InvalidRequest, Refused) as reason:
@@ -514,9 +544,9 @@ def _find_published_releases(
 
 
 def _check_base_user_data(stack: Stack, spec: MemberSpec, version: str) -> None:
-    """Raise InvalidRequest if ``BaseUserData`` has new mistakes.
+    """Raise InvalidRequest if the user's UserData has mistakes that it did not have before this update.
 
-    Mistakes that an earlier release accepted are only logged.
+    Mistakes that were already there are logged and are not raised.
     """
     settings = stack.settings
     try:
@@ -548,7 +578,10 @@ def _find_previous_user_data_problems(stack: Stack, member: Identity, version: s
 
 
 def _check_credentials(stack: Stack) -> None:
-    """Raise Refused if the password or the CA certificate cannot be read. A missing CA is created first."""
+    """Raise Refused if the etcd user's password or the CA certificate cannot be read.
+
+    A missing certificate authority is created first.
+    """
     if stack.settings.user:
         _retry_until_permitted(
             stack.services, lambda: stack.services.secrets.read_password(stack.settings.secret)
@@ -559,16 +592,17 @@ def _check_credentials(stack: Stack) -> None:
 
 
 def _ensure_certificate_authorities(stack: Stack, *, is_rollback: bool = False) -> None:
-    """Create the certificate authorities that are missing, and import the client certificates of an inherited one.
+    """Create the cluster's certificate authorities if they are missing.
 
-    A stack that joins an existing cluster creates nothing, because only the owner of that cluster can change its
-    CA. During a rollback, a failure is only logged.
+    If the stack inherits the CA of an earlier cluster, the records of its client certificates are imported, too. A
+    stack that joins an existing cluster creates nothing, because only the owner of that cluster can change its CA.
+    During a rollback, a failure is logged and is not raised.
     """
     if stack.authority and not stack.settings.endpoints:
         try:
             store, inherited = stack.services.state_store, stack.authority.read_inherited_clients()
-            if inherited and not store.read_clients(stack.prefix).certificates:
-                store.write_clients(stack.prefix, inherited)
+            if inherited and not store.read_client_registry(stack.prefix).certificates:
+                store.write_client_registry(stack.prefix, inherited)
             stack.authority.ensure_authorities()
         except Refused as reason:
             if not is_rollback:
@@ -579,9 +613,10 @@ def _ensure_certificate_authorities(stack: Stack, *, is_rollback: bool = False) 
 def _iter_etcd_download_urls(
     services: Services, settings: Settings, spec: MemberSpec, image: ImageDescription
 ) -> Iterator[str]:
-    """Yield the URLs from which new instances download etcd, as far as they are known and can be tested.
+    """Yield the URL from which new instances download etcd, so that the caller can test its reachability.
 
-    The archive comes from the bucket unless the user has configured another source.
+    Nothing is yielded if the URL is unknown or cannot be tested. Unless the user has configured another source,
+    this copies etcd's archive into the bucket, and yields its presigned URL.
     """
     user_data = settings.base_user_data + b"\n" + userdata.extract_configuration_text(settings.base_user_data)
     if spec.release and not settings.release:
@@ -598,7 +633,7 @@ def _iter_etcd_download_urls(
 
 
 def _check_tls_unchanged(settings: Settings, state: State, adopted_location: str) -> None:
-    """Raise Refused if the update turns TLS on or off, or drops the adopted certificate authority.
+    """Raise Refused if the update turns TLS on or off, or stops using the CA of an adopted cluster.
 
     ``adopted_location`` is where the CA of an existing cluster was stored until now. The members trust no other CA.
     """
@@ -618,10 +653,11 @@ def _check_tls_unchanged(settings: Settings, state: State, adopted_location: str
         raise Refused("Tls cannot be changed", f"set Tls={current} again, or create a new cluster")
 
 
-def _check_restore_from(settings: Settings, state: State, previous_snapshot: str | None) -> None:
-    """Raise Refused if RestoreFrom is changed although the cluster exists, because the cluster keeps its data.
+def _check_restore_from_unchanged(settings: Settings, state: State, previous_snapshot: str | None) -> None:
+    """Raise Refused if the parameter RestoreFrom names a new snapshot although the cluster already exists.
 
-    ``previous_snapshot`` is the previous value of RestoreFrom, or None if that is unknown.
+    An existing cluster keeps its data, so the snapshot would not be restored. ``previous_snapshot`` is the previous
+    value of RestoreFrom, or None if that is unknown.
     """
     if state.cluster_id and settings.restore_from and previous_snapshot not in (None, settings.restore_from):
         raise Refused(
@@ -630,10 +666,11 @@ def _check_restore_from(settings: Settings, state: State, previous_snapshot: str
         )
 
 
-def _check_copy_bucket(stack: Stack, state: State) -> None:
-    """Raise Refused if snapshots cannot be copied to ``SnapshotCopyBucket``.
+def _check_offsite_bucket(stack: Stack, state: State) -> None:
+    """Raise Refused if the bucket for offsite snapshot copies is not durable or not writable.
 
-    Call this only when that setting changes. A bucket that fails later must not block other updates.
+    The test writes the stack's parameters and its certificate authority to the bucket. Call this only when
+    ``SnapshotCopyBucket`` changes. A bucket that fails later must not block other updates.
     """
     bucket, account = (
         stack.services.open_copy_bucket(stack.settings.copy_bucket),
@@ -644,7 +681,7 @@ def _check_copy_bucket(stack: Stack, state: State) -> None:
 
 
 def _check_volume_size(settings: Settings, state: State, record: StoredSettings) -> None:
-    """Raise Refused if the volume is too small for the quota.
+    """Raise Refused if the EBS volume is too small for etcd's database quota.
 
     An existing cluster may keep a volume that is too small until an update changes the volume or the quota.
     """
@@ -661,11 +698,11 @@ def _check_volume_size(settings: Settings, state: State, record: StoredSettings)
 def _run_preflight_check(
     stack: Stack, state: State, budget: float, *, becomes_standalone: bool, changes_members: bool
 ) -> ClusterView:
-    """Return the view of the cluster, after checking that the cluster can be changed now.
+    """Check that the cluster can be changed now, and return its members and their health.
 
-    Raises Refused if it cannot, so that no instance is created in vain. ``changes_members`` says whether members
-    join or leave, for which the functions need etcd's role root. ``becomes_standalone`` says whether the update
-    removes ExistingEndpoints.
+    Raises Refused if the cluster cannot be changed, so that no instance is created in vain. ``changes_members``
+    says whether members join or leave. The functions need etcd's role root for that. ``becomes_standalone`` says
+    whether the update removes ExistingEndpoints.
     """
     services, settings = stack.services, stack.settings
     change = RequestedChange(settings.size, settings.quota, frozenset(state.quotas), becomes_standalone)
@@ -701,7 +738,7 @@ def _check_no_forgotten_restore(services: Services, stack_id: str) -> None:
     """
     name = parse_stack_name(stack_id)
     try:
-        snapshot = find_pending_restore(services.stacks.list_failed_creations(name))
+        snapshot = find_restore_uri_of_failed_stack(services.stacks.list_failed_creations(name))
     except Refused as reason:
         logger.warning("cannot determine whether an earlier stack failed to restore a snapshot: %s", reason)
         return

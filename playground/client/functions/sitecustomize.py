@@ -29,9 +29,10 @@ ELF_HEADER_BYTES = 20
 
 
 def can_load_extension(library: Path) -> bool:
-    """Return whether this Python can load a compiled module.
+    """Return whether a compiled extension module matches this interpreter's version and CPU architecture.
 
-    Releases before 0.4 could build their layers for the host.
+    This can be true for a module in a Lambda layer, because releases before 0.4 could build their layers for the
+    host.
     """
     architectures = {file.open("rb").read(ELF_HEADER_BYTES)[-2:] for file in (library, Path(sys.executable))}
     return f".{library.name.partition('.')[2]}" in EXTENSION_SUFFIXES and len(architectures) == 1
@@ -53,7 +54,10 @@ class CompiledModuleFinder(MetaPathFinder):
     def find_spec(
         self, name: str, _path: Sequence[str] | None, _target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return the spec of the replacement for a module, or None to let Python import it from the layer."""
+        """Return the import spec of the host's build of a compiled module that cannot be loaded from a Lambda layer.
+
+        Return None for all other modules, so that Python imports them as usual.
+        """
         if name not in self._incompatible_modules:
             return None
         return PathFinder.find_spec(name, [str(Path(self._replacement_dir, *name.split(".")[:-1]))])
@@ -80,19 +84,23 @@ class ArchiveChecksumPatcher(MetaPathFinder):
     def find_spec(
         self, name: str, path: Sequence[str] | None, _target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return a spec that patches the module of etcd releases on import, or None for any other module."""
+        """Return an import spec that adds the playground's archive checksum to `etcd_resize.etcd.releases`.
+
+        Return None for all other modules, so that Python imports them as usual.
+        """
         spec = PathFinder.find_spec(name, path) if name == "etcd_resize.etcd.releases" else None
         if spec is None or not isinstance(spec.loader, SourceFileLoader):
             return None
         load = spec.loader.exec_module
 
-        def load_and_patch(module: ModuleType) -> None:
+        def load_and_patch_checksums(module: ModuleType) -> None:
+            """Execute the module, and then overwrite its checksums for the playground's etcd version."""
             load(module)
             # The playground also runs release 0.6 and earlier, in which the table has the name ARCHIVES.
             checksums = module.ARCHIVES if hasattr(module, "ARCHIVES") else module.ARCHIVE_CHECKSUMS
             checksums[self._version] = dict.fromkeys(("amd64", "arm64"), self._digest)
 
-        spec.loader.exec_module = load_and_patch  # type: ignore[method-assign]
+        spec.loader.exec_module = load_and_patch_checksums  # type: ignore[method-assign]
         return spec
 
 

@@ -68,7 +68,7 @@ POINT_NAMES_BY_STEP = {
 
 
 def read_control_file(name: str) -> list[str]:
-    """Return the lines of a control file, or an empty list if it cannot be read."""
+    """Return the lines of one of the stack's fault injection files, or an empty list if the file cannot be read."""
     try:
         return (CONTROL_DIRECTORY / name).read_text(encoding="utf-8").splitlines()
     except OSError:
@@ -76,14 +76,18 @@ def read_control_file(name: str) -> list[str]:
 
 
 def consume_rule(name: str, line: str) -> None:
-    """Remove one line from a control file, so that the rule applies only once."""
+    """Remove one line from the fault injection file ``name``, so that the rule on that line is not applied again."""
     remaining = read_control_file(name)
     remaining.remove(line)
     (CONTROL_DIRECTORY / name).write_text("".join(f"{rule}\n" for rule in remaining), encoding="utf-8")
 
 
-def trigger_point(name: str) -> None:
-    """Apply the first rule for this injection point, if any: record the visit, and kill or pause the function."""
+def trigger_injection_point(name: str) -> None:
+    """Kill or pause this Lambda function if a fault injection rule asks for that at the named point in the code.
+
+    Only the first matching rule of the control file `points` is applied, and that rule is then removed. The point
+    is also appended to the file `reached`, which is all that a `note` rule does.
+    """
     for line in read_control_file("points"):
         rule_point, _, action = line.partition(" ")
         if rule_point != name:
@@ -98,11 +102,11 @@ def trigger_point(name: str) -> None:
         return
 
 
-def add_points_around(owner: Any, method: str, get_point_name: Callable[..., str]) -> None:
-    """Wrap a method so that it triggers a `before-` and an `after-` injection point.
+def add_injection_points_around(owner: Any, method: str, get_point_name: Callable[..., str]) -> None:
+    """Wrap a method so that a test can kill or pause the process just before or just after each call.
 
-    `get_point_name` receives the method's positional arguments. It returns the name of the points, or an empty
-    string to trigger none.
+    The two injection points are named `before-<name>` and `after-<name>`. `get_point_name` receives the method's
+    positional arguments. It returns the name, or an empty string to trigger no point.
     """
     original = getattr(owner, method)
 
@@ -110,22 +114,22 @@ def add_points_around(owner: Any, method: str, get_point_name: Callable[..., str
     def call_with_points(*arguments: Any, **keywords: Any) -> Any:
         point_name = get_point_name(*arguments)
         if point_name:
-            trigger_point(f"before-{point_name}")
+            trigger_injection_point(f"before-{point_name}")
         result = original(*arguments, **keywords)
         if point_name:
-            trigger_point(f"after-{point_name}")
+            trigger_injection_point(f"after-{point_name}")
         return result
 
     setattr(owner, method, call_with_points)
 
 
-def add_point_before(owner: Any, method: str, name: str) -> None:
-    """Wrap a method so that it triggers the injection point `at-<name>` just before it runs."""
+def add_injection_point_before(owner: Any, method: str, name: str) -> None:
+    """Wrap a method so that a test can kill or pause the process just before each call, at the point `at-<name>`."""
     original = getattr(owner, method)
 
     @functools.wraps(original)
     def call_with_point(*arguments: Any) -> Any:
-        trigger_point(f"at-{name}")
+        trigger_injection_point(f"at-{name}")
         return original(*arguments)
 
     setattr(owner, method, call_with_point)
@@ -139,56 +143,56 @@ def patch_health_timeout(module: ModuleType) -> None:
     module.HEALTH_TIMEOUT_SECONDS = HEALTH_TIMEOUT_SECONDS  # type: ignore[attr-defined]
 
 
-def patch_executor(module: ModuleType) -> None:
-    """Add injection points before and after each step of a plan."""
-    add_points_around(
+def add_injection_points_to_executor(module: ModuleType) -> None:
+    """Add fault injection points before and after each step that the control loop applies to the cluster."""
+    add_injection_points_around(
         module.ControlLoop,
         "_apply_step",
         lambda _self, step: POINT_NAMES_BY_STEP.get(type(step).__name__, ""),
     )
 
 
-def patch_lock(module: ModuleType) -> None:
-    """Add injection points before and after the function takes the lock."""
-    add_points_around(module.Lock, "__init__", lambda *_: "turn")
+def add_injection_points_to_lock(module: ModuleType) -> None:
+    """Add fault injection points before and after the Lambda function acquires the lock on the cluster."""
+    add_injection_points_around(module.Lock, "__init__", lambda *_: "turn")
 
 
-def patch_services(module: ModuleType) -> None:
-    """Skew the function's clock."""
+def install_skewed_clock(module: ModuleType) -> None:
+    """Replace a module's reference to `time` with a stand-in whose wall clock a test can shift."""
     module.time = SkewedClock()  # type: ignore[attr-defined]
 
 
-def patch_proxy_client(module: ModuleType) -> None:
-    """Add injection points to membership changes and certificate deliveries.
+def add_injection_points_to_proxy_client(module: ModuleType) -> None:
+    """Add fault injection points before each etcd membership change, and around each delivery of a certificate.
 
-    The points of a membership change lie just before the change, when the function has checked that it holds the
-    lock.
+    At the point before a membership change, the Lambda function has already checked that it holds the lock.
     """
     for method, name in (("add_learner", "add"), ("promote", "promote"), ("remove", "remove")):
-        add_point_before(module.Gateway, method, name)
+        add_injection_point_before(module.Gateway, method, name)
     # A command that begins with a certificate delivers a renewed certificate.
-    add_points_around(
+    add_injection_points_around(
         module.ProxyClient,
         "send_command",
         lambda _self, _identity, text: "hand-out" * text.startswith("-----"),
     )
 
 
-def patch_cluster_resource(module: ModuleType) -> None:
-    """Add injection points where the function records that the cluster has the desired members."""
-    add_points_around(module.ClusterReconciler, "_record_reconciliation", lambda *_: "accept")
+def add_injection_points_to_cluster_resource(module: ModuleType) -> None:
+    """Add fault injection points before and after the Lambda function records a completed reconciliation."""
+    add_injection_points_around(module.ClusterReconciler, "_record_reconciliation", lambda *_: "accept")
 
 
-def patch_bucket(module: ModuleType) -> None:
-    """Add injection points where the resources Settings and Member write to the bucket."""
-    add_points_around(module.Bucket, "write_settings", lambda *_: "settings")
-    add_points_around(module.Bucket, "write_member_record", lambda *_: "userdata")
+def add_injection_points_to_bucket(module: ModuleType) -> None:
+    """Add fault injection points before and after the cluster's settings or a member's record are written to S3."""
+    add_injection_points_around(module.Bucket, "write_settings", lambda *_: "settings")
+    add_injection_points_around(module.Bucket, "write_member_record", lambda *_: "userdata")
 
 
 def patch_certificate_lifetime(module: ModuleType) -> None:
-    """Apply the control file `lives`, which shortens the lifetime of new certificates.
+    """Patch the certificate module so that a test can shorten the lifetime of new certificates.
 
-    The client bundle keeps its normal lifetime, because the writer does not reload it.
+    While the control file `lives` specifies a lifetime, every certificate also counts as due for renewal. The
+    client certificate keeps its normal lifetime, because the writer does not reload it.
     """
     is_due, sign, days = module.needs_renewal, module._sign_certificate, module.CERTIFICATE_VALIDITY_DAYS  # noqa: SLF001
 
@@ -208,7 +212,11 @@ def patch_certificate_lifetime(module: ModuleType) -> None:
 
 
 def patch_response_sender(module: ModuleType) -> None:
-    """Drop or duplicate responses to CloudFormation, and add injection points around sending them."""
+    """Patch the response module so that a test can drop or duplicate responses to CloudFormation.
+
+    Also add fault injection points before and after a response is sent. Both changes affect only the resource
+    `Cluster`.
+    """
     put = module._put_response  # noqa: SLF001 - the fault must hit a single HTTP attempt
 
     def put_with_faults(*arguments: Any) -> int:
@@ -221,15 +229,19 @@ def patch_response_sender(module: ModuleType) -> None:
         return int(put(*arguments))
 
     module._put_response = put_with_faults  # type: ignore[attr-defined]  # noqa: SLF001
-    add_points_around(
+    add_injection_points_around(
         module,
         "send_response",
         lambda _url, response, *_: "answer" * (response["LogicalResourceId"] == "Cluster"),
     )
 
 
-def patch_handler(module: ModuleType) -> None:
-    """Record each event if requested, and add an injection point at the end of each event for Cluster."""
+def patch_provider_handler(module: ModuleType) -> None:
+    """Wrap the Lambda handler so that tests can record its events and detect when it has finished.
+
+    Each event is appended to the control file `events` if that file exists. The injection point `over` is triggered
+    after each event for the resource `Cluster`.
+    """
     handle = module.handler
 
     def handler(event: Any, context: Any) -> Any:
@@ -241,7 +253,7 @@ def patch_handler(module: ModuleType) -> None:
             return handle(event, context)
         finally:
             if event.get("LogicalResourceId") == "Cluster":
-                trigger_point("over")
+                trigger_injection_point("over")
 
     module.handler = handler  # type: ignore[attr-defined]
 
@@ -259,7 +271,7 @@ class SkewedClock:
 
 
 def patch_aws_calls(module: ModuleType) -> None:
-    """Deny, time out or delay the AWS calls that match a rule in the control file `calls`."""
+    """Patch botocore so that a test can deny, time out or delay AWS requests with rules in the control file `calls`."""
     session = module.URLLib3Session
     original = session.send
 
@@ -307,15 +319,15 @@ class ResponseBody:
 
 PATCHES_BY_MODULE: dict[str, Callable[[ModuleType], None]] = {
     "etcd_resize.planning.rules": patch_health_timeout,
-    "etcd_resize.engine.stack": patch_lock,
-    "etcd_resize.engine.executor": patch_executor,
-    "etcd_resize.resources.cluster": patch_cluster_resource,
-    "etcd_resize.engine.services": patch_services,
-    "etcd_resize.etcd.proxy_client": patch_proxy_client,
-    "etcd_resize.aws.bucket": patch_bucket,
+    "etcd_resize.engine.stack": add_injection_points_to_lock,
+    "etcd_resize.engine.executor": add_injection_points_to_executor,
+    "etcd_resize.resources.cluster": add_injection_points_to_cluster_resource,
+    "etcd_resize.engine.services": install_skewed_clock,
+    "etcd_resize.etcd.proxy_client": add_injection_points_to_proxy_client,
+    "etcd_resize.aws.bucket": add_injection_points_to_bucket,
     "etcd_resize.cloudformation.response": patch_response_sender,
     "etcd_resize.certificates.pki": patch_certificate_lifetime,
-    "etcd_resize.handlers.provider": patch_handler,
+    "etcd_resize.handlers.provider": patch_provider_handler,
     "botocore.httpsession": patch_aws_calls,
 }
 

@@ -14,7 +14,7 @@ UNREACHABLE_MESSAGE = "AWS gave no answer"
 UPDATE_COMPLETE, UPDATE_ROLLBACK_COMPLETE = "UPDATE_COMPLETE", "UPDATE_ROLLBACK_COMPLETE"
 
 
-def build_failing_calls_scenario(
+def build_failing_aws_calls_scenario(
     size: int,
     match: str,
     action: str,
@@ -24,20 +24,21 @@ def build_failing_calls_scenario(
     seconds: float = 0,
     point: str = "",
 ) -> Callable[[FaultWorld, ResponseMailbox], None]:
-    """Return a scenario that resizes the cluster while matching AWS calls fail or are delayed.
+    """Return a test scenario that resizes the cluster while AWS requests that contain ``match`` fail or are slow.
 
-    The rule applies from the start, or from the injection point ``point`` if one is given.
+    The fault applies from the start, or from the injection point ``point`` if one is given. The scenario checks the
+    stack's status and error message.
     """
 
     def run(world: FaultWorld, _: ResponseMailbox) -> None:
-        rule = world.build_call_rule(match.replace("BUCKET", f"/{world.stack}/"), action, seconds)
+        rule = world.build_aws_call_fault_rule(match.replace("BUCKET", f"/{world.stack}/"), action, seconds)
         if point:
             with world.pause_resize_at(point, size):
                 world.write_control_file("calls", rule)
         else:
             world.write_control_file("calls", rule)
             world.deploy(size)
-        world.expect_status(expected_status)
+        world.expect_stack_status(expected_status)
         if error_message:
             world.expect_error_message(error_message)
 
@@ -45,33 +46,37 @@ def build_failing_calls_scenario(
 
 
 def build_denied_state_scenario(size: int, point: str) -> Callable[[FaultWorld, ResponseMailbox], None]:
-    """Return a scenario in which S3 denies access to the cluster's state from an injection point on.
+    """Return a test scenario in which S3 starts to deny access to ``state.json`` when a resize reaches ``point``.
 
-    Access is restored once the function has responded, because the rollback needs the state.
+    The update must roll back. Access is restored once the Lambda function has reported the failure, because the
+    rollback needs the state.
     """
 
     def run(world: FaultWorld, _: ResponseMailbox) -> None:
         with world.pause_resize_at(point, size):
-            world.write_control_file("calls", world.build_call_rule("/state.json", "refuse"))
+            world.write_control_file("calls", world.build_aws_call_fault_rule("/state.json", "refuse"))
             world.write_control_file("go-on")
-            world.wait_for_record("answer", resource="Custom::EtcdCluster", status="FAILED")
+            world.wait_for_journal_record("answer", resource="Custom::EtcdCluster", status="FAILED")
             world.remove_control_files("calls")
-        world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+        world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
         world.expect_error_message("in the bucket")
 
     return run
 
 
 def delete_stack_with_denied_snapshot(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Deny the final snapshot, and follow the procedure in docs/operations.md for a stack whose deletion fails."""
+    """Check that a stack's deletion fails and its instances keep running if S3 rejects the final etcd snapshot.
+
+    The scenario then saves a snapshot by hand and forces the deletion, as docs/operations.md describes.
+    """
     size = world.size
     world.run_etcdctl("put", "kept", "the last write")
-    world.write_control_file("calls", world.build_call_rule(f"/{world.stack}/snapshots/", "refuse"))
+    world.write_control_file("calls", world.build_aws_call_fault_rule(f"/{world.stack}/snapshots/", "refuse"))
     world.try_delete()
-    world.expect_status("DELETE_FAILED")
+    world.expect_stack_status("DELETE_FAILED")
     world.expect_error_message("cannot store")
     world.try_delete()  # `sam delete` also retries immediately.
-    world.expect_status("DELETE_FAILED")
+    world.expect_stack_status("DELETE_FAILED")
     protected = [machine for machine in world.machines if machine.state == "running" and machine.protected]
     world.expect(len(protected) == size, f"{len(protected)} of {size} instances run and are protected")
     snapshot_path = world.playground.directory / f"{world.stack}.db"
@@ -92,7 +97,7 @@ def delete_stack_with_denied_snapshot(world: FaultWorld, _: ResponseMailbox) -> 
     world.expect(not world.machines, f"machines are left: {[leftover.name for leftover in world.machines]}")
 
 
-def _build_fault(
+def _build_aws_failure_fault(
     name: str, expected_outcome: str, size: int, next_size: int, run: Any, *, alone: bool = False
 ) -> Fault:
     return Fault(name, "aws", name, expected_outcome, size, next_size, run, alone=alone)
@@ -104,23 +109,23 @@ MEMBER_OBJECTS, SNAPSHOT_OBJECTS, DESCRIBE_INSTANCES_CALL = (
     "Action=DescribeInstances&",
 )
 FAULTS = (
-    _build_fault(
+    _build_aws_failure_fault(
         "EC2 cannot be reached before a grow",
         "refused before anything is created",
         1,
         2,
-        build_failing_calls_scenario(
+        build_failing_aws_calls_scenario(
             2, "DescribeImages", "unreachable", UPDATE_ROLLBACK_COMPLETE, UNREACHABLE_MESSAGE, seconds=1
         ),
         # Soon after a resize from two members to one, this update would look like its rollback.
         alone=True,
     ),
-    _build_fault(
+    _build_aws_failure_fault(
         "EC2 does not say whose the instance is",
         "rolled back, no learner was added",
         1,
         2,
-        build_failing_calls_scenario(
+        build_failing_aws_calls_scenario(
             2,
             DESCRIBE_INSTANCES_CALL,
             "refuse",
@@ -129,12 +134,12 @@ FAULTS = (
             point="before-order",
         ),
     ),
-    _build_fault(
+    _build_aws_failure_fault(
         "EC2 refuses the protection",
         "rolled back: the learner leaves again",
         1,
         2,
-        build_failing_calls_scenario(
+        build_failing_aws_calls_scenario(
             2,
             "InstanceId=i-",
             "refuse",
@@ -143,12 +148,12 @@ FAULTS = (
             point="before-protect",
         ),
     ),
-    _build_fault(
+    _build_aws_failure_fault(
         "EC2 cannot be reached at the protection",
         "rolled back: the learner leaves again",
         1,
         2,
-        build_failing_calls_scenario(
+        build_failing_aws_calls_scenario(
             2,
             "InstanceId=i-",
             "unreachable",
@@ -158,19 +163,19 @@ FAULTS = (
             point="before-protect",
         ),
     ),
-    _build_fault(
+    _build_aws_failure_fault(
         "EC2 is slow at the protection",
         "the update completes",
         1,
         1,
-        build_failing_calls_scenario(2, "InstanceId=i-", "slow", UPDATE_COMPLETE, seconds=1),
+        build_failing_aws_calls_scenario(2, "InstanceId=i-", "slow", UPDATE_COMPLETE, seconds=1),
     ),
-    _build_fault(
+    _build_aws_failure_fault(
         "EC2 refuses to lift the protection",
         "rolled back: the member is back",
         2,
         1,
-        build_failing_calls_scenario(
+        build_failing_aws_calls_scenario(
             1,
             UNPROTECT_CALL,
             "refuse",
@@ -178,56 +183,60 @@ FAULTS = (
             "cannot turn off the termination protection",
         ),
     ),
-    _build_fault(
+    _build_aws_failure_fault(
         "EC2 cannot be reached at the lifting",
         "rolled back: the member is back",
         2,
         1,
-        build_failing_calls_scenario(
+        build_failing_aws_calls_scenario(
             1, UNPROTECT_CALL, "unreachable", UPDATE_ROLLBACK_COMPLETE, UNREACHABLE_MESSAGE, seconds=1
         ),
     ),
-    _build_fault(
+    _build_aws_failure_fault(
         "EC2 is slow at the lifting",
         "the update completes",
         2,
         2,
-        build_failing_calls_scenario(1, UNPROTECT_CALL, "slow", UPDATE_COMPLETE, seconds=1),
+        build_failing_aws_calls_scenario(1, UNPROTECT_CALL, "slow", UPDATE_COMPLETE, seconds=1),
     ),
-    _build_fault(
+    _build_aws_failure_fault(
         "S3 refuses what a member is made of",
         "refused before an instance is created",
         1,
         2,
-        build_failing_calls_scenario(2, MEMBER_OBJECTS, "refuse", UPDATE_ROLLBACK_COMPLETE, "in the bucket"),
+        build_failing_aws_calls_scenario(
+            2, MEMBER_OBJECTS, "refuse", UPDATE_ROLLBACK_COMPLETE, "in the bucket"
+        ),
     ),
-    _build_fault(
+    _build_aws_failure_fault(
         "S3 refuses the turn",
         "refused before etcd is touched",
         1,
         2,
         build_denied_state_scenario(2, "before-turn"),
     ),
-    _build_fault(
+    _build_aws_failure_fault(
         "S3 refuses the state after the add",
         "rolled back: the learner is removed",
         1,
         2,
         build_denied_state_scenario(2, "after-add"),
     ),
-    _build_fault(
+    _build_aws_failure_fault(
         "S3 refuses the state after a removal",
         "rolled back: the member is back",
         2,
         1,
         build_denied_state_scenario(1, "after-remove"),
     ),
-    _build_fault(
+    _build_aws_failure_fault(
         "S3 refuses the snapshot",
         "refused, no member was removed",
         2,
         1,
-        build_failing_calls_scenario(1, SNAPSHOT_OBJECTS, "refuse", UPDATE_ROLLBACK_COMPLETE, "cannot store"),
+        build_failing_aws_calls_scenario(
+            1, SNAPSHOT_OBJECTS, "refuse", UPDATE_ROLLBACK_COMPLETE, "cannot store"
+        ),
     ),
     Fault(
         "S3 refuses the last snapshot of a stack",
@@ -240,18 +249,18 @@ FAULTS = (
         outage=True,
         ends_deleted=True,
     ),
-    _build_fault(
+    _build_aws_failure_fault(
         "S3 is slow in a grow",
         "the update completes",
         1,
         1,
-        build_failing_calls_scenario(2, "BUCKET", "slow", UPDATE_COMPLETE, seconds=0.3),
+        build_failing_aws_calls_scenario(2, "BUCKET", "slow", UPDATE_COMPLETE, seconds=0.3),
     ),
-    _build_fault(
+    _build_aws_failure_fault(
         "S3 is slow in a shrink",
         "the update completes",
         2,
         2,
-        build_failing_calls_scenario(1, "BUCKET", "slow", UPDATE_COMPLETE, seconds=0.3),
+        build_failing_aws_calls_scenario(1, "BUCKET", "slow", UPDATE_COMPLETE, seconds=0.3),
     ),
 )

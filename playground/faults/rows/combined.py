@@ -16,32 +16,36 @@ LARGE_VALUE, WRITE_COUNT = "-" * 200_000, 2000
 
 
 def delete_state_during_resize(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Delete the stack's state before the new member joins, and then undelete it and continue the rollback."""
+    """Delete the stack's ``state.json`` from S3 during a resize, and check that no member is added or removed.
+
+    The rollback must fail at first. It must succeed after the scenario has undeleted the object and continued the
+    rollback.
+    """
     s3, bucket = world.playground.client("s3"), world.playground.get_outputs(world.stack)["SnapshotsBucket"]
     key = f"{world.stack}/stacks/{world.stack}/state.json"
     with world.pause_resize_at("before-add", 3):
         marker = s3.delete_object(Bucket=bucket, Key=key)["VersionId"]
-    world.expect_status("UPDATE_ROLLBACK_FAILED")
+    world.expect_stack_status("UPDATE_ROLLBACK_FAILED")
     world.expect_error_message("run etcd-resize repair")
     world.expect_unchanged_membership()
     s3.delete_object(Bucket=bucket, Key=key, VersionId=marker)
     world.playground.client("cloudformation").continue_update_rollback(StackName=world.stack)
-    world.wait_until_idle()
-    world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+    world.wait_for_stack_operation()
+    world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
 
 
 def write_large_values_during_resize(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Write large values while a member joins a cluster of the smallest instances."""
+    """Check that a member can join a cluster of t4g.nano instances while a client writes large values."""
     world.resize(2, **SMALLEST_INSTANCE_PARAMETERS, **world.build_replacement_parameters(1, 2))
     with world.resize_in_background(3), world.connect() as client:
         member = client.observe_cluster().voters[0]
         for _number in range(WRITE_COUNT):
             client.measure_write(member, "/large", LARGE_VALUE)
-    world.expect_status(UPDATE_COMPLETE)
+    world.expect_stack_status(UPDATE_COMPLETE)
 
 
 def enable_auth_during_resize(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Enable etcd's authentication before the new member joins.
+    """Enable etcd's authentication during a resize, and check that the Lambda function logs in and finishes.
 
     Writes fail meanwhile, because the clients of a fault run do not log in.
     """
@@ -52,12 +56,12 @@ def enable_auth_during_resize(world: FaultWorld, _: ResponseMailbox) -> None:
         world.run_etcdctl("user", "grant-role", user, "root")
     with world.pause_resize_at("before-add", 3):
         world.run_etcdctl("auth", "enable")
-    world.expect_status(UPDATE_COMPLETE)
+    world.expect_stack_status(UPDATE_COMPLETE)
     world.run_etcdctl("--user", "root:secret", "auth", "disable")
     world.wait_for_healthy_voters(3)
 
 
-def _build_fault(
+def _build_combined_fault(
     name: str,
     cause: str,
     expected_outcome: str,
@@ -79,21 +83,21 @@ def _build_fault(
 
 
 FAULTS = (
-    _build_fault(
+    _build_combined_fault(
         "its state is deleted",
         "state.json is deleted before the new member joins",
         "no member is changed, and the rollback succeeds when the object is back",
         3,
         delete_state_during_resize,
     ),
-    _build_fault(
+    _build_combined_fault(
         "clients write large values",
         "2,000 values of 200 KB on the smallest instances",
         "the update completes",
         2,
         write_large_values_during_resize,
     ),
-    _build_fault(
+    _build_combined_fault(
         "etcd's users are enabled",
         "before the new member joins",
         "the update completes, because the function logs in",

@@ -15,12 +15,15 @@ LARGE_VALUE = b"-" * 10**6
 NOTHING_DEFRAGMENTED = "none"
 
 
-def check_defragmentation_waits(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Check that the function defragments the members, but not during a resize or while a member is down."""
+def check_defragmentation_waits_for_stable_cluster(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Check that automatic defragmentation is skipped during a resize and while a member is down.
+
+    Once the cluster is healthy, the members must be defragmented once, with the leader last.
+    """
     _fragment_database(world)
     with world.pause_resize_at("before-add", 3):
         world.expect(_run_auto_defragment(world) == NOTHING_DEFRAGMENTED, "defragmented during a resize")
-    world.expect_status("UPDATE_COMPLETE")
+    world.expect_stack_status("UPDATE_COMPLETE")
     follower = next(number for number in (1, 2, 3) if number != world.get_leader_number())
     world.kill(follower)
     wait_until(lambda: not world.has_healthy_voters(3), "a member is down")
@@ -44,7 +47,8 @@ def _fragment_database(world: FaultWorld) -> None:
         client.delete_prefix("/holes/")
         client.compact(client.get_response("/holes/").header.revision, physical=True)
     wait_until(
-        lambda: all(map(_is_fragmented, world.read_view().members)), "all members have freed the space"
+        lambda: all(map(_is_fragmented, world.read_cluster_view().members)),
+        "all members have freed the space",
     )
 
 
@@ -53,7 +57,7 @@ def _is_fragmented(member: Member) -> bool:
 
 
 def _run_auto_defragment(world: FaultWorld) -> str:
-    """Invoke the maintenance function as its schedule does, and return its message about defragmentation."""
+    """Invoke the maintenance Lambda function's automatic defragmentation, and return its summary message."""
     response = world.playground.invoke_function(world.stack, "Watch/ClusterMaintenance", {"action": "tidy"})
     return str(response["Defragmented"])
 
@@ -66,7 +70,7 @@ FAULTS = (
         "defragmented only when no resize runs and all members are healthy, the leader last",
         2,
         2,
-        check_defragmentation_waits,
+        check_defragmentation_waits_for_stable_cluster,
         alone=True,
     ),
 )

@@ -34,25 +34,28 @@ OTHER_STACK_ID = (
 
 
 def build_lost_response_scenario(resize: Resize) -> Callable[[FaultWorld, ResponseMailbox], None]:
-    """Return a scenario in which the function changes the members, but CloudFormation never gets its response."""
+    """Return a test scenario in which the Lambda function completes a resize, but its response is lost.
+
+    CloudFormation's event then times out, and the stack must roll back.
+    """
 
     def run(world: FaultWorld, _: ResponseMailbox) -> None:
         resize.make_leaving_member_leader(world)
         world.write_control_file("answers", "lose")
         with world.resize_in_background(resize.size, **resize.build_parameters(world)):
             wait_until(lambda: not world.read_control_file("answers"), "a response was lost")
-            world.time_out_event()
+            world.time_out_custom_resource_event()
         resize.expect_outcome(world, UPDATE_ROLLBACK_COMPLETE)
 
     return run
 
 
 def duplicate_responses(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Make the function send every response twice while a member joins and while it leaves."""
+    """Check that the cluster can grow and shrink while CloudFormation gets each response for ``Cluster`` twice."""
     for size in (2, 1):
         world.write_control_file("answers", *["twice"] * 12)
         world.deploy(size)
-        world.expect_status("UPDATE_COMPLETE")
+        world.expect_stack_status("UPDATE_COMPLETE")
 
 
 def build_concurrent_events_scenario(resize: Resize) -> Callable[[FaultWorld, ResponseMailbox], None]:
@@ -68,16 +71,16 @@ def build_concurrent_events_scenario(resize: Resize) -> Callable[[FaultWorld, Re
 
 
 def replay_past_events(world: FaultWorld, mailbox: ResponseMailbox) -> None:
-    """Replay the events of a resize to two members and of one back to one, and check that nothing changes.
+    """Grow and shrink the cluster, resend the custom resource events, and check that the members do not change.
 
     The last replayed event is the outdated one that lists two members.
     """
     grow_events = _resize_and_record_events(world, 2)
     before = _read_members(world)
     for event in grow_events:
-        world.replay_event(event)
+        world.replay_custom_resource_event(event)
     creation = next(event for event in grow_events if event["ResourceType"] == MEMBER_RESOURCE_TYPE)
-    first, second = (world.send_event(mailbox, creation).get("Data", {}) for _ in range(2))
+    first, second = (world.send_custom_resource_event(mailbox, creation).get("Data", {}) for _ in range(2))
     world.expect(first and first == second, "the same Create got two different responses")
     world.expect(_read_members(world) == before, "a repeated event of a grow has changed the members")
     shrink_events = _resize_and_record_events(world, 1)
@@ -86,15 +89,15 @@ def replay_past_events(world: FaultWorld, mailbox: ResponseMailbox) -> None:
         *shrink_events,
         *(event for event in grow_events if event["ResourceType"] == CLUSTER_RESOURCE_TYPE),
     ):
-        world.replay_event(event)
+        world.replay_custom_resource_event(event)
     world.expect(_read_members(world) == after_shrink, "a repeated event has changed the members")
 
 
 def delete_nonexistent_resources(world: FaultWorld, mailbox: ResponseMailbox) -> None:
-    """Send Delete events for a member and a cluster that never existed."""
+    """Send Delete events for a member and a cluster that never existed, and check that no member is removed."""
     before = _read_members(world)
     for event in _build_delete_events(_resize_and_record_events(world, 2), cluster="nobody", stack=""):
-        _expect_no_deletion(world, mailbox, event)
+        _send_delete_and_check_response(world, mailbox, event)
     world.deploy(1)
     world.expect(
         _read_members(world) == before, "a Delete for a nonexistent resource has changed the members"
@@ -102,14 +105,14 @@ def delete_nonexistent_resources(world: FaultWorld, mailbox: ResponseMailbox) ->
 
 
 def send_events_from_another_stack(world: FaultWorld, mailbox: ResponseMailbox) -> None:
-    """Send events in which another stack deletes this stack's member and cluster, and claims its members."""
+    """Check that custom resource events with another stack's ID cannot delete or take over this stack's members."""
     events = _resize_and_record_events(world, 2)
     before = _read_members(world)
     for event in _build_delete_events(events, cluster=world.stack, stack=OTHER_STACK_ID):
-        _expect_no_deletion(world, mailbox, event)
+        _send_delete_and_check_response(world, mailbox, event)
     world.expect(_read_members(world) == before, "another stack's Delete has changed the members")
     cluster_event = next(event for event in events if event["ResourceType"] == CLUSTER_RESOURCE_TYPE)
-    response = world.send_event(
+    response = world.send_custom_resource_event(
         mailbox, {**cluster_event, "StackId": OTHER_STACK_ID, "RequestId": str(uuid.uuid4())}
     )
     world.expect(
@@ -118,13 +121,13 @@ def send_events_from_another_stack(world: FaultWorld, mailbox: ResponseMailbox) 
     world.expect(_read_members(world) == before, "another stack's Create has changed the members")
 
 
-def _expect_no_deletion(world: FaultWorld, mailbox: ResponseMailbox, event: Event) -> None:
-    """Send a Delete event, and check that it is refused for a cluster and succeeds for a member.
+def _send_delete_and_check_response(world: FaultWorld, mailbox: ResponseMailbox, event: Event) -> None:
+    """Send a Delete event, and expect the response FAILED for a cluster resource and SUCCESS for a member resource.
 
     A cluster without stored settings is refused because the settings may have been deleted. For a member, there is
     nothing to delete.
     """
-    response = world.send_event(mailbox, event)
+    response = world.send_custom_resource_event(mailbox, event)
     refused = response.get("Status") == "FAILED" and "run etcd-resize repair" in response.get("Reason", "")
     is_expected = (
         refused if event["ResourceType"] == CLUSTER_RESOURCE_TYPE else response.get("Status") == "SUCCESS"
@@ -133,19 +136,20 @@ def _expect_no_deletion(world: FaultWorld, mailbox: ResponseMailbox, event: Even
 
 
 def _resize_and_record_events(world: FaultWorld, size: int) -> list[Event]:
-    """Resize the cluster, and return the events that the function received."""
+    """Resize the cluster, and return the custom resource events that the Lambda function received."""
     world.write_control_file("events")
     world.deploy(size)
-    world.expect_status("UPDATE_COMPLETE")
+    world.expect_stack_status("UPDATE_COMPLETE")
     events = [json.loads(line) for line in world.read_control_file("events")]
     world.remove_control_files("events")
     return events
 
 
 def _build_delete_events(events: list[Event], *, cluster: str, stack: str) -> list[Event]:
-    """Build Delete events, in reverse order, for the resources that the given events created.
+    """Convert recorded custom resource events into Delete events for the same resources, in reverse order.
 
-    The new events name ``cluster``, and also ``stack`` unless it is empty.
+    Events for the settings resource are left out. The new events use ``cluster`` as their cluster name. They use
+    ``stack`` as their stack ID unless it is empty.
     """
     deletions = []
     for event in events:
@@ -167,40 +171,43 @@ def _build_delete_events(events: list[Event], *, cluster: str, stack: str) -> li
 
 
 def _read_members(world: FaultWorld) -> list[tuple[int, str, bool]]:
-    return sorted((member.id, member.name, member.is_learner) for member in world.read_view().members)
+    """Return the ID, the name and the learner flag of each etcd member, sorted by ID."""
+    return sorted((member.id, member.name, member.is_learner) for member in world.read_cluster_view().members)
 
 
-def _build_fault(name: str, cause: str, expected_outcome: str, size: int, next_size: int, run: Any) -> Fault:
+def _build_event_delivery_fault(
+    name: str, cause: str, expected_outcome: str, size: int, next_size: int, run: Any
+) -> Fault:
     return Fault(name, "answers", cause, expected_outcome, size, next_size, run)
 
 
 FAULTS = (
     *(
-        _build_fault(
+        _build_event_delivery_fault(
             f"answer lost in {resize.name}",
             "the response for the resource Cluster never arrives",
             OUTCOME_DESCRIPTIONS[UPDATE_ROLLBACK_COMPLETE],
             resize.initial_size,
-            resize.choose_next_size(UPDATE_ROLLBACK_COMPLETE),
+            resize.choose_follow_up_size(UPDATE_ROLLBACK_COMPLETE),
             build_lost_response_scenario(resize),
         )
         for resize in (GROW, SHRINK, REPLACE)
     ),
-    _build_fault(
+    _build_event_delivery_fault(
         "answers twice", "every response is sent twice", "both updates complete", 1, 2, duplicate_responses
     ),
     *(
-        _build_fault(
+        _build_event_delivery_fault(
             f"events at the same time in {resize.name}",
             "two functions get the same event at once",
             OUTCOME_DESCRIPTIONS[UPDATE_COMPLETE],
             resize.initial_size,
-            resize.choose_next_size(UPDATE_COMPLETE),
+            resize.choose_follow_up_size(UPDATE_COMPLETE),
             build_concurrent_events_scenario(resize),
         )
         for resize in (GROW, SHRINK, REPLACE)
     ),
-    _build_fault(
+    _build_event_delivery_fault(
         "events one after the other",
         "each event of a grow is delivered again, even after a later shrink",
         "the same responses or none, and the membership does not change",
@@ -208,7 +215,7 @@ FAULTS = (
         2,
         replay_past_events,
     ),
-    _build_fault(
+    _build_event_delivery_fault(
         "Delete for what never was",
         "Delete events arrive for an unknown cluster",
         "nothing changes",
@@ -216,7 +223,7 @@ FAULTS = (
         2,
         delete_nonexistent_resources,
     ),
-    _build_fault(
+    _build_event_delivery_fault(
         "events of another stack",
         "another stack deletes this stack's member and cluster, and lists its members",
         "nothing changes, and the other stack's member list is refused",

@@ -20,20 +20,27 @@ FOREIGN_LEARNER_SECONDS = 3.0
 
 
 def add_foreign_learner(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Add a learner just before the function adds its own, and leave it there until the update has ended."""
+    """Add a learner from another client just before the Lambda function adds one, and expect a rollback.
+
+    The function must leave the other client's learner in place. The scenario removes that learner at the end.
+    """
     with world.pause_resize_at("before-add", 2), world.connect() as etcd:
         etcd.observe_cluster()
         etcd.add_learner(FOREIGN_PEER_URL)
-    world.expect_status("UPDATE_ROLLBACK_COMPLETE")
+    world.expect_stack_status("UPDATE_ROLLBACK_COMPLETE")
     world.expect_error_message("is still a learner, and etcd allows only one at a time")
     world.expect(
-        world.read_view().find_member_by_url(FOREIGN_PEER_URL), "the other client's learner was removed"
+        world.read_cluster_view().find_member_by_url(FOREIGN_PEER_URL),
+        "the other client's learner was removed",
     )
     _remove_member(world, FOREIGN_PEER_URL)
 
 
 def add_temporary_foreign_learner(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Add a learner just before the function adds its own, and remove it a few seconds later."""
+    """Add a learner from another client for a few seconds during a resize, and check that the resize completes.
+
+    The learner is added just before the Lambda function adds its own learner.
+    """
     with world.pause_resize_at("before-add", 2):
         with world.connect() as etcd:
             etcd.observe_cluster()
@@ -41,67 +48,70 @@ def add_temporary_foreign_learner(world: FaultWorld, _: ResponseMailbox) -> None
         world.write_control_file("go-on")
         time.sleep(FOREIGN_LEARNER_SECONDS)
         _remove_member(world, FOREIGN_PEER_URL)
-    world.expect_status("UPDATE_COMPLETE")
+    world.expect_stack_status("UPDATE_COMPLETE")
 
 
 def remove_learner_before_promotion(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Remove the stack's learner just before the function promotes it."""
+    """Remove the new learner just before the Lambda function promotes it, and check that the resize completes."""
     with world.pause_resize_at("before-promote", 2):
         _remove_member(world, _get_peer_url(world, 2))
-    world.expect_status("UPDATE_COMPLETE")
+    world.expect_stack_status("UPDATE_COMPLETE")
 
 
 def promote_learner_early(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Promote the stack's learner just before the function does."""
+    """Promote the new learner just before the Lambda function would, and check that the resize completes."""
     with world.pause_resize_at("before-promote", 2), world.connect() as etcd:
         member = etcd.observe_cluster().find_member_by_name(f"{world.stack}-2")
         if member:
             etcd.promote(member)
-    world.expect_status("UPDATE_COMPLETE")
+    world.expect_stack_status("UPDATE_COMPLETE")
 
 
 def remove_leaving_member_early(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Remove the leaving member just before the function does."""
+    """Remove a member just before the Lambda function would remove it, and check that the resize completes."""
     with world.pause_resize_at("before-remove", 1):
         _remove_member(world, _get_peer_url(world, 2))
-    world.expect_status("UPDATE_COMPLETE")
+    world.expect_stack_status("UPDATE_COMPLETE")
 
 
 def return_leadership_to_leaving_member(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Move the leadership back to the member that the function is about to remove."""
+    """Make a member the leader again just before its removal, and check that the resize completes."""
     world.make_leader(2)
     with world.pause_resize_at("before-remove", 1):
         world.make_leader(2)
-    world.expect_status("UPDATE_COMPLETE")
+    world.expect_stack_status("UPDATE_COMPLETE")
 
 
 def move_leadership_during_join(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Move the leadership to another member while a new member joins."""
+    """Move the leadership to another member while a new member joins, and check that the resize completes."""
     with world.pause_resize_at("after-add", 3):
         world.make_leader(2)
-    world.expect_status("UPDATE_COMPLETE")
+    world.expect_stack_status("UPDATE_COMPLETE")
 
 
 def enable_auth_before_join(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Enable etcd's authentication just before the function adds a learner."""
+    """Enable etcd's authentication just before the Lambda function adds a learner, and expect a rollback.
+
+    The function has no etcd credentials in this scenario. Authentication is disabled again at the end.
+    """
     with world.pause_resize_at("before-add", 2):
         world.run_etcdctl("user", "add", "root:secret")
         world.run_etcdctl("user", "grant-role", "root", "root")
         world.run_etcdctl("auth", "enable")
-    world.expect_status("UPDATE_ROLLBACK_COMPLETE")
+    world.expect_stack_status("UPDATE_ROLLBACK_COMPLETE")
     world.expect_error_message("EtcdUser")
     world.run_etcdctl("--user", "root:secret", "auth", "disable")
     world.run_etcdctl("user", "delete", "root")
 
 
 def resize_with_stale_nospace_alarm(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Resize while the NOSPACE alarm is active although the database has room."""
+    """Raise etcd's NOSPACE alarm although the database has room, and check that a resize clears the alarm."""
     with gateway.create_client(world.endpoints[0], world.client_bundle(), timeout=5) as client:
         alarm = {"memberID": world.get_member(1).id, "alarm": etcdrpc.NOSPACE}
         client.maintenancestub.Alarm(etcdrpc.AlarmRequest(action=etcdrpc.AlarmRequest.ACTIVATE, **alarm), 5)
     world.deploy(2)
-    world.expect_status("UPDATE_COMPLETE")
-    world.expect(not world.read_view().alarms, "the alarm is still on")
+    world.expect_stack_status("UPDATE_COMPLETE")
+    world.expect(not world.read_cluster_view().alarms, "the alarm is still on")
 
 
 def _get_peer_url(world: FaultWorld, number: int) -> str:
@@ -117,57 +127,59 @@ def _remove_member(world: FaultWorld, peer_url: str) -> None:
             if member:
                 with contextlib.suppress(Retryable):
                     etcd.remove(member)
-        return world.read_view().find_member_by_url(peer_url) is None
+        return world.read_cluster_view().find_member_by_url(peer_url) is None
 
     wait_until(try_remove, f"the member at {peer_url} is removed", 20)
 
 
-def _build_fault(
+def _build_external_change_fault(
     name: str, expected_outcome: str, size: int, next_size: int, run: object, *, outage: bool = False
 ) -> Fault:
     return Fault(name, "strangers", name, expected_outcome, size, next_size, run, outage=outage, pauses=True)  # type: ignore[arg-type]
 
 
 FAULTS = (
-    _build_fault(
+    _build_external_change_fault(
         "somebody adds a learner",
         "refused; the other client's learner is left alone",
         1,
         2,
         add_foreign_learner,
     ),
-    _build_fault(
+    _build_external_change_fault(
         "somebody adds a learner and takes it away",
         "the update completes",
         1,
         1,
         add_temporary_foreign_learner,
     ),
-    _build_fault(
+    _build_external_change_fault(
         "somebody removes our learner",
         "it is added once more, and the update completes",
         1,
         1,
         remove_learner_before_promotion,
     ),
-    _build_fault("somebody promotes our learner", "the update completes", 1, 1, promote_learner_early),
-    _build_fault(
+    _build_external_change_fault(
+        "somebody promotes our learner", "the update completes", 1, 1, promote_learner_early
+    ),
+    _build_external_change_fault(
         "somebody removes the member that leaves", "the update completes", 2, 2, remove_leaving_member_early
     ),
-    _build_fault(
+    _build_external_change_fault(
         "somebody moves the leadership back",
         "the update completes",
         2,
         2,
         return_leadership_to_leaving_member,
     ),
-    _build_fault(
+    _build_external_change_fault(
         "somebody moves the leadership in a grow", "the update completes", 2, 2, move_leadership_during_join
     ),
-    _build_fault(
+    _build_external_change_fault(
         "somebody enables auth", "refused, nothing is left behind", 1, 2, enable_auth_before_join, outage=True
     ),
-    _build_fault(
+    _build_external_change_fault(
         "somebody leaves the alarm NOSPACE on",
         "it is turned off, and the update completes",
         1,

@@ -27,11 +27,11 @@ SCHEDULE_TIMEOUT_SECONDS = 70.0
 
 
 def heal_terminated_instance(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Terminate an instance, and check that the schedule alone replaces its member."""
+    """Terminate an instance, and check that the scheduled health check replaces its member without an operator."""
     with _enable_healing(world):
         terminated_instance = _terminate_member_instance(world, 2)
         wait_until(
-            lambda: _is_replaced(world, 2, terminated_instance),
+            lambda: _is_instance_replaced(world, 2, terminated_instance),
             "the instance is replaced",
             SCHEDULE_TIMEOUT_SECONDS + 60,
         )
@@ -39,60 +39,62 @@ def heal_terminated_instance(world: FaultWorld, _: ResponseMailbox) -> None:
 
 
 def heal_hanging_instance(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Hang an instance, and check that the stack first restarts it in vain and then replaces it."""
+    """Freeze an instance, and check that automatic healing reboots it first and replaces it when etcd stays down."""
     with _enable_healing(world):
         hanging = world.get_machine(2).instance
         world.write_control_file("machines", f"{world.stack}-2 never")
         world.playground.pause(world.get_machine(2))
         _wait_until_reported_unhealthy(world)
-        response = _advance_clock(world, HEALING_GRACE_SECONDS)
+        response = _advance_clock_with_health_checks(world, HEALING_GRACE_SECONDS)
         world.expect(response.startswith(f"restart {hanging}"), f"the instance was not restarted: {response}")
         world.expect(
-            "is replaced after" in _run_health_report(world),
+            "is replaced after" in _invoke_health_check_for_healing_status(world),
             "the function did not wait for the restarted instance",
         )
-        _trigger_replacement(world)
+        _trigger_automatic_replacement(world)
         world.write_control_file("machines")
         _expect_completed_update(world)
 
 
 def revive_member_during_healing(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Make a dead member healthy again just before the update removes it, and check that it is still replaced."""
+    """Revive a dead member just before automatic healing removes it, and check that the member is still replaced."""
     with _enable_healing(world):
         machine = world.get_machine(2)
         world.write_control_file("machines", f"{world.stack}-2 never")
         world.playground.pause(machine)
         _wait_until_reported_unhealthy(world)
         world.write_control_file("points", "at-remove pause")
-        _trigger_replacement(world)
-        world.wait_for_point("at-remove")
+        _trigger_automatic_replacement(world)
+        world.wait_for_injection_point("at-remove")
         world.write_control_file("machines")
         world.playground.client("ec2").reboot_instances(InstanceIds=[machine.instance])
-        wait_until(lambda: _is_serving(world, machine), "the member serves again")
+        wait_until(lambda: _is_member_healthy(world, machine), "the member serves again")
         world.write_control_file("go-on")
         _expect_completed_update(world)
-        world.expect(_is_replaced(world, 2, machine.instance), "the member was not replaced")
+        world.expect(_is_instance_replaced(world, 2, machine.instance), "the member was not replaced")
 
 
 def heal_isolated_member(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Isolate a running member, and check that it has been replaced by the time it is reachable again."""
+    """Cut a running member off from the network, and check that automatic healing replaces that member."""
     with _enable_healing(world):
         machine = world.get_machine(2)
         with world.isolate_machines(machine):
             _wait_until_reported_unhealthy(world)
-            _trigger_replacement(world)
-            world.wait_until_idle()
+            _trigger_automatic_replacement(world)
+            world.wait_for_stack_operation()
         _expect_completed_update(world)
-        world.expect(_is_replaced(world, 2, machine.instance), "the member was not replaced")
+        world.expect(_is_instance_replaced(world, 2, machine.instance), "the member was not replaced")
 
 
 def heal_with_concurrent_reports(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Check that the stack is updated only once when several health reports detect a terminated instance at once."""
+    """Check that the stack is updated only once when several concurrent health checks detect a terminated instance."""
     with _enable_healing(world):
         _terminate_member_instance(world, 2)
         with ThreadPoolExecutor(CONCURRENT_REPORTS) as threads:
             responses = list(
-                threads.map(lambda _number: _run_health_report(world), range(CONCURRENT_REPORTS))
+                threads.map(
+                    lambda _number: _invoke_health_check_for_healing_status(world), range(CONCURRENT_REPORTS)
+                )
             )
         world.expect(
             sum(response.startswith("replace") for response in responses) <= 1,
@@ -105,7 +107,7 @@ def deploy_during_healing(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that CloudFormation rejects a user's update until the stack has finished replacing a member."""
     with _enable_healing(world):
         terminated_instance = _terminate_member_instance(world, 2)
-        _trigger_replacement(world)
+        _trigger_automatic_replacement(world)
         try:
             world.start_deploy(4)
         except ClientError as error:
@@ -113,9 +115,9 @@ def deploy_during_healing(world: FaultWorld, _: ResponseMailbox) -> None:
         else:
             world.expect(condition=False, message="two updates ran at the same time")
         _expect_completed_update(world)
-        world.expect(_is_replaced(world, 2, terminated_instance), "the member was not replaced")
+        world.expect(_is_instance_replaced(world, 2, terminated_instance), "the member was not replaced")
         world.deploy(4)
-        world.expect_status(UPDATE_COMPLETE)
+        world.expect_stack_status(UPDATE_COMPLETE)
         world.wait_for_healthy_voters(4)
 
 
@@ -130,7 +132,7 @@ def check_no_healing_without_quorum(world: FaultWorld, _: ResponseMailbox) -> No
         world.playground.unprotect_instances(*original_instances)
         ec2.stop_instances(InstanceIds=original_instances[1:])
         wait_until(lambda: not world.has_quorum(), "the quorum is lost")
-        response = _advance_clock(world, HEAL_AFTER_MINUTES * 60 + HEALING_GRACE_SECONDS)
+        response = _advance_clock_with_health_checks(world, HEAL_AFTER_MINUTES * 60 + HEALING_GRACE_SECONDS)
         world.expect(
             "the cluster has no quorum: 1 of 3" in response,
             f"the report does not give the reason: {response}",
@@ -152,38 +154,43 @@ def check_no_healing_with_two_dead(world: FaultWorld, _: ResponseMailbox) -> Non
     with _enable_healing(world):
         _terminate_member_instance(world, 2)
         _terminate_member_instance(world, 4)
-        _advance_clock(world, HEAL_AFTER_MINUTES * 60)
+        _advance_clock_with_health_checks(world, HEAL_AFTER_MINUTES * 60)
         for _poll in range(3):
             world.expect(
-                "must be healthy before" in _run_health_report(world),
-                f"the function did not wait: {_run_health_report(world)}",
+                "must be healthy before" in _invoke_health_check_for_healing_status(world),
+                f"the function did not wait: {_invoke_health_check_for_healing_status(world)}",
             )
-        world.expect_status(UPDATE_COMPLETE)
+        world.expect_stack_status(UPDATE_COMPLETE)
         world.deploy(5, **world.build_replacement_parameters(2, 4))
-        world.expect_status(UPDATE_COMPLETE)
+        world.expect_stack_status(UPDATE_COMPLETE)
         world.wait_for_healthy_voters(5)
 
 
 def check_failed_healing_is_not_retried(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Prevent new instances from booting, and check that the stack rolls back and does not try again."""
+    """Check that an automatic member replacement rolls back if the new instance does not boot, and is not retried.
+
+    An operator's update must then be able to replace the member.
+    """
     with _enable_healing(world):
         world.write_control_file("never-boot")
         _terminate_member_instance(world, 3)
         wait_until(
-            lambda: world.status == UPDATE_ROLLBACK_COMPLETE or not _run_health_report(world),
+            lambda: (
+                world.status == UPDATE_ROLLBACK_COMPLETE or not _invoke_health_check_for_healing_status(world)
+            ),
             "the replacement was attempted",
         )
-        world.wait_until_idle()
-        world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+        world.wait_for_stack_operation()
+        world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
         for _poll in range(3):
             world.expect(
-                "until an update succeeds" in _run_health_report(world),
-                f"the function did not wait: {_run_health_report(world)}",
+                "until an update succeeds" in _invoke_health_check_for_healing_status(world),
+                f"the function did not wait: {_invoke_health_check_for_healing_status(world)}",
             )
-        world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+        world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
         world.remove_control_files("never-boot")
         world.deploy(3, **world.build_replacement_parameters(3))
-        world.expect_status(UPDATE_COMPLETE)
+        world.expect_stack_status(UPDATE_COMPLETE)
         world.wait_for_healthy_voters(3)
 
 
@@ -195,64 +202,78 @@ def announce_instance_retirement(world: FaultWorld, _: ResponseMailbox) -> None:
             "scheduled-events", f"{old_instance} instance-retirement 2030-01-01T00:00:00Z"
         )
         wait_until(
-            lambda: _is_replaced(world, 1, old_instance) or not _run_health_report(world),
+            lambda: (
+                _is_instance_replaced(world, 1, old_instance)
+                or not _invoke_health_check_for_healing_status(world)
+            ),
             "the instance is replaced",
         )
         _expect_completed_update(world)
 
 
 def redeploy_parameters_after_healing(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Deploy the parameters from before a healing, as a pipeline would, and check that no member is replaced."""
+    """Check that redeploying the original stack parameters after an automatic replacement replaces no member.
+
+    A deployment pipeline would do this, because it does not know about the automatic update.
+    """
     with _enable_healing(world):
         original_parameters = world.playground.get_stack_parameters(world.stack)
         _terminate_member_instance(world, 2)
-        _trigger_replacement(world)
+        _trigger_automatic_replacement(world)
         _expect_completed_update(world)
         fingerprints = world.fingerprint_machines()
         world.deploy(world.size, **original_parameters)
-        world.expect_status(UPDATE_COMPLETE)
+        world.expect_stack_status(UPDATE_COMPLETE)
         world.expect(world.fingerprint_machines() == fingerprints, "a healthy member was replaced")
 
 
 @contextlib.contextmanager
 def _enable_healing(world: FaultWorld) -> Iterator[None]:
-    """Give the stack a service role, and let it replace dead members by itself while the block runs."""
+    """Enable the automatic replacement of dead members while the ``with`` block runs.
+
+    First give the stack a service role. After the block, remove all fault injection rules and disable the feature.
+    """
     world.attach_service_role(HealAfterMinutes=str(HEAL_AFTER_MINUTES))
-    world.expect_status(UPDATE_COMPLETE)
+    world.expect_stack_status(UPDATE_COMPLETE)
     yield
     world.reset_control_files()
     world.deploy(world.size, HealAfterMinutes="0")
 
 
-def _run_health_report(world: FaultWorld) -> str:
-    """Run an extra health report outside the schedule, and return its message about healing."""
+def _invoke_health_check_for_healing_status(world: FaultWorld) -> str:
+    """Invoke the health check Lambda function, and return its message about restarting or replacing dead members.
+
+    The invocation can restart an instance or start a stack update.
+    """
     return str(world.playground.invoke_function(world.stack, "Watch/ClusterHealth")["healing"])
 
 
 def _wait_until_reported_unhealthy(world: FaultWorld) -> None:
     wait_until(
-        lambda: "has not been healthy" in _run_health_report(world),
+        lambda: "has not been healthy" in _invoke_health_check_for_healing_status(world),
         "the health report shows the member as unhealthy",
     )
 
 
-def _advance_clock(world: FaultWorld, seconds: float) -> str:
-    """Advance the function's clock to an offset of ``seconds``, with a health report every two minutes.
+def _advance_clock_with_health_checks(world: FaultWorld, seconds: float) -> str:
+    """Advance the Lambda functions' clock in steps of two minutes until it is ``seconds`` ahead of the real time.
 
-    Return the message of the last report.
+    Invoke the health check after each step, and return its last message about healing.
     """
     response = ""
     while (offset := sum(map(float, world.read_control_file("clock")))) < seconds:
         world.write_control_file("clock", str(min(offset + 120, seconds)))
-        response = _run_health_report(world)
+        response = _invoke_health_check_for_healing_status(world)
     return response
 
 
-def _trigger_replacement(world: FaultWorld) -> None:
-    """Advance the function's clock until the stack starts to update itself."""
-    _advance_clock(world, HEAL_AFTER_MINUTES * 60)
+def _trigger_automatic_replacement(world: FaultWorld) -> None:
+    """Advance the Lambda functions' clock and run health checks until the stack starts to replace a dead member."""
+    _advance_clock_with_health_checks(world, HEAL_AFTER_MINUTES * 60)
     wait_until(
-        lambda: not _is_stack_idle(world) or _run_health_report(world).startswith("replace"),
+        lambda: (
+            not _is_stack_idle(world) or _invoke_health_check_for_healing_status(world).startswith("replace")
+        ),
         "the stack updates itself",
     )
 
@@ -261,33 +282,38 @@ def _is_stack_idle(world: FaultWorld) -> bool:
     return not world.status.endswith("_IN_PROGRESS")
 
 
-def _is_serving(world: FaultWorld, machine: Machine) -> bool:
-    member = world.read_view().find_member_by_url(build_peer_url(machine.address))
+def _is_member_healthy(world: FaultWorld, machine: Machine) -> bool:
+    member = world.read_cluster_view().find_member_by_url(build_peer_url(machine.address))
     return member is not None and member.health.serving
 
 
 def _terminate_member_instance(world: FaultWorld, number: int) -> str:
-    """Terminate a member's instance as if AWS had lost it with all its data, and return the instance ID."""
+    """Terminate a member's instance to simulate its loss, and return the instance ID.
+
+    The journal records up to this moment are hidden from the invariant checks.
+    """
     instance = world.get_machine(number).instance
     world.playground.unprotect_instances(instance)
     world.playground.client("ec2").terminate_instances(InstanceIds=[instance])
-    world.skip_past_records()  # The invariant checks must not blame the stack for this termination.
+    world.skip_past_journal_records()  # The invariant checks must not blame the stack for this termination.
     return instance
 
 
-def _is_replaced(world: FaultWorld, number: int, old_instance: str) -> bool:
+def _is_instance_replaced(world: FaultWorld, number: int, old_instance: str) -> bool:
     name = f"{world.stack}-{number}"
     return any(machine.name == name and machine.instance != old_instance for machine in world.machines)
 
 
 def _expect_completed_update(world: FaultWorld) -> None:
     """Wait for the update to end, check that it succeeded, and wait until all members are healthy."""
-    world.wait_until_idle()
-    world.expect_status(UPDATE_COMPLETE)
+    world.wait_for_stack_operation()
+    world.expect_stack_status(UPDATE_COMPLETE)
     world.wait_for_healthy_voters(world.size)
 
 
-def _build_fault(name: str, cause: str, expected_outcome: str, size: int, run: Any, **options: Any) -> Fault:
+def _build_healing_fault(
+    name: str, cause: str, expected_outcome: str, size: int, run: Any, **options: Any
+) -> Fault:
     return Fault(
         f"nobody comes when {name}",
         "healing",
@@ -302,28 +328,28 @@ def _build_fault(name: str, cause: str, expected_outcome: str, size: int, run: A
 
 
 FAULTS = (
-    _build_fault(
+    _build_healing_fault(
         "an instance is terminated",
         "EC2 terminates it, and only the schedule runs",
         "the member is replaced",
         3,
         heal_terminated_instance,
     ),
-    _build_fault(
+    _build_healing_fault(
         "an instance hangs for good",
         "it is paused, and its etcd does not start again",
         "restarted once, then replaced",
         3,
         heal_hanging_instance,
     ),
-    _build_fault(
+    _build_healing_fault(
         "a dead member comes back",
         "the member serves again when the update is about to remove it",
         "the member is replaced",
         3,
         revive_member_during_healing,
     ),
-    _build_fault(
+    _build_healing_fault(
         "a member is cut off",
         "its address is unreachable, but its etcd runs",
         "the member is replaced",
@@ -331,28 +357,28 @@ FAULTS = (
         heal_isolated_member,
         skip=get_isolation_skip_reason,
     ),
-    _build_fault(
+    _build_healing_fault(
         "several reports come at once",
         "an instance is gone, and the function runs four times at the same time",
         "the stack is updated once",
         3,
         heal_with_concurrent_reports,
     ),
-    _build_fault(
+    _build_healing_fault(
         "somebody deploys, too",
         "an update begins while the stack replaces a member",
         "CloudFormation refuses it until the member is replaced",
         3,
         deploy_during_healing,
     ),
-    _build_fault(
+    _build_healing_fault(
         "old parameters are deployed later",
         "a member was replaced, and a pipeline deploys all parameters from before",
         "no member is replaced again",
         3,
         redeploy_parameters_after_healing,
     ),
-    _build_fault(
+    _build_healing_fault(
         "the quorum is lost",
         "EC2 stops two of three",
         "nothing is changed, and the report says why",
@@ -360,21 +386,21 @@ FAULTS = (
         check_no_healing_without_quorum,
         outage=True,
     ),
-    _build_fault(
+    _build_healing_fault(
         "two of five are dead",
         "EC2 terminates two",
         "nothing is changed until an operator replaces both",
         5,
         check_no_healing_with_two_dead,
     ),
-    _build_fault(
+    _build_healing_fault(
         "the replacement fails",
         "EC2 terminates an instance, and no other boots",
         "rolled back, and not retried until an operator's update succeeds",
         3,
         check_failed_healing_is_not_retried,
     ),
-    _build_fault(
+    _build_healing_fault(
         "a retirement is announced",
         "EC2 shows the event instance-retirement",
         "the member is replaced while it serves",

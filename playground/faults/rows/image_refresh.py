@@ -28,13 +28,19 @@ REPLACEMENT_TIMEOUT_SECONDS = 120.0
 
 
 def get_current_refresh_hour() -> str:
-    """Return the current hour as a value for RefreshHour, after waiting for the next if under two minutes remain."""
+    """Return the current UTC weekday and hour, such as "Monday-14:00", for the stack parameter RefreshHour.
+
+    If less than two minutes of the hour remain, wait for the next hour first.
+    """
     wait_until(lambda: datetime.now(UTC).minute < 58, "another hour begins", timeout=125)  # noqa: PLR2004
     return f"{datetime.now(UTC):%A-%H:00}"
 
 
-def publish_image_and_wait(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Publish a newer image, and check that the schedule alone replaces all members with one leader change."""
+def check_scheduled_image_refresh(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Publish a newer AMI, and check that the scheduled health check replaces all members without an operator.
+
+    The leadership must move exactly once.
+    """
     with _enable_image_refresh(world):
         started_at = time.time()
         _publish_image(world, NEWER_IMAGE)
@@ -50,12 +56,14 @@ def publish_image_and_wait(world: FaultWorld, _: ResponseMailbox) -> None:
 
 
 def refresh_with_concurrent_reports(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Check that the stack is updated only once when several health reports detect a newer image at once."""
+    """Check that the stack is updated only once when several concurrent health checks detect a newer AMI."""
     with _enable_image_refresh(world):
         _publish_image(world, NEWER_IMAGE)
         with ThreadPoolExecutor(CONCURRENT_REPORTS) as threads:
             responses = list(
-                threads.map(lambda _number: _run_health_report(world), range(CONCURRENT_REPORTS))
+                threads.map(
+                    lambda _number: _invoke_health_check_for_refresh_status(world), range(CONCURRENT_REPORTS)
+                )
             )
         world.expect(
             sum(response.startswith("replace") for response in responses) <= 1,
@@ -66,19 +74,19 @@ def refresh_with_concurrent_reports(world: FaultWorld, _: ResponseMailbox) -> No
 
 
 def refresh_with_member_down(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Check that the stack replaces its members only after a member that is down has become healthy again."""
+    """Check that the automatic move to a newer AMI does not start until a stopped member is healthy again."""
     with _enable_image_refresh(world):
         world.kill(2)
         _publish_image(world, NEWER_IMAGE)
         for _poll in range(3):
             world.expect(
-                "must be healthy before" in _run_health_report(world),
-                f"the function did not wait: {_run_health_report(world)}",
+                "must be healthy before" in _invoke_health_check_for_refresh_status(world),
+                f"the function did not wait: {_invoke_health_check_for_refresh_status(world)}",
             )
         world.expect(_get_machine_images(world) == {OLD_IMAGE}, "a member was replaced")
         world.restart(2)
         world.wait_for_healthy_voters(3)
-        _run_health_report(world)
+        _invoke_health_check_for_refresh_status(world)
         wait_until(
             lambda: _get_machine_images(world) == {NEWER_IMAGE},
             "all instances have the newer image",
@@ -88,37 +96,38 @@ def refresh_with_member_down(world: FaultWorld, _: ResponseMailbox) -> None:
 
 
 def refresh_to_unbootable_image(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Publish an image that does not boot, and check that the stack rolls back.
+    """Publish an AMI that does not boot, and check that the automatic update to that AMI rolls back.
 
-    The stack must then wait for an operator's update, and after that for another image.
+    The stack must not try again until an operator's update has succeeded and another AMI has been published.
     """
     with _enable_image_refresh(world):
         world.write_control_file("never-boot")
         _publish_image(world, NEWER_IMAGE)
         wait_until(
             lambda: (
-                _run_health_report(world).startswith("replace") or world.status == UPDATE_ROLLBACK_COMPLETE
+                _invoke_health_check_for_refresh_status(world).startswith("replace")
+                or world.status == UPDATE_ROLLBACK_COMPLETE
             ),
             "the refresh was attempted",
             REPLACEMENT_TIMEOUT_SECONDS,
         )
-        world.wait_until_idle()
-        world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+        world.wait_for_stack_operation()
+        world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
         world.expect(
-            "until an update succeeds" in _run_health_report(world),
-            f"the function did not wait: {_run_health_report(world)}",
+            "until an update succeeds" in _invoke_health_check_for_refresh_status(world),
+            f"the function did not wait: {_invoke_health_check_for_refresh_status(world)}",
         )
         world.remove_control_files("never-boot")
         world.deploy(3, SnapshotRetentionDays="15", RefreshHour=get_current_refresh_hour())
-        world.expect_status(UPDATE_COMPLETE)
+        world.expect_stack_status(UPDATE_COMPLETE)
         for _poll in range(3):
-            response = _run_health_report(world)
+            response = _invoke_health_check_for_refresh_status(world)
             world.expect(
                 f"get the image {NEWER_IMAGE} before" in response, f"the image was tried again: {response}"
             )
         world.expect(_get_machine_images(world) == {OLD_IMAGE}, "a member was replaced")
         _publish_image(world, NEWEST_IMAGE)
-        _run_health_report(world)
+        _invoke_health_check_for_refresh_status(world)
         wait_until(
             lambda: _get_machine_images(world) == {NEWEST_IMAGE},
             "all instances have the newest image",
@@ -129,29 +138,36 @@ def refresh_to_unbootable_image(world: FaultWorld, _: ResponseMailbox) -> None:
 
 @contextlib.contextmanager
 def _enable_image_refresh(world: FaultWorld) -> Iterator[None]:
-    """Give the stack a service role, and enable image refreshes in the current hour while the block runs."""
+    """Enable the automatic replacement of members with outdated AMIs while the ``with`` block runs.
+
+    First give the stack a service role, and replace all members with instances of ``OLD_IMAGE``. After the block,
+    remove all fault injection rules and disable the feature.
+    """
     _publish_image(world, OLD_IMAGE)
     role = world.playground.create_service_role(f"{world.stack}-deployer")
     parameters = {"ImageId": f"/{world.stack}/image", "Members": "green"}
-    world.playground.start_update(world.stack, parameters, RoleARN=role)
-    world.wait_until_idle()
-    world.expect_status(UPDATE_COMPLETE)
+    world.playground.start_stack_update(world.stack, parameters, RoleARN=role)
+    world.wait_for_stack_operation()
+    world.expect_stack_status(UPDATE_COMPLETE)
     world.deploy(world.size, RefreshDays="1", RefreshHour=get_current_refresh_hour())
-    world.expect_status(UPDATE_COMPLETE)
+    world.expect_stack_status(UPDATE_COMPLETE)
     yield
     world.reset_control_files()
     world.deploy(world.size, RefreshDays="0")
 
 
 def _publish_image(world: FaultWorld, image: str) -> None:
-    """Publish this image in the SSM parameter that the stack reads."""
+    """Write an AMI ID to the SSM parameter from which the stack reads its image."""
     world.playground.client("ssm").put_parameter(
         Name=f"/{world.stack}/image", Value=image, Type="String", DataType="aws:ec2:image", Overwrite=True
     )
 
 
-def _run_health_report(world: FaultWorld) -> str:
-    """Run an extra health report outside the schedule, and return its message about image refreshes."""
+def _invoke_health_check_for_refresh_status(world: FaultWorld) -> str:
+    """Invoke the health check Lambda function, and return its message about moving the members to a newer AMI.
+
+    The invocation can start a stack update.
+    """
     return str(world.playground.invoke_function(world.stack, "Watch/ClusterHealth")["refreshing"])
 
 
@@ -161,35 +177,35 @@ def _get_machine_images(world: FaultWorld) -> set[str]:
 
 def _expect_completed_update(world: FaultWorld) -> None:
     """Wait for the update to end, check that it succeeded, and wait until all members are healthy."""
-    world.wait_until_idle()
-    world.expect_status(UPDATE_COMPLETE)
+    world.wait_for_stack_operation()
+    world.expect_stack_status(UPDATE_COMPLETE)
     world.wait_for_healthy_voters(world.size)
 
 
-def _build_fault(name: str, cause: str, expected_outcome: str, run: Any) -> Fault:
+def _build_image_refresh_fault(name: str, cause: str, expected_outcome: str, run: Any) -> Fault:
     return Fault(f"images are old, {name}", "refreshing", cause, expected_outcome, 3, 2, run, alone=True)
 
 
 FAULTS = (
-    _build_fault(
+    _build_image_refresh_fault(
         "and a newer one is published",
         "SSM names another image, and only the schedule runs",
         "all members are replaced, and the leadership moves once",
-        publish_image_and_wait,
+        check_scheduled_image_refresh,
     ),
-    _build_fault(
+    _build_image_refresh_fault(
         "and several reports come at once",
         "SSM names another image, and the function runs four times at the same time",
         "the stack is updated once",
         refresh_with_concurrent_reports,
     ),
-    _build_fault(
+    _build_image_refresh_fault(
         "and a member is down",
         "its instance has no power when SSM names another image",
         "nothing is changed until it is healthy",
         refresh_with_member_down,
     ),
-    _build_fault(
+    _build_image_refresh_fault(
         "and the newer one does not boot",
         "SSM names another image, and no instance boots",
         "rolled back, and not retried until there is another image",

@@ -51,40 +51,52 @@ POINTS_AFTER_REMOVAL = {"after-remove", "before-unprotect", "before-accept", "be
 def kill_function_at_point(
     world: FaultWorld, _: ResponseMailbox, *, resize: Resize, point: str, retried: bool
 ) -> None:
-    """Kill the function at an injection point of a resize, with or without a retry by Lambda."""
+    """Kill the Lambda function when a resize reaches the injection point ``point``, and check the outcome.
+
+    If ``retried`` is true, Lambda retries the event and the update must complete. Otherwise, the event times out
+    and the update must roll back.
+    """
     resize.make_leaving_member_leader(world)
     world.write_control_file("points", f"{point} kill")
     if not retried:
         world.remove_control_files("retries")
     with world.resize_in_background(resize.size, **resize.build_parameters(world)):
-        world.wait_for_point(point)
+        world.wait_for_injection_point(point)
         if not retried:
-            world.time_out_event()
+            world.time_out_custom_resource_event()
     resize.expect_outcome(world, UPDATE_COMPLETE if retried else UPDATE_ROLLBACK_COMPLETE)
 
 
 def kill_function_in_update_and_rollback(
     world: FaultWorld, _: ResponseMailbox, *, resize: Resize, point: str, rollback_point: str
 ) -> None:
-    """Kill the function without a retry, and then kill it once more during the rollback, which Lambda retries."""
+    """Kill the Lambda function in an update and again in its rollback, and check that the rollback completes.
+
+    Lambda does not retry the event of the update, but it retries the event of the rollback.
+    """
     resize.make_leaving_member_leader(world)
     world.write_control_file("points", f"{point} kill")
     world.remove_control_files("retries")
     with world.resize_in_background(resize.size, **resize.build_parameters(world)):
-        world.wait_for_point(point)
+        world.wait_for_injection_point(point)
         world.write_control_file("points", f"{rollback_point} kill")
         world.write_control_file("retries", *RETRY_DELAYS_SECONDS)
         world.write_control_file("time-out")
-        world.wait_for_point(rollback_point)
+        world.wait_for_injection_point(rollback_point)
     resize.expect_outcome(world, UPDATE_ROLLBACK_COMPLETE)
 
 
 def cancel_update_at_point(world: FaultWorld, _: ResponseMailbox, *, resize: Resize, point: str) -> None:
-    """Cancel the update at an injection point, and resume its function only after the rollback has finished."""
+    """Cancel a resize while the Lambda function is paused at ``point``, and check that the stack rolls back.
+
+    The paused function resumes after the rollback has finished. The cluster must then have its original size. At
+    the point "at-remove", the function still removes a member, so the scenario checks that the next resize repairs
+    the cluster.
+    """
     resize.make_leaving_member_leader(world)
     original_ids = read_member_ids(world)
     world.cancel_resize_at(point, resize.size, **resize.build_parameters(world))
-    world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+    world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
     if point == "at-remove":
         # Nothing can stop the function between its last check and the change, so the next resize repairs this.
         world.deploy(resize.initial_size + 1)
@@ -95,7 +107,7 @@ def cancel_update_at_point(world: FaultWorld, _: ResponseMailbox, *, resize: Res
     world.expect(has_left or read_member_ids(world) == original_ids, "the member IDs have changed")
 
 
-def _build_kill_fault(resize: Resize, point: str, *, retried: bool) -> Fault:
+def _build_function_kill_fault(resize: Resize, point: str, *, retried: bool) -> Fault:
     retry_text, expected_status = (
         ("and is run again", UPDATE_COMPLETE) if retried else ("for good", UPDATE_ROLLBACK_COMPLETE)
     )
@@ -105,7 +117,7 @@ def _build_kill_fault(resize: Resize, point: str, *, retried: bool) -> Fault:
         cause=f"SIGKILL {point.replace('-', ' ', 1)} in {resize.name}, {retry_text}",
         after=OUTCOME_DESCRIPTIONS[expected_status],
         size=resize.initial_size,
-        next_size=resize.choose_next_size(expected_status),
+        next_size=resize.choose_follow_up_size(expected_status),
         run=partial(kill_function_at_point, resize=resize, point=point, retried=retried),
         pauses=True,
     )
@@ -118,7 +130,7 @@ def _build_rollback_kill_fault(resize: Resize, point: str, rollback_point: str) 
         cause=f"SIGKILL {point} in {resize.name}, for good; SIGKILL {rollback_point} in the rollback, which is retried",
         after=OUTCOME_DESCRIPTIONS[UPDATE_ROLLBACK_COMPLETE],
         size=resize.initial_size,
-        next_size=resize.choose_next_size(UPDATE_ROLLBACK_COMPLETE),
+        next_size=resize.choose_follow_up_size(UPDATE_ROLLBACK_COMPLETE),
         run=partial(
             kill_function_in_update_and_rollback, resize=resize, point=point, rollback_point=rollback_point
         ),
@@ -126,7 +138,7 @@ def _build_rollback_kill_fault(resize: Resize, point: str, rollback_point: str) 
     )
 
 
-def _build_cancel_fault(resize: Resize, point: str) -> Fault:
+def _build_update_cancellation_fault(resize: Resize, point: str) -> Fault:
     return Fault(
         name=f"cancelled {point} in {resize.name}",
         group="cancels",
@@ -135,7 +147,7 @@ def _build_cancel_fault(resize: Resize, point: str) -> Fault:
         if point != "at-remove"
         else "the old function removes one more member, and the next resize repairs it",
         size=resize.initial_size,
-        next_size=resize.choose_next_size(UPDATE_ROLLBACK_COMPLETE),
+        next_size=resize.choose_follow_up_size(UPDATE_ROLLBACK_COMPLETE),
         run=partial(cancel_update_at_point, resize=resize, point=point),
         pauses=True,
     )
@@ -143,17 +155,24 @@ def _build_cancel_fault(resize: Resize, point: str) -> Fault:
 
 FAULTS = (
     *(
-        _build_kill_fault(resize, f"after-{step}", retried=True)
+        _build_function_kill_fault(resize, f"after-{step}", retried=True)
         for resize, steps in KILL_AND_RETRY_STEPS.items()
         for step in steps
     ),
     *(
-        _build_kill_fault(resize, point, retried=False)
+        _build_function_kill_fault(resize, point, retried=False)
         for resize, points in KILL_WITHOUT_RETRY_POINTS.items()
         for point in points
     ),
-    *(_build_kill_fault(GROW_FROM_THREE, point, retried=True) for point in ("before-start", "after-start")),
+    *(
+        _build_function_kill_fault(GROW_FROM_THREE, point, retried=True)
+        for point in ("before-start", "after-start")
+    ),
     _build_rollback_kill_fault(GROW, "after-promote", "after-remove"),
     _build_rollback_kill_fault(SHRINK, "after-remove", "after-add"),
-    *(_build_cancel_fault(resize, point) for resize, points in CANCEL_POINTS.items() for point in points),
+    *(
+        _build_update_cancellation_fault(resize, point)
+        for resize, points in CANCEL_POINTS.items()
+        for point in points
+    ),
 )

@@ -24,7 +24,11 @@ THROTTLED_INVOCATIONS = 25
 def fail_proxy_invocations(
     world: FaultWorld, _: ResponseMailbox, *, resize: Resize, point: str, control_file: str, times: int
 ) -> None:
-    """Make the next ``times`` invocations of the proxy function fail, starting at an injection point of a resize."""
+    """Check that a resize completes although ``times`` invocations of the etcd proxy Lambda function fail.
+
+    The failures begin at the injection point ``point``. ``control_file`` selects whether Lambda throttles the
+    invocations or loses their responses.
+    """
     resize.make_leaving_member_leader(world)
     with world.pause_resize_at(point, resize.size):
         proxy_line = f"{world.stack}-etcd-inside\n"
@@ -33,7 +37,7 @@ def fail_proxy_invocations(
     world.expect(len(read_member_ids(world)) == resize.size, "a membership change was applied twice")
 
 
-def _build_fault(resize: Resize, point: str, control_file: str, times: int = 1) -> Fault:
+def _build_proxy_invocation_fault(resize: Resize, point: str, control_file: str, times: int = 1) -> Fault:
     cause = {"throttle": "Lambda is busy", "unanswered": "an answer from inside the VPC is lost"}[
         control_file
     ]
@@ -43,7 +47,7 @@ def _build_fault(resize: Resize, point: str, control_file: str, times: int = 1) 
         cause=f"{cause} {point.replace('-', ' ', 1)} in {resize.name}",
         after=OUTCOME_DESCRIPTIONS[UPDATE_COMPLETE],
         size=resize.initial_size,
-        next_size=resize.choose_next_size(UPDATE_COMPLETE),
+        next_size=resize.choose_follow_up_size(UPDATE_COMPLETE),
         run=partial(
             fail_proxy_invocations, resize=resize, point=point, control_file=control_file, times=times
         ),
@@ -52,9 +56,9 @@ def _build_fault(resize: Resize, point: str, control_file: str, times: int = 1) 
 
 
 FAULTS = (
-    _build_fault(GROW, "at-add", "unanswered"),
-    _build_fault(GROW_FROM_THREE, "at-promote", "unanswered"),
-    _build_fault(SHRINK, "before-snapshot", "unanswered"),
-    _build_fault(SHRINK, "at-remove", "unanswered"),
-    _build_fault(GROW_FROM_THREE, "before-add", "throttle", THROTTLED_INVOCATIONS),
+    _build_proxy_invocation_fault(GROW, "at-add", "unanswered"),
+    _build_proxy_invocation_fault(GROW_FROM_THREE, "at-promote", "unanswered"),
+    _build_proxy_invocation_fault(SHRINK, "before-snapshot", "unanswered"),
+    _build_proxy_invocation_fault(SHRINK, "at-remove", "unanswered"),
+    _build_proxy_invocation_fault(GROW_FROM_THREE, "before-add", "throttle", THROTTLED_INVOCATIONS),
 )

@@ -27,15 +27,16 @@ CLOCK_TOLERANCE_SECONDS = 60
 def build_broken_instance_scenario(
     control_file: str, rule: str, expected_status: str, error_message: str = ""
 ) -> Callable[[FaultWorld, ResponseMailbox], None]:
-    """Return a scenario that grows the cluster to two members while the second instance is broken.
+    """Return a test scenario that grows the cluster to two members while the new instance is broken or slow.
 
-    If ``error_message`` is given, the stack must report it and the membership must not change.
+    The scenario writes the fault injection ``rule`` into ``control_file``. If ``error_message`` is given, the stack
+    must report that message and the membership must not change.
     """
 
     def run(world: FaultWorld, _: ResponseMailbox) -> None:
         world.write_control_file(control_file, rule.format(name=f"{world.stack}-2"))
         world.deploy(2)
-        world.expect_status(expected_status)
+        world.expect_stack_status(expected_status)
         if error_message:
             world.expect_error_message(error_message.format(name=f"{world.stack}-2"))
             world.expect_unchanged_membership()
@@ -44,18 +45,21 @@ def build_broken_instance_scenario(
 
 
 def resize_with_skewed_machine_clock(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Add a member whose clock is an hour ahead, then one that is an hour behind, and make each the leader."""
+    """Check that a member with a wrong clock can join the cluster, become the leader, and be removed again.
+
+    The scenario runs twice, with the clock an hour ahead and an hour behind.
+    """
     for seconds in (SECONDS_PER_HOUR, -SECONDS_PER_HOUR):
         world.write_control_file("machines", f"{world.stack}-2 clock {seconds}")
         world.deploy(2)
-        world.expect_status(UPDATE_COMPLETE)
+        world.expect_stack_status(UPDATE_COMPLETE)
         offset = _read_member_clock(world, 2) - time.time()
         world.expect(
             abs(offset - seconds) < CLOCK_TOLERANCE_SECONDS, f"its clock is {offset:.0f} s off, not {seconds}"
         )
         world.make_leader(2)
         world.deploy(1)
-        world.expect_status(UPDATE_COMPLETE)
+        world.expect_stack_status(UPDATE_COMPLETE)
 
 
 def _read_member_clock(world: FaultWorld, number: int) -> float:
@@ -66,18 +70,18 @@ def _read_member_clock(world: FaultWorld, number: int) -> float:
 
 
 def resize_with_skewed_function_clock(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Resize with the function's clock an hour ahead, then an hour behind, then correct, and then ahead again."""
+    """Check that resizes succeed while the Lambda function's clock is an hour ahead or an hour behind."""
     for size, seconds in ((2, "3600"), (1, "-3600"), (2, "0"), (1, "3600")):
         world.write_control_file("clock", seconds)
         world.deploy(size)
-        world.expect_status(UPDATE_COMPLETE)
+        world.expect_stack_status(UPDATE_COMPLETE)
 
 
 def _get_tmpfs_skip_reason() -> str:
     return "" if os.geteuid() == 0 else "giving a machine its own small disk needs root (unshare, tmpfs)"
 
 
-def _build_fault(
+def _build_broken_instance_fault(
     name: str,
     cause: str,
     expected_outcome: str,
@@ -89,7 +93,7 @@ def _build_fault(
 
 
 FAULTS = (
-    _build_fault(
+    _build_broken_instance_fault(
         "the instance never boots",
         "its image does not come up",
         "rolled back with an error message, etcd is not touched",
@@ -98,7 +102,7 @@ FAULTS = (
             "never-boot", "", UPDATE_ROLLBACK_COMPLETE, "{name} does not answer yet"
         ),
     ),
-    _build_fault(
+    _build_broken_instance_fault(
         "the instance cannot install etcd",
         "apt-get does not find the package",
         "rolled back with apt-get's error message, etcd is not touched",
@@ -110,14 +114,14 @@ FAULTS = (
             "{name} could not install etcd: E: Unable to locate",
         ),
     ),
-    _build_fault(
+    _build_broken_instance_fault(
         "the instance is late",
         f"etcd is installed after {SLOW_BOOT_SECONDS} s of {STACK_TIMEOUT_SECONDS}",
         "the update completes",
         1,
         build_broken_instance_scenario("boot-seconds", str(SLOW_BOOT_SECONDS), UPDATE_COMPLETE),
     ),
-    _build_fault(
+    _build_broken_instance_fault(
         "the instance is too late",
         f"etcd is installed after {STACK_TIMEOUT_SECONDS + 6} s of {STACK_TIMEOUT_SECONDS}",
         "rolled back with an error message, etcd is not touched",
@@ -129,7 +133,7 @@ FAULTS = (
             "{name} is still installing etcd",
         ),
     ),
-    _build_fault(
+    _build_broken_instance_fault(
         "etcd never starts",
         "it is told to join, and hangs",
         "rolled back with an error message, no learner was added",
@@ -138,14 +142,14 @@ FAULTS = (
             "machines", "{name} never", UPDATE_ROLLBACK_COMPLETE, "{name} cannot reach the other members"
         ),
     ),
-    _build_fault(
+    _build_broken_instance_fault(
         "etcd crashes in a loop",
         "it is killed 0.1 s after each of its starts",
         "rolled back",
         2,
         build_broken_instance_scenario("machines", "{name} loop 0.1", UPDATE_ROLLBACK_COMPLETE),
     ),
-    _build_fault(
+    _build_broken_instance_fault(
         "the disk is full",
         "the data directory is a disk of 2 MB",
         "rolled back",

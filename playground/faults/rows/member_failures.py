@@ -34,18 +34,18 @@ VictimSelector = Callable[[FaultWorld, Machine], Machine]
 leaves."""
 
 
-def select_by_number(member_number: int) -> VictimSelector:
-    """Return a selector for the machine of the member with this number."""
+def build_machine_selector(member_number: int) -> VictimSelector:
+    """Return a callback that selects the machine of the member with this number as the machine to break."""
     return lambda world, _: world.get_machine(member_number)
 
 
 def select_leaving_machine(_: FaultWorld, leaving_machine: Machine) -> Machine:
-    """Select the machine of the member that leaves."""
+    """Select the machine of the member that the resize removes as the machine to break."""
     return leaving_machine
 
 
 def select_replacement_machine(world: FaultWorld, leaving_machine: Machine) -> Machine:
-    """Select the new machine of the member that is being replaced."""
+    """Select the new machine that replaces ``leaving_machine`` as the machine to break."""
     return next(
         machine
         for machine in world.machines
@@ -63,9 +63,10 @@ def build_machine_failure_scenario(
     recovers: bool,
     leader_number: int = 0,
 ) -> Callable[[FaultWorld, ResponseMailbox], None]:
-    """Return a scenario that breaks a machine at an injection point of a resize.
+    """Return a test scenario that pauses a resize at ``point``, and kills, freezes or isolates one machine.
 
-    The machine is repaired in time if ``recovers`` is true, and otherwise after the update has ended.
+    The scenario checks that the stack ends in ``expected_status``. If ``recovers`` is true, the machine is repaired
+    a few seconds after the resize has resumed. Otherwise, it is repaired after the update has ended.
     """
 
     def run(world: FaultWorld, _: ResponseMailbox) -> None:
@@ -86,7 +87,7 @@ def build_machine_failure_scenario(
                             repair() if _instance_exists(world, machine) or failure == "is cut off" else None
                         )
                     )
-            world.expect_status(expected_status)
+            world.expect_stack_status(expected_status)
         world.wait_for_healthy_voters(
             resize.size if expected_status == UPDATE_COMPLETE else resize.initial_size
         )
@@ -116,16 +117,17 @@ def _instance_exists(world: FaultWorld, machine: Machine) -> bool:
 def build_dead_members_scenario(
     dead: tuple[int, ...], size: int, expected_status: str, error_message: str = "", *, restart: bool = True
 ) -> Callable[[FaultWorld, ResponseMailbox], None]:
-    """Return a scenario in which some members are already dead when the resize begins.
+    """Return a test scenario that kills the members with the numbers in ``dead``, and then resizes the cluster.
 
-    If ``restart`` is true, they are restarted after the update has ended.
+    The scenario checks the stack's status and error message. If ``restart`` is true, the dead members are restarted
+    after the update has ended.
     """
 
     def run(world: FaultWorld, _: ResponseMailbox) -> None:
         world.make_leader(1 if 1 not in dead else max(set(range(1, world.size + 1)) - set(dead)))
         world.kill(*dead)
         world.deploy(size)
-        world.expect_status(expected_status)
+        world.expect_stack_status(expected_status)
         if error_message:
             world.expect_error_message(error_message)
         if restart:
@@ -135,7 +137,11 @@ def build_dead_members_scenario(
 
 
 def restart_member_without_data(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Power off all three machines, and restart the first one alone and without its data."""
+    """Check that etcd does not start on a member that has lost its data, and that the member can be replaced.
+
+    The scenario powers off all three machines, moves the first member's data away, and restarts that member before
+    the others.
+    """
     world.kill(1, 2, 3)
     first = world.get_machine(1)
     data = first.folder / "root/var/lib/etcd/default/member"
@@ -145,12 +151,16 @@ def restart_member_without_data(world: FaultWorld, _: ResponseMailbox) -> None:
     world.expect(not data.exists(), "etcd started without its data")
     world.restart(2, 3)
     world.deploy(3, **world.build_replacement_parameters(1))
-    world.expect_status(UPDATE_COMPLETE)
+    world.expect_stack_status(UPDATE_COMPLETE)
     world.wait_for_healthy_voters(3)
 
 
 def build_quorum_loss_scenario(*, recovers: bool) -> Callable[[FaultWorld, ResponseMailbox], None]:
-    """Return a scenario in which two of three members die just before the third is removed."""
+    """Return a test scenario in which two of three members die just before a resize removes the third.
+
+    If ``recovers`` is true, the two members restart in time and the update must complete. Otherwise, the update
+    must roll back.
+    """
 
     def run(world: FaultWorld, _: ResponseMailbox) -> None:
         world.make_leader(3)
@@ -160,7 +170,7 @@ def build_quorum_loss_scenario(*, recovers: bool) -> Callable[[FaultWorld, Respo
                 world.write_control_file("go-on")
                 time.sleep(DOWNTIME_SECONDS)
                 world.restart(1, 2)
-        world.expect_status(UPDATE_COMPLETE if recovers else UPDATE_ROLLBACK_COMPLETE)
+        world.expect_stack_status(UPDATE_COMPLETE if recovers else UPDATE_ROLLBACK_COMPLETE)
         if not recovers:
             world.restart(1, 2)
         world.wait_for_healthy_voters(2 if recovers else 3)
@@ -171,9 +181,10 @@ def build_quorum_loss_scenario(*, recovers: bool) -> Callable[[FaultWorld, Respo
 def build_death_after_promotion_scenario(
     *, kill_function: bool
 ) -> Callable[[FaultWorld, ResponseMailbox], None]:
-    """Return a scenario in which the second of two members dies right after its promotion, losing the quorum.
+    """Return a test scenario that grows a cluster to two members and kills the new member after its promotion.
 
-    If ``kill_function`` is true, the function dies as well.
+    The cluster then has no quorum. The update must roll back and keep the new member's instance. If
+    ``kill_function`` is true, the Lambda function is killed as well.
     """
 
     def run(world: FaultWorld, _: ResponseMailbox) -> None:
@@ -181,11 +192,11 @@ def build_death_after_promotion_scenario(
         if kill_function:
             world.remove_control_files("retries")
         with world.resize_in_background(2):
-            world.wait_for_point("after-promote")
+            world.wait_for_injection_point("after-promote")
             world.kill(2)
             if kill_function:
-                world.time_out_event()
-        world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+                world.time_out_custom_resource_event()
+        world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
         protected = [
             machine for machine in world.machines if machine.name == f"{world.stack}-2" and machine.protected
         ]
@@ -212,9 +223,10 @@ def build_deletion_without_quorum_scenario(
 def build_partitioned_replacement_scenario(
     *, recovers: bool
 ) -> Callable[[FaultWorld, ResponseMailbox], None]:
-    """Return a scenario that replaces all members, and isolates two old ones once the first new member votes.
+    """Return a test scenario that cuts two old members off from the network while all members are being replaced.
 
-    One of the isolated members is the leader.
+    The network partition begins when the first new member has been promoted. One of the isolated members is the
+    leader. The partition ends after a few seconds if ``recovers`` is true, and otherwise after the update.
     """
 
     def run(world: FaultWorld, _: ResponseMailbox) -> None:
@@ -226,8 +238,8 @@ def build_partitioned_replacement_scenario(
             world.write_control_file("go-on")
             time.sleep(DOWNTIME_SECONDS)
             if not recovers:
-                world.wait_until_idle()
-        world.expect_status(UPDATE_COMPLETE)
+                world.wait_for_stack_operation()
+        world.expect_stack_status(UPDATE_COMPLETE)
         world.wait_for_healthy_voters(size)
         world.expect(not old & read_member_ids(world), "some of the old members are still there")
 
@@ -235,7 +247,7 @@ def build_partitioned_replacement_scenario(
 
 
 def get_isolation_skip_reason() -> str:
-    """Return why machines cannot be isolated on this host, or an empty string if they can."""
+    """Return why this host cannot cut machines off from the network, or an empty string if it can."""
     return "" if os.geteuid() == 0 else "isolating a machine needs root (ip route)"
 
 
@@ -250,6 +262,7 @@ def _build_machine_failure_fault(
     recovers: bool = False,
     leader_number: int = 0,
 ) -> Fault:
+    """Define a fault scenario in which one machine dies, hangs or is cut off at a given point of a resize."""
     name = f"{role} {failure} {point} in {resize.name}{', comes back' if recovers else ''}"
     run = build_machine_failure_scenario(
         resize, point, select_victim, failure, expected_status, recovers=recovers, leader_number=leader_number
@@ -260,21 +273,21 @@ def _build_machine_failure_fault(
         name,
         OUTCOME_DESCRIPTIONS[expected_status],
         resize.initial_size,
-        resize.choose_next_size(expected_status),
+        resize.choose_follow_up_size(expected_status),
         run,
         pauses=role == "the newcomer",
         skip=get_isolation_skip_reason if failure == "is cut off" else lambda: "",
     )
 
 
-def _build_fault(
+def _build_member_death_fault(
     name: str, expected_outcome: str, size: int, next_size: int, run: Any, **options: Any
 ) -> Fault:
     return Fault(name, "deaths", name, expected_outcome, size, next_size, run, **options)
 
 
 FAULTS = (
-    _build_fault(
+    _build_member_death_fault(
         "five are replaced, two are cut off and come back",
         "the update completes",
         5,
@@ -282,7 +295,7 @@ FAULTS = (
         build_partitioned_replacement_scenario(recovers=True),
         skip=get_isolation_skip_reason,
     ),
-    _build_fault(
+    _build_member_death_fault(
         "five are replaced, two are cut off for good",
         "they leave, so the update completes without them",
         5,
@@ -292,11 +305,16 @@ FAULTS = (
     ),
     # The leader fails, and is not the member that leaves.
     _build_machine_failure_fault(
-        "the leader", select_by_number(1), "dies", "before-order", GROW_FROM_THREE, UPDATE_ROLLBACK_COMPLETE
+        "the leader",
+        build_machine_selector(1),
+        "dies",
+        "before-order",
+        GROW_FROM_THREE,
+        UPDATE_ROLLBACK_COMPLETE,
     ),
     _build_machine_failure_fault(
         "the leader",
-        select_by_number(1),
+        build_machine_selector(1),
         "dies",
         "after-add",
         GROW_FROM_THREE,
@@ -304,11 +322,16 @@ FAULTS = (
         recovers=True,
     ),
     _build_machine_failure_fault(
-        "the leader", select_by_number(1), "dies", "before-promote", GROW_FROM_THREE, UPDATE_ROLLBACK_COMPLETE
+        "the leader",
+        build_machine_selector(1),
+        "dies",
+        "before-promote",
+        GROW_FROM_THREE,
+        UPDATE_ROLLBACK_COMPLETE,
     ),
     _build_machine_failure_fault(
         "the leader",
-        select_by_number(1),
+        build_machine_selector(1),
         "hangs",
         "before-promote",
         GROW_FROM_THREE,
@@ -317,7 +340,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "the leader",
-        select_by_number(1),
+        build_machine_selector(1),
         "is cut off",
         "after-add",
         GROW_FROM_THREE,
@@ -326,7 +349,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "the leader",
-        select_by_number(1),
+        build_machine_selector(1),
         "dies",
         "before-remove",
         SHRINK_FROM_THREE,
@@ -335,7 +358,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "the leader",
-        select_by_number(1),
+        build_machine_selector(1),
         "dies",
         "before-remove",
         SHRINK_FROM_THREE,
@@ -345,7 +368,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "the leader",
-        select_by_number(1),
+        build_machine_selector(1),
         "hangs",
         "before-remove",
         SHRINK_FROM_THREE,
@@ -355,7 +378,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "the leader",
-        select_by_number(1),
+        build_machine_selector(1),
         "hangs",
         "before-remove",
         SHRINK_FROM_THREE,
@@ -364,7 +387,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "the leader",
-        select_by_number(1),
+        build_machine_selector(1),
         "is cut off",
         "before-snapshot",
         SHRINK_FROM_THREE,
@@ -374,7 +397,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "the leader",
-        select_by_number(1),
+        build_machine_selector(1),
         "dies",
         "before-promote",
         REPLACE_ONE_OF_THREE,
@@ -384,7 +407,7 @@ FAULTS = (
     # Another remaining voter fails.
     _build_machine_failure_fault(
         "another voter",
-        select_by_number(3),
+        build_machine_selector(3),
         "dies",
         "before-promote",
         GROW_FROM_THREE,
@@ -393,7 +416,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "another voter",
-        select_by_number(2),
+        build_machine_selector(2),
         "dies",
         "before-move-leader",
         SHRINK_FROM_THREE,
@@ -401,7 +424,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "another voter",
-        select_by_number(2),
+        build_machine_selector(2),
         "hangs",
         "before-remove",
         SHRINK_FROM_THREE,
@@ -410,7 +433,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "another voter",
-        select_by_number(3),
+        build_machine_selector(3),
         "dies",
         "before-remove",
         REPLACE_ONE_OF_THREE,
@@ -418,7 +441,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "another voter",
-        select_by_number(3),
+        build_machine_selector(3),
         "is cut off",
         "before-remove",
         REPLACE_ONE_OF_THREE,
@@ -427,14 +450,24 @@ FAULTS = (
     ),
     # The new member fails.
     _build_machine_failure_fault(
-        "the newcomer", select_by_number(4), "dies", "before-order", GROW_FROM_THREE, UPDATE_ROLLBACK_COMPLETE
-    ),
-    _build_machine_failure_fault(
-        "the newcomer", select_by_number(4), "dies", "before-add", GROW_FROM_THREE, UPDATE_ROLLBACK_COMPLETE
+        "the newcomer",
+        build_machine_selector(4),
+        "dies",
+        "before-order",
+        GROW_FROM_THREE,
+        UPDATE_ROLLBACK_COMPLETE,
     ),
     _build_machine_failure_fault(
         "the newcomer",
-        select_by_number(4),
+        build_machine_selector(4),
+        "dies",
+        "before-add",
+        GROW_FROM_THREE,
+        UPDATE_ROLLBACK_COMPLETE,
+    ),
+    _build_machine_failure_fault(
+        "the newcomer",
+        build_machine_selector(4),
         "dies",
         "after-add",
         GROW_FROM_THREE,
@@ -443,7 +476,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "the newcomer",
-        select_by_number(4),
+        build_machine_selector(4),
         "dies",
         "before-promote",
         GROW_FROM_THREE,
@@ -451,7 +484,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "the newcomer",
-        select_by_number(4),
+        build_machine_selector(4),
         "dies",
         "after-promote",
         GROW_FROM_THREE,
@@ -459,7 +492,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "the newcomer",
-        select_by_number(4),
+        build_machine_selector(4),
         "hangs",
         "before-promote",
         GROW_FROM_THREE,
@@ -467,7 +500,7 @@ FAULTS = (
     ),
     _build_machine_failure_fault(
         "the newcomer",
-        select_by_number(4),
+        build_machine_selector(4),
         "is cut off",
         "before-promote",
         GROW_FROM_THREE,
@@ -532,14 +565,14 @@ FAULTS = (
         REPLACE_ONE_OF_THREE,
         UPDATE_COMPLETE,
     ),
-    _build_fault(
+    _build_member_death_fault(
         "the one that leaves is dead already",
         UPDATE_COMPLETE,
         3,
         3,
         build_dead_members_scenario((3,), 2, UPDATE_COMPLETE, restart=False),
     ),
-    _build_fault(
+    _build_member_death_fault(
         "two of five are dead, and are the ones that leave",
         OUTCOME_DESCRIPTIONS[UPDATE_COMPLETE],
         5,
@@ -547,7 +580,7 @@ FAULTS = (
         build_dead_members_scenario((4, 5), 3, UPDATE_COMPLETE, restart=False),
     ),
     # The cluster loses its quorum.
-    _build_fault(
+    _build_member_death_fault(
         "no quorum before a grow",
         "refused with an error message; it works when the quorum is back",
         GROW.size,
@@ -557,7 +590,7 @@ FAULTS = (
         ),
         outage=True,
     ),
-    _build_fault(
+    _build_member_death_fault(
         "no quorum before a shrink",
         "refused, nothing is deleted; it works when the quorum is back",
         SHRINK.initial_size,
@@ -567,7 +600,7 @@ FAULTS = (
         ),
         outage=True,
     ),
-    _build_fault(
+    _build_member_death_fault(
         "quorum lost in the middle of a shrink, comes back",
         OUTCOME_DESCRIPTIONS[UPDATE_COMPLETE],
         3,
@@ -575,7 +608,7 @@ FAULTS = (
         build_quorum_loss_scenario(recovers=True),
         outage=True,
     ),
-    _build_fault(
+    _build_member_death_fault(
         "quorum lost in the middle of a shrink",
         OUTCOME_DESCRIPTIONS[UPDATE_ROLLBACK_COMPLETE],
         3,
@@ -583,7 +616,7 @@ FAULTS = (
         build_quorum_loss_scenario(recovers=False),
         outage=True,
     ),
-    _build_fault(
+    _build_member_death_fault(
         "the first of three comes back without its data",
         "it starts no other cluster, and is replaced when the others are back",
         3,
@@ -591,7 +624,7 @@ FAULTS = (
         restart_member_without_data,
         outage=True,
     ),
-    _build_fault(
+    _build_member_death_fault(
         "the second of two dies as it is promoted",
         "no quorum until the retained instance is back; the next resize removes it",
         1,
@@ -599,7 +632,7 @@ FAULTS = (
         build_death_after_promotion_scenario(kill_function=False),
         outage=True,
     ),
-    _build_fault(
+    _build_member_death_fault(
         "the second of two dies as it is promoted, and the function with it",
         "the instance is kept, because it was protected before the promotion",
         1,
@@ -607,7 +640,7 @@ FAULTS = (
         build_death_after_promotion_scenario(kill_function=True),
         outage=True,
     ),
-    _build_fault(
+    _build_member_death_fault(
         "stack deleted without a quorum",
         "no instance is left",
         2,
@@ -616,7 +649,7 @@ FAULTS = (
         outage=True,
         ends_deleted=True,
     ),
-    _build_fault(
+    _build_member_death_fault(
         "stack deleted when nobody answers",
         "no instance is left",
         2,

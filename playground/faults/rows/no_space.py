@@ -18,9 +18,10 @@ LARGE_VALUE = "-" * 10**6
 
 
 def increase_quota_of_full_cluster(world: FaultWorld, _: ResponseMailbox, *, kill_point: str = "") -> None:
-    """Replace all members with a larger quota while the NOSPACE alarm is active.
+    """Fill etcd until it raises the NOSPACE alarm, and check that new members with a larger quota clear the alarm.
 
-    If ``kill_point`` is given, the function is killed once at that injection point.
+    If ``kill_point`` is given, the Lambda function is killed once at that injection point. Otherwise, the scenario
+    first checks that an attempt to add a member to the full cluster rolls back.
     """
     size, numbers = world.size, range(1, world.size + 1)
     world.resize(size, QuotaBackendBytes=SMALL_QUOTA_BYTES, **world.build_replacement_parameters(*numbers))
@@ -29,16 +30,18 @@ def increase_quota_of_full_cluster(world: FaultWorld, _: ResponseMailbox, *, kil
         world.write_control_file("points", f"{kill_point} kill")
     else:
         world.deploy(size + 1)
-        world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+        world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
         world.expect_error_message("set a larger QuotaBackendBytes")
     with world.resize_in_background(
         size, QuotaBackendBytes=LARGE_QUOTA_BYTES, **world.build_replacement_parameters(*numbers)
     ):
         if kill_point:
-            world.wait_for_point(kill_point)
-    world.expect_status(UPDATE_COMPLETE)
+            world.wait_for_injection_point(kill_point)
+    world.expect_stack_status(UPDATE_COMPLETE)
     world.wait_for_healthy_voters(size)
-    world.expect(not world.read_view().alarms, f"etcd still has the alarm {world.read_view().alarms}")
+    world.expect(
+        not world.read_cluster_view().alarms, f"etcd still has the alarm {world.read_cluster_view().alarms}"
+    )
 
 
 def _fill_database(world: FaultWorld) -> None:
@@ -52,7 +55,7 @@ def _fill_database(world: FaultWorld) -> None:
         wait_until(lambda: client.observe_cluster().alarms, f"{world.stack} is full")
 
 
-def _build_fault(name: str, kill_point: str = "") -> Fault:
+def _build_full_database_fault(name: str, kill_point: str = "") -> Fault:
     return Fault(
         name=name,
         group="space",
@@ -68,7 +71,7 @@ def _build_fault(name: str, kill_point: str = "") -> Fault:
 
 
 FAULTS = (
-    _build_fault("a full cluster gets a larger quota while clients write"),
-    _build_fault("a full cluster, killed before-disarm", "before-disarm"),
-    _build_fault("a full cluster, killed after-disarm", "after-disarm"),
+    _build_full_database_fault("a full cluster gets a larger quota while clients write"),
+    _build_full_database_fault("a full cluster, killed before-disarm", "before-disarm"),
+    _build_full_database_fault("a full cluster, killed after-disarm", "after-disarm"),
 )

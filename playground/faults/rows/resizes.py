@@ -27,19 +27,26 @@ class Resize:
         return world.build_replacement_parameters(self.replaced) if self.replaced else {}
 
     def make_leaving_member_leader(self, world: FaultWorld) -> None:
-        """Make the leaving member the leader, if there is one, so that the function must transfer the leadership."""
+        """Transfer the leadership to the member that this resize removes or replaces, if there is such a member.
+
+        This forces the Lambda function to move the leadership away before the removal.
+        """
         if self.replaced or self.size < self.initial_size:
             world.make_leader(self.replaced or self.initial_size)
 
-    def choose_next_size(self, status: str) -> int:
-        """Return the size for the follow-up resize, given the status in which this resize ended."""
+    def choose_follow_up_size(self, status: str) -> int:
+        """Return the cluster size for a second resize, which verifies that the stack still works after the fault.
+
+        ``status`` is the stack's status after this resize. The returned size always differs from the size that the
+        cluster has in that status.
+        """
         if self.size == self.initial_size:
             return self.size - 1
         return self.initial_size if status == UPDATE_COMPLETE else self.size
 
     def expect_outcome(self, world: FaultWorld, expected_status: str) -> None:
         """Check that the stack has the expected status, and wait for the matching number of healthy voters."""
-        world.expect_status(expected_status)
+        world.expect_stack_status(expected_status)
         world.wait_for_healthy_voters(self.size if expected_status == UPDATE_COMPLETE else self.initial_size)
 
 
@@ -54,4 +61,4 @@ REPLACE_ONE_OF_THREE = Resize("a replacement of three", 3, 3, replaced=2)
 
 def read_member_ids(world: FaultWorld) -> set[int]:
     """Return the IDs of the cluster's current members."""
-    return {member.id for member in world.read_view().members}
+    return {member.id for member in world.read_cluster_view().members}

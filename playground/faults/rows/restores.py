@@ -10,15 +10,18 @@ from playground.faults.mailbox import ResponseMailbox
 from playground.faults.world import FaultWorld
 
 
-def restore_with_denied_calls(
+def restore_with_denied_s3_calls(
     world: FaultWorld, _: ResponseMailbox, *, denied_path: str, error_message: str
 ) -> None:
-    """Run a restore while S3 denies the calls that contain ``denied_path``, and check that the old cluster serves."""
+    """Attempt a snapshot restore while S3 denies the requests that contain ``denied_path``.
+
+    The restore must be refused with ``error_message``, and the original members must be healthy afterwards.
+    """
     members = world.describe_members_by_id()
     snapshot = world.playground.invoke_function(
         world.stack, "Watch/ClusterMaintenance", {"action": "snapshot"}
     )["Snapshot"]
-    world.write_control_file("calls", world.build_call_rule(denied_path, "refuse"))
+    world.write_control_file("calls", world.build_aws_call_fault_rule(denied_path, "refuse"))
     request = {"stack": f"{world.stack}/stacks/{world.stack}", "run": denied_path, "snapshot": snapshot}
     response = world.playground.invoke_function(world.stack, "Provider", {RECOVERY_EVENT_KEY: request})
     world.expect(error_message in response.get("Refused", ""), f"the restore ended with {response}")
@@ -35,7 +38,7 @@ FAULTS = (
         3,
         2,
         partial(
-            restore_with_denied_calls,
+            restore_with_denied_s3_calls,
             denied_path="/snapshots/last-",
             error_message="cannot take the last snapshot",
         ),
@@ -48,6 +51,6 @@ FAULTS = (
         "the restore is refused before a member stops",
         2,
         1,
-        partial(restore_with_denied_calls, denied_path="/snapshots/2", error_message="cannot read"),
+        partial(restore_with_denied_s3_calls, denied_path="/snapshots/2", error_message="cannot read"),
     ),
 )

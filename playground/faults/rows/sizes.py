@@ -11,10 +11,10 @@ from playground.faults.world import FaultWorld
 MAX_CLUSTER_SIZE = 7
 
 
-def grow_to_seven(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Grow the cluster from one member to seven. The follow-up resize back to one must succeed as well."""
+def grow_to_seven_members(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Check that one stack update grows the cluster from one member to seven."""
     world.deploy(MAX_CLUSTER_SIZE)
-    world.expect_status("UPDATE_COMPLETE")
+    world.expect_stack_status("UPDATE_COMPLETE")
     world.wait_for_healthy_voters(MAX_CLUSTER_SIZE)
 
 
@@ -22,7 +22,7 @@ def grow_with_failing_sixth_instance(world: FaultWorld, _: ResponseMailbox) -> N
     """Make the sixth of seven instances fail to install etcd, and check that no member joins."""
     world.write_control_file("install-fails", f"{world.stack}-6 no space left on device")
     world.deploy(MAX_CLUSTER_SIZE)
-    world.expect_status("UPDATE_ROLLBACK_COMPLETE")
+    world.expect_stack_status("UPDATE_ROLLBACK_COMPLETE")
     world.expect_error_message(f"{world.stack}-6 could not install etcd: no space left on device")
     world.expect_unchanged_membership()
 
@@ -69,7 +69,7 @@ FAULTS = (
         "both complete",
         1,
         1,
-        grow_to_seven,
+        grow_to_seven_members,
     ),
     Fault(
         "one to seven, and the sixth cannot install etcd",

@@ -20,11 +20,12 @@ WRITE_COUNT = 250
 def upgrade_with_v2_key(
     world: FaultWorld, _: ResponseMailbox, *, serves_v2: bool, error_message: str
 ) -> None:
-    """Write a v2 key, and check that the upgrade rolls back without promoting the new member.
+    """Write a key through etcd's v2 API, and check that an upgrade to etcd 3.6 rolls back.
 
-    ``serves_v2`` tells whether the member still serves the v2 API when the upgrade begins.
+    The new member must never be promoted. ``serves_v2`` tells whether the old member still serves the v2 API when
+    the upgrade begins.
     """
-    _restart_with_environment(world, "ETCD_ENABLE_V2=true")
+    _restart_member_with_environment(world, "ETCD_ENABLE_V2=true")
     request = urllib.request.Request(f"{world.endpoints[0]}/v2/keys/old", b"value=1", method="PUT")  # noqa: S310 - a member's client URL
     urllib.request.urlopen(request, timeout=5, context=world.create_ssl_context()).close()  # noqa: S310 - a member's client URL
     if not serves_v2:
@@ -32,14 +33,14 @@ def upgrade_with_v2_key(
             (member,) = client.observe_cluster().voters
             for number in range(WRITE_COUNT):
                 client.measure_write(member, "/newer", str(number))
-        _restart_with_environment(world, "")
+        _restart_member_with_environment(world, "")
     original_ids = read_member_ids(world)
     world.deploy(
         1,
-        EtcdVersion=world.playground.format_etcd_version(NEW_VERSION),
+        EtcdVersion=world.playground.format_etcd_version_parameter(NEW_VERSION),
         **world.build_replacement_parameters(1),
     )
-    world.expect_status(UPDATE_ROLLBACK_COMPLETE)
+    world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
     world.expect_error_message(error_message)
     world.expect(read_member_ids(world) == original_ids, "the member IDs have changed")
     voters = {
@@ -50,10 +51,11 @@ def upgrade_with_v2_key(
         world.expect_unchanged_membership()
 
 
-def _restart_with_environment(world: FaultWorld, variables: str) -> None:
-    """Restart the member with these environment variables.
+def _restart_member_with_environment(world: FaultWorld, variables: str) -> None:
+    """Restart the cluster's only member with these environment variables, and wait until it is healthy.
 
-    They are written to the machine directly, because a process machine does not read BaseUserData.
+    The variables are written directly to the machine's ``/etc/default/etcd``, because a machine that is simulated
+    by a process does not read BaseUserData.
     """
     file = world.get_machine(1).folder / "root/etc/default/etcd"
     file.parent.mkdir(exist_ok=True)
@@ -63,7 +65,8 @@ def _restart_with_environment(world: FaultWorld, variables: str) -> None:
     world.wait_for_healthy_voters(1)
 
 
-def _get_skip_reason() -> str:
+def _get_missing_etcd_skip_reason() -> str:
+    """Return a reason to skip the scenario if either etcd version is not installed, and otherwise an empty string."""
     return (
         ""
         if {OLD_VERSION, NEW_VERSION} <= tools.find_installed_etcds().keys()
@@ -71,7 +74,9 @@ def _get_skip_reason() -> str:
     )
 
 
-def _build_fault(name: str, expected_outcome: str, error_message: str, *, serves_v2: bool) -> Fault:
+def _build_v2_upgrade_fault(
+    name: str, expected_outcome: str, error_message: str, *, serves_v2: bool
+) -> Fault:
     run = partial(upgrade_with_v2_key, serves_v2=serves_v2, error_message=error_message)
     return Fault(
         name,
@@ -84,18 +89,18 @@ def _build_fault(name: str, expected_outcome: str, error_message: str, *, serves
         outage=True,
         alone=True,
         etcd=OLD_VERSION,
-        skip=_get_skip_reason,
+        skip=_get_missing_etcd_skip_reason,
     )
 
 
 FAULTS = (
-    _build_fault(
+    _build_v2_upgrade_fault(
         "an upgrade while the v2 API is served",
         "refused, etcd is not touched",
         "has no v2 API",
         serves_v2=True,
     ),
-    _build_fault(
+    _build_v2_upgrade_fault(
         "an upgrade with an old v2 key",
         "the learner is removed; rolled back",
         SKIP_CHECK_SETTING,

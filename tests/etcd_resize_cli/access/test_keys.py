@@ -17,7 +17,7 @@ from etcd_resize_cli import commands
 from etcd_resize_cli.__main__ import main
 from etcd_resize_cli.access import client_certificates, connection, etcd_users
 from etcd_resize_cli.access.bundles import FolderStore
-from etcd_resize_cli.access.keys import CERTIFICATE_FILE, KEY_FILE, identify_key
+from etcd_resize_cli.access.keys import CERTIFICATE_FILE, KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.errors import CommandError
 from tests.support.events import STATE_PREFIX
@@ -39,7 +39,7 @@ def world(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> TlsCluster:
     cluster = TlsCluster(1)
 
     def invoke(_account: object, _stack: object, _name: str, event: dict[str, Any]) -> dict[str, Any]:
-        return applications.handle_client_request(
+        return applications.handle_client_certificate_request(
             cluster.create_services(), {**event["client"], "stack": STATE_PREFIX}, 800.0
         )
 
@@ -186,7 +186,12 @@ def test_a_damaged_certificate_identifies_no_key() -> None:
     files = invoke_action(TlsCluster(1), "add", "a")["Files"]
     lines = files[CERTIFICATE_FILE].splitlines()
     for kept in range(1, len(lines) - 1):
-        assert identify_key({**files, CERTIFICATE_FILE: "\n".join([*lines[:kept], lines[-1]])}) is None
+        assert (
+            find_certificate_of_private_key(
+                {**files, CERTIFICATE_FILE: "\n".join([*lines[:kept], lines[-1]])}
+            )
+            is None
+        )
 
 
 def test_the_settings_have_a_user_if_authentication_is_enabled(

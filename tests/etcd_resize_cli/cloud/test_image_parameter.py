@@ -93,5 +93,5 @@ def test_repair_waits_for_the_replacement_that_the_parameter_has_held_up(
     monkeypatch.setattr(cluster_repair, "invoke_function", Mock())
     monkeypatch.setattr(cluster_repair, "StackWatcher", lambda *_: watcher)
     monkeypatch.setattr(cluster_repair, "get_stack", lambda *_: replace(stack, status=status))
-    cluster_repair.resume_healing(account, stack, Console())
+    cluster_repair.trigger_automatic_replacement(account, stack, Console())
     assert watcher.wait_for_completion.call_count == waits

@@ -10,7 +10,7 @@ from etcd_resize_cli.cloud.stack_failures import (
     UPDATE_CANCELLED_MESSAGE,
     StackFailure,
     find_last_failures,
-    has_later_operation,
+    has_operation_after_failures,
 )
 from etcd_resize_cli.deployment.failure_report import format_failures
 from scripts.why import format_failure_lines
@@ -131,7 +131,10 @@ def test_failure_is_resolved_when_a_later_change_has_succeeded() -> None:
         (SUCCESSFUL_UPDATE_EVENTS, False),
     ):
         cloud = FakeCloudFormation(root=history, child=CHILD_STACK_EVENTS)
-        assert has_later_operation(cloud, ROOT_STACK_ID, find_last_failures(cloud, ROOT_STACK_ID)) == resolved
+        assert (
+            has_operation_after_failures(cloud, ROOT_STACK_ID, find_last_failures(cloud, ROOT_STACK_ID))
+            == resolved
+        )
 
 
 def test_failure_report_includes_advice_for_known_aws_errors() -> None:

@@ -332,7 +332,7 @@ def test_a_rebuilt_command_line_keeps_every_option() -> None:
         "--stack a --region b --profile c restore s3://b/ Tls=off --leases keep --yes --dry-run --role-arn r --tag"
         " a=b=c --tag InstanceType=x --notification-arn n --termination-protection off"
     )
-    rebuilt = command_line.format_with_parameters(
+    rebuilt = command_line.format_command_with_parameters(
         command._parse_arguments(typed), {"InstanceType": "c6g.medium"}
     )
     assert command._parse_arguments(shlex.split(rebuilt)[1:]) == command._parse_arguments(

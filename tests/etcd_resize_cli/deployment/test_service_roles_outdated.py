@@ -16,10 +16,10 @@ from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.compatibility.upload_permission import check_upload_allowed
+from etcd_resize_cli.compatibility.upload_permission import check_last_snapshot_upload_allowed
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.deployment.service_roles import OUTDATED_ROLE_PROBLEM, find_outdated_role
+from etcd_resize_cli.deployment.service_roles import OUTDATED_ROLE_PROBLEM, find_outdated_role_problem
 from etcd_resize_cli.diagnosis.findings import Situation, choose_next_command, diagnose_problems
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair.recovery import Recovery
@@ -64,25 +64,27 @@ def make_account(revision: int, template: dict[str, Any], boundary: str = BOUNDA
 def test_role_is_compared_with_the_release_of_the_stack(
     revision: int, template: dict[str, Any], *, is_outdated: bool
 ) -> None:
-    problem = find_outdated_role(make_account(revision, template), make_stack())
+    problem = find_outdated_role_problem(make_account(revision, template), make_stack())
     assert problem == (OUTDATED_ROLE_PROBLEM if is_outdated else None)
 
 
 def test_role_counts_only_if_the_stack_uses_it_or_its_boundary() -> None:
     account = make_account(20, NEEDS_21)
-    assert find_outdated_role(account, make_stack(OWN_ROLE, "")) is None
-    assert find_outdated_role(account, make_stack("", BOUNDARY)) == OUTDATED_ROLE_PROBLEM
+    assert find_outdated_role_problem(account, make_stack(OWN_ROLE, "")) is None
+    assert find_outdated_role_problem(account, make_stack("", BOUNDARY)) == OUTDATED_ROLE_PROBLEM
     with_own_boundary = make_account(20, NEEDS_21, OWN_BOUNDARY)
-    assert find_outdated_role(with_own_boundary, make_stack(OWN_ROLE, OWN_BOUNDARY)) is None
-    assert find_outdated_role(with_own_boundary, make_stack(ROLE, OWN_BOUNDARY)) == OUTDATED_ROLE_PROBLEM
+    assert find_outdated_role_problem(with_own_boundary, make_stack(OWN_ROLE, OWN_BOUNDARY)) is None
+    assert (
+        find_outdated_role_problem(with_own_boundary, make_stack(ROLE, OWN_BOUNDARY)) == OUTDATED_ROLE_PROBLEM
+    )
 
 
 @pytest.mark.parametrize("call", ["get_role", "get_template"])
 def test_what_cannot_be_read_is_neither_reported_nor_an_obstacle(call: str) -> None:
     account = make_account(17, RELEASE_0_6)
     getattr(account.client(), call).side_effect = ClientError({"Error": {"Code": "AccessDenied"}}, call)
-    assert find_outdated_role(account, make_stack()) is None
-    check_upload_allowed(account, make_stack())
+    assert find_outdated_role_problem(account, make_stack()) is None
+    check_last_snapshot_upload_allowed(account, make_stack())
 
 
 def test_status_names_the_command_that_updates_the_role() -> None:

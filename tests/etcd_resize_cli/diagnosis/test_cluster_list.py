@@ -159,10 +159,10 @@ def make_row(name: str, status: str = "CREATE_COMPLETE") -> cluster_list.Cluster
 
 def test_a_late_row_is_aligned_with_the_heading_above_it() -> None:
     table = cluster_list.Table(["eu-west-1"])
-    heading, _ = table.render([make_row("a")], ["a", "announced"])
-    (late,) = table.render([make_row("announced", "ROLLBACK_COMPLETE")], ["a", "announced"])
+    heading, _ = table.render_rows([make_row("a")], ["a", "announced"])
+    (late,) = table.render_rows([make_row("announced", "ROLLBACK_COMPLETE")], ["a", "announced"])
     assert late.index("command") == heading.index("next")
-    blank, heading, late = table.render([make_row("from-a-slow-region")], [])
+    blank, heading, late = table.render_rows([make_row("from-a-slow-region")], [])
     assert (blank, late.index("command")) == ("", heading.index("next"))
 
 

@@ -151,7 +151,7 @@ def test_rollback_skips_only_failed_resources_that_cannot_be_rolled_back() -> No
         {"StackEvents": [{"LogicalResourceId": name, "ResourceStatusReason": text} for name, text in reasons]}
     ]
     inventory = Inventory((PROVIDER, CLUSTER, denied, nested), (PROVIDER,))
-    assert missing_resources.find_resources_to_skip(account, inventory, ROOT_STACK) == [
+    assert missing_resources.find_resources_to_skip_in_rollback(account, inventory, ROOT_STACK) == [
         "Provider",
         "etcd-Watch-1.ClusterHealth",
     ]

@@ -81,9 +81,9 @@ def test_restored_snapshot_has_the_members_keys_and_is_readable_without_a_user(
     with snapshot_check.run_etcd_on_snapshot(
         snapshot, programs, Limits(begin + RESTORE_TIMEOUT_SECONDS, 512)
     ) as copy:
-        assert copy.read_contents(revision) == written
-        assert copy.read_contents(0).keys == len(KEYS)
-        assert copy.read_contents(revision + 100).revision == revision + 1
+        assert copy.read_keyspace_summary(revision) == written
+        assert copy.read_keyspace_summary(0).keys == len(KEYS)
+        assert copy.read_keyspace_summary(revision + 100).revision == revision + 1
 
 
 def test_a_restore_adds_no_key_to_the_prefixes(programs: Path, addresses: list[str], tmp_path: Path) -> None:
@@ -145,7 +145,7 @@ def test_snapshot_beyond_the_limits_names_the_parameter_and_is_not_called_bad(
         with snapshot_check.run_etcd_on_snapshot(
             snapshot, programs, Limits(time.monotonic() + seconds, memory_mb)
         ) as etcd:
-            return etcd.read_contents(0).keys
+            return etcd.read_keyspace_summary(0).keys
 
     advice = "run etcd-resize deploy SnapshotCheckMemory=1024"
     with pytest.raises(Refused, match=f"may be intact, but .* ran out of memory with 270 MB: {advice}"):

@@ -198,7 +198,7 @@ def test_instance_joins_despite_reboots_and_rejoins_after_its_removal(
     assert f"etcd Version: {cluster.read_status().version}\n" in machine.run("etcd", "--version")
     variables, expected = (
         read_etcd_environment(machine),
-        cluster.spec.build_environment() | {"ETCD_INITIAL_CLUSTER_TOKEN": RECOVERY_TOKEN},
+        cluster.spec.build_etcd_environment() | {"ETCD_INITIAL_CLUSTER_TOKEN": RECOVERY_TOKEN},
     )
     assert {name: variables.get(name) for name in expected} == expected
     assert set(variables) - set(expected) == {*instance_files.JOIN_VARIABLES, "ETCD_UNSUPPORTED_ARCH"}
@@ -361,8 +361,8 @@ def test_release_download_is_retried_verified_installed_and_survives_a_reboot(
         assert (server.requested_paths, server.queries) == ([architecture] * 2, {PRESIGNED_QUERY})
         variables = read_etcd_environment(machine)
         assert {
-            name: variables.get(name) for name in member.build_environment()
-        } == member.build_environment()
+            name: variables.get(name) for name in member.build_etcd_environment()
+        } == member.build_etcd_environment()
         assert tools.query_etcd_version(require_etcd()) in machine.run("/usr/local/bin/etcd", "--version")
         assert machine.run("stat", "-c", "%U %a", "/var/lib/etcd/default") == "etcd 700\n"
         assert not (machine.upper_dir / "usr/bin/etcd").exists()
@@ -426,7 +426,7 @@ def test_large_document_is_fetched_verified_and_applied_like_an_inline_one(
         assert "install ok installed" in machine.run("dpkg-query", "--status", "hello-base")
         actual, expected = (
             read_etcd_environment(machine),
-            {**member.build_environment(), "ETCD_SNAPSHOT_COUNT": "777"},
+            {**member.build_etcd_environment(), "ETCD_SNAPSHOT_COUNT": "777"},
         )
         assert {name: actual.get(name) for name in expected} == expected
         assert "ETCD_DISCOVERY" not in actual

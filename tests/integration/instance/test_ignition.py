@@ -212,8 +212,8 @@ def test_documents_that_ignition_warns_about_or_rejects_are_refused(wrong: dict[
 
 def list_expected_files(spec: MemberSpec) -> set[str]:
     """Return the paths of the files that every instance has."""
-    guarded = instance_files.build_agent_files_with_wrapper(
-        spec, "etcd-member.service", spec.build_environment(ignition.DATA_DIR), "", ""
+    guarded = instance_files.build_agent_files_with_etcd_wrapper(
+        spec, "etcd-member.service", spec.build_etcd_environment(ignition.DATA_DIR), "", ""
     )
     units = instance_files.render_agent_units(spec, ["true"])
     return {
@@ -436,7 +436,7 @@ def test_same_document_sets_the_same_environment_on_flatcar_and_fedora(
     machine.apply(ignition.render(spec, b""))
     dump = reads(machine)
     variables = filter_etcd_variables(parse_unit_environment(dump))
-    expected = spec.build_environment(ignition.DATA_DIR) | {"ETCD_IMAGE": spec.image}
+    expected = spec.build_etcd_environment(ignition.DATA_DIR) | {"ETCD_IMAGE": spec.image}
     assert {name: variables[name] for name in variables if name not in FLATCAR_VARIABLES} == expected
     # systemd restarts etcd after a failure, but not after its removal, when etcd exits with status 0.
     assert parse_unit_settings(dump, "Restart", "RestartSec") == {"Restart": "on-failure", "RestartSec": "1s"}
@@ -453,7 +453,7 @@ def test_user_discovery_is_removed_and_other_user_settings_are_kept(
     dump = dump_flatcar_unit(machine)
     variables = filter_etcd_variables(parse_unit_environment(dump))
     assert variables == {
-        **FLATCAR_SPEC.build_environment(ignition.DATA_DIR),
+        **FLATCAR_SPEC.build_etcd_environment(ignition.DATA_DIR),
         "ETCD_IMAGE_URL": "registry.example/coreos/etcd",
         "ETCD_IMAGE_TAG": "v3.5.16",
         "ETCD_USER": "etcd",

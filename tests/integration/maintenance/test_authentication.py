@@ -17,7 +17,7 @@ from etcd_resize.certificates import pki
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused, Retryable
-from etcd_resize.handlers.maintenance import run_action
+from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.records import ManagedMember, State, StoredSettings
 from playground.host.waiting import wait_until
@@ -82,7 +82,9 @@ class ManagedCluster:
         )
 
     def run_maintenance(self, action: str, **event: str) -> dict[str, Any]:
-        return run_action(Stack(self.services, events.STATE_PREFIX), {"action": action, **event}, 60.0)
+        return run_maintenance_action(
+            Stack(self.services, events.STATE_PREFIX), {"action": action, **event}, 60.0
+        )
 
     def add_user(self, name: str, prefix: str) -> dict[str, Any]:
         return self.run_maintenance("add-user", user=name, prefix=prefix, password=PASSWORD)

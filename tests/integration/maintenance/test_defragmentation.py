@@ -12,7 +12,7 @@ import pytest
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.handlers.maintenance import run_action
+from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import HEALTH_KEY, Identity, Member
 from etcd_resize.model.specs import MemberSpec
 from tests.support.doc_pages import read_command_blocks
@@ -78,7 +78,7 @@ def test_defragmentation_shrinks_every_database_and_handles_the_leader_last(
     compact = [line for line in NO_SPACE_COMMANDS if "defrag" not in line and "disarm" not in line]
     run_script("\n".join(compact), etcd.parent, leader.client_urls[0])
     before = read_database_sizes(gateway)
-    report = run_action(
+    report = run_maintenance_action(
         Stack(create_services_for_cluster(cluster), STATE_PREFIX), {"action": "defragment"}, 60
     )
     after = read_database_sizes(gateway)

@@ -98,7 +98,7 @@ def test_stack_status_is_logged_but_api_call_is_not() -> None:
 class FakePlayground:
     """A fake playground that records the commands that it receives.
 
-    A deployment blocks until ``finish_deploy`` is set, which ``terminate_commands`` also does.
+    A deployment blocks until ``finish_deploy`` is set, which ``terminate_running_commands`` also does.
     """
 
     kind = "process"
@@ -127,7 +127,7 @@ class FakePlayground:
         assert self.finish_deploy.wait(10)
         return DeploymentResult(ok=False, status="", reason="nobody home", seconds=1.5, output="")
 
-    def terminate_commands(self) -> None:
+    def terminate_running_commands(self) -> None:
         self.finish_deploy.set()
 
 
@@ -214,10 +214,10 @@ def test_only_one_deployment_runs_at_a_time_and_its_result_is_reported(
 ) -> None:
     assert send_request(page, "POST", "orders", {"do": "deploy", "size": 3})[0] == 200
     assert "is running already" in send_request(page, "POST", "orders", {"do": "deploy", "size": 5})[1]
-    assert page.build_state()["deployment"] == {"size": 3, "runs": True}
+    assert page.build_page_state()["deployment"] == {"size": 3, "runs": True}
     fake.finish_deploy.set()
-    wait_until(lambda: not page.build_state()["deployment"]["runs"], "the deployment ends")
-    assert page.build_state()["deployment"]["reason"] == "nobody home"
+    wait_until(lambda: not page.build_page_state()["deployment"]["runs"], "the deployment ends")
+    assert page.build_page_state()["deployment"]["reason"] == "nobody home"
     assert fake.received == [("etcd", "3")]
 
 
@@ -246,7 +246,7 @@ def test_running_command_is_terminated(tmp_path: Path) -> None:
     thread = threading.Thread(target=sleep)
     thread.start()
     wait_until(lambda: bool(playground._running_commands), "the command runs")
-    playground.terminate_commands()
+    playground.terminate_running_commands()
     thread.join(10)
     assert statuses == [-signal.SIGTERM]
 

@@ -10,10 +10,10 @@ import pytest
 from rich.console import Console
 
 from playground.client.account import PlaygroundError
-from playground.client.commands import interrupt_once
+from playground.client.commands import handle_interrupt_signal
 from playground.client.local import Playground
 from playground.demo.__main__ import Options, choose_upgrade_versions, main, parse_arguments
-from playground.demo.steps import DEFAULT_SIZES, find_upgrade_path, plan_steps
+from playground.demo.steps import DEFAULT_SIZES, find_upgrade_path, plan_demo_steps
 from playground.host import tools
 from playground.machines import images
 from tests.support.etcd import require_etcd
@@ -61,7 +61,7 @@ def test_invalid_options_are_refused(options: str, message: str, capsys: pytest.
 
 
 def test_a_resize_changes_only_the_size() -> None:
-    planned = plan_steps("resize", DEFAULT_SIZES["resize"])
+    planned = plan_demo_steps("resize", DEFAULT_SIZES["resize"])
     assert [step.title for step in planned] == [
         "create the stack with 1",
         *("grow 1 → 3", "grow 3 → 5", "shrink 5 → 3", "shrink 3 → 1"),
@@ -71,13 +71,13 @@ def test_a_resize_changes_only_the_size() -> None:
 
 
 def test_a_replacement_kills_the_first_machine_and_replaces_only_its_member() -> None:
-    planned = plan_steps("replace", (3,))
+    planned = plan_demo_steps("replace", (3,))
     assert [step.member_to_kill for step in planned] == ["", "etcd-1", ""]
     assert planned[1].parameters == {"ClusterSize": "3", "Replace1": "green"}
 
 
 def test_upgrade_replaces_all_members_for_each_version_at_the_final_size() -> None:
-    planned = plan_steps("upgrade", (1, 2), ETCD_VERSIONS)
+    planned = plan_demo_steps("upgrade", (1, 2), ETCD_VERSIONS)
     assert [(step.title, step.version) for step in planned[1:]] == [
         ("grow 1 → 2", ""),
         ("etcd 3.6.17: replace all 2", "3.6.17"),
@@ -130,7 +130,7 @@ def test_main_returns_the_exit_status_of_the_run() -> None:
 
 def test_a_second_interrupt_does_not_disturb_the_clean_up(capsys: pytest.CaptureFixture[str]) -> None:
     def raise_repeated_signals(_options: object, _console: object) -> int:
-        assert signal.getsignal(signal.SIGTERM) is interrupt_once
+        assert signal.getsignal(signal.SIGTERM) is handle_interrupt_signal
         try:
             signal.raise_signal(signal.SIGINT)
         finally:

@@ -13,12 +13,12 @@ from playground.demo.progress import (
     Frame,
     PlainView,
     WriteSummary,
-    create_view,
-    describe_changes,
+    create_progress_display,
+    describe_frame_changes,
     format_event,
     render_dashboard,
 )
-from playground.demo.timeline import label_running_instances
+from playground.demo.timeline import label_running_instances_by_address
 
 
 def build_member(number: int, name: str, health: Health, *, is_learner: bool = False) -> Member:
@@ -72,14 +72,14 @@ def test_instances_without_a_member_and_replaced_members_are_marked() -> None:
         {"kind": "machine", "what": "start", "instance": f"i-{number}", "name": name, "address": f"h{number}"}
         for number, name in ((1, "etcd-1"), (2, "etcd-2"), (9, "etcd-1"))
     ]
-    frame = replace(FRAME, instances=label_running_instances(records))
-    text, lines = render_frame(frame), "\n".join(describe_changes(FRAME, frame))
+    frame = replace(FRAME, instances=label_running_instances_by_address(records))
+    text, lines = render_frame(frame), "\n".join(describe_frame_changes(FRAME, frame))
     assert "members; instances without a member: etcd-1 (new)" in text
     assert " etcd-1 (old) " in text
     assert "members: etcd-1 (old) voter, leader, healthy; etcd-2 learner" in lines
     assert "  21.5 s  instances without a member: etcd-1 (new)" in lines
     stop = {"kind": "machine", "what": "stop", "instance": "i-1"}
-    assert label_running_instances([*records, stop]) == {"h2": "etcd-2", "h9": "etcd-1"}
+    assert label_running_instances_by_address([*records, stop]) == {"h2": "etcd-2", "h9": "etcd-1"}
 
 
 def test_a_terminal_with_few_rows_shows_fewer_events() -> None:
@@ -131,7 +131,9 @@ def test_the_plain_view_writes_each_change_once() -> None:
 @pytest.mark.parametrize(("terminal", "plain"), [(True, False), (False, False), (True, True)])
 def test_live_display_is_used_only_on_a_terminal(*, terminal: bool, plain: bool) -> None:
     output = io.StringIO()
-    with create_view(lambda: FRAME, Console(file=output, force_terminal=terminal, width=110), plain=plain):
+    with create_progress_display(
+        lambda: FRAME, Console(file=output, force_terminal=terminal, width=110), plain=plain
+    ):
         pass
     assert "Step 2 of 6: grow 1 → 3" in output.getvalue()
     assert ("\x1b" in output.getvalue()) == (terminal and not plain)

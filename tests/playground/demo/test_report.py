@@ -16,7 +16,7 @@ from etcd_resize.model.membership import ClusterView, Health, Member
 from playground.client.account import DeploymentResult
 from playground.demo import page, report
 from playground.demo.steps import Step, build_resize_step
-from playground.demo.timeline import build_member_bars, get_roles_by_label, label_members
+from playground.demo.timeline import build_member_bars, get_roles_by_label, label_members_by_address
 from playground.load.writer import WriteStatistics
 
 SVG_NAMESPACE = "{http://www.w3.org/2000/svg}"
@@ -180,7 +180,7 @@ def test_a_replaced_member_and_its_successor_have_different_labels() -> None:
         build_cluster_view(new),
         build_cluster_view(new, newer),
     ]
-    labels = label_members(views)
+    labels = label_members_by_address(views)
     assert labels == {"10.0.0.1": "etcd-1", "10.0.0.2": "etcd-1 (2)", "10.0.0.3": "etcd-1"}
     assert get_roles_by_label(views[1], labels) == {"etcd-1": "leader", "etcd-1 (2)": "voter"}
     dead = build_member(1, "etcd-1", Health(serving=False))
@@ -190,7 +190,7 @@ def test_a_replaced_member_and_its_successor_have_different_labels() -> None:
         build_machine_event(1010.0, "start", 2, "etcd-1"),
         build_machine_event(1001.0, "start", 1),
     ]
-    events = report.select_events([*records, {"at": 1004.0, "kind": "stack"}], 1000.0, labels)
+    events = report.extract_timeline_events([*records, {"at": 1004.0, "kind": "stack"}], 1000.0, labels)
     assert [(event["at"], event.get("member")) for event in events] == [(1.0, None), (10.0, "etcd-1 (2)")]
 
 

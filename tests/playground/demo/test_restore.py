@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from playground.demo.restore import Options, find_differences, parse_arguments
+from playground.demo.restore import Options, find_restore_problems, parse_arguments
 
 CONTENTS = {"keys": 1000, "bytes": 57_000, "sha256": "ab" * 32}
 RESULT: dict[str, Any] = {
@@ -28,7 +28,7 @@ RESULT: dict[str, Any] = {
     ],
 )
 def test_each_difference_is_one_sentence(changes: dict[str, Any], problems: list[str]) -> None:
-    sentences = [*find_differences(RESULT | changes)]
+    sentences = [*find_restore_problems(RESULT | changes)]
     assert [problem in sentence for problem, sentence in zip(problems, sentences, strict=True)] == [
         True for _ in problems
     ]

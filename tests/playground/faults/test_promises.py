@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from playground.faults import promises
-from playground.faults.promises import PROMISES, render_section, select_fault_names
+from playground.faults.promises import PROMISES, render_results_section, select_fault_names
 from playground.faults.registry import FAULTS
 
 
@@ -26,7 +26,7 @@ def test_table_totals_are_the_sums_of_the_rows() -> None:
         {**row, "name": "S3 is slow", "held": False},
     ]
     run = {"version": "3.5.16", "seconds": 9.0, "held": 1, "not_held": 1, "skipped": 0, "faults": rows}
-    table = "\n".join(render_section([{**run, "acked": 3000, "lost": 0, "failed": 2}]))
+    table = "\n".join(render_results_section([{**run, "acked": 3000, "lost": 0, "failed": 2}]))
     assert "1/2, 2 writes failed |" in table
     assert "etcd 3.5.16: 2 faults in 9 s, 1 held, 1 did not, 0 skipped; 3,000 writes acknowledged" in table
 

@@ -22,9 +22,9 @@ def test_listen_skips_ports_in_use_and_fails_if_none_is_free() -> None:
 
 
 def test_address_range_is_free_again_after_its_claim_is_released() -> None:
-    with addresses.reserve_range(COMMAND_NETWORK), pytest.raises(OSError, match="in use"):
-        addresses.reserve_range(COMMAND_NETWORK)
-    addresses.reserve_range(COMMAND_NETWORK).close()
+    with addresses.reserve_address_range(COMMAND_NETWORK), pytest.raises(OSError, match="in use"):
+        addresses.reserve_address_range(COMMAND_NETWORK)
+    addresses.reserve_address_range(COMMAND_NETWORK).close()
 
 
 def test_member_that_outlived_its_playground_is_detected() -> None:

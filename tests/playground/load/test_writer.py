@@ -32,7 +32,7 @@ def begin(hand_made: Callable[[int], UnmanagedCluster], connections: Connections
             cluster = hand_made(size)
             observer = Observer(lambda: cluster.endpoints, poll_interval=0.1)
             cleanup.callback(observer.stop)
-            observer.poll()
+            observer.poll_cluster()
             observer.start()
             writer = Writer(
                 connections,
@@ -84,7 +84,7 @@ def test_externally_deleted_or_changed_key_counts_as_lost(
 def test_no_write_fails_when_the_leader_is_killed(begin: StartCluster, connections: Connections) -> None:
     cluster, observer, writer = begin(3)
     wait_for_more_writes(writer, 50)
-    leader = observer.poll().leader
+    leader = observer.poll_cluster().leader
     assert leader is not None
     removed = cluster.get_member(leader.name)
     removed.kill()
@@ -105,7 +105,7 @@ def test_no_write_fails_when_the_leader_is_killed(begin: StartCluster, connectio
 def test_no_write_fails_while_one_of_three_is_paused(begin: StartCluster) -> None:
     cluster, observer, writer = begin(3)
     wait_for_more_writes(writer, 50)
-    leader = observer.poll().leader
+    leader = observer.poll_cluster().leader
     assert leader is not None
     follower = next(member for member in cluster.members if member.name != leader.name)
     follower.pause()
@@ -123,6 +123,6 @@ def test_write_fails_if_all_members_are_down_for_longer_than_the_timeout(begin: 
     wait_for_more_writes(writer, 20)
     cluster.stop()
     wait_until(lambda: len(writer.ledger.failures) >= 2, "two failed writes")
-    view = observer.wait_for_view(lambda observed: not observed.has_quorum, 5)
+    view = observer.poll_cluster_until(lambda observed: not observed.has_quorum, 5)
     assert [member.name for member in view.members] == ["m1"], "the last known members stay in sight"
     assert not view.members[0].health.serving

@@ -241,11 +241,11 @@ def test_paused_machine_is_unresponsive_until_resumed(machine: Container) -> Non
 
 
 def test_disconnected_machine_keeps_running(machine: Container) -> None:
-    machine.cut_off()
+    machine.disconnect_network()
     assert not is_member_healthy(machine.address)
     # This command needs no network.
     assert machine.run("systemctl", "is-active", "etcd").strip() == "active"
-    machine.heal()
+    machine.reconnect_network()
     wait_until_healthy(machine)
 
 

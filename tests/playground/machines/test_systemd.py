@@ -140,7 +140,7 @@ def test_start_fails_while_the_agent_is_replacing_the_environment_file(tmp_path:
     machine.folder, machine._safe_folder, machine._state = tmp_path, tmp_path, EtcdUnitState()
     machine._etcd_binary, machine._ca_certificate = tmp_path / "etcd", tmp_path / "ca.pem"
     machine._unit = Unit(None, (), defaultdict(list, EnvironmentFile=[str(tmp_path / "join")]))
-    assert machine._start().wait() == 1
+    assert machine._start_main_process().wait() == 1
 
 
 def test_restart_of_exited_etcd_does_not_kill_the_new_process(

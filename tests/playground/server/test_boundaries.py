@@ -94,7 +94,7 @@ def test_boundary_limits_calls_and_presigned_requests(playground: Playground) ->
     def deploy(action: str, template: str) -> None:
         change = getattr(playground.client("cloudformation"), action)
         change(StackName=STACK, TemplateBody=template, Capabilities=["CAPABILITY_IAM"])
-        assert playground.wait_for_stack(STACK) in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
+        assert playground.wait_for_stack_operation(STACK) in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
 
     def attempt_calls(key: str) -> Any:
         answer = playground.client("lambda").invoke(FunctionName=STACK, Payload=json.dumps({"key": key}))

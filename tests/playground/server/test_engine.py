@@ -77,7 +77,7 @@ def test_status_is_delete_in_progress_as_soon_as_delete_stack_returns(cloud: Sta
     stack_id = cloud.playground.get_stack_id("shown")
     cloud.cloudformation.delete_stack(StackName="shown")
     assert cloud.playground.get_stack_status("shown") == "DELETE_IN_PROGRESS"
-    assert cloud.playground.wait_for_stack(stack_id) == "DELETE_COMPLETE"
+    assert cloud.playground.wait_for_stack_operation(stack_id) == "DELETE_COMPLETE"
 
 
 def test_failed_create_is_deleted_with_the_physical_id_from_its_response(cloud: StackClient) -> None:
@@ -306,7 +306,7 @@ def test_a_rollback_that_is_stuck_can_be_continued(cloud: StackClient) -> None:
     cloud.create("stuck", template, Fails="always")
     assert cloud.update("stuck", template, Fails="always", Value="b") == "UPDATE_ROLLBACK_FAILED"
     cloud.cloudformation.continue_update_rollback(StackName="stuck", ResourcesToSkip=["A"])
-    assert cloud.playground.wait_for_stack("stuck") == "UPDATE_ROLLBACK_COMPLETE"
+    assert cloud.playground.wait_for_stack_operation("stuck") == "UPDATE_ROLLBACK_COMPLETE"
 
 
 def test_retained_resource_is_not_deleted(cloud: StackClient) -> None:
@@ -350,7 +350,7 @@ def test_an_update_that_is_cancelled_is_rolled_back(cloud: StackClient) -> None:
     while ("Update", "A", "id-A") not in cloud.list_requests("halted"):
         time.sleep(0.05)
     cloud.cloudformation.cancel_update_stack(StackName="halted")
-    assert cloud.playground.wait_for_stack("halted") == "UPDATE_ROLLBACK_COMPLETE"
+    assert cloud.playground.wait_for_stack_operation("halted") == "UPDATE_ROLLBACK_COMPLETE"
     assert [response["status"] for response in cloud.list_responses("halted")] == [
         "SUCCESS",
         "CANCELLED",
@@ -370,7 +370,7 @@ def test_previous_template_needs_capabilities_and_omitted_parameter_gets_default
 
     def update(**others: Any) -> str:
         cloud.cloudformation.update_stack(StackName="reused", UsePreviousTemplate=True, **others)
-        assert cloud.playground.wait_for_stack("reused") == "UPDATE_COMPLETE"
+        assert cloud.playground.wait_for_stack_operation("reused") == "UPDATE_COMPLETE"
         return cloud.playground.get_stack_parameters("reused")["Value"]
 
     more = {"ParameterKey": "More", "ParameterValue": "yes"}
@@ -456,7 +456,7 @@ def test_stack_refuses_updates_during_an_update_and_its_cleanup(cloud: StackClie
             cloud.preview_changes("busy", TEMPLATE_HEADER + retained, Value="c")
         with pytest.raises(ClientError, match=f"{status} state"):
             cloud.cloudformation.execute_change_set(ChangeSetName=other_change_set)
-    assert cloud.playground.wait_for_stack("busy") == "UPDATE_COMPLETE"
+    assert cloud.playground.wait_for_stack_operation("busy") == "UPDATE_COMPLETE"
     with pytest.raises(ClientError, match="OBSOLETE"):
         cloud.cloudformation.execute_change_set(ChangeSetName=other_change_set)
     cloud.cloudformation.delete_change_set(ChangeSetName=other_change_set)
@@ -667,7 +667,7 @@ def test_a_stack_keeps_its_service_role_and_shows_it(cloud: StackClient) -> None
         cloud.cloudformation.update_stack(
             StackName="roled", UsePreviousTemplate=True, **{"Parameters": parameters, **arguments}
         )
-        assert cloud.playground.wait_for_stack("roled") == "UPDATE_COMPLETE"
+        assert cloud.playground.wait_for_stack_operation("roled") == "UPDATE_COMPLETE"
 
     changed = [
         {"ParameterKey": "Provider", "UsePreviousValue": True},
@@ -712,7 +712,7 @@ def test_change_without_service_role_fails_when_the_callers_session_expires(clou
     _create_expiring_client(cloud, 2).create_stack(
         StackName="expired", TemplateBody=template, Parameters=parameters
     )
-    assert cloud.playground.wait_for_stack("expired") == "ROLLBACK_FAILED"
+    assert cloud.playground.wait_for_stack_operation("expired") == "ROLLBACK_FAILED"
     assert "The security token included in the request is expired" in cloud.playground.get_failure_reason(
         "expired"
     )
@@ -721,7 +721,7 @@ def test_change_without_service_role_fails_when_the_callers_session_expires(clou
     _create_expiring_client(cloud, 2).create_stack(
         StackName="expired", TemplateBody=template, Parameters=parameters, RoleARN=role
     )
-    assert cloud.playground.wait_for_stack("expired") == "CREATE_COMPLETE"
+    assert cloud.playground.wait_for_stack_operation("expired") == "CREATE_COMPLETE"
     assert cloud.delete("expired") == "DELETE_COMPLETE"
 
 
@@ -732,7 +732,7 @@ def test_a_service_role_without_a_permission_makes_the_resource_fail(cloud: Stac
     policy = json.dumps({"Version": "2012-10-17", "Statement": [denied]})
     iam.put_role_policy(RoleName="lacking", PolicyName="less", PolicyDocument=policy)
     cloud.cloudformation.create_stack(StackName="lacking", TemplateBody=template, RoleARN=role)
-    assert cloud.playground.wait_for_stack("lacking") == "ROLLBACK_COMPLETE"
+    assert cloud.playground.wait_for_stack_operation("lacking") == "ROLLBACK_COMPLETE"
     assert (
         "is not authorized to perform: logs:PutRetentionPolicy on resource:"
         in cloud.playground.get_failure_reason("lacking")
@@ -817,7 +817,7 @@ def _fails_without_permission(
     iam = cloud.playground.client("iam")
     iam.put_role_policy(RoleName=name, PolicyName="less", PolicyDocument=policy)
     cloud.cloudformation.create_stack(StackName=name, TemplateBody=template, RoleARN=role)
-    if cloud.playground.wait_for_stack(name) == "CREATE_COMPLETE":
+    if cloud.playground.wait_for_stack_operation(name) == "CREATE_COMPLETE":
         cloud.delete(name)
     reason = cloud.playground.get_failure_reason(name)
     iam.delete_role_policy(RoleName=name, PolicyName="less")

@@ -16,7 +16,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError, ConnectionClosedError
 
 from playground.client.local import Playground
-from playground.client.profiles import apply_profile
+from playground.client.profiles import apply_quota_profile
 from playground.host.waiting import wait_until
 
 pytestmark = pytest.mark.stack
@@ -178,7 +178,7 @@ def test_error_response_names_the_exception_class(api: Any, function: str) -> No
 def test_new_account_refuses_more_memory_and_reserved_concurrency(
     api: Any, function: str, playground: Playground
 ) -> None:
-    with apply_profile(playground.control_dir, "new"):
+    with apply_quota_profile(playground.control_dir, "new"):
         assert api.get_account_settings()["AccountLimit"]["ConcurrentExecutions"] == 10
         api.update_function_configuration(FunctionName=function, MemorySize=512)
         with pytest.raises(ClientError, match="Member must have value less than or equal to 512"):

@@ -21,7 +21,7 @@ def test_a_failed_creation_is_explained_without_optional_fields(
     properties = {"ServiceToken": cloud.provider, "CreateFails": "it was told to fail"}
     template = {"Resources": {"Cluster": {"Type": "Custom::EtcdCluster", "Properties": properties}}}
     cloud.cloudformation.create_stack(StackName="sparse", TemplateBody=json.dumps(template))
-    assert cloud.playground.wait_for_stack("sparse") == "ROLLBACK_COMPLETE"
+    assert cloud.playground.wait_for_stack_operation("sparse") == "ROLLBACK_COMPLETE"
     assert (
         not {"Outputs", "Parameters"}
         & cloud.cloudformation.describe_stacks(StackName="sparse")["Stacks"][0].keys()

@@ -74,9 +74,9 @@ def test_a_new_secret_is_deleted_after_a_failure(manager: Any, name: str) -> Non
 
 def test_a_password_goes_into_a_secret_without_a_value_and_into_no_other(manager: Any, name: str) -> None:
     arn = manager.create_secret(Name=name)["ARN"]
-    Secret(manager, arn).claim("first")
+    Secret(manager, arn).create_or_fill("first")
     with pytest.raises(CommandError, match="has a value"):
-        Secret(manager, name).claim("second")
+        Secret(manager, name).create_or_fill("second")
     assert manager.get_secret_value(SecretId=name)["SecretString"] == "first"
 
 
@@ -88,7 +88,7 @@ def test_a_secret_that_is_scheduled_for_deletion_gets_one_message(manager: Any, 
     with pytest.raises(CommandError, match=r"is scheduled for deletion: .* restore-secret"):
         store_key(Secret(manager, name), "orders")
     with pytest.raises(CommandError, match=r"is scheduled for deletion: .* restore-secret"):
-        Secret(manager, name).claim("password")
+        Secret(manager, name).create_or_fill("password")
 
 
 @pytest.mark.parametrize("exists", [False, True])

@@ -504,15 +504,15 @@ def test_instance_condition_reports_state_and_scheduled_retirement(
 ) -> None:
     request = {"InstanceIds": [DESIRED_MEMBER.instance], "IncludeAllInstances": True}
     ec2.add_response("describe_instance_status", {"InstanceStatuses": statuses}, request)
-    assert instances.get_condition(DESIRED_MEMBER.instance) == condition
+    assert instances.get_ec2_status(DESIRED_MEMBER.instance) == condition
 
 
 def test_instance_unknown_to_ec2_counts_as_terminated(instances: Instances, ec2: Stubber) -> None:
     ec2.add_client_error("describe_instance_status", "InvalidInstanceID.NotFound")
-    assert instances.get_condition(DESIRED_MEMBER.instance) == Ec2Status(TERMINATED)
+    assert instances.get_ec2_status(DESIRED_MEMBER.instance) == Ec2Status(TERMINATED)
     ec2.add_client_error("describe_instance_status", "UnauthorizedOperation", "no")
     with pytest.raises(Refused, match=r"cannot look up the instance i-.*: UnauthorizedOperation: no"):
-        instances.get_condition(DESIRED_MEMBER.instance)
+        instances.get_ec2_status(DESIRED_MEMBER.instance)
 
 
 def test_an_instance_is_started_and_restarted(instances: Instances, ec2: Stubber) -> None:
@@ -548,17 +548,20 @@ def test_newest_image_comes_from_stack_parameter_once_an_hour(
         for image in ("ami-1", "ami-2", "ami-3"):
             stacks.add_response("describe_stacks", {"Stacks": [described]}, {"StackName": "etcd"})
             ssm.add_response("get_parameter", {"Parameter": {"Value": image}}, {"Name": "/a/b"})
-        assert [images.get_newest("etcd"), Images().get_newest("etcd")] == ["ami-1", "ami-1"]
-        assert images.get_newest("etcd", bypass_cache=True) == "ami-2"
+        assert [images.get_newest_image_id("etcd"), Images().get_newest_image_id("etcd")] == [
+            "ami-1",
+            "ami-1",
+        ]
+        assert images.get_newest_image_id("etcd", bypass_cache=True) == "ami-2"
         now[0] += 3600
-        assert images.get_newest("etcd") == "ami-3"
+        assert images.get_newest_image_id("etcd") == "ami-3"
         now[0] += 3600
         stacks.add_response("describe_stacks", {"Stacks": [described]}, {"StackName": "etcd"})
         ssm.add_client_error("get_parameter", "AccessDeniedException", "no")
         with pytest.raises(
             Refused, match="cannot read the SSM parameter /a/b, which is ImageId: AccessDenied"
         ) as refused:
-            images.get_newest("etcd")
+            images.get_newest_image_id("etcd")
     assert refused.value.problem.command.endswith("--resource-id /a/b --tags Key=etcd-resize,Value=image")
 
 

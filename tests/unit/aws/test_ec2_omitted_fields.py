@@ -19,7 +19,7 @@ def test_alias_records_in_the_users_zone_are_ignored() -> None:
     zone, route53 = HostedZone("Z1"), Mock()
     zone._route53 = route53
     route53.list_resource_record_sets.return_value = {"ResourceRecordSets": [ALIAS]}
-    assert zone.list_members("etcd.test") == {}
+    assert zone.list_member_names_by_address("etcd.test") == {}
 
     records = vpc.build_dns_records("etcd.test", "etcd-1", "10.0.0.1", "blue", tls=True)
     not_found = ClientError({"Error": {"Code": "InvalidChangeBatch"}}, "ChangeResourceRecordSets")
@@ -33,7 +33,7 @@ def test_a_retirement_without_a_date_is_still_announced() -> None:
     instances._ec2 = Mock()
     status = {"InstanceState": {"Name": "running"}, "Events": [{"Code": "instance-retirement"}]}
     instances._ec2.describe_instance_status.return_value = {"InstanceStatuses": [status]}
-    assert instances.get_condition("i-1").scheduled_stop_date == "an unspecified date"
+    assert instances.get_ec2_status("i-1").scheduled_stop_date == "an unspecified date"
 
 
 def test_an_image_without_a_root_device_is_refused() -> None:

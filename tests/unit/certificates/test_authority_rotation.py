@@ -12,7 +12,7 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 
 from etcd_resize.errors import EtcdResizeError, Refused
-from etcd_resize.maintenance.renewal import renew_all_stacks
+from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.model.membership import Identity
 from tests.support.events import STATE_PREFIX
 from tests.support.fake_clock import FakeClock
@@ -248,7 +248,7 @@ def test_hourly_renewal_uses_current_authority() -> None:
     world.deploy_authorities("1,2")
     before = world.collect_issuers()
     world.clock.now += 4000
-    assert renew_all_stacks(world.create_services()) == {STATE_PREFIX: ""}
+    assert renew_certificates_of_all_stacks(world.create_services()) == {STATE_PREFIX: ""}
     assert world.collect_issuers() == before
 
 

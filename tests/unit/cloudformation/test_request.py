@@ -196,7 +196,9 @@ def test_unknown_resource_or_request_type_is_refused() -> None:
     )
 
 
-@pytest.mark.parametrize("archive", files.list_promised_archives(), ids=files.get_archive_version)
+@pytest.mark.parametrize(
+    "archive", files.list_backward_compatible_release_archives(), ids=files.get_archive_version
+)
 def test_properties_of_earlier_release_are_sufficient(archive: Path) -> None:
     """Users have templates with only these properties, so a new property needs a default in ``PROPERTY_DEFAULTS``."""
     release = files.read_archive_files(archive)

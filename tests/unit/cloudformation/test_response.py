@@ -24,7 +24,8 @@ def test_free_space_accounts_for_crhelper_envelope() -> None:
         "LogicalResourceId": "Member",
         "Reason": "",
         "Data": {
-            "A": "x" * (1 + response.compute_free_bytes("etcd/m@10.0.0.1", "arn:stack", "Member", data))
+            "A": "x"
+            * (1 + response.compute_free_response_bytes("etcd/m@10.0.0.1", "arn:stack", "Member", data))
         },
         "NoEcho": False,
     }
@@ -73,7 +74,11 @@ def parse_documented_attributes(release: files.FileContents) -> set[str]:
 
 
 @pytest.mark.parametrize(
-    "release", [*map(files.read_archive_files, files.list_promised_archives()), files.read_checkout_files()]
+    "release",
+    [
+        *map(files.read_archive_files, files.list_backward_compatible_release_archives()),
+        files.read_checkout_files(),
+    ],
 )
 def test_response_contains_every_documented_attribute(release: files.FileContents) -> None:
     world = FakeStack()
@@ -95,7 +100,7 @@ def test_response_fits_size_limit_with_seven_outdated_members_and_longest_names(
     world.settings |= {"ImageId": "ami-0fedcba9876543210", "Prometheus": "on"}
     world.send_settings_event()
     answered = world.send_cluster_event(members, "again")
-    assert response.compute_free_bytes("etcd/cluster", events.STACK_ID, "Cluster", answered) >= 0
+    assert response.compute_free_response_bytes("etcd/cluster", events.STACK_ID, "Cluster", answered) >= 0
     assert answered["Outdated"].startswith(f"{'m' * 61}-1 (ImageId")
     assert answered["Outdated"].endswith("...")
     assert [answered[name].count("m" * 61) for name in ("Endpoints", "InitialCluster", "MemberList")] == [

@@ -14,7 +14,7 @@ from etcd_resize.errors import LockedOut, Refused, Retryable, Unanswered, Unreac
 from etcd_resize.etcd.proxy_client import BUSY_TIMEOUT_SECONDS, CHANGE_START_TIMEOUT_SECONDS, ProxyClient
 from etcd_resize.handlers.etcd_proxy import EtcdProxy
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.handlers.maintenance import run_action
+from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Credentials, User
 from tests.support.events import STATE_PREFIX
 from tests.support.fake_clock import FakeClock
@@ -106,7 +106,7 @@ def test_snapshot_with_lost_response_is_found_in_bucket() -> None:
     world = LossyStack()
     world.create_cluster(3)
     world.inject_errors("copy", Unanswered("no answer"))
-    answer = run_action(world.stack(), {"action": "snapshot"}, 600.0)
+    answer = run_maintenance_action(world.stack(), {"action": "snapshot"}, 600.0)
     assert [answer["Snapshot"]] == world.bucket.snapshots
 
 

@@ -11,7 +11,7 @@ import pytest
 from etcd_resize.errors import GaveUp, InvalidRequest, Refused
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.etcd.proxy_client import Gateway
-from etcd_resize.handlers.maintenance import run_action
+from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Member, User
 from etcd_resize.planning import housekeeping
 from tests.support.events import STATE_PREFIX
@@ -36,7 +36,7 @@ class MaintainedCluster:
         return tuple(url for member in self.etcd.members for url in member.client_urls)
 
     def run_action(self, event: object) -> dict[str, str]:
-        return run_action(self.world.stack(), event, 60.0)
+        return run_maintenance_action(self.world.stack(), event, 60.0)
 
     def stub_defragment(self, defragment: Callable[[Member], None]) -> None:
         """Replace the fake's defragmentation of a member with this callback."""
@@ -51,7 +51,7 @@ class MaintainedCluster:
 
 
 def test_incomplete_cluster_is_skipped() -> None:
-    answer = run_action(FakeStack().stack(), {"action": "snapshot"}, 60.0)
+    answer = run_maintenance_action(FakeStack().stack(), {"action": "snapshot"}, 60.0)
     assert answer == {"Nothing": "the cluster is not complete yet"}
 
 
@@ -85,7 +85,7 @@ def test_maintenance_continues_after_update_replaces_all_members(
         return answer
 
     monkeypatch.setattr(Gateway, step, take_and_deploy)
-    assert run_action(world.stack(), {"action": action}, 800.0)
+    assert run_maintenance_action(world.stack(), {"action": action}, 800.0)
 
 
 @pytest.mark.parametrize("event", [{}, {"action": "delete"}, {"action": ["snapshot"]}, "snapshot", None])

@@ -114,7 +114,7 @@ def test_throttled_lookup_does_not_fail_deploy(monkeypatch: pytest.MonkeyPatch) 
     refusals = [Refused("RequestLimitExceeded", remedy="")] * 2
 
     class ThrottledEc2(FakeEc2):
-        def has_members(self, _: str) -> bool:
+        def has_member_instances(self, _: str) -> bool:
             if refusals:
                 raise refusals.pop()
             return True
@@ -143,7 +143,7 @@ def test_dns_change_is_retried_while_route_53_is_busy(
     monkeypatch.setattr("time.sleep", lambda _: None)
     properties = {"HostedZoneId": "Z1", "Domain": "etcd.internal", "Name": "etcd-1", "Address": "10.0.0.5"}
     event = {"RequestType": "Create", "ResourceProperties": {**properties, "Marker": "blue", "Tls": "on"}}
-    assert network.handle_names_resource(event).physical_id == "Z1/etcd.internal/etcd-1-blue"
+    assert network.handle_dns_records_resource(event).physical_id == "Z1/etcd.internal/etcd-1-blue"
     assert [(element["Name"], element["ResourceRecords"][0]["Value"]) for element in written] == [
         ("etcd-1.etcd.internal", "10.0.0.5"),
         ("etcd.internal", "10.0.0.5"),
@@ -168,9 +168,9 @@ def test_hosted_zone_is_deleted_only_after_member_records_are_removed(
     monkeypatch.setattr(network, "HostedZone", Zone)
     monkeypatch.setattr("time.sleep", lambda _: None)
     properties = {"ResourceProperties": {"HostedZoneId": "Znew"}, "PhysicalResourceId": "Zold"}
-    assert network.handle_zone_resource({"RequestType": "Update", **properties}).physical_id == "Znew"
+    assert network.handle_hosted_zone_resource({"RequestType": "Update", **properties}).physical_id == "Znew"
     assert checked == []
-    assert network.handle_zone_resource({"RequestType": "Delete", **properties}).physical_id == "Zold"
+    assert network.handle_hosted_zone_resource({"RequestType": "Delete", **properties}).physical_id == "Zold"
     assert (names, checked) == ([], ["Zold"])
 
 
@@ -185,7 +185,7 @@ def test_unreadable_hosted_zone_does_not_block_stack_deletion(
     monkeypatch.setattr(network.HostedZone, "check_empty", refuse)
     monkeypatch.setattr(network, "RETRY_TIMEOUT_SECONDS", 0.0)
     event = {"RequestType": "Delete", "ResourceProperties": {}, "PhysicalResourceId": "Z1"}
-    assert network.handle_zone_resource(event).physical_id == "Z1"
+    assert network.handle_hosted_zone_resource(event).physical_id == "Z1"
 
 
 def test_domain_used_only_by_another_cluster_is_refused(
@@ -195,11 +195,11 @@ def test_domain_used_only_by_another_cluster_is_refused(
         def __init__(self, _: str) -> None:
             pass
 
-        def list_members(self, _: str) -> dict[str, str]:
+        def list_member_names_by_address(self, _: str) -> dict[str, str]:
             return {"10.0.0.5": "etcd-1"}
 
     monkeypatch.setattr(network, "HostedZone", Zone)
-    monkeypatch.setattr(FakeEc2, "find_providers", lambda *_: {"other"}, raising=False)
+    monkeypatch.setattr(FakeEc2, "find_provider_function_arns", lambda *_: {"other"}, raising=False)
     with pytest.raises(Refused, match=r"etcd.internal has the members of another cluster \(etcd-1\)"):
         send_defaults_event(monkeypatch, FakeEc2(), HostedZoneId="Z1")
     with pytest.raises(Refused, match="set another Domain"):
@@ -211,7 +211,7 @@ def test_domain_used_only_by_another_cluster_is_refused(
     )
     assert send_defaults_event(monkeypatch, FakeEc2()), "a zone of its own is new"
     for harmless in ({"other", "arn"}, set[str]()):  # a rollback, and members that are terminated
-        monkeypatch.setattr(FakeEc2, "find_providers", lambda *_, providers=harmless: providers)
+        monkeypatch.setattr(FakeEc2, "find_provider_function_arns", lambda *_, providers=harmless: providers)
         assert send_defaults_event(monkeypatch, FakeEc2(), HostedZoneId="Z1")
 
 

@@ -131,7 +131,7 @@ def test_lower_revision_is_reported_before_last_good_snapshot_expires(
     )
     world.bucket.snapshots += [before, good]
     world.bucket.stored["etcd"] = StoredSnapshot(good, 1, "3.6.17", MEMBER_CONTENTS)
-    monkeypatch.setattr(snapshot_check, "_verify_and_count_keys", lambda *_: 7)
+    monkeypatch.setattr(snapshot_check, "_test_restore_and_count_keys", lambda *_: 7)
     assert check_newest_snapshot(world.stack(), 60.0, 512)["Keys"] == "7"
     world.bucket.snapshots.append(empty)
     with pytest.raises(Refused, match=rf"the cluster has lost data that {good} still has"):
@@ -189,7 +189,7 @@ def test_report_warns_about_failed_or_overdue_check() -> None:
     ],
 )
 def test_shortage_names_the_parameter_and_a_larger_value(memory_mb: int, keys: int, parameter: str) -> None:
-    problem = check_memory.describe_shortage("memory", memory_mb, keys)
+    problem = check_memory.build_resource_shortage_problem("memory", memory_mb, keys)
     assert problem.remedy == f"run etcd-resize deploy {parameter}"
 
 
@@ -198,18 +198,26 @@ def test_summing_up_prefixes_stops_before_lambda_kills_the_function(
     seconds: int, memory_mb: int, resource: str
 ) -> None:
     ample = snapshot_check.Limits(time.monotonic() + 60, 10240)
-    assert list(snapshot_check.enforce_limits("abc", ample)) == ["a", "b", "c"]
+    assert list(snapshot_check.iterate_within_limits("abc", ample)) == ["a", "b", "c"]
     limits = snapshot_check.Limits(time.monotonic() + seconds, memory_mb)
     with pytest.raises(Refused, match=f"ran out of {resource} with {memory_mb} MB"):
-        list(snapshot_check.enforce_limits("abc", limits))
+        list(snapshot_check.iterate_within_limits("abc", limits))
 
 
 @pytest.mark.parametrize(
     ("error", "memory_mb", "command"),
     [
-        (snapshot_check.Limits(0, 512).build_error("memory"), 512, "deploy SnapshotCheckMemory=1024"),
-        (snapshot_check.Limits(0, 512).build_error("time"), 512, "deploy SnapshotCheckMemory=1024"),
-        (snapshot_check.Limits(0, 512).build_error("memory"), 1024, "snapshot --check"),
+        (
+            snapshot_check.Limits(0, 512).build_limit_exceeded_error("memory"),
+            512,
+            "deploy SnapshotCheckMemory=1024",
+        ),
+        (
+            snapshot_check.Limits(0, 512).build_limit_exceeded_error("time"),
+            512,
+            "deploy SnapshotCheckMemory=1024",
+        ),
+        (snapshot_check.Limits(0, 512).build_limit_exceeded_error("memory"), 1024, "snapshot --check"),
         (Missing("etcd/settings.json"), 512, "snapshot --check"),
     ],
 )
@@ -219,7 +227,7 @@ def test_report_advises_more_memory_until_it_has_been_raised(
     world = FakeStack()
     world.create_cluster(1)
     world.bucket.stored["etcd"] = StoredSnapshot("s3://b/etcd/snapshots/1.db", 1, "3.6.17", MEMBER_CONTENTS)
-    monkeypatch.setattr(snapshot_check, "_verify_and_count_keys", Mock(side_effect=error))
+    monkeypatch.setattr(snapshot_check, "_test_restore_and_count_keys", Mock(side_effect=error))
     with pytest.raises(Refused):
         check_newest_snapshot(world.stack(), 60.0, 512)
     report = check_cluster_health(

@@ -69,7 +69,7 @@ def test_the_document_has_the_files_and_units_of_every_dialect(spec: MemberSpec)
     document = render_stack_document(spec)
     texts = {file["path"]: unquote(file["contents"]["source"]) for file in document["storage"]["files"]}
     for path, text in instance_files.build_agent_files(
-        spec, MEMBER_UNIT, spec.build_environment(ignition.DATA_DIR, ignition.CONTAINER_CERTIFICATE_DIR)
+        spec, MEMBER_UNIT, spec.build_etcd_environment(ignition.DATA_DIR, ignition.CONTAINER_CERTIFICATE_DIR)
     ).items():
         assert texts[path].startswith(f"data:,{text}")
     enabled = [unit["name"] for unit in document["systemd"]["units"] if unit.get("enabled")]

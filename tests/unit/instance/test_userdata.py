@@ -97,4 +97,4 @@ def test_value_cannot_inject_line_into_drop_in(value: str) -> None:
 
 def test_drop_in_unsets_forbidden_variables() -> None:
     assert f"\nUnsetEnvironment={' '.join(CONFLICTING_VARIABLES)} " in render_member_drop_in({"ETCD_X": "y"})
-    assert set(CONFLICTING_VARIABLES).isdisjoint(SPEC.build_environment())
+    assert set(CONFLICTING_VARIABLES).isdisjoint(SPEC.build_etcd_environment())

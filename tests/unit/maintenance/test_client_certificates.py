@@ -14,7 +14,7 @@ from cryptography import x509
 from etcd_resize.errors import Missing, Refused, Retryable
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance import client_certificates
-from etcd_resize.maintenance.renewal import renew_all_stacks
+from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report import build_metrics, select_alarm_metrics, serialize_report
 from etcd_resize.model.client_registry import ClientRegistry, IssuedCertificate
 from etcd_resize.model.membership import Identity
@@ -34,7 +34,7 @@ def invoke_action(world: FakeStack, action: str, name: str = "", **extra_fields:
     """Invoke a client certificate action with a valid proof of access, and return the response."""
     proof = hashlib.sha256(world.bucket.key_store.get("etcd/client/client-key.pem", b"")).hexdigest()
     event = {"stack": STATE_PREFIX, "action": action, "name": name, "proof": proof, **extra_fields}
-    return client_certificates.handle_client_request(world.create_services(), event, 800.0)
+    return client_certificates.handle_client_certificate_request(world.create_services(), event, 800.0)
 
 
 def find_rejecting_members(world: FakeStack, serial: str) -> list[str]:
@@ -150,11 +150,12 @@ def test_concurrent_commands_leave_registry_consistent(
         assert "Refused" not in invoke_action(world, *second)
         return False
 
-    monkeypatch.setattr(world.bucket, "write_clients", write_after_concurrent_command)
+    monkeypatch.setattr(world.bucket, "write_client_registry", write_after_concurrent_command)
     invoke_action(world, *first)
-    stored = world.bucket.read_clients(STATE_PREFIX)
+    stored = world.bucket.read_client_registry(STATE_PREFIX)
     assert {
-        issued.name: len(stored.find_unrevoked(issued.name)) for issued in stored.newest_certificates
+        issued.name: len(stored.find_unrevoked_certificates(issued.name))
+        for issued in stored.newest_certificates
     } == valid
     assert all(find_rejecting_members(world, serial) for serial in stored.revoked_serials)
 
@@ -228,7 +229,7 @@ def test_restore_in_another_region_keeps_clients_and_revocations() -> None:
     assert "has not reached copies, so a restore" in invoke_action(lost, "revoke", "orders")["Unfinished"][0]
     assert any("has not reached copies" in text for text in collect_warnings(lost))
     lost.copy_bucket.broken = ""
-    renew_all_stacks(lost.create_services())
+    renew_certificates_of_all_stacks(lost.create_services())
     assert not any("has not reached" in text for text in collect_warnings(lost))
     restored = FakeStack(
         clock=lost.clock,
@@ -242,7 +243,7 @@ def test_restore_in_another_region_keeps_clients_and_revocations() -> None:
     assert [find_rejecting_members(restored, serial) for serial in serials] == [["etcd-1"], []]
     assert invoke_action(restored, "revoke", "billing")["Revoked"] == 1
     restored.send_settings_event(ClusterSize="2")
-    assert restored.bucket.read_clients(STATE_PREFIX).newest_certificates == []
+    assert restored.bucket.read_client_registry(STATE_PREFIX).newest_certificates == []
 
 
 def test_the_hourly_copy_does_not_overwrite_a_revocation(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -257,7 +258,7 @@ def test_the_hourly_copy_does_not_overwrite_a_revocation(monkeypatch: pytest.Mon
         write(key, body)
 
     monkeypatch.setattr(world.copy_bucket, "write_object", write_after_revocation)
-    renew_all_stacks(world.create_services())
+    renew_certificates_of_all_stacks(world.create_services())
     assert f'"{serial}": '.encode() in world.copy_bucket.documents[f"{COPY_PREFIX}authority.json"]
 
 
@@ -418,7 +419,9 @@ def test_only_a_member_without_a_recorded_release_is_said_to_need_a_replacement(
         assert "replace" not in invoke_action(world, "revoke", "orders")["Unfinished"][0]
     old = [replace(member, settings=()) for member in world.stack().state.members]
     names = {member.identity.address: member.name for member in old}
-    (problem,) = clients.find_incomplete_revocations(world.bucket.read_clients(STATE_PREFIX), names, "", old)
+    (problem,) = clients.find_crl_delivery_problems(
+        world.bucket.read_client_registry(STATE_PREFIX), names, "", old
+    )
     assert "and replace etcd-2, which" in problem.remedy
 
 
@@ -445,7 +448,7 @@ def test_deleted_registry_is_reported_instead_of_treated_as_empty(monkeypatch: p
     def raise_missing(prefix: str) -> ClientRegistry:
         raise Missing(f"{prefix}/clients.json")
 
-    monkeypatch.setattr(world.bucket, "read_clients", raise_missing)
+    monkeypatch.setattr(world.bucket, "read_client_registry", raise_missing)
     assert collect_warnings(world) == {f"the bucket has no {STATE_PREFIX}/clients.json": "etcd-resize repair"}
     assert "run etcd-resize repair" in invoke_action(world, "add", "orders")["Refused"]
 

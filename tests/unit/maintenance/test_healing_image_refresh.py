@@ -9,7 +9,7 @@ import pytest
 
 from etcd_resize.errors import Missing, Refused
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.maintenance.healing import refresh_old_members
+from etcd_resize.maintenance.healing import replace_outdated_members_if_due
 from etcd_resize.maintenance.report import (
     AutomationStatus,
     build_metrics,
@@ -57,7 +57,9 @@ class OutdatedCluster:
         self.world.clock.now += hours * 3600
         report = check_cluster_health(self.world.stack())
         assert report
-        return refresh_old_members(self.world.stack(), replace(report, **changes), days, "Tue-03:00")
+        return replace_outdated_members_if_due(
+            self.world.stack(), replace(report, **changes), days, "Tue-03:00"
+        )
 
     def set_parameters(self, **changed: str) -> None:
         self.stacks.stack = replace(self.stacks.stack, parameters={**self.stacks.stack.parameters, **changed})

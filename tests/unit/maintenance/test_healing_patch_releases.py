@@ -6,7 +6,7 @@ import pytest
 
 from etcd_resize.etcd import releases
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.maintenance.healing import refresh_old_members
+from etcd_resize.maintenance.healing import replace_outdated_members_if_due
 from etcd_resize.maintenance.report import AutomationStatus, format_report_lines, serialize_report
 from tests.support.failure_scenarios import format_problems
 from tests.support.fake_clock import FakeClock
@@ -43,7 +43,7 @@ def run_refresh_check(world: FakeStack, now: float = TUESDAY) -> AutomationStatu
     world.clock.now = now
     report = check_cluster_health(world.stack())
     assert report
-    return refresh_old_members(world.stack(), report, 30, "Tue-03:00")
+    return replace_outdated_members_if_due(world.stack(), report, 30, "Tue-03:00")
 
 
 def test_newer_patch_release_triggers_replacement_in_refresh_window(

@@ -13,8 +13,8 @@ from etcd_resize.aws import copy_bucket
 from etcd_resize.aws.copy_bucket import CopyBucket
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.handlers.maintenance import run_action
-from etcd_resize.maintenance.renewal import renew_all_stacks
+from etcd_resize.handlers.maintenance import run_maintenance_action
+from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.maintenance.report import build_metrics
 from etcd_resize.model.specs import RestoreSnapshot
 from tests.support.events import STATE_PREFIX
@@ -34,7 +34,7 @@ def create_stack_with_copy_bucket(**settings: str) -> FakeStack:
 
 def run_snapshot_action(world: FakeStack) -> dict[str, str]:
     world.bucket.stored_at = world.clock.now
-    return run_action(world.stack(), {"action": "snapshot"}, 60.0)
+    return run_maintenance_action(world.stack(), {"action": "snapshot"}, 60.0)
 
 
 def collect_warnings(world: FakeStack) -> tuple[str, ...]:
@@ -47,7 +47,7 @@ def test_restored_cluster_keeps_authority_and_revokes_lost_members() -> None:
     lost = create_stack_with_copy_bucket()
     lost.create_cluster(2)
     first, second = lost.bucket.read_state(STATE_PREFIX)[0].members
-    renew_all_stacks(lost.create_services())
+    renew_certificates_of_all_stacks(lost.create_services())
     authority = lost.copy_bucket.documents[f"{COPY_PREFIX}authority.json"]
     copy = "copies/authority.json"
     restored = FakeStack(
@@ -81,7 +81,7 @@ def test_a_snapshot_is_copied_with_the_parameters_of_its_stack() -> None:
     world.send_settings_event(EtcdVersion="")
     taken = run_snapshot_action(world)["Snapshot"]
     assert world.copy_bucket.copied == {f"{COPY_PREFIX}snapshots/{taken.rpartition('/')[2]}": taken}
-    renew_all_stacks(world.create_services())
+    renew_certificates_of_all_stacks(world.create_services())
     parameters = json.loads(world.copy_bucket.documents[f"{COPY_PREFIX}parameters.json"])
     assert parameters["Domain"] == "db.internal"
     assert parameters["EtcdVersion"].startswith("3.5."), (
@@ -116,7 +116,7 @@ def test_failing_copy_bucket_blocks_only_deploy_that_configures_it() -> None:
     world.copy_bucket.broken = "the other region is down"
     world.send_settings_event(ClusterSize="2")
     with pytest.raises(Refused, match="the other region is down"):
-        renew_all_stacks(world.create_services())
+        renew_certificates_of_all_stacks(world.create_services())
     with pytest.raises(Refused, match="the other region is down"):
         world.send_settings_event(SnapshotCopyBucket="other")
 

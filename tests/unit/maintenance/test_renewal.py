@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import serialization
 from etcd_resize.certificates import pki
 from etcd_resize.certificates.authority import CLIENT_BUNDLE_FILES
 from etcd_resize.errors import EtcdResizeError, Refused, Retryable
-from etcd_resize.maintenance.renewal import renew_all_stacks
+from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.model.membership import Identity
 from tests.support.events import STATE_PREFIX
 from tests.support.fake_clock import FakeClock
@@ -37,7 +37,7 @@ class TlsCluster(CrashableStack):
     def advance_and_renew(self, seconds: float) -> None:
         """Advance the clock, then renew certificates as the hourly schedule does."""
         self.clock.now += seconds
-        renew_all_stacks(self.create_services())
+        renew_certificates_of_all_stacks(self.create_services())
 
     def find_instance(self, number: int) -> FakeMachine:
         return next(
@@ -295,7 +295,7 @@ def test_expiring_authority_does_not_renew_hourly() -> None:
 def test_no_renewal_without_tls() -> None:
     world = CrashableStack()
     world.create_cluster(1)
-    renew_all_stacks(world.create_services())
+    renew_certificates_of_all_stacks(world.create_services())
     assert world.bucket.key_store == {}
 
 

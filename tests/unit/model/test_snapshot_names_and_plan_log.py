@@ -10,7 +10,7 @@ import pytest
 
 from etcd_resize.engine.executor import ControlLoop
 from etcd_resize.model import snapshot_names
-from etcd_resize.model.plan import MoveLeader, Plan, Promote, Wait, parse_first_step
+from etcd_resize.model.plan import MoveLeader, Plan, Promote, Wait, parse_first_step_from_log_line
 from etcd_resize.model.snapshot_names import SnapshotName
 from etcd_resize.planning.recovery import parse_snapshot_time
 from tests.support.fake_clock import FakeClock
@@ -60,7 +60,7 @@ def test_next_step_is_parsed_from_logged_plan(
     with caplog.at_level(logging.INFO):
         loop = ControlLoop(dict.fromkeys((Promote, MoveLeader), lambda _: None), FakeClock(), float("inf"))
         loop.run(lambda: None, lambda *_: next(plans))
-    assert [step for step in map(parse_first_step, caplog.messages) if step[0]] == [
+    assert [step for step in map(parse_first_step_from_log_line, caplog.messages) if step[0]] == [
         ("without etcd-3, start etcd-3", True),
         ("promote etcd-3", False),
         ("move the leadership from the old etcd-3 to the new one", False),
@@ -69,4 +69,4 @@ def test_next_step_is_parsed_from_logged_plan(
 
 def test_log_line_of_earlier_release_is_parsed() -> None:
     line = "[INFO]\t2026-12-20T15:55:03Z\tid\tplan: 3 → 5 members: wait: etcd-4 is still installing etcd; promote"
-    assert parse_first_step(line) == ("etcd-4 is still installing etcd", True)
+    assert parse_first_step_from_log_line(line) == ("etcd-4 is still installing etcd", True)

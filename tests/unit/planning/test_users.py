@@ -9,11 +9,11 @@ import pytest
 from etcd_resize.errors import Refused
 from etcd_resize.planning.users import (
     UserAccount,
-    find_unowned_ranges,
+    find_root_only_key_ranges,
+    get_prefix_and_remaining_range,
     parse_accounts,
     plan_add_user,
     plan_remove_user,
-    skip_key_prefix,
 )
 
 RESERVED_NAMES = {"root", "etcd-resize", "etcd-member"}
@@ -63,19 +63,19 @@ def test_unowned_key_ranges_are_gaps_between_user_prefixes() -> None:
     def decode_keys(*keys: str) -> list[bytes]:
         return [b64decode(key) for key in keys]
 
-    ranges = [decode_keys(*keys) for keys in find_unowned_ranges(EXISTING_USERS[:1])]
+    ranges = [decode_keys(*keys) for keys in find_root_only_key_ranges(EXISTING_USERS[:1])]
     assert ranges == [
         [b"\0", b"/etcd-resize/"],
         [b"/etcd-resize0", b"/service/orders/"],
         [b"/service/orders0", b"\xff" * 32],
     ]
-    assert find_unowned_ranges(EXISTING_USERS) == []
+    assert find_root_only_key_ranges(EXISTING_USERS) == []
     for key, prefix, next_key in (
         (b"/service/a/leader", "/service/a/", b"/service/a0"),
         (b"/service/a", "/service/a", b"/service/a\0"),
         (b"single", "single", b"single\0"),
     ):
-        shown, (begin, _) = skip_key_prefix(b64encode(key).decode(), "")
+        shown, (begin, _) = get_prefix_and_remaining_range(b64encode(key).decode(), "")
         assert (shown, *decode_keys(begin)) == (prefix, next_key)
 
 

@@ -8,7 +8,7 @@ from etcd_resize.planning.users import (
     PrefixUsage,
     build_usage_rows,
     compute_usage_by_prefix,
-    select_snapshots_to_compare,
+    select_snapshots_to_measure_growth,
 )
 from etcd_resize_cli.diagnosis.prefixes import MIB, format_prefix_table
 
@@ -62,7 +62,7 @@ def test_the_newest_snapshot_is_compared_with_one_that_is_a_day_older(
     names: list[str], compared: list[int]
 ) -> None:
     uris = [f"{SNAPSHOT_PREFIX}/{name}" for name in names]
-    assert [uri for _, uri in select_snapshots_to_compare(uris)] == [uris[place] for place in compared]
+    assert [uri for _, uri in select_snapshots_to_measure_growth(uris)] == [uris[place] for place in compared]
 
 
 def test_non_utf_8_prefixes_remain_distinct() -> None:

@@ -17,8 +17,8 @@ from etcd_resize.planning.vpc import (
     MoveRouteTables,
     TagEndpoint,
     UntagEndpoint,
-    plan_acquire_endpoint,
-    plan_release_endpoint,
+    plan_acquire_s3_endpoint,
+    plan_release_s3_endpoint,
 )
 
 STACK_ARN_PREFIX = "arn:aws:cloudformation:eu-west-1:123456789012:stack"
@@ -36,14 +36,14 @@ class FakeVpc:
     _numbers: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
 
     def deploy(self, stack: str, tables: frozenset[str] = FIRST_TABLE) -> None:
-        self._run_plan(lambda: plan_acquire_endpoint(list(self.endpoints.values()), tables, stack))
+        self._run_plan(lambda: plan_acquire_s3_endpoint(list(self.endpoints.values()), tables, stack))
         self.members.add(stack)
         assert all(self.has_s3_route(table) for table in tables)
 
     def release(self, stack: str) -> None:
         """Handle the Delete event, which is also sent when an update is rolled back."""
         needed = bool(self.members)
-        self._run_plan(lambda: plan_release_endpoint(list(self.endpoints.values()), stack, needed=needed))
+        self._run_plan(lambda: plan_release_s3_endpoint(list(self.endpoints.values()), stack, needed=needed))
 
     def delete(self, stack: str) -> None:
         self.members.discard(stack)

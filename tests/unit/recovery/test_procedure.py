@@ -465,4 +465,4 @@ def test_nothing_is_replaced_automatically_during_a_repair() -> None:
     assert report
     waits = "etcd-resize repair has not finished"
     assert waits in healing.heal_dead_member(world.stack(), report, 300).step_text
-    assert waits in healing.refresh_old_members(world.stack(), report, 30, "Tue-03:00").step_text
+    assert waits in healing.replace_outdated_members_if_due(world.stack(), report, 30, "Tue-03:00").step_text

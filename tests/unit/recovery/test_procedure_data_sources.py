@@ -45,7 +45,7 @@ def fetch_preview(world: FakeStack, **options: Any) -> RecoveryPreview:
 
 
 def format_repair_prompt(world: FakeStack) -> str:
-    return "\n".join(confirmation.describe_repair(fetch_preview(world), "auto"))
+    return "\n".join(confirmation.describe_quorum_recovery(fetch_preview(world), "auto"))
 
 
 def get_state(world: FakeStack) -> State:

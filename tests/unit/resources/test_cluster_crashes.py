@@ -18,7 +18,7 @@ MUTATING_CALLS = {
     method.__name__
     for method in (
         StateStore.write_state,
-        StateStore.write_clients,
+        StateStore.write_client_registry,
         SnapshotStore.upload_etcd_archive,
         KeyStore.write_document,
         KeyStore.replace_document,

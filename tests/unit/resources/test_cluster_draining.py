@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 import pytest
 
 from etcd_resize.errors import GaveUp, Refused, Retryable
-from etcd_resize.handlers.maintenance import run_action
+from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Identity, Member
 from etcd_resize.planning.rules import can_drain_member
 from tests.support.events import STATE_PREFIX
@@ -112,7 +112,7 @@ def create_fragmented_cluster(
 
 
 def run_defragmentation(world: FakeStack, action: str = "defragment") -> None:
-    run_action(world.stack(), {"action": action}, 800.0)
+    run_maintenance_action(world.stack(), {"action": action}, 800.0)
 
 
 @pytest.mark.parametrize("action", ["defragment", "tidy"])
@@ -135,7 +135,7 @@ def test_large_member_is_drained_and_not_leader_during_defragmentation(
         ("etcd-3", ["etcd-2", "etcd-3"]),
         ("etcd-1", ["etcd-1", "etcd-2", "etcd-3"]),
     ]
-    assert world.bucket.read_restart_lock(STATE_PREFIX) == 0
+    assert world.bucket.read_restart_lock_expiry(STATE_PREFIX) == 0
 
 
 @pytest.mark.parametrize(("size", "in_use"), [(3, 10**8), (2, 3 * 10**8), (1, 3 * 10**8)])
@@ -180,5 +180,5 @@ def test_defragmentation_stops_if_drained_member_does_not_recover(
     assert (
         list_drained_members(machines),
         world.etcd.history,
-        world.bucket.read_restart_lock(STATE_PREFIX),
+        world.bucket.read_restart_lock_expiry(STATE_PREFIX),
     ) == (["etcd-2"], [], 0)

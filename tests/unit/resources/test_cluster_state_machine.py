@@ -22,8 +22,8 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from etcd_resize.errors import EtcdResizeError, Overtaken, Refused, Unfinished
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.handlers.maintenance import run_action
-from etcd_resize.maintenance.healing import heal_dead_member, refresh_old_members
+from etcd_resize.handlers.maintenance import run_maintenance_action
+from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
 from etcd_resize.model.membership import Member, compute_quorum_size
 from tests.support.fake_stack import FakeStack
 
@@ -143,7 +143,7 @@ class ResizeStateMachine(RuleBasedStateMachine):
         etcd.sizes, before = {member.id: (10**9, 0) for member in etcd.members}, etcd.versions
         etcd.versions = dict.fromkeys(etcd.sizes, "3.6.17")
         with suppress(EtcdResizeError):
-            run_action(self.world.stack(), {"action": "tidy"}, 60.0)
+            run_maintenance_action(self.world.stack(), {"action": "tidy"}, 60.0)
         etcd.sizes, etcd.versions = {}, before
 
     @rule(after=st.integers(0, 12))
@@ -210,7 +210,9 @@ class ResizeStateMachine(RuleBasedStateMachine):
         world.stacks.stack = dataclasses.replace(world.stacks.stack, status=status)
         if report := check_cluster_health(world.stack()):
             hour = time.strftime("%a-%H", time.gmtime(world.clock.now))
-            results = [refresh_old_members(world.stack(), report, 0, hour).step_text for _ in range(2)]
+            results = [
+                replace_outdated_members_if_due(world.stack(), report, 0, hour).step_text for _ in range(2)
+            ]
         if not updates:
             return
         assert [[*update] for update in updates] == [["AutomaticReplacement"]], results

@@ -65,7 +65,7 @@ def expand_embedded_documents(text: bytes) -> bytes:
 
 def count_free_bytes(attributes: dict[str, str]) -> int:
     """Return how many bytes of the response limit remain unused."""
-    return response.compute_free_bytes(str(NEW_MEMBER), STACK_ID, "Member", attributes)
+    return response.compute_free_response_bytes(str(NEW_MEMBER), STACK_ID, "Member", attributes)
 
 
 @FOR_EACH_DIALECT
@@ -128,7 +128,7 @@ def request_user_data_parts(world: FakeStack, identity: Identity, action: str = 
         data = world.dispatch_event({**sent, "StackId": LONGEST_STACK})
         physical_id = "part-1" if "Part" in properties else str(identity)
         # The limit includes a margin of 64 bytes.
-        assert response.compute_free_bytes(physical_id, LONGEST_STACK, "UserData1", data) >= -40
+        assert response.compute_free_response_bytes(physical_id, LONGEST_STACK, "UserData1", data) >= -40
         return data["UserData"]
 
     start = request_part(build_member_properties(identity))

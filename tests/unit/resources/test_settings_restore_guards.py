@@ -6,8 +6,8 @@ import pytest
 
 from etcd_resize.errors import Refused
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning.rules import find_pending_restore
-from etcd_resize.planning.users import find_login_error
+from etcd_resize.planning.rules import find_restore_uri_of_failed_stack
+from etcd_resize.planning.users import find_restored_cluster_login_error
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_stack import FakeStack
 
@@ -32,7 +32,7 @@ def test_a_snapshot_with_users_is_restored_only_if_the_functions_can_log_in(
     tls: bool,  # noqa: FBT001
     message: str,
 ) -> None:
-    obstacle = str(find_login_error(admins, user, tls=tls) or "")
+    obstacle = str(find_restored_cluster_login_error(admins, user, tls=tls) or "")
     assert obstacle.startswith(message)
     assert bool(obstacle) == bool(message)
 
@@ -49,7 +49,7 @@ def test_a_snapshot_with_users_is_restored_only_if_the_functions_can_log_in(
 def test_the_snapshot_of_a_failed_restore_is_remembered_until_a_stack_starts_empty_on_purpose(
     failed: list[str], snapshot: str
 ) -> None:
-    assert find_pending_restore({"RestoreFrom": uri} for uri in failed) == snapshot
+    assert find_restore_uri_of_failed_stack({"RestoreFrom": uri} for uri in failed) == snapshot
 
 
 def test_a_snapshot_with_users_is_refused_before_there_is_an_instance() -> None:
