@@ -165,7 +165,7 @@ def test_crash_of_writer_thread_is_recorded_as_a_failure() -> None:
     under_test.start()
     wait_until(lambda: bool(under_test.ledger.failures), "the broken writer is in the ledger")
     under_test.stop()
-    assert "ended: ValueError('a mistake')" in under_test.ledger.failures[0]
+    assert "the writer crashed: ValueError('a mistake')" in under_test.ledger.failures[0]
 
 
 class FakeKeyValueStore:

@@ -244,7 +244,7 @@ def test_a_stack_that_has_joined_keeps_the_authority_of_the_cluster() -> None:
     world.create_cluster(1)
     objects_before = dict(world.bucket.key_store)
     with pytest.raises(
-        Refused, match=r"authority at theirs/authority: set ExistingTlsBucketKey and Existing"
+        Refused, match=r"CA at theirs/authority: set ExistingTlsBucketKey and Existing"
     ):
         world.send_settings_event(ExistingTlsBucketKey="", ExistingEndpoints="")
     assert world.bucket.key_store == objects_before
