@@ -19,16 +19,18 @@ from scripts.interface.__main__ import (
 )
 from scripts.interface.names import is_value_accepted
 
-LAST_RELEASE_FILES = files.read_archive_files(files.list_release_archives()[-1])
 CHECKOUT_FILES = files.read_checkout_files()
 PROMISED_INTERFACE_TEXT = PROMISED_FILE.read_text(encoding="utf-8")
 PARAMETERS = files.load_template(CHECKOUT_FILES, "template.yaml")["Parameters"]
 CHANGED_PATTERNS = {
     name: pattern
-    for name, parameter in files.load_template(LAST_RELEASE_FILES, "template.yaml")["Parameters"].items()
+    for archive in files.list_backward_compatible_release_archives()
+    for name, parameter in files.load_template(files.read_archive_files(archive), "template.yaml")[
+        "Parameters"
+    ].items()
     if (pattern := parameter.get("AllowedPattern")) not in {None, PARAMETERS[name].get("AllowedPattern")}
 }
-"""The last release's AllowedPattern of each parameter whose pattern has changed since."""
+"""The most recent earlier AllowedPattern of each parameter whose pattern has changed since a release."""
 NARROWED_PARAMETERS = {"EtcdImage": "0:@sha256:…", "SnapshotRate": "cron(00)"}
 """The parameters that accept fewer values than before, each with an example that AWS refused anyway."""
 
@@ -112,7 +114,7 @@ def test_all_names_of_each_release_are_promised(archive: Path) -> None:
 
 @pytest.mark.parametrize("name", sorted(CHANGED_PATTERNS.keys() - NARROWED_PARAMETERS.keys()))
 @given(data=st.data())
-def test_a_changed_pattern_accepts_what_the_last_release_accepted(name: str, data: st.DataObject) -> None:
+def test_changed_pattern_accepts_what_the_earlier_pattern_accepted(name: str, data: st.DataObject) -> None:
     assert is_value_accepted(
         PARAMETERS[name],
         data.draw(st.from_regex(re.compile(CHANGED_PATTERNS[name], re.ASCII), fullmatch=True)),
