@@ -45,7 +45,7 @@ class Writers:
     def start_measurement(self) -> None:
         """Start measuring from now on, and disregard all earlier writes."""
         self._started_at = time.monotonic()
-        self._marks = [writer.ledger.get_position() for writer in self._writers]
+        self._marks = [writer.ledger.get_write_counts() for writer in self._writers]
 
     def finish_measurement(self) -> GrowthMeasurement:
         """Stop the writers, and return the elapsed time, the longest write and the number of writes."""

@@ -126,7 +126,7 @@ def check_snapshot(snapshot: Path, program: Path, memory_mb: int) -> str:
         copy = Path(shutil.copy(snapshot, folder))
         try:
             with snapshot_check.run_etcd_on_snapshot(copy, program.parent, limits) as etcd:
-                return f"checked {etcd.read_keyspace_summary(0).keys:,} keys"
+                return f"checked {etcd.read_key_count_and_hash(0).keys:,} keys"
         except Refused as refusal:
             return str(refusal)
 

@@ -246,7 +246,7 @@ def _add_list_options(list_parser: argparse.ArgumentParser) -> None:
     list_parser.add_argument("--json", action="store_true", help="print the list as JSON")
 
 
-def _make_action_subparser_factory(
+def _add_action_argument_and_get_parser_factory(
     command: argparse.ArgumentParser, common: argparse.ArgumentParser
 ) -> Callable[[str, str], argparse.ArgumentParser]:
     """Give a subcommand a required ACTION argument, and return a function that adds one action's parser.
@@ -270,7 +270,7 @@ def _add_subparser(
 
 def _add_client_actions(client: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
     """Add the actions of ``etcd-resize client``."""
-    action = _make_action_subparser_factory(client, common)
+    action = _add_action_argument_and_get_parser_factory(client, common)
     add = action("add", "issue a certificate, and print the application's settings")
     add.add_argument(
         "--kubernetes",
@@ -307,7 +307,7 @@ def _add_credential_store_options(action: argparse.ArgumentParser, secret_help: 
 
 def _add_user_actions(user: argparse.ArgumentParser, common: argparse.ArgumentParser) -> None:
     """Add the actions of ``etcd-resize user``."""
-    action = _make_action_subparser_factory(user, common)
+    action = _add_action_argument_and_get_parser_factory(user, common)
     add = action("add", "add a user, and print its settings for Patroni")
     add.add_argument("user", metavar="NAME", help="like orders")
     keys = add.add_mutually_exclusive_group(required=True)
@@ -404,7 +404,7 @@ def main(argv: list[str] | None = None) -> int:
     status: object = 1
     try:
         arguments = _parse_arguments(command_line or ["--help"])
-        return (status := _run_command(arguments, command_line))
+        return (status := _run_command_and_report_errors(arguments, command_line))
     except SystemExit as system_exit:  # argparse exits after --help or an invalid option.
         status = system_exit.code
         raise
@@ -435,7 +435,7 @@ def _parse_arguments(command_line: list[str]) -> argparse.Namespace:
     return arguments
 
 
-def _run_command(arguments: argparse.Namespace, command_line: Sequence[str]) -> int:
+def _run_command_and_report_errors(arguments: argparse.Namespace, command_line: Sequence[str]) -> int:
     """Run the subcommand, and return its exit status.
 
     An expected exception is printed without a traceback, and results in the status 1. The commands in

@@ -49,7 +49,7 @@ from etcd_resize_cli.deployment import (
     versions,
 )
 from etcd_resize_cli.deployment.change_sets import StackChanger
-from etcd_resize_cli.deployment.terraform import generate_terraform_configuration
+from etcd_resize_cli.deployment.terraform import upload_release_and_generate_terraform_config
 from etcd_resize_cli.diagnosis import cluster_list, findings, members, prefixes, situations, summary
 from etcd_resize_cli.diagnosis.command_history import CommandHistory
 from etcd_resize_cli.diagnosis.findings import Situation
@@ -92,7 +92,7 @@ def status(account: Account, name: str, arguments: Namespace) -> int:
         prefixes.print_prefix_usage(account, get_cluster_stack(account, name), as_json=arguments.json)
         return 0
     if arguments.json:
-        health = situations.build_json_status(account, get_cluster_stack(account, name))
+        health = situations.fetch_json_status_report(account, get_cluster_stack(account, name))
         print(json.dumps(health, indent=2))
         return 0 if summary.is_cluster_healthy(health) else 1
     stack = stacks.get_stack(account, name)
@@ -103,11 +103,11 @@ def status(account: Account, name: str, arguments: Namespace) -> int:
         finally:
             type_check.result()  # If the stack is not a cluster, that explains any other error.
     print(
-        summary.format_headline(name, situation.report)
+        summary.format_health_headline(name, situation.report)
         if stack.has_cluster
         else f"{name} has no cluster now."
     )
-    if change := summary.format_stack_status(stack.status):
+    if change := summary.describe_running_or_failed_stack_operation(stack.status):
         print(change)
     if summary.is_failed_status(stack.status):
         print(failure_report.format_failures(failures).removesuffix(f": {CHECK_STATUS_REMEDY}"))
@@ -124,7 +124,7 @@ def status(account: Account, name: str, arguments: Namespace) -> int:
 
 def list_clusters(account: Account, _: str, arguments: Namespace) -> int:
     """Print the clusters of one or all regions. Return 1 if one is not healthy, or a region cannot be listed."""
-    return 0 if cluster_list.print_clusters(account, arguments) else 1
+    return 0 if cluster_list.print_clusters_and_check_all_healthy(account, arguments) else 1
 
 
 def record_command_run(account: Account, name: str, command_line: Sequence[str], error: str) -> None:
@@ -146,9 +146,9 @@ def _print_problems_and_advice(
     problems = findings.diagnose_problems(situation)
     for problem in problems:
         print(f"\n{problem}")
-    if failed_attempt := CommandHistory(connection.get_config_folder(account, name)).describe_failed_attempt(
-        problems
-    ):
+    if failed_attempt := CommandHistory(
+        connection.get_config_folder(account, name)
+    ).record_problems_and_describe_failed_fix(problems):
         print(f"\n{failed_attempt}")
     elif command := findings.choose_next_command(problems, format_global_options(arguments)):
         print(f"\nNext: {command}")
@@ -166,12 +166,14 @@ def _upload_and_deploy(changer: StackChanger, assignments: Sequence[str]) -> Non
     declared = release_template.get_parameter_types()
     requested = parameters.parse_assignments(assignments, declared)
     parameters.check_allowed_values(requested, release_template.get_allowed_values())
-    changer, requested = service_roles.apply_service_role(changer, requested)
+    changer, requested = service_roles.choose_service_role_and_prepare_stack(changer, requested)
 
     def upload_release() -> str:
         next_step = "says what would change" if changer.dry_run else "creates or updates the stack"
         changer.echo(f"{changer.name}: the release is uploaded, then CloudFormation {next_step}.")
-        return uploads.upload_release(changer.account, release_files.get_release_folder(), changer.echo)
+        return uploads.upload_release(
+            changer.account, release_files.get_or_build_release_folder(), changer.echo
+        )
 
     if stack := changer.deploy(upload_release, requested, declared):
         changer.echo(f"Clients find the cluster at {stack.get_output('ClientEndpoints')}")
@@ -199,7 +201,9 @@ def _build_changer_with_role(account: Account, name: str, arguments: Namespace) 
 
     Raise CommandError if that role is too old for the stack's release.
     """
-    return service_roles.apply_service_role(_build_stack_changer(account, name, arguments))[0]
+    return service_roles.choose_service_role_and_prepare_stack(
+        _build_stack_changer(account, name, arguments)
+    )[0]
 
 
 def resize(account: Account, name: str, arguments: Namespace) -> int:
@@ -265,7 +269,8 @@ def upgrade(account: Account, name: str, arguments: Namespace) -> int:
         return 0
     upgrade_checks.check_v2_api_unused(account, stack, upgrade_path[-1], changer.echo)
     upgrade_path = [
-        upgrade_checks.pin_version_checksum(account, stack, version, changer.echo) for version in upgrade_path
+        upgrade_checks.append_checksum_to_version_if_needed(account, stack, version, changer.echo)
+        for version in upgrade_path
     ]
     path_text = " → ".join([current, *(version.partition("#")[0] for version in upgrade_path)])
     changer.echo(f"{name}: etcd {path_text}. Each step replaces all members, one at a time.")
@@ -293,7 +298,7 @@ def why(account: Account, name: str, _: Namespace) -> int:
         print("A later change has succeeded, so this failure is resolved:")
     print(failure_report.format_failures(failures) or "Nothing has failed.")
     if not stack.was_created and (
-        bucket_notice := failure_report.describe_retained_bucket(account, stack.id)
+        bucket_notice := failure_report.suggest_deleting_leftover_bucket(account, stack.id)
     ):
         print(bucket_notice)
     return 0
@@ -310,7 +315,12 @@ def logs(account: Account, name: str, arguments: Namespace) -> int:
 
 def connect(account: Account, name: str, _: Namespace) -> int:
     """Download the client certificate, and print shell commands for ``eval "$(etcd-resize connect)"``."""
-    print(*connection.prepare_etcdctl_environment(account, get_cluster_stack(account, name)), sep="\n")
+    print(
+        *connection.download_certificates_and_build_etcdctl_exports(
+            account, get_cluster_stack(account, name)
+        ),
+        sep="\n",
+    )
     return 0
 
 
@@ -340,7 +350,10 @@ def restart(account: Account, name: str, arguments: Namespace) -> int:
         console.print(f"Restarting {', '.join(batch)}. This takes one to two minutes.")
         with console.status("restarting"), ThreadPoolExecutor(len(batch)) as pool:
             list(
-                pool.map(lambda member: members.restart_instance(account, instances[member], document), batch)
+                pool.map(
+                    lambda member: members.stop_and_start_instance(account, instances[member], document),
+                    batch,
+                )
             )
             _wait_until_healthy(account, stack, batch)
         console.print(f"{', '.join(batch)}: healthy.")
@@ -367,11 +380,13 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     if stack.status != ROLLBACK_FAILED_STATUS:
         require_updatable(stack)
     inventory = resource_inventory.take_inventory(account, stack)
-    recreated = cluster_repair.recreate_image_parameter(
+    recreated = cluster_repair.confirm_and_recreate_image_parameter(
         account, stack, inventory, needs_confirmation=not arguments.yes
     )
     if missing := inventory.missing or inventory.damages:
-        stack = _repair_missing_resources(account, stack, inventory, needs_confirmation=not arguments.yes)
+        stack = _confirm_and_repair_damaged_or_deleted_resources(
+            account, stack, inventory, needs_confirmation=not arguments.yes
+        )
     state_diagnosis = state_repair.diagnose_stored_state(account, stack)
     # The cluster cannot be diagnosed without its stored state, so repair the state first.
     repairs = state_diagnosis.repairs or tuple(
@@ -392,9 +407,9 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     is_recovering = summary.needs_recovery(health)
     if is_recovering:
         lost_members = _build_recovery(account, stack, arguments).recover_quorum(health)
-    _repair_stack(account, stack, lost_members)
+    _repair_stack_and_replace_lost_members(account, stack, lost_members)
     if recreated:
-        cluster_repair.trigger_automatic_replacement(account, stack, _create_console())
+        cluster_repair.trigger_dead_member_replacement_and_wait(account, stack, _create_console())
     has_acted = bool(
         missing or recreated or repairs or is_recovering or stack.status == ROLLBACK_FAILED_STATUS
     )
@@ -408,7 +423,7 @@ def _print_status_after_repair(
     name, situation = stack.name, situations.observe_cluster(account, get_cluster_stack(account, stack.id))
     if summary.is_cluster_healthy(situation.report) and not has_acted:
         print(f"{name}: there is nothing to repair.")
-    print(summary.format_headline(name, situation.report))
+    print(summary.format_health_headline(name, situation.report))
     return _print_problems_and_advice(account, name, situation, arguments)
 
 
@@ -422,14 +437,14 @@ def _build_recovery(account: Account, stack: Stack, arguments: Namespace) -> Rec
     )
 
 
-def _repair_missing_resources(
+def _confirm_and_repair_damaged_or_deleted_resources(
     account: Account, stack: Stack, inventory: resource_inventory.Inventory, *, needs_confirmation: bool
 ) -> Stack:
-    """Fix the stack's damaged resources and recreate its deleted ones, after confirmation. Return the new stack.
+    """Ask for confirmation, fix the stack's damaged resources, and recreate its deleted ones.
 
-    Raise CommandError if a damage cannot be repaired. This step runs first, because the other repairs need these
-    resources. If only member stacks are missing, they are recreated later, because new members need a quorum to
-    join.
+    Return the updated stack. Raise CommandError if a damage cannot be repaired. This step runs first, because the
+    other repairs need these resources. If only member stacks are missing, they are recreated later, because new
+    members need a quorum to join.
     """
     for damage in inventory.damages:
         if not damage.problem.command:
@@ -445,11 +460,11 @@ def _repair_missing_resources(
         except ClientError as error:  # A failed DNS repair must not delay the recovery of the quorum.
             print(error)
     if not all(resource.is_member_stack for resource in inventory.missing):
-        _repair_stack(account, stack, "")
+        _repair_stack_and_replace_lost_members(account, stack, "")
     return get_cluster_stack(account, stack.name)
 
 
-def _repair_stack(account: Account, stack: Stack, lost_members: str) -> None:
+def _repair_stack_and_replace_lost_members(account: Account, stack: Stack, lost_members: str) -> None:
     """Finish a failed rollback, recreate deleted resources, and replace the members that are lost.
 
     ``lost_members`` names the members that a recovery could not bring back. It is a comma-separated list, ``all``,
@@ -522,16 +537,16 @@ def restore(account: Account, name: str, arguments: Namespace) -> int:
         recovery = _build_recovery(account, require_updatable(get_cluster_stack(account, name)), arguments)
         lost_members = recovery.restore_snapshot(arguments.snapshot, dry_run=arguments.dry_run)
         if not arguments.dry_run:
-            _repair_stack(account, stack, lost_members)
+            _repair_stack_and_replace_lost_members(account, stack, lost_members)
             print(f"{name} has the data of the snapshot.")
         return 0
     changer = _build_stack_changer(account, name, arguments)
     assignments = [*arguments.words, *([f"RestoreLeases={arguments.leases}"] if arguments.leases else [])]
-    assignments = snapshot_copies.build_restore_parameters(
+    assignments = snapshot_copies.find_snapshot_and_build_new_stack_parameters(
         account, arguments.snapshot, assignments, changer.echo
     )
     requested = parameters.parse_assignments(assignments, release_template.get_parameter_types())
-    lease_preview.print_lease_preview(
+    lease_preview.download_snapshot_and_print_lease_preview(
         account, requested["RestoreFrom"], requested.get("RestoreLeases", LEASES_AUTO), changer.echo
     )
     _upload_and_deploy(changer, assignments)
@@ -573,7 +588,7 @@ def _require_safe_deletion(stack: Stack, health: findings.HealthReport, obstacle
 
 
 def delete(account: Account, name: str, arguments: Namespace) -> int:
-    """Delete the stack after confirmation, and print the command that restores it from its newest snapshot.
+    """Delete the stack after confirmation, and print the command that recreates the cluster from a snapshot.
 
     The provider Lambda function takes a last snapshot during the deletion. ``--without-snapshot`` forces the
     deletion of a stack that can take no snapshot.
@@ -581,7 +596,7 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
     stack, console = require_deletable(get_cluster_stack(account, name)), _create_console()
     shares_s3_endpoint = stack.parameters.get("RouteTableIds")
     bucket = stack.outputs.get("SnapshotsBucket", "with the snapshots")
-    health, obstacle = last_snapshot.fetch_health_and_snapshot_obstacle(account, stack)
+    health, obstacle = last_snapshot.fetch_health_and_final_snapshot_blocker(account, stack)
     _require_safe_deletion(stack, health, "" if arguments.without_snapshot else obstacle)
 
     def try_snapshot() -> str:
@@ -598,7 +613,7 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
     bucket_fate = (
         "stays, but it will have no last snapshot."
         if arguments.without_snapshot
-        else summary.describe_bucket_after_deletion(health)
+        else summary.describe_whether_deletion_takes_snapshot(health)
     )
     console.print(
         (
@@ -622,7 +637,7 @@ def delete(account: Account, name: str, arguments: Namespace) -> int:
         members.disable_instance_protection(
             account.client("ec2"), members.list_owned_instance_ids(account, stack)
         )
-    role_option = service_roles.get_deletion_role_option(account, stack, console)
+    role_option = service_roles.choose_role_argument_for_stack_deletion(account, stack, console)
 
     def try_delete(mode: str = "STANDARD") -> bool:
         watcher = StackWatcher(account, stack, console)
@@ -661,16 +676,20 @@ def _print_restore_command(account: Account, stack: Stack, options: str) -> None
 
 
 def vpc(account: Account, name: str, arguments: Namespace) -> int:
-    """Print the network parameters for ``sam deploy --parameter-overrides ClusterSize=3 $(etcd-resize vpc)``."""
+    """Print the network parameters that a cluster's stack needs, such as its VPC and subnets.
+
+    The output is meant for ``sam deploy --parameter-overrides ClusterSize=3 $(etcd-resize vpc)``. With ``--zones``,
+    print the availability zones for a new VPC instead.
+    """
     if arguments.zones:
         print(networks.choose_zones_for_new_vpc(account, name, arguments.instance_type))
         return 0
-    defaults, notes = networks.get_network_parameters_for_stack(
+    defaults, notes = networks.get_or_choose_network_parameters(
         account, name, arguments.vpc, arguments.instance_type
     )
     notes += preflight.collect_preflight_warnings(account, name, defaults)
     print(*notes, sep="\n", end="\n" if notes else "", file=sys.stderr)
-    defaults |= service_roles.get_missing_boundary_parameter(account, name)
+    defaults |= service_roles.get_missing_permissions_boundary_parameter(account, name)
     print(*(f"{key}={value}" for key, value in defaults.items()))
     return 0
 
@@ -678,7 +697,7 @@ def vpc(account: Account, name: str, arguments: Namespace) -> int:
 def terraform(account: Account, name: str, arguments: Namespace) -> int:
     """Print the Terraform configuration of the stack, for ``etcd-resize terraform > etcd.tf``."""
     print(
-        generate_terraform_configuration(
+        upload_release_and_generate_terraform_config(
             account, name, arguments.vpc, lambda text: print(text, file=sys.stderr)
         )
     )
@@ -705,7 +724,10 @@ def role(account: Account, name: str, arguments: Namespace) -> int:
 
 
 def user_data(_: Account, __: str, arguments: Namespace) -> int:
-    """Print the UserData that an instance would get, as ``make user-data`` does."""
+    """Print the UserData that an instance of a new cluster would get, without calling AWS.
+
+    ``make user-data`` prints the same.
+    """
     file_names = [word for word in arguments.words if not PARAMETER_ASSIGNMENT_PATTERN.match(word)]
     if len(file_names) > 1:
         raise CommandError(f"name one file, and not {' and '.join(file_names)}")

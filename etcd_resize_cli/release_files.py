@@ -21,7 +21,7 @@ CHECKOUT_DIR = PACKAGE_DIR.parent
 MAIN_TEMPLATE_NAME = "template.yaml"
 
 
-def get_release_folder() -> Path:
+def get_or_build_release_folder() -> Path:
     """Return the folder with the templates, the function code and the layers of the release.
 
     In a checkout, build the release first, and raise CommandError if that fails.
@@ -43,7 +43,7 @@ def _build_release_from_checkout() -> Path:
     folder = CHECKOUT_DIR / "build/release"
     try:
         if (built / MAIN_TEMPLATE_NAME).exists():
-            release.write_artifacts(built, folder)
+            release.write_zips_templates_and_release_files(built, folder)
         else:
             release.build_and_write_artifacts(folder)
     except BuildError as error:

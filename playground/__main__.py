@@ -24,7 +24,7 @@ from playground.client.account import (
     REAL_ACCOUNT_VARIABLES,
     PlaygroundError,
 )
-from playground.client.local import Playground, destroy_machines, read_state, stop_server
+from playground.client.local import Playground, kill_machines_and_remove_network, read_state, stop_server
 from playground.client.profiles import PROFILES, apply_quota_profile
 from playground.host import tools
 from playground.host.addresses import parse_port
@@ -384,7 +384,7 @@ def _run_down_command(options: argparse.Namespace) -> int:
         stop_server(
             state["cloud_pid"], lambda: not _is_process_alive(state["cloud_pid"], state["cloud_started"])
         )
-    had_running_machines = destroy_machines(directory)
+    had_running_machines = kill_machines_and_remove_network(directory)
     for file in ("state.json", PAGE_URL_FILE):
         (directory / file).unlink(missing_ok=True)
     print(

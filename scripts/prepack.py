@@ -24,7 +24,10 @@ FOLDER_PROPERTIES = ("CodeUri", "ContentUri")
 
 
 def zip_code_and_convert_templates_to_json(template: Path) -> None:
-    """Zip the code folders that ``sam build`` wrote, and rewrite its templates as JSON that names the zip files."""
+    """Zip the code folders that ``sam build`` wrote, and convert its templates to JSON.
+
+    The converted templates refer to the zip files instead of the folders.
+    """
     archives: dict[Path, Path] = {}
     texts = _render_templates_with_zip_paths(template, template.parent, archives)
     with ThreadPoolExecutor() as pool:
@@ -36,10 +39,10 @@ def zip_code_and_convert_templates_to_json(template: Path) -> None:
 def _render_templates_with_zip_paths(
     template: Path, build_dir: Path, archives: dict[Path, Path]
 ) -> dict[Path, str]:
-    """Return a template and its nested templates as JSON texts by path, with zip files in place of code folders.
+    """Convert a template and its nested templates to JSON, and replace each code folder with a zip file's path.
 
-    The nested templates come first. No file is written: each zip file that must be created is added to
-    ``archives``, with its source folder.
+    Return the JSON texts by path, with the nested templates first. No file is written: each zip file that must be
+    created is added to ``archives``, with its source folder.
     """
     # sam does not write short forms.
     document = yaml.load(template.read_text(encoding="utf-8"), yaml.CSafeLoader)

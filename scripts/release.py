@@ -117,10 +117,10 @@ def build_and_write_artifacts(folder: Path) -> None:
         built = Path(scratch)
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda resource: build_resource(resource, built / resource), ARCHIVE_PREFIXES))
-        write_artifacts(built, folder)
+        write_zips_templates_and_release_files(built, folder)
 
 
-def write_artifacts(built: Path, folder: Path) -> None:
+def write_zips_templates_and_release_files(built: Path, folder: Path) -> None:
     """Zip the built functions and layers into ``folder``, and add the release's templates, notes and upload script.
 
     The previous content of ``folder`` is deleted. ``built`` has one subfolder for each resource in
@@ -135,7 +135,9 @@ def write_artifacts(built: Path, folder: Path) -> None:
     upload = _read_text(ROOT / "scripts/upload.sh").replace(
         f"={LOCATION_PLACEHOLDER}", f"=etcd-resize-{read_version()}"
     )
-    texts = {name: insert_artifact_urls(_read_text(ROOT / name), packages) for name in TEMPLATE_NAMES}
+    texts = {
+        name: replace_local_paths_with_s3_urls(_read_text(ROOT / name), packages) for name in TEMPLATE_NAMES
+    }
     texts |= {
         "LICENSE": _read_text(ROOT / "LICENSE"),
         "NOTES.md": render_release_notes(),
@@ -146,10 +148,10 @@ def write_artifacts(built: Path, folder: Path) -> None:
 
 
 def hash_files(folder: Path, only: Sequence[Path] = ()) -> str:
-    """Return the first eight hexadecimal digits of a SHA-256 over the paths and contents of a folder's files.
+    """Return a short checksum of the paths and contents of the files in a folder.
 
-    If ``only`` lists files, the other files are ignored. A hash of the zip file would differ between machines,
-    because their versions of zlib differ.
+    The checksum is the first eight hexadecimal digits of a SHA-256. If ``only`` lists files, the other files are
+    ignored. A hash of the zip file would differ between machines, because their versions of zlib differ.
     """
     digest = hashlib.sha256()
     for file in sorted(only) or _list_files(folder):
@@ -173,8 +175,8 @@ def zip_folder(folder: Path) -> bytes:
     return buffer.getvalue()
 
 
-def insert_artifact_urls(template: str, packages: Mapping[str, str]) -> str:
-    """Return the text of a template with bucket URLs in place of the local paths of code and nested templates."""
+def replace_local_paths_with_s3_urls(template: str, packages: Mapping[str, str]) -> str:
+    """Replace the local paths of code and nested templates with S3 URLs, and return the template's new text."""
     lines, resource = [], ""
     for line in template.splitlines(keepends=True):
         if match := re.match(r"  (\w+):", line):

@@ -45,7 +45,7 @@ class FolderStore:
         writable. A new folder that is still empty afterwards is removed.
         """
         is_new = not self.path.exists()
-        with self._lock():
+        with self._create_and_lock_folder():
             try:
                 TemporaryDirectory(dir=self.path).cleanup()
                 if KEY_FILE in (files := self._read_files()) and (conflict := find_key_conflict(files)):
@@ -59,7 +59,7 @@ class FolderStore:
                     self.path.rmdir()
 
     @contextmanager
-    def _lock(self) -> Iterator[None]:
+    def _create_and_lock_folder(self) -> Iterator[None]:
         """Create the folder, and hold an exclusive ``flock`` on it during the ``with`` block.
 
         The previous holder of the lock may remove the folder. In that case, the folder is created and locked again.

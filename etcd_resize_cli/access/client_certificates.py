@@ -64,7 +64,7 @@ class Application:
             raise CommandError(response["Refused"])
         return response
 
-    def check_can_issue_certificate(self, action: str, *, kubernetes: bool = False) -> dict[str, Any]:
+    def dry_run_certificate_issuance(self, action: str, *, kubernetes: bool = False) -> dict[str, Any]:
         """Ask the provider Lambda function for a dry run of issuing a certificate, and return its response.
 
         Raise CommandError if the function would refuse to issue the certificate.
@@ -92,8 +92,8 @@ class Application:
         default = connection.create_certificate_folder(self.account, self.stack) / "clients" / self.name
         return FolderStore(default, moves_conflicts_aside=True)
 
-    def find_key_conflict(self, stored: Mapping[str, str]) -> str:
-        """Describe the private key in the ``stored`` files if it may belong to another client.
+    def describe_private_key_conflict(self, stored: Mapping[str, str]) -> str:
+        """Return the reason why the private key in the ``stored`` files must not be overwritten.
 
         Return an empty string if the key belongs to this client, and can therefore be overwritten. The owner is
         identified by the certificate's serial number, because another stack can have a client of the same name.
@@ -119,7 +119,7 @@ class Application:
             " another stack's client"
         )
 
-    def issue_certificate(
+    def issue_and_store_certificate(
         self,
         action: str,
         store: FolderStore | SecretBundle,
@@ -127,10 +127,10 @@ class Application:
         kubernetes: bool = False,
         extra_files: Mapping[str, str] = {},
     ) -> str:
-        """Issue a certificate, write its files and ``extra_files`` to the store, and return a message for the user.
+        """Issue a client certificate, write it to the store, and return a message for the user.
 
-        For the client that all applications share, the existing files are downloaded from the stack's bucket
-        instead.
+        The ``extra_files`` are stored along with it. For the client that all applications share, the existing files
+        are downloaded from the stack's bucket instead.
 
         The caller must have reserved the store. If a new certificate cannot be stored, it is revoked. Otherwise it
         would count as the certificate that the client uses.
@@ -177,15 +177,15 @@ def _issue_certificate_and_print_settings(application: Application, arguments: N
     """Issue or renew a certificate, and print the application's settings for Patroni or kubeadm."""
     action, name = arguments.action, application.name
     endpoints = application.stack.get_output("ClientEndpoints")
-    check_response = application.check_can_issue_certificate(
+    check_response = application.dry_run_certificate_issuance(
         action, kubernetes=getattr(arguments, "kubernetes", False)
     )
     store, kubernetes = (
         application.choose_certificate_store(arguments, check_response["Secret"]),
         check_response["Kubernetes"],
     )
-    with store.reserve(application.find_key_conflict):
-        notes = [application.issue_certificate(action, store, kubernetes=kubernetes)]
+    with store.reserve(application.describe_private_key_conflict):
+        notes = [application.issue_and_store_certificate(action, store, kubernetes=kubernetes)]
     if action == "renew" and name != SHARED_CLIENT_NAME:
         notes.append(f"When {name} uses the new files, run etcd-resize client revoke {name} --old")
     elif kubernetes:
@@ -202,9 +202,10 @@ def _issue_certificate_and_print_settings(application: Application, arguments: N
 
 
 def _build_password_required_notes(name: str, authentication: str) -> list[str]:
-    """Return a note that the client also needs an etcd username and password, as a list of one string.
+    """Return a note which tells the user that the client also needs an etcd username and password.
 
-    Return an empty list if etcd's authentication is known to be disabled.
+    The note is the only entry of the returned list. The list is empty if etcd's authentication is known to be
+    disabled.
     """
     if authentication == "disabled":
         return []

@@ -21,7 +21,7 @@ OWNER_FILE_NAME = "account"
 """The file that holds the ID of the AWS account which a folder's certificates belong to."""
 
 
-def prepare_etcdctl_environment(account: Account, stack: Stack) -> list[str]:
+def download_certificates_and_build_etcdctl_exports(account: Account, stack: Stack) -> list[str]:
     """Return shell commands that set etcdctl's environment variables for the cluster.
 
     If the cluster uses TLS, first download the shared client certificate into a private local folder.
@@ -36,7 +36,7 @@ def prepare_etcdctl_environment(account: Account, stack: Stack) -> list[str]:
         destination = FolderStore(
             folder, remedy=f"move {', '.join(BUNDLE_FILE_NAMES.values())} to another folder"
         )
-        with destination.reserve(partial(_find_shared_key_conflict, bundle)):
+        with destination.reserve(partial(_describe_private_key_conflict, bundle)):
             destination.store_files(bundle)
         variables |= {name: str(folder / file) for name, file in BUNDLE_FILE_NAMES.items()}
     exports = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
@@ -44,8 +44,8 @@ def prepare_etcdctl_environment(account: Account, stack: Stack) -> list[str]:
     return ["unset ETCDCTL_DISCOVERY_SRV", *exports]
 
 
-def _find_shared_key_conflict(bundle: Mapping[str, str], stored: Mapping[str, str]) -> str:
-    """Describe the private key in the ``stored`` files if ``etcd-resize connect`` must not overwrite it.
+def _describe_private_key_conflict(bundle: Mapping[str, str], stored: Mapping[str, str]) -> str:
+    """Return the reason why ``etcd-resize connect`` must not overwrite the private key in the ``stored`` files.
 
     Return an empty string if the key belongs to the shared client certificate of any stack. That includes a deleted
     stack of the same name.
@@ -61,7 +61,7 @@ def download_shared_bundle_file(account: Account, stack: Stack, file: str) -> by
     return bytes(account.client("s3").get_object(**_get_bundle_file_location(stack, file))["Body"].read())
 
 
-def read_local_bundle(account: Account, stack: Stack) -> list[str]:
+def read_local_certificate_files(account: Account, stack: Stack) -> list[str]:
     """Return the CA certificate, client certificate and key that ``etcd-resize connect`` has saved locally.
 
     Return an empty list if any of the files is missing.
@@ -131,9 +131,10 @@ def _get_stack_account_id(stack: Stack) -> str:
 
 
 def is_current_or_former_ca(account: Account, stack: Stack, authorities: bytes) -> bool:
-    """Return whether ``authorities`` equals the current or an earlier S3 version of the stack's ``ca.pem``.
+    """Return whether ``authorities`` is the stack's current CA bundle, or one that the stack had earlier.
 
-    Return False if the user may not read the versions.
+    The earlier bundles are the S3 object versions of ``ca.pem``. Return False if the user may not read the
+    versions.
     """
     s3, location = account.client("s3"), _get_bundle_file_location(stack, BUNDLE_FILE_NAMES["ETCDCTL_CACERT"])
     with suppress(ClientError):  # The user may have permission to read only the current version.

@@ -38,7 +38,7 @@ def run_user_command(account: Account, stack: Stack, arguments: Namespace) -> No
         case "list":
             _print_users(account, stack)
         case action:
-            _set_authentication(account, stack, action, confirmed=arguments.yes)
+            _confirm_and_enable_or_disable_auth(account, stack, action, confirmed=arguments.yes)
 
 
 def _invoke_user_action(account: Account, stack: Stack, action: str, **event: str) -> dict[str, Any]:
@@ -95,12 +95,12 @@ def _add_user_with_certificate(
     Return the notes to print, and the folder from which the client reads its files.
     """
     application = Application(account, stack, arguments.user)
-    application.check_can_issue_certificate("add")
+    application.dry_run_certificate_issuance("add")
     store = application.choose_certificate_store(arguments)
-    with store.reserve(application.find_key_conflict):
+    with store.reserve(application.describe_private_key_conflict):
         notes = _create_etcd_user(account, stack, arguments, password)
         try:
-            certificate_note = application.issue_certificate(
+            certificate_note = application.issue_and_store_certificate(
                 "add", store, extra_files={"password": password} if arguments.secret else {}
             )
         except BaseException:
@@ -129,13 +129,13 @@ def _print_users(account: Account, stack: Stack) -> None:
     response = _invoke_user_action(account, stack, "list-users")
     print(*formatting.format_table([*response["Users"].items()]), sep="\n")
     notes = [
-        _format_unowned_prefixes_warning(response),
+        _format_unreadable_prefixes_warning(response),
         AUTH_DISABLED_NOTICE if response["Authentication"] == "disabled" else "",
     ]
     print(*filter(None, notes), sep="\n", file=sys.stderr)
 
 
-def _format_unowned_prefixes_warning(response: Mapping[str, Any]) -> str:
+def _format_unreadable_prefixes_warning(response: Mapping[str, Any]) -> str:
     """Return a warning about prefixes that no user can read, or an empty string if there are none.
 
     Such a prefix may belong to a database for which a user has not been added yet.
@@ -143,13 +143,15 @@ def _format_unowned_prefixes_warning(response: Mapping[str, Any]) -> str:
     return f"No user can read the keys under {', '.join(response['Unowned'])}." if response["Unowned"] else ""
 
 
-def _set_authentication(account: Account, stack: Stack, action: str, *, confirmed: bool) -> None:
+def _confirm_and_enable_or_disable_auth(
+    account: Account, stack: Stack, action: str, *, confirmed: bool
+) -> None:
     """Enable or disable etcd's authentication, after printing the consequences and asking for confirmation."""
     if action == "enable-auth":
         response = _invoke_user_action(account, stack, "list-users")
         warnings = [
             *response.get("LockedOut", ()),
-            *filter(None, [_format_unowned_prefixes_warning(response)]),
+            *filter(None, [_format_unreadable_prefixes_warning(response)]),
         ]
         print(*warnings, "After this, clients without a user can no longer read or write.", sep="\n")
     else:

@@ -82,7 +82,7 @@ class Secret:
         return self._claim
 
     def undo_create_or_fill(self) -> None:
-        """Delete the secret if ``create_or_fill`` created it, or empty the secret if that method only filled it.
+        """Undo ``create_or_fill``: delete a secret that it created, or empty a secret that already existed.
 
         Do nothing if the value has changed since. Errors are ignored.
         """
@@ -96,9 +96,9 @@ class Secret:
                 self._manager.delete_secret(SecretId=self.name, ForceDeleteWithoutRecovery=True)
 
     def compare_and_swap(self, current: SecretVersion, text: str) -> SecretVersion:
-        """Write ``text`` as the successor of the version ``current``, and return the new version.
+        """Write ``text`` to the secret unless its version ``current`` has been replaced, and return the new version.
 
-        Raise CommandError if another command has written a successor first.
+        Raise CommandError if another command has replaced that version first.
         """
         new = SecretVersion(current.next_id, text)
         try:

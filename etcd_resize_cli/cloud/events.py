@@ -26,7 +26,7 @@ def is_operation_start(event: StackEvent) -> bool:
     )
 
 
-def filter_failure_events(events: Iterable[StackEvent]) -> Iterator[StackEvent]:
+def filter_root_cause_failure_events(events: Iterable[StackEvent]) -> Iterator[StackEvent]:
     """Yield the events that report the cause of a failure, and skip those that only report its consequences."""
     for event in events:
         reason = event.get("ResourceStatusReason", "")
@@ -55,7 +55,7 @@ def format_event(event: StackEvent, cluster: str, *, is_rolling_back: bool = Fal
         event["ResourceType"],
         event["PhysicalResourceId"],
     )
-    if list(filter_failure_events([event])):
+    if list(filter_root_cause_failure_events([event])):
         return f"{event['LogicalResourceId']} failed: {extract_error_message(event)}"
     if physical_id == event["StackId"]:
         return "CloudFormation rolls back" if status.endswith("ROLLBACK_IN_PROGRESS") else ""

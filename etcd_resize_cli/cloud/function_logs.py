@@ -21,7 +21,10 @@ LOG_PREFIX_PATTERN = re.compile(r"^\[(\w+)\]\t\S+(?: \S+)?\t(?:[0-9a-f-]{36}\t)?
 def fetch_log_events(
     account: Account, stack: Stack, function: str, since: float, **query: str
 ) -> Iterator[Any]:
-    """Return a function's log events from ``since`` on, oldest first. ``since`` is in seconds since the epoch."""
+    """Return the CloudWatch log events of one of the stack's Lambda functions, oldest first.
+
+    Events before the time ``since``, in seconds since the epoch, are left out.
+    """
     request = {"logGroupName": f"/aws/lambda/{stack.name}-etcd-{function}", "startTime": int(since * 1000)}
     return paginate(account.client("logs"), "filter_log_events", "events", **request, **query)
 

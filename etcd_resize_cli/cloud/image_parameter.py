@@ -59,9 +59,9 @@ class DeletedParameter:
 
 
 def find_deleted_image_parameter(account: Account, stack: Stack) -> DeletedParameter | None:
-    """Return the SSM parameter that the stack's ``ImageId`` names, if that parameter has been deleted.
+    """Detect whether the SSM parameter that holds the stack's AMI ID has been deleted, and return it if so.
 
-    Return None if the parameter exists, or if SSM cannot be queried.
+    The stack's ``ImageId`` names that parameter. Return None if the parameter exists, or if SSM cannot be queried.
     """
     name = stack.parameters.get(IMAGE_ID, "")
     if not name or name.startswith("ami-"):  # A custom template may take the image ID directly.

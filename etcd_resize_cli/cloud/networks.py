@@ -37,7 +37,7 @@ def choose_network_parameters(
     Raise CommandError with a remedy if a cluster cannot run in that VPC.
     """
     ec2, notes = account.client("ec2"), list[str]()
-    network = _describe_vpc(account, vpc)
+    network = _describe_and_validate_vpc(account, vpc)
     vpc_filter, owner = [{"Name": "vpc-id", "Values": [network["VpcId"]]}], network["OwnerId"]
     extra_parameters: dict[str, str] = {"InstanceType": instance_type} if instance_type else {}
     if is_shared_vpc := bool(vpc) and owner != account.account_id:
@@ -71,12 +71,12 @@ def choose_network_parameters(
     values = {"VpcId": network["VpcId"], "SubnetIds": ",".join(subnets)}
     if not is_shared_vpc:
         endpoints = ec2.describe_vpc_endpoints(Filters=vpc_filter)["VpcEndpoints"]
-        if tables_without_endpoint := find_route_tables_needing_endpoint(subnets, tables, endpoints):
+        if tables_without_endpoint := find_route_tables_needing_s3_endpoint(subnets, tables, endpoints):
             values["RouteTableIds"] = ",".join(tables_without_endpoint)
     return {**values, "ClientCidr": network["CidrBlock"], **extra_parameters}, notes
 
 
-def get_network_parameters_for_stack(
+def get_or_choose_network_parameters(
     account: Account, name: str, vpc: str, instance_type: str
 ) -> tuple[dict[str, str], list[str]]:
     """Return the network parameters of an existing stack, or choose them for a new stack, with notes for the user.
@@ -104,9 +104,10 @@ def refuse_vpc_change(current: Mapping[str, str], requested: Mapping[str, str]) 
 
 
 def choose_zones_for_new_vpc(account: Account, name: str, instance_type: str) -> str:
-    """Return the parameter ``Zones=a,b,c`` for network.yaml, with availability zones that offer the instance type.
+    """Choose availability zones for a new VPC that offer the instance type, and return them as ``Zones=a,b,c``.
 
-    Return an empty string if the stack ``name`` exists, because different zones would replace its subnets.
+    The result is a parameter for network.yaml. Return an empty string if the stack ``name`` exists, because
+    different zones would replace its subnets.
     """
     if (stack := find_stack(account, name)) and stack.was_created:
         return ""
@@ -136,7 +137,7 @@ def choose_subnets(subnets: Iterable[Ec2Description], tables: Sequence[Ec2Descri
     return [subnet for _, subnet in list(best.values())[:ZONE_COUNT]]
 
 
-def find_route_tables_needing_endpoint(
+def find_route_tables_needing_s3_endpoint(
     subnets: Iterable[str], tables: Sequence[Ec2Description], endpoints: Iterable[Ec2Description]
 ) -> list[str]:
     """Return the IDs of the subnets' route tables that need this project's S3 gateway endpoint.
@@ -173,7 +174,7 @@ def _may_route_to_internet(table: Ec2Description | None) -> bool:
     return any(str(route.get("GatewayId", "")).startswith("igw-") for route in table["Routes"])
 
 
-def _describe_vpc(account: Account, vpc: str) -> Ec2Description:
+def _describe_and_validate_vpc(account: Account, vpc: str) -> Ec2Description:
     """Describe ``vpc`` or the default VPC. Raise CommandError if it is missing or has dedicated tenancy."""
     criterion = {"Name": "vpc-id", "Values": [vpc]} if vpc else {"Name": "is-default", "Values": ["true"]}
     networks = account.client("ec2").describe_vpcs(Filters=[criterion])["Vpcs"]

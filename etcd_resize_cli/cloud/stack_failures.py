@@ -13,12 +13,12 @@ from typing import Any
 
 from botocore.exceptions import ClientError
 
-from etcd_resize.aws.queries import list_stack_events
+from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize_cli.cloud.events import (
     STACK_RESOURCE_TYPE,
     StackEvent,
     extract_error_message,
-    filter_failure_events,
+    filter_root_cause_failure_events,
     is_operation_start,
 )
 
@@ -38,7 +38,7 @@ class StackFailure:
 def find_last_failures(cloudformation: Any, stack: str) -> list[StackFailure]:
     """Return the failures of the most recent failed stack operation, oldest first, or an empty list."""
     validation_failures = _find_validation_failures(cloudformation, stack)
-    for started_at, operation_failures in iter_operations(cloudformation, stack):
+    for started_at, operation_failures in iter_operation_start_times_and_failures(cloudformation, stack):
         if operation_failures:
             return (
                 validation_failures
@@ -53,25 +53,30 @@ def has_operation_after_failures(cloudformation: Any, stack: str, last_failures:
 
     Such an operation has not failed, because ``find_last_failures`` would have returned its failures instead.
     """
-    latest_start = next((started_at for started_at, _ in iter_operations(cloudformation, stack)), None)
+    latest_start = next(
+        (started_at for started_at, _ in iter_operation_start_times_and_failures(cloudformation, stack)), None
+    )
     return bool(last_failures and latest_start and latest_start > last_failures[-1].at)
 
 
-def iter_operations(cloudformation: Any, stack: str) -> Iterator[tuple[datetime, list[StackFailure]]]:
+def iter_operation_start_times_and_failures(
+    cloudformation: Any, stack: str
+) -> Iterator[tuple[datetime, list[StackFailure]]]:
     """Yield the start time and the failures of each create, update or delete operation, newest first."""
     events: list[StackEvent] = []
-    for event in list_stack_events(cloudformation, stack):
+    for event in iter_stack_events(cloudformation, stack):
         events.append(event)
         if is_operation_start(event):
             operation_failures = _collect_failures(cloudformation, events, event["Timestamp"])
-            yield event["Timestamp"], operation_failures or _find_cancelled_updates(events)
+            yield event["Timestamp"], operation_failures or _build_failures_for_cancelled_updates(events)
             events = []
 
 
-def _find_cancelled_updates(operation: Iterable[StackEvent]) -> list[StackFailure]:
-    """Return an "update was cancelled" failure for each event in which the stack starts to roll back an update.
+def _build_failures_for_cancelled_updates(operation: Iterable[StackEvent]) -> list[StackFailure]:
+    """Report the rollback of a cancelled stack update as a failure with the message "the update was cancelled".
 
-    The caller uses this for an operation in which no resource has failed.
+    The result has one failure for each event that starts such a rollback. The caller uses this for an operation in
+    which no resource has failed.
     """
     return [
         StackFailure(event["Timestamp"], event["StackName"], "", UPDATE_CANCELLED_MESSAGE)
@@ -89,11 +94,13 @@ def _collect_failures(
     If a nested stack has failed, read its events from ``since`` on, and return the failures among those instead.
     """
     by_message: dict[str, StackFailure] = {}
-    for event in sorted(filter_failure_events(operation), key=lambda failure: failure["Timestamp"]):
+    for event in sorted(
+        filter_root_cause_failure_events(operation), key=lambda failure: failure["Timestamp"]
+    ):
         child, nested_failures = event["PhysicalResourceId"], list[StackFailure]()
         if event["ResourceType"] == STACK_RESOURCE_TYPE and child and child != event["StackId"]:
             child_events = [
-                event for event in list_stack_events(cloudformation, child) if event["Timestamp"] >= since
+                event for event in iter_stack_events(cloudformation, child) if event["Timestamp"] >= since
             ]
             nested_failures = _collect_failures(cloudformation, child_events, since)
         own_failure = StackFailure(

@@ -12,7 +12,7 @@ from typing import TypeVar
 from botocore.exceptions import ClientError
 from rich.console import Console
 
-from etcd_resize.aws.queries import list_stack_events
+from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, parse_first_step_from_log_line
 from etcd_resize_cli.cloud import events
 from etcd_resize_cli.cloud.account import Account
@@ -32,7 +32,7 @@ class StackWatcher:
     def __init__(self, account: Account, stack: Stack, console: Console) -> None:
         self._account, self._stack, self._console = account, stack, console
         self._start_time = time.time()
-        newest = next(list_stack_events(account.client("cloudformation"), stack.id), None)
+        newest = next(iter_stack_events(account.client("cloudformation"), stack.id), None)
         since = newest["Timestamp"] if newest else datetime.fromtimestamp(0, UTC)
         self._followed_stacks = {stack.id: since}
         """The time from which events are shown, by the ID of the stack and of each nested stack that changes."""
@@ -85,14 +85,14 @@ class StackWatcher:
         return future.result()
 
     def _print_new_progress(self, *, is_rolling_back: bool) -> None:
-        """Print the new stack events and the steps that the provider Lambda function has logged, oldest first."""
+        """Print the new stack events and the new steps in the provider Lambda function's log, oldest first."""
         event_lines = [
             (
                 event["Timestamp"],
                 events.format_event(event, self._stack.cluster_name, is_rolling_back=is_rolling_back),
             )
             for stack in list(self._followed_stacks)
-            for event in self._iter_new_events(stack)
+            for event in self._iter_new_events_and_track_nested_stacks(stack)
         ]
         for timestamp, text in sorted(
             [*reversed(event_lines), *self._read_new_steps_from_provider_log()], key=lambda entry: entry[0]
@@ -100,12 +100,12 @@ class StackWatcher:
             if text:
                 self._console.print(f"  {timestamp.astimezone():%H:%M:%S}  {text}")
 
-    def _iter_new_events(self, stack: str) -> Iterator[events.StackEvent]:
+    def _iter_new_events_and_track_nested_stacks(self, stack: str) -> Iterator[events.StackEvent]:
         """Yield the events of a stack that were not yielded before, newest first.
 
         Also add the nested stacks in these events to the followed stacks, and note when the operation has started.
         """
-        for event in list_stack_events(self._account.client("cloudformation"), stack):
+        for event in iter_stack_events(self._account.client("cloudformation"), stack):
             if event["Timestamp"] < self._followed_stacks[stack] or event["EventId"] in self._seen_event_ids:
                 break
             self._seen_event_ids.add(event["EventId"])

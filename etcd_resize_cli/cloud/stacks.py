@@ -12,7 +12,7 @@ from botocore.exceptions import ClientError
 
 from etcd_resize import errors
 from etcd_resize.aws import paginate, parse_stack_parameters
-from etcd_resize.aws.queries import iter_failed_creations
+from etcd_resize.aws.queries import iter_deleted_stacks_that_failed_to_create
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.templates import TemplateLoader
@@ -114,12 +114,16 @@ def list_stacks(account: Account) -> Iterator[Stack]:
 
 
 def find_deleted_failed_stack(account: Account, name: str) -> Stack | None:
-    """Return the most recent cluster stack of this name if its creation failed and it has been deleted.
+    """Return an earlier cluster stack of this name that was deleted after its creation had failed.
 
-    Otherwise, return None.
+    Only the most recent stack of this name is considered. Return None if there is no such stack.
     """
     failed = next(
-        map(_parse_stack_description, iter_failed_creations(account.client("cloudformation"), name)), None
+        map(
+            _parse_stack_description,
+            iter_deleted_stacks_that_failed_to_create(account.client("cloudformation"), name),
+        ),
+        None,
     )
     # Other stacks are not etcd clusters.
     return failed if failed and "ClusterSize" in failed.parameters else None

@@ -30,7 +30,7 @@ def upload_release(account: Account, release: Path, echo: Callable[[str], None])
         text = (release / name).read_text(encoding="utf-8").replace("s3://RELEASE/", f"s3://{bucket}/")
         for nested, url in urls.items():
             text = text.replace(f"https://RELEASE/{nested}", url)
-        urls[name] = _put_template(account, bucket, name, text, echo)
+        urls[name] = _upload_template_under_hashed_key(account, bucket, name, text, echo)
     return urls[MAIN_TEMPLATE_NAME]
 
 
@@ -39,10 +39,14 @@ def upload_template(account: Account, template: str, echo: Callable[[str], None]
 
     The bucket is created if it does not exist.
     """
-    return _put_template(account, _ensure_upload_bucket(account, echo), MAIN_TEMPLATE_NAME, template, echo)
+    return _upload_template_under_hashed_key(
+        account, _ensure_upload_bucket(account, echo), MAIN_TEMPLATE_NAME, template, echo
+    )
 
 
-def _put_template(account: Account, bucket: str, name: str, text: str, echo: Callable[[str], None]) -> str:
+def _upload_template_under_hashed_key(
+    account: Account, bucket: str, name: str, text: str, echo: Callable[[str], None]
+) -> str:
     """Upload a template under a key that contains its hash, and return its URL."""
     key = f"{hashlib.sha256(text.encode()).hexdigest()[:16]}-{name}"
     _put_object_if_missing(account, bucket, key, text.encode(), echo)

@@ -134,10 +134,11 @@ class StackChanger:
         )
 
     def _find_deployable_stack(self) -> Stack | None:
-        """Return the existing stack if it can be updated or its creation has failed, or None if there is no stack.
+        """Return the existing stack, after checking that a deployment can proceed. Return None if there is no stack.
 
-        Raise CommandError if the stack is not an etcd cluster, or if its status allows no deployment. A dry run
-        also raises CommandError for a stack whose creation has failed.
+        A deployment can proceed if the stack can be updated, or if its creation has failed. Raise CommandError if
+        the stack is not an etcd cluster, or if its status allows no deployment. A dry run also raises CommandError
+        for a stack whose creation has failed.
         """
         stack = find_stack(self.account, self.name)
         if stack is None or stack.status == REVIEW_STATUS:
@@ -163,10 +164,10 @@ class StackChanger:
     def _merge_failed_stack_parameters(
         self, failed: Stack, requested: Mapping[str, str], declared: Collection[str]
     ) -> Mapping[str, str]:
-        """Return the parameters of a stack whose creation failed, overridden by the ``requested`` ones.
+        """Carry over the parameters of a stack whose creation failed, and return them merged with the new ones.
 
-        Print the parameters that are carried over. If the VPC changes, the parameters specific to the old VPC are
-        dropped.
+        The ``requested`` parameters take precedence. Print the parameters that are carried over. If the VPC
+        changes, the parameters specific to the old VPC are dropped.
         """
         previous = {name: value for name, value in failed.parameters.items() if name in declared}
         if requested.get("VpcId", previous.get("VpcId")) != previous.get("VpcId"):
@@ -235,7 +236,7 @@ class StackChanger:
         if stack and (warning := hcl.format_drift_warning(self.name, stack.parameters, requested, request)):
             self.echo(warning)
         if self.dry_run:
-            self._preview_change_set(
+            self._print_preview_and_delete_change_set(
                 pending_stack,
                 change_set["Id"],
                 stack.parameters if stack else {},
@@ -277,7 +278,7 @@ class StackChanger:
         options = {"RoleARN": self.role, "NotificationARNs": [*self.topics], "Tags": tags}
         return {name: value for name, value in options.items() if value}
 
-    def _preview_change_set(
+    def _print_preview_and_delete_change_set(
         self,
         stack: Stack,
         change_set: str,

@@ -17,7 +17,7 @@ from etcd_resize.maintenance.report import (
     build_metrics,
     build_report,
     compute_max_snapshot_age,
-    select_alarm_metrics,
+    select_metrics_needed_by_alarms,
 )
 from etcd_resize.model.membership import ClusterView, DesiredMember, Health, Identity, Member, VoterCheck
 from etcd_resize.model.records import ManagedMember, State
@@ -113,8 +113,11 @@ def get_hourly_price(instance_type: str) -> float | None:
     )
 
 
-def estimate_member_costs(parameters: Mapping[str, str]) -> Iterator[CostItem]:
-    """Yield the monthly costs of the members and their data, assuming snapshots of 1 GB."""
+def estimate_member_and_snapshot_costs(parameters: Mapping[str, str]) -> Iterator[CostItem]:
+    """Yield the monthly costs of the instances, volumes, snapshots, KMS key and hosted zone.
+
+    Each snapshot is assumed to have 1 GB.
+    """
     size, instance = int(parameters["ClusterSize"]), parameters["InstanceType"]
     price = (get_hourly_price(instance) or 0.0) * HOURS_PER_MONTH
     yield f"instances, `{instance}`, ${price:.2f} each", size * price
@@ -152,7 +155,9 @@ def estimate_monitoring_costs(
     ]
     metrics = build_metrics(build_sample_health_report(size))
     yield _build_unit_cost_item(
-        "custom metrics", METRIC_PRICE, len(metrics if all_metrics else select_alarm_metrics(metrics))
+        "custom metrics",
+        METRIC_PRICE,
+        len(metrics if all_metrics else select_metrics_needed_by_alarms(metrics)),
     )
     yield _build_unit_cost_item("alarms", ALARM_PRICE, resource_types.count("AWS::CloudWatch::Alarm"))
     if all_metrics:

@@ -8,7 +8,7 @@ from itertools import takewhile
 from botocore.exceptions import ClientError
 
 from etcd_resize.aws import paginate
-from etcd_resize.aws.queries import list_stack_events
+from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.events import is_operation_start
 from etcd_resize_cli.cloud.stack_failures import StackFailure, find_last_failures
@@ -16,13 +16,13 @@ from etcd_resize_cli.diagnosis.advice import look_up_remedy
 
 
 def explain_last_failure(account: Account, stack: str) -> str:
-    """Return a text that says why the stack's last failed operation failed, and what to do about it."""
+    """Return a text that explains the most recent failure of a stack operation, and what to do about it."""
     failures = find_last_failures(account.client("cloudformation"), stack)
     explanation = format_failures(failures) or f"nothing has failed in the stack {stack}"
-    return "\n".join(filter(None, (explanation, describe_retained_bucket(account, stack))))
+    return "\n".join(filter(None, (explanation, suggest_deleting_leftover_bucket(account, stack))))
 
 
-def describe_retained_bucket(account: Account, stack: str) -> str:
+def suggest_deleting_leftover_bucket(account: Account, stack: str) -> str:
     """Return advice on deleting an S3 bucket that the stack's last operation left behind.
 
     Return an empty string if there is no such bucket, or if the bucket contains snapshots. A rollback retains the
@@ -31,7 +31,7 @@ def describe_retained_bucket(account: Account, stack: str) -> str:
     with suppress(ClientError):
         events = takewhile(
             lambda event: not is_operation_start(event),
-            list_stack_events(account.client("cloudformation"), stack),
+            iter_stack_events(account.client("cloudformation"), stack),
         )
         for event in events:
             is_kept = (event["ResourceType"], event["ResourceStatus"]) == (

@@ -65,7 +65,7 @@ def run_preflight_checks(
 
 
 def collect_preflight_warnings(account: Account, name: str, values: ParameterValues) -> list[str]:
-    """Check the quota, the image and the network for a stack that ``sam deploy`` will create, and return warnings.
+    """Return warnings about the vCPU quota, the image and the network, before ``sam deploy`` creates a stack.
 
     Return an empty list if the stack exists. The findings are not errors, because the checks assume default
     parameters, and the user may pass others to sam.
@@ -113,10 +113,10 @@ def _check_vcpu_quota(
         demand = quota.compute_instances_to_launch(before, values)
     except ValueError:  # CloudFormation refuses a malformed parameter, and says which one it is
         return
-    usage = quota.read_usage(account, name, demand) if demand.launched_instance_count else None
-    if usage and not quota.fits_into_quota(demand, usage):
+    usage = quota.read_vcpu_quota_usage(account, name, demand) if demand.launched_instance_count else None
+    if usage and not quota.fits_into_vcpu_quota(demand, usage):
         # An existing cluster may need its memory and processors, so only a new one is offered a smaller type.
-        one_vcpu_type = None if before else quota.find_one_vcpu_type(account, values)
+        one_vcpu_type = None if before else quota.find_single_vcpu_instance_type(account, values)
         yield Problem("refused", quota.describe_vcpu_shortage(demand, usage, one_vcpu_type, arguments))
 
 
@@ -130,7 +130,7 @@ def _check_vcpu_headroom(
     if size < previous_size:  # The members that leave still run, so the usage says little about later.
         return
     demand = quota.Demand(values["InstanceType"].strip(), size, previous_size, replaced=())
-    usage = quota.read_usage(account, name, demand)
+    usage = quota.read_vcpu_quota_usage(account, name, demand)
     if usage and (warning := quota.describe_low_vcpu_headroom(demand, usage, arguments)):
         yield Problem("refused", warning)
 
@@ -177,10 +177,10 @@ def _check_image_fits_volume(
 def _check_dns_conflicts(
     account: Account, name: str, values: ParameterValues, before: ParameterValues
 ) -> Iterator[Problem]:
-    """Yield a problem if the stack's hosted zone would duplicate a private zone of the VPC or hide its records.
+    """Yield a problem if the stack's new hosted zone would conflict with an existing private zone of the VPC.
 
-    A VPC queries only the private zone with the longest matching name, so a new zone can hide records of other
-    zones.
+    Two zones conflict if they have the same name, or if the new zone would hide records of the existing one.
+    Records can be hidden because a VPC queries only the private zone with the longest matching name.
     """
     domain = _get_stack_domain(name, values)
     if values.get("HostedZoneId") or domain in {"", _get_stack_domain(name, before)}:
@@ -190,16 +190,16 @@ def _check_dns_conflicts(
         if apex == domain:
             text = f"the VPC has a hosted zone {domain[:-1]} already"
         elif domain.endswith(f".{apex}") and (
-            hidden := _list_names_under_domain(account, zone["HostedZoneId"], domain)
+            hidden := _list_dns_record_names_under_domain(account, zone["HostedZoneId"], domain)
         ):
             text = f"the stack's zone {domain[:-1]} would hide {hidden[0][:-1]} of the zone {apex[:-1]} from the VPC"
         else:
             continue
-        if not _is_zone_of_failed_stack(account, name, zone["HostedZoneId"]):
+        if not _is_hosted_zone_of_failed_stack(account, name, zone["HostedZoneId"]):
             yield Problem("refused", text, f"set another Domain, like Domain=etcd.{domain[:-1]}")
 
 
-def _is_zone_of_failed_stack(account: Account, name: str, zone_id: str) -> bool:
+def _is_hosted_zone_of_failed_stack(account: Account, name: str, zone_id: str) -> bool:
     """Return whether a hosted zone is left over from a failed creation of the stack ``name``.
 
     Such a zone causes no conflict, because it is deleted before the stack is created again.
@@ -232,7 +232,7 @@ def _list_private_zones(account: Account, vpc: str) -> Iterator[Mapping[str, Any
         page_arguments = {"NextToken": page["NextToken"]}
 
 
-def _list_names_under_domain(account: Account, zone: str, domain: str) -> list[str]:
+def _list_dns_record_names_under_domain(account: Account, zone: str, domain: str) -> list[str]:
     """Return the record names of a hosted zone that equal ``domain`` or lie below it.
 
     Route 53 lists these names consecutively. Only the first page is read.

@@ -62,7 +62,7 @@ def format_cost_estimate(
         if costs.get_hourly_price(values["InstanceType"]) is None:
             return f"the price of {values['InstanceType']} is not known here"
         rows = [
-            *costs.estimate_member_costs(values),
+            *costs.estimate_member_and_snapshot_costs(values),
             *costs.estimate_monitoring_costs(values, main_template["Resources"], watch_template["Resources"]),
         ]
         totals.append(f"${sum(dollars for _, dollars in rows):.0f}")
@@ -72,11 +72,15 @@ def format_cost_estimate(
 def find_replaced_member_numbers(
     before: Mapping[str, str], after: Mapping[str, str], numbers: Collection[int]
 ) -> list[int]:
-    """Return those member ``numbers`` whose instances are replaced when the stack's parameters change to ``after``."""
+    """Return the numbers of the members that get a new instance when the stack's parameters change.
+
+    ``before`` and ``after`` hold the old and the new parameters. Only the members in ``numbers`` are considered.
+    """
     replaced = {
         number
         for number in numbers
-        if _get_replacement_triggers(before, number) != _get_replacement_triggers(after, number)
+        if _get_parameter_values_that_replace_member(before, number)
+        != _get_parameter_values_that_replace_member(after, number)
     }
     old, new = (
         AutomaticReplacement.parse(parameters.get(AUTOMATIC_REPLACEMENT_PARAMETER, ""))
@@ -112,7 +116,7 @@ def _describe_member_changes(
     ]
 
 
-def _get_replacement_triggers(parameters: Mapping[str, str], number: int) -> tuple[str, ...]:
+def _get_parameter_values_that_replace_member(parameters: Mapping[str, str], number: int) -> tuple[str, ...]:
     """Return the parameter values whose change makes CloudFormation replace a member's instance.
 
     These are the member's entry in ``Members``, its parameter ``Replace<number>``, and its subnet.

@@ -89,7 +89,7 @@ def compute_instances_to_launch(before: Parameters, after: Parameters) -> Demand
     return Demand(after["InstanceType"].strip(), size, previous_size, replaced)
 
 
-def read_usage(account: Account, stack_name: str, demand: Demand) -> Usage | None:
+def read_vcpu_quota_usage(account: Account, stack_name: str, demand: Demand) -> Usage | None:
     """Return the account's vCPU quota in the region, and the vCPUs that this cluster and other instances use.
 
     Return None if AWS does not report these numbers, or if the new instances are of a type that counts towards
@@ -126,8 +126,8 @@ def read_usage(account: Account, stack_name: str, demand: Demand) -> Usage | Non
     return Usage(account.region, int(quota), by_cluster, by_others, vcpus[demand.instance_type])
 
 
-def fits_into_quota(demand: Demand, usage: Usage) -> bool:
-    """Return whether EC2 can launch all instances of the change."""
+def fits_into_vcpu_quota(demand: Demand, usage: Usage) -> bool:
+    """Return whether the vCPU quota has room for all instances that the change launches."""
     return demand.launched_instance_count * usage.per_instance <= usage.free_vcpus
 
 
@@ -138,8 +138,8 @@ def compute_recommended_vcpu_quota(demand: Demand, usage: Usage) -> int:
     return usage.by_others + cluster + all_new
 
 
-def find_one_vcpu_type(account: Account, parameters: Parameters) -> str | None:
-    """Return an instance type with one vCPU that fits the stack's image and is offered in all its subnets.
+def find_single_vcpu_instance_type(account: Account, parameters: Parameters) -> str | None:
+    """Return a single-vCPU instance type that can run the stack's AMI and is offered in all of the stack's subnets.
 
     Return None if there is no such type, or if the AWS calls fail.
     """

@@ -103,7 +103,10 @@ def get_allowed_values() -> dict[str, list[str]]:
 
 
 def _evaluate_settings_properties(assignments: Sequence[str]) -> dict[str, str]:
-    """Return the properties of ``Custom::EtcdSettings`` for a stack named ``etcd`` with these parameters."""
+    """Compute the cluster settings that the template produces for these ``NAME=VALUE`` stack parameters.
+
+    The result holds the properties of the resource ``Custom::EtcdSettings``, for a stack named ``etcd``.
+    """
     values = {
         **get_parameter_defaults(),
         **parameters.parse_assignments(assignments, get_parameter_types()),

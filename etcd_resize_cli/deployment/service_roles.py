@@ -143,13 +143,14 @@ def _describe_role(account: Account) -> Mapping[str, Any] | None:
     return description
 
 
-def apply_service_role(
+def choose_service_role_and_prepare_stack(
     changer: StackChanger, requested: Mapping[str, str] | None = None
 ) -> tuple[StackChanger, dict[str, str]]:
-    """Choose the service role for a stack change, and return a ``StackChanger`` that uses it, and the parameters.
+    """Choose the service role for a stack change, and prepare the stack for that role if necessary.
 
-    ``requested`` holds the parameters of a deploy, and is None for any other change. The returned parameters
-    include those that the role requires for a new stack.
+    Return a ``StackChanger`` that uses the role, and the stack parameters. ``requested`` holds the parameters of a
+    deploy, and is None for any other change. The returned parameters include those that the role requires for a new
+    stack.
 
     Before a deploy, an existing stack that lacks the role's permissions boundary gets it in a separate stack
     update. If no role can be used, print a warning. Raise CommandError if the role is older than the release that
@@ -185,7 +186,7 @@ def apply_service_role(
         # CloudFormation refuses every update that keeps an ImageId whose SSM parameter is deleted.
         image = {name: value for name, value in requested.items() if name == "ImageId"}
         replace(changer, role="").update(created_stack, {**choice.parameters, **image})
-        return apply_service_role(changer, requested)
+        return choose_service_role_and_prepare_stack(changer, requested)
     if choice.remark:
         changer.echo(format_no_role_warning(account.get_seconds_until_credentials_expire(), choice.remark))
     return replace(changer, role=choice.role), {
@@ -253,7 +254,7 @@ def _build_outdated_role_error() -> CommandError:
     )
 
 
-def get_missing_boundary_parameter(account: Account, name: str) -> dict[str, str]:
+def get_missing_permissions_boundary_parameter(account: Account, name: str) -> dict[str, str]:
     """Return the parameter ``PermissionsBoundary`` if the stack must set it before it can use the service role.
 
     Otherwise, return an empty dictionary.
@@ -264,8 +265,10 @@ def get_missing_boundary_parameter(account: Account, name: str) -> dict[str, str
     return {}
 
 
-def get_deletion_role_option(account: Account, stack: Stack, console: Console) -> dict[str, str]:
-    """Return the ``RoleARN`` argument with which DeleteStack uses the account's service role.
+def choose_role_argument_for_stack_deletion(
+    account: Account, stack: Stack, console: Console
+) -> dict[str, str]:
+    """Return the ``RoleARN`` argument that makes DeleteStack use the account's service role.
 
     The service role can delete any cluster, even one that was created without it. Return an empty dictionary if the
     stack has its own role. If there is no role at all, also print a warning.

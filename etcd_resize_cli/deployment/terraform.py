@@ -20,7 +20,7 @@ from etcd_resize_cli.deployment.change_sets import STACK_CAPABILITIES
 from etcd_resize_cli.errors import CommandError
 
 
-def generate_terraform_configuration(
+def upload_release_and_generate_terraform_config(
     account: Account, name: str, vpc: str, echo: Callable[[str], None]
 ) -> str:
     """Upload the release, and return the stack's Terraform configuration.
@@ -59,7 +59,7 @@ def generate_terraform_configuration(
         )
     if choice.remark:
         echo(service_roles.format_no_role_warning(None, choice.remark))
-    url = uploads.upload_release(account, release_files.get_release_folder(), echo)
+    url = uploads.upload_release(account, release_files.get_or_build_release_folder(), echo)
     request = {"RoleARN": choice.role, **options, "TemplateURL": url, "Capabilities": STACK_CAPABILITIES}
     return hcl.render_configuration(
         name, account.region, request, {**parameters, **choice.parameters}, stack.id if stack else ""

@@ -49,11 +49,13 @@ def check_v2_api_unused(
     echo("If the cluster has old keys of the v2 API, the step to etcd 3.6 rolls back, and says what to do.")
 
 
-def pin_version_checksum(account: Account, stack: Stack, version: str, echo: Callable[[str], None]) -> str:
-    """Return the value of the parameter ``EtcdVersion`` for an etcd version, with ``#sha256=…`` where needed.
+def append_checksum_to_version_if_needed(
+    account: Account, stack: Stack, version: str, echo: Callable[[str], None]
+) -> str:
+    """Return an etcd version with its checksum appended as ``#sha256=…``, if the stack needs the checksum.
 
-    If the checksum is needed, but neither given nor built in, download it from etcd's release on GitHub. Raise
-    CommandError or Refused if no checksum can be found.
+    The result is the value for the parameter ``EtcdVersion``. If the checksum is needed, but neither given nor
+    built in, download it from etcd's release on GitHub. Raise CommandError or Refused if no checksum can be found.
     """
     name = version.lstrip("vV")
     install_method = RENDERERS[stack.parameters.get("Dialect") or "cloud-init"].install_method

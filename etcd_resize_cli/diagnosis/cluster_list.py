@@ -104,7 +104,7 @@ class Table:
         return ["  ".join(map(str.ljust, line, [*self._widths, 0])).rstrip() for line in lines]
 
 
-def print_clusters(account: Account, arguments: Namespace) -> bool:
+def print_clusters_and_check_all_healthy(account: Account, arguments: Namespace) -> bool:
     """Print the clusters, and return whether all of them are healthy and all regions have responded."""
     regions = [account.region]
     if arguments.all_regions:
@@ -113,7 +113,7 @@ def print_clusters(account: Account, arguments: Namespace) -> bool:
     region_errors: list[str] = []
     names: list[str] = []
     table = Table(regions)
-    for batch in _iter_row_batches(account, regions, arguments, region_errors, names):
+    for batch in _query_clusters_and_yield_row_batches(account, regions, arguments, region_errors, names):
         rows += batch
         if batch and not arguments.json:
             print(*table.render_rows(batch, names), sep="\n", flush=True)
@@ -126,7 +126,7 @@ def print_clusters(account: Account, arguments: Namespace) -> bool:
     return not region_errors and all(row.health == "healthy" for row in rows)
 
 
-def _iter_row_batches(
+def _query_clusters_and_yield_row_batches(
     account: Account, regions: Sequence[str], arguments: Namespace, region_errors: list[str], names: list[str]
 ) -> Iterator[list[ClusterRow]]:
     """Query the clusters of the regions concurrently, and yield their table rows in sorted batches as they arrive.

@@ -41,12 +41,12 @@ class CommandHistory:
         command = _IGNORED_OPTIONS_PATTERN.sub("", " ".join(("etcd-resize", *command_line)))
         self._save(self._advised_kinds, {**self._runs, command: (time.time(), error, self._advised_kinds)})
 
-    def describe_failed_attempt(self, problems: Sequence[Problem]) -> str:
-        """Return a message if the user has recently run the command that these problems suggest, without success.
+    def record_problems_and_describe_failed_fix(self, problems: Sequence[Problem]) -> str:
+        """Return a message if the user has already tried the suggested fix for these problems, and it did not help.
 
-        Return an empty string if the command was not run, or if it succeeded for different problems. As a side
-        effect, save the kinds of the current problems in the history file. If no problem suggests a command, clear
-        the history.
+        Return an empty string if the suggested command was not run recently, or if it succeeded for different
+        problems. Also save the kinds of the current problems in the history file. If no problem suggests a command,
+        clear the history.
         """
         command = next((problem.command for problem in problems if problem.command), "")
         problem_kinds = sorted(problem.kind for problem in problems if problem.command == command)

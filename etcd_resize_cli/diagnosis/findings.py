@@ -124,9 +124,10 @@ class Situation:
 
 
 def list_affected_members(report: HealthReport, kind: ProblemKind) -> list[str]:
-    """Return the ID or name of the affected member for each problem of this kind in the health report.
+    """Return the members that have a problem or a warning of this kind in the health report.
 
-    Warnings count too. The entry is an empty string for a problem that concerns no particular member.
+    The list has one entry for each problem, which is the member's ID or name. The entry is an empty string for a
+    problem that concerns no particular member.
     """
     return [
         problem.member
@@ -152,7 +153,7 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
         _diagnose_deleted_resources,
         _diagnose_corruption,
         _diagnose_database_space,
-        _diagnose_blocked_functions,
+        _diagnose_missing_tags_and_disabled_schedules,
         _diagnose_foreign_members,
         _diagnose_restartable_members,
         _diagnose_stack_status,
@@ -161,7 +162,7 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
         *severe,
         _diagnose_outdated_role,
         _diagnose_version_mismatch,
-        _diagnose_membership,
+        _diagnose_members_to_replace_or_remove,
         _diagnose_slow_members,
         _diagnose_remaining_problems,
         _diagnose_orphaned_instances,
@@ -174,7 +175,7 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
             else (
                 _diagnose_deleted_resources,
                 _diagnose_stack_status,
-                _diagnose_blocked_functions,
+                _diagnose_missing_tags_and_disabled_schedules,
                 _diagnose_outdated_role,
             )
         )
@@ -212,9 +213,9 @@ def choose_next_command(problems: Iterable[Problem], options: str = "") -> str:
 
 
 def find_slow_leader_id(report: HealthReport) -> str:
-    """Return the leader's member ID if a majority has elected it, but the cluster still serves no reads.
+    """Return the member ID of the leader if it is too slow to serve clients, or else an empty string.
 
-    Such a leader is considered too slow. In any other case, return an empty string.
+    A leader counts as too slow if a majority has elected it, but the cluster still serves no reads.
     """
     return str(report.get("elected", "")) if report.get("state") == "unavailable" else ""
 
@@ -359,7 +360,7 @@ def find_instance_type_with_enough_memory(instance_type: str, quota: int) -> str
     )
 
 
-def _diagnose_blocked_functions(situation: Situation) -> Iterator[Problem]:
+def _diagnose_missing_tags_and_disabled_schedules(situation: Situation) -> Iterator[Problem]:
     """Yield the problems that keep the Lambda functions from working: missing tags and disabled schedules."""
     if untagged := [instance.label for instance in situation.instances if not instance.has_provider_tag]:
         text = f"the tag etcd-resize:provider is missing on the instances of {', '.join(untagged)}"
@@ -438,7 +439,7 @@ def _diagnose_restartable_members(situation: Situation) -> Iterator[Problem]:
 
 
 def _describe_down_members(situation: Situation, *, lost: bool) -> dict[str, str]:
-    """Return a sentence that explains the failure of each member that is down, by member name.
+    """Return a mapping from the names of members that are down to a sentence that explains each failure.
 
     With ``lost=True``, include only the members that a restart cannot bring back, or has not brought back. With
     ``lost=False``, include only the other members that are down. A member whose instance was just stopped counts as
@@ -446,7 +447,7 @@ def _describe_down_members(situation: Situation, *, lost: bool) -> dict[str, str
     """
     reasons, slow = {}, find_slow_members(situation.report)
     min_seconds, max_seconds = RECENT_RESTART_RANGE_SECONDS
-    for member in _list_retained_members(situation):
+    for member in _list_own_members_that_should_stay(situation):
         instance = next(
             (
                 candidate
@@ -471,7 +472,7 @@ def _describe_down_members(situation: Situation, *, lost: bool) -> dict[str, str
     return reasons
 
 
-def _diagnose_membership(situation: Situation) -> Iterator[Problem]:
+def _diagnose_members_to_replace_or_remove(situation: Situation) -> Iterator[Problem]:
     """Yield problems for members that must be replaced, and for members that should have left the cluster."""
     if situation.is_changing:
         return
@@ -482,7 +483,7 @@ def _diagnose_membership(situation: Situation) -> Iterator[Problem]:
     }
     learners = [
         member["name"]
-        for member in _list_retained_members(situation)
+        for member in _list_own_members_that_should_stay(situation)
         if member["learner"] and member["healthy"]
     ]
     reasons |= {name: f"{name} is still a learner, so it has no vote" for name in learners}
@@ -491,13 +492,14 @@ def _diagnose_membership(situation: Situation) -> Iterator[Problem]:
         yield Problem("stray", ". ".join(reasons.values()), command=command)
     if unexpected_members := situation.report.get("ghosts"):
         text = f"{', '.join(unexpected_members)} should have left the cluster. The next change of the stack removes it"
-        yield Problem("ghost", text, command=_suggest_reconciling_command(situation))
+        yield Problem("ghost", text, command=_suggest_replace_command_to_reconcile_members(situation))
 
 
 def _diagnose_version_mismatch(situation: Situation) -> Iterator[Problem]:
-    """Yield a problem if the members run a newer minor version than ``EtcdVersion``, so that new ones cannot join.
+    """Yield a problem if new members could not join, because the running ones have a newer minor version of etcd.
 
-    This happens when an upgrade fails after the old members have left, because the rollback must keep the new ones.
+    New members get the version in the parameter ``EtcdVersion``. The mismatch arises when an upgrade fails after
+    the old members have left, because the rollback must keep the new ones.
     """
     configured = releases.parse_version(situation.parameters.get("EtcdVersion", ""))
     versions = {member["version"] for member in situation.members if situation.is_own_member(member)} - {""}
@@ -509,7 +511,7 @@ def _diagnose_version_mismatch(situation: Situation) -> Iterator[Problem]:
         yield Problem("outdated", text, command=f"etcd-resize upgrade {lowest}")
 
 
-def _list_retained_members(situation: Situation) -> list[Mapping[str, Any]]:
+def _list_own_members_that_should_stay(situation: Situation) -> list[Mapping[str, Any]]:
     """Return the members that belong to this stack, except those that should already have left the cluster."""
     unexpected_ids = list_affected_members(situation.report, "ghost")
     return [
@@ -519,7 +521,7 @@ def _list_retained_members(situation: Situation) -> list[Mapping[str, Any]]:
     ]
 
 
-def _suggest_reconciling_command(situation: Situation) -> str:
+def _suggest_replace_command_to_reconcile_members(situation: Situation) -> str:
     """Return an ``etcd-resize replace`` command that makes the stack reconcile etcd's membership.
 
     To spare the clients, the command replaces a single member, preferably not the leader. If the stack has no
@@ -527,7 +529,9 @@ def _suggest_reconciling_command(situation: Situation) -> str:
     """
     names = [
         member["name"]
-        for member in sorted(_list_retained_members(situation), key=lambda member: member["leader"])
+        for member in sorted(
+            _list_own_members_that_should_stay(situation), key=lambda member: member["leader"]
+        )
     ]
     if names:
         return f"etcd-resize replace {names[0]}"
@@ -587,7 +591,7 @@ def _diagnose_remaining_problems(situation: Situation) -> Iterator[Problem]:
     """Yield the problems and warnings of the health report that no other check covers."""
     for problem in parse_report_problems(situation.report, "problems", "warnings"):
         if problem.kind == "size":
-            yield replace(problem, command=_suggest_reconciling_command(situation))
+            yield replace(problem, command=_suggest_replace_command_to_reconcile_members(situation))
         elif problem.kind == "memory":
             yield replace(
                 problem,

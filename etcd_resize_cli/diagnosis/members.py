@@ -165,7 +165,7 @@ def delete_orphaned_member_stacks(account: Account, stack: Stack, *, include_own
     client, ec2 = account.client("cloudformation"), account.client("ec2")
     unprotected_stacks = [
         nested
-        for nested in _find_orphaned_member_stacks(client, stack, include_owned=include_owned)
+        for nested in _find_member_stacks_that_failed_to_delete(client, stack, include_owned=include_owned)
         if not any(
             _is_protection_enabled(ec2, instance, "DisableApiTermination")
             for instance in list_owned_instance_ids(account, stack, parse_stack_name(nested))
@@ -180,7 +180,7 @@ def delete_orphaned_member_stacks(account: Account, stack: Stack, *, include_own
     return bool(unprotected_stacks)
 
 
-def _find_orphaned_member_stacks(client: Any, stack: Stack, *, include_owned: bool) -> list[str]:
+def _find_member_stacks_that_failed_to_delete(client: Any, stack: Stack, *, include_owned: bool) -> list[str]:
     """Return the IDs of the stack's nested stacks whose deletion has failed.
 
     A nested stack that is still a resource of the parent is included only with ``include_owned``.
@@ -233,7 +233,7 @@ def get_instance_id(account: Account, stack: Stack, member: str) -> str:
     return candidates[0].id
 
 
-def restart_instance(account: Account, instance: str, user_data: bytes | None = None) -> None:
+def stop_and_start_instance(account: Account, instance: str, user_data: bytes | None = None) -> None:
     """Stop and start an instance, which keeps its data but may move it to another host.
 
     ``user_data`` replaces the instance's UserData. Even if a step fails, the instance is started again with its

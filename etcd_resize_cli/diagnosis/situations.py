@@ -47,7 +47,7 @@ def observe_stack(
     return replace(situation, prerequisite_command=next(filter(None, commands), "")), last_failures
 
 
-def build_json_status(account: Account, stack: Stack) -> findings.HealthReport:
+def fetch_json_status_report(account: Account, stack: Stack) -> findings.HealthReport:
     """Fetch the cluster's health report, and return the document that ``etcd-resize status --json`` prints.
 
     Deleted stack resources are added under ``missing`` and ``problems``. An outdated service role is added under
@@ -76,7 +76,7 @@ def observe_cluster(account: Account, stack: Stack, *, brief: bool = False) -> S
     poll_results: list[bool] = []
     report_error = None
 
-    def poll_health_is_steady() -> bool:
+    def fetch_health_and_check_no_slow_members() -> bool:
         """Fetch the health report, and return whether the last two reports show no slow member."""
         nonlocal health
         health = fetch_health_report(account, stack)
@@ -90,7 +90,7 @@ def observe_cluster(account: Account, stack: Stack, *, brief: bool = False) -> S
         role_future = pool.submit(service_roles.find_outdated_role_problem, account, stack)
         inventory_future = None if brief else pool.submit(resource_inventory.take_inventory, account, stack)
         try:
-            poll_until(poll_health_is_steady, WARM_UP_SECONDS)
+            poll_until(fetch_health_and_check_no_slow_members, WARM_UP_SECONDS)
         except CommandError as error:
             health, report_error = {}, errors.Problem(error.kind, str(error), command=error.command)
     instances, managed = instances_future.result(), health.get("managed", ())

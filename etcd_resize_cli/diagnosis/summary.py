@@ -44,7 +44,7 @@ def is_login_rejected(report: HealthReport) -> bool:
     return report.get("state") == "degraded" and not report["members"]
 
 
-def format_headline(stack: str, report: HealthReport) -> str:
+def format_health_headline(stack: str, report: HealthReport) -> str:
     """Return one sentence that states whether the cluster works and how many members are healthy."""
     if "state" not in report:
         return f"{stack} has no health report."
@@ -63,7 +63,7 @@ def format_headline(stack: str, report: HealthReport) -> str:
     return f"{stack} does not work: clients cannot write. {count}."
 
 
-def format_stack_status(status: str) -> str:
+def describe_running_or_failed_stack_operation(status: str) -> str:
     """Return a sentence about a stack operation that is in progress or has failed, or an empty string otherwise."""
     if status.endswith("_IN_PROGRESS"):
         return f"CloudFormation is changing the stack: {status}."
@@ -208,7 +208,7 @@ def list_foreign_voters(report: HealthReport) -> list[str]:
     ]
 
 
-def describe_bucket_after_deletion(report: HealthReport) -> str:
+def describe_whether_deletion_takes_snapshot(report: HealthReport) -> str:
     """Return text for the deletion prompt that says whether a last snapshot will be written to the S3 bucket.
 
     The text completes a sentence that begins with "The bucket NAME".
@@ -221,7 +221,7 @@ def describe_bucket_after_deletion(report: HealthReport) -> str:
     return "stays, and gets a last snapshot. No client is stopped for it, so it lacks what clients write after that."
 
 
-def find_last_snapshot_obstacle(report: HealthReport, stopped: Sequence[str]) -> str:
+def find_reason_final_snapshot_would_fail(report: HealthReport, stopped: Sequence[str]) -> str:
     """Return why no last snapshot can be taken before the stack is deleted, or an empty string if one can.
 
     The message includes a remedy. The provider function would refuse the deletion for the same reason. ``stopped``

@@ -31,7 +31,11 @@ TERMINATION_TIMEOUT_SECONDS = 600.0
 
 
 def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -> Iterator[Repair]:
-    """Yield the repairs that apply to this situation, without performing them."""
+    """Yield the repairs that a running cluster needs, without performing them.
+
+    The repairs restore instance tags, enable schedules, replace a slow leader, delete orphaned instances, and
+    resend the revocation list. If the cluster has a quorum, they also include those that need etcd's API.
+    """
     if untagged := [instance for instance in situation.instances if not instance.has_provider_tag]:
         names = ", ".join(instance.label for instance in untagged)
         tags = format_tags({PROVIDER_TAG: stack.get_output("Provider")})
@@ -52,7 +56,7 @@ def plan_cluster_repairs(account: Account, stack: Stack, situation: Situation) -
         ids = [instance.id for instance in orphaned]
         yield Repair(
             f"delete the instances that a rollback has left without a member: {names}",
-            partial(_delete_orphaned_instances, account, stack, ids),
+            partial(_delete_orphaned_instances_and_their_stacks, account, stack, ids),
         )
     if findings.list_affected_members(situation.report, "revocation"):
         yield Repair(
@@ -75,7 +79,7 @@ def _plan_etcd_repairs(account: Account, stack: Stack, situation: Situation) -> 
     for member_id, reason in removal_reasons.items():
         yield Repair(
             f"remove the member {member_id}, because {reason}",
-            partial(_remove_member, account, stack, member_id),
+            partial(_remove_member_and_disarm_corrupt_alarm, account, stack, member_id),
         )
     if findings.list_affected_members(
         situation.report, "no-space"
@@ -110,12 +114,13 @@ def plan_certificate_renewal_retry(account: Account, stack: Stack) -> Iterator[R
     yield Repair("retry the failed renewal of the certificates", renew_and_reset_alarm)
 
 
-def recreate_image_parameter(
+def confirm_and_recreate_image_parameter(
     account: Account, stack: Stack, inventory: Inventory, *, needs_confirmation: bool
 ) -> bool:
-    """Recreate the SSM parameter that the stack's ``ImageId`` names, if it was deleted. Return True on success.
+    """Recreate the deleted SSM parameter that holds the stack's AMI ID, and return whether it was recreated.
 
-    The user is asked first if ``needs_confirmation`` is set. An error from SSM is printed, and not raised.
+    The stack's ``ImageId`` names that parameter. Do nothing if it still exists, or cannot be recreated. The user is
+    asked first if ``needs_confirmation`` is set. An error from SSM is printed, and not raised.
     """
     parameter = inventory.deleted_image_parameter
     if not (parameter and parameter.can_be_recreated):
@@ -131,11 +136,12 @@ def recreate_image_parameter(
     return True
 
 
-def trigger_automatic_replacement(account: Account, stack: Stack, console: Console) -> None:
-    """Invoke the health Lambda function now so that it can replace dead members, and wait for that stack update.
+def trigger_dead_member_replacement_and_wait(account: Account, stack: Stack, console: Console) -> None:
+    """Start the automatic replacement of dead members now, and wait until the resulting stack update has finished.
 
-    Do nothing if ``HealAfterMinutes`` is 0. Without this call, the scheduled health check would start the update
-    within a minute. That update would collide with the replacement that ``repair`` advises.
+    The replacement is started by invoking the health Lambda function. Do nothing if ``HealAfterMinutes`` is 0.
+    Without this call, the scheduled health check would start the update within a minute. That update would collide
+    with the replacement that ``repair`` advises.
     """
     if stack.parameters.get("HealAfterMinutes", "0") == "0":
         return
@@ -146,7 +152,7 @@ def trigger_automatic_replacement(account: Account, stack: Stack, console: Conso
         watcher.wait_for_completion()
 
 
-def _delete_orphaned_instances(account: Account, stack: Stack, instances: list[str]) -> None:
+def _delete_orphaned_instances_and_their_stacks(account: Account, stack: Stack, instances: list[str]) -> None:
     """Terminate orphaned instances, and then delete their stacks.
 
     The instances must go first, because a stack cannot delete a network interface that is in use.
@@ -179,7 +185,7 @@ def _move_leadership_away(account: Account, stack: Stack, slow_leader_id: str) -
     poll_until(lambda: gateway.view().has_quorum, ELECTION_TIMEOUT_SECONDS)
 
 
-def _remove_member(account: Account, stack: Stack, member_id: str) -> None:
+def _remove_member_and_disarm_corrupt_alarm(account: Account, stack: Stack, member_id: str) -> None:
     """Remove a member, and disarm the CORRUPT alarm if it is raised.
 
     The proxy function refuses the removal if the remaining members would have no quorum.

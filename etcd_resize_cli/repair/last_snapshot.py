@@ -26,14 +26,15 @@ RESOURCES_NEEDED_FOR_DELETION = {
 """The logical IDs of the resources without which a deletion fails."""
 
 
-def fetch_health_and_snapshot_obstacle(account: Account, stack: Stack) -> tuple[HealthReport, str]:
-    """Return the cluster's health report, and the reason why no snapshot can be taken during the stack's deletion.
+def fetch_health_and_final_snapshot_blocker(account: Account, stack: Stack) -> tuple[HealthReport, str]:
+    """Fetch the cluster's health report, and check whether a last snapshot can be taken when the stack is deleted.
 
-    The report is empty if it is unavailable. The reason is empty if no obstacle is known.
+    Return the report, and the reason why the snapshot cannot be taken. The report is empty if it is unavailable.
+    The reason is empty if no obstacle is known.
     """
     inventory = resource_inventory.take_inventory(account, stack)
     if (
-        obstacle := find_missing_resource_obstacle(inventory, stack.status)
+        obstacle := describe_missing_resources_blocking_deletion(inventory, stack.status)
     ) or stack.status == "DELETE_FAILED":
         return {}, obstacle
     try:
@@ -50,11 +51,11 @@ def fetch_health_and_snapshot_obstacle(account: Account, stack: Stack) -> tuple[
         members.list_instances(account, stack) if stack.was_created and summary.needs_recovery(health) else ()
     )
     stopped = [instance.member for instance in instances if instance.state in {"stopping", "stopped"}]
-    return health, summary.find_last_snapshot_obstacle(health, stopped)
+    return health, summary.find_reason_final_snapshot_would_fail(health, stopped)
 
 
-def find_missing_resource_obstacle(inventory: Inventory, status: str) -> str:
-    """Return a message if a Lambda function or role that the stack's deletion needs is already deleted.
+def describe_missing_resources_blocking_deletion(inventory: Inventory, status: str) -> str:
+    """Return a message if the stack cannot be deleted because a required Lambda function or IAM role is missing.
 
     Otherwise, return an empty string.
     """

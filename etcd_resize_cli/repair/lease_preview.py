@@ -14,7 +14,9 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.repair import confirmation
 
 
-def print_lease_preview(account: Account, uri: str, leases: str, echo: Callable[[str], None]) -> None:
+def download_snapshot_and_print_lease_preview(
+    account: Account, uri: str, leases: str, echo: Callable[[str], None]
+) -> None:
     """Download a snapshot, and print which of its leases will be revoked or kept.
 
     If the snapshot cannot be read here, only print a note, and leave the decision to the stack's provider function.

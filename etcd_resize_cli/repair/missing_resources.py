@@ -16,7 +16,7 @@ from typing import Any
 from rich.console import Console
 
 from etcd_resize.aws import build_update_parameters
-from etcd_resize.aws.queries import list_stack_events
+from etcd_resize.aws.queries import iter_stack_events
 from etcd_resize.model.records import parse_stack_name
 from etcd_resize_cli.cloud import uploads
 from etcd_resize_cli.cloud.account import Account
@@ -101,21 +101,24 @@ def remove_resources_from_template(
 
 
 def _get_reference_name(node: object) -> str:
-    """Return the target of a ``Ref`` or ``Fn::GetAtt`` in ``Fn::Sub`` notation, or an empty string for other nodes."""
+    """Return the name that a ``Ref`` or ``Fn::GetAtt`` node refers to, such as ``Provider`` or ``Provider.Arn``.
+
+    Return an empty string for any other node.
+    """
     target = (node.get("Ref") or node.get("Fn::GetAtt") or "") if isinstance(node, dict) else ""
     return target if isinstance(target, str) else ".".join(target)
 
 
 def find_resources_to_skip_in_rollback(account: Account, inventory: Inventory, stack: Stack) -> list[str]:
-    """Return the ``ResourcesToSkip`` for ContinueUpdateRollback.
+    """Return the resources that CloudFormation must skip to continue a failed rollback.
 
-    These are the failed resources that were deleted, and the failed Lambda functions whose previous code was
-    deleted. Missing code can be detected only from Lambda's error message, because the stack may still show the
-    template of the failed update.
+    The result is the argument ``ResourcesToSkip`` of ContinueUpdateRollback. It names the failed resources that
+    were deleted, and the failed Lambda functions whose previous code was deleted. Missing code can be detected only
+    from Lambda's error message, because the stack may still show the template of the failed update.
     """
 
     def is_code_missing(resource: StackResource) -> bool:
-        events = list_stack_events(account.client("cloudformation"), resource.stack_id)
+        events = iter_stack_events(account.client("cloudformation"), resource.stack_id)
         last = next(event for event in events if event["LogicalResourceId"] == resource.logical_id)
         return resource.type == resource_inventory.FUNCTION_TYPE and bool(
             MISSING_CODE_PATTERN.search(last.get("ResourceStatusReason", ""))
@@ -150,7 +153,7 @@ def recreate_resources(
         for stack_id in stack_ids
     }
     for stack_id, updater in updaters.items():
-        updater.remove_resources(
+        updater.update_stack_without_missing_resources(
             [resource for resource in missing if resource.stack_id == stack_id and resource.physical_id]
         )
     for stack_id, updater in updaters.items():
@@ -167,7 +170,7 @@ class _TemplateUpdater:
     def _echo(self, text: str) -> None:
         self._console.print(f"{self._stack.name}: {text}")
 
-    def remove_resources(self, missing: Collection[StackResource]) -> None:
+    def update_stack_without_missing_resources(self, missing: Collection[StackResource]) -> None:
         """Update the stack to a template without the ``missing`` resources.
 
         The full template is uploaded first. Its URL is saved in the metadata of the reduced template, for
@@ -182,7 +185,7 @@ class _TemplateUpdater:
             }
             self._echo("removing the deleted resources from the template.")
             reduced = remove_resources_from_template(
-                template, types_by_id, dict(self._iter_reference_values(missing))
+                template, types_by_id, dict(self._iter_literal_values_for_references(missing))
             )
             reduced["Metadata"] = {
                 **metadata,
@@ -222,7 +225,9 @@ class _TemplateUpdater:
     def _upload_template(self, template: str) -> str:
         return uploads.upload_template(self._account, template, self._echo)
 
-    def _iter_reference_values(self, missing: Collection[StackResource]) -> Iterator[tuple[str, str]]:
+    def _iter_literal_values_for_references(
+        self, missing: Collection[StackResource]
+    ) -> Iterator[tuple[str, str]]:
         """Yield pairs of a template reference, such as ``Provider.Arn``, and the literal value that replaces it.
 
         The pairs cover the ``missing`` resources, and the stack parameters that CloudFormation resolves from SSM.

@@ -52,7 +52,7 @@ def parse_object_histories(pages: Iterable[Mapping[str, Any]]) -> dict[str, Obje
 def find_untrusted_ca_versions(
     ca_history: ObjectHistory, signed: Iterable[tuple[datetime, Collection[str]]], trusted: Collection[str]
 ) -> list[ObjectVersion]:
-    """Return the S3 versions of the CA object that were written after the CA which the members trust.
+    """Return the S3 versions of the stored CA that have overwritten the CA which the members trust.
 
     Such versions exist if a new CA has overwritten the real one. Only the provider function can decrypt the CA
     object, so the versions are identified by time: the function reissues its own certificate right after it writes

@@ -24,13 +24,13 @@ from etcd_resize.model.specs import UNREACHABLE
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, invoke_function
-from etcd_resize_cli.compatibility.upload_permission import check_last_snapshot_upload_allowed
+from etcd_resize_cli.compatibility.upload_permission import require_pre_restore_snapshot_upload_permission
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.findings import MemberInstance
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import confirmation
-from etcd_resize_cli.repair.state_repair import create_members_client
+from etcd_resize_cli.repair.state_repair import create_etcd_proxy_client
 
 QUORUM_TIMEOUT_SECONDS = 180.0
 """How long restarted members may take to elect a leader."""
@@ -90,13 +90,13 @@ class Recovery:
         Try a restart of the members first, and otherwise continue from the newest available data. The result is a
         comma-separated list of names, ``all``, or empty.
         """
-        if not health.get("recovering") and self._try_restart_for_quorum(health):
+        if not health.get("recovering") and self._try_regain_quorum_by_restarting_members(health):
             return ""
         self._warn_of_outdated_role()
-        preview = self._parse_preview(self._invoke_recovery(check=True))
+        preview = self._parse_preview(self._invoke_recovery_until_finished(check=True))
         if preview and preview.has_quorum:  # No data will be lost.
             self._stop_unreachable_instances()
-            return str(self._invoke_recovery(lossless=True)["Replace"])
+            return str(self._invoke_recovery_until_finished(lossless=True)["Replace"])
         if preview and not preview.sources and not health.get("recovering"):
             raise CommandError(NO_DATA_MESSAGE)
         confirmed_terms: dict[str, Any] = {}
@@ -110,7 +110,7 @@ class Recovery:
                 "own_data": "" if lease_summary and lease_summary.revoked else best_source.member,
             }
         self._stop_unreachable_instances()
-        response = self._invoke_recovery(**confirmed_terms)
+        response = self._invoke_recovery_until_finished(**confirmed_terms)
         if "NoData" not in response:
             return str(response["Replace"])
         if not response["NoData"]:
@@ -120,7 +120,9 @@ class Recovery:
             [self._describe_snapshot(response["NoData"]), "All writes since then are lost."]
         )
         return str(
-            self._invoke_recovery(snapshot=self._copy_snapshot_for_restore(response["NoData"]))["Replace"]
+            self._invoke_recovery_until_finished(
+                snapshot=self._copy_snapshot_for_restore(response["NoData"])
+            )["Replace"]
         )
 
     def _parse_preview(self, response: Mapping[str, Any]) -> RecoveryPreview | None:
@@ -135,7 +137,7 @@ class Recovery:
             raise CommandError("the stack's functions cannot revoke leases: run etcd-resize deploy first")
         return None
 
-    def _try_restart_for_quorum(self, health: Mapping[str, Any]) -> bool:
+    def _try_regain_quorum_by_restarting_members(self, health: Mapping[str, Any]) -> bool:
         """Restart the members that do not respond, and return whether the cluster has a quorum again."""
         instances = members.list_instances(self._account, self._stack)
         responding = {
@@ -152,11 +154,11 @@ class Recovery:
         """
         self._warn_of_outdated_role()
         description, uri = self._describe_snapshot(uri), self._copy_snapshot_for_restore(uri)
-        check_response = self._invoke_recovery(snapshot=uri, check=True)
+        check_response = self._invoke_recovery_until_finished(snapshot=uri, check=True)
         preview = self._parse_preview(check_response)
         if preview and preview.has_quorum and not preview.legacy_members:
             # A member must upload the last snapshot.
-            check_last_snapshot_upload_allowed(self._account, self._stack)
+            require_pre_restore_snapshot_upload_permission(self._account, self._stack)
         lines = [
             f"{self._stack.name} goes back to this snapshot, and does not answer for about a minute:",
             description,
@@ -167,11 +169,11 @@ class Recovery:
             return ""
         self._print_and_confirm(lines)
         self._stop_unreachable_instances()
-        return str(self._invoke_recovery(snapshot=uri)["Replace"])
+        return str(self._invoke_recovery_until_finished(snapshot=uri)["Replace"])
 
     # --- the provider function ---
 
-    def _invoke_recovery(self, **fields: Any) -> dict[str, Any]:
+    def _invoke_recovery_until_finished(self, **fields: Any) -> dict[str, Any]:
         """Send a recovery request to the provider Lambda function, and return the final response.
 
         The request is repeated while the function reports that it has not finished. Progress is printed meanwhile.
@@ -206,23 +208,26 @@ class Recovery:
     # --- instances ---
 
     def _restart_instances(self, instances: Iterable[MemberInstance]) -> None:
-        """Restart the instances of unresponsive members, which may have the newest data, and wait for them to boot."""
+        """Restart the instances of unresponsive members, and wait for them to boot.
+
+        These members may have the newest data.
+        """
         names = {instance.id: instance.member for instance in instances}
         if not names:
             return
         self._console.print(f"Restarting {', '.join(names.values())}. The data stays.")
         with self._console.status("restarting"), ThreadPoolExecutor(len(names)) as pool:
-            list(pool.map(lambda instance: members.restart_instance(self._account, instance), names))
+            list(pool.map(lambda instance: members.stop_and_start_instance(self._account, instance), names))
             poll_until(lambda: not self._find_unreachable_instances(), BOOT_TIMEOUT_SECONDS)
 
     def _find_unreachable_instances(self) -> list[str]:
-        """Return the IDs of the instances that the Lambda function in the VPC cannot reach, except stopped ones."""
+        """Return the IDs of the instances that are not stopped, but do not respond to the proxy Lambda function."""
         running = {
             Identity(self._stack.cluster_name, instance.member, instance.address): instance.id
             for instance in members.list_instances(self._account, self._stack)
             if instance.state != "stopped"
         }
-        statuses = create_members_client(self._account, self._stack).get_instance_statuses(running)
+        statuses = create_etcd_proxy_client(self._account, self._stack).get_instance_statuses(running)
         return [running[identity] for identity, status in statuses.items() if status.state == UNREACHABLE]
 
     def _stop_unreachable_instances(self) -> None:

@@ -183,12 +183,15 @@ def take_inventory(account: Account, stack: Stack) -> Inventory:
         parameter_future = pool.submit(image_parameter.find_deleted_image_parameter, account, stack)
         inventory = Inventory()
         with suppress(BotoCoreError, ClientError):
-            inventory = _check_all_resources(account, stack)
+            inventory = _find_deleted_and_damaged_resources(account, stack)
     return replace(inventory, deleted_image_parameter=parameter_future.result())
 
 
-def _check_all_resources(account: Account, stack: Stack) -> Inventory:
-    """Check the resources of a stack and of its nested stacks concurrently, and build the inventory."""
+def _find_deleted_and_damaged_resources(account: Account, stack: Stack) -> Inventory:
+    """Check which resources of a stack and of its nested stacks are deleted or damaged, and return the inventory.
+
+    The checks run concurrently.
+    """
     with ThreadPoolExecutor(MAX_CONCURRENT_CALLS) as pool:
         template_future, zone_future = (
             pool.submit(fetch_processed_template, account, stack.id),
@@ -196,19 +199,21 @@ def _check_all_resources(account: Account, stack: Stack) -> Inventory:
         )
         resources = _list_stack_resources(account, stack.id)
         nested = {
-            resource: pool.submit(_find_live_nested_stack, account, resource)
+            resource: pool.submit(_find_nested_stack_unless_deleted, account, resource)
             for resource in resources
             if resource.type == STACK_RESOURCE_TYPE
         }
         nested_inventories = {  # Start these before it is known whether the nested stack exists.
             resource: pool.submit(
-                _check_all_resources, account, replace(stack, id=resource.physical_id, outputs={})
+                _find_deleted_and_damaged_resources,
+                account,
+                replace(stack, id=resource.physical_id, outputs={}),
             )
             for resource in nested
             if not resource.is_member_stack
         }
         checks = [
-            pool.submit(_check_resource_intact, account, stack, resource)
+            pool.submit(_detect_resource_deletion_or_damage, account, stack, resource)
             for resource in resources
             if resource.type in CHECKED_RESOURCE_TYPES
         ]
@@ -235,7 +240,7 @@ def _check_all_resources(account: Account, stack: Stack) -> Inventory:
     ]
     faults = [
         *(check_future.result() for check_future in checks),
-        _find_dns_damage(account, stack, members, zone_future.result()),
+        _detect_deleted_dns_records_or_zone(account, stack, members, zone_future.result()),
     ]
     removed_resources = template.get("Metadata", {}).get(REPAIR_METADATA_KEY, {}).get("Resources", {})
     return Inventory(
@@ -295,22 +300,23 @@ def _is_object_missing(account: Account, bucket: str, key: str) -> bool:
     return False
 
 
-def _find_live_nested_stack(account: Account, resource: StackResource) -> Stack | None:
+def _find_nested_stack_unless_deleted(account: Account, resource: StackResource) -> Stack | None:
     """Return a nested stack, or None if it was fully or partly deleted and so can never be updated again."""
     nested = find_stack(account, resource.physical_id)
     return None if nested and nested.status in {"DELETE_COMPLETE", "DELETE_FAILED"} else nested
 
 
-def _check_resource_intact(
+def _detect_resource_deletion_or_damage(
     account: Account, stack: Stack, resource: StackResource
 ) -> StackResource | Damage | None:
-    """Return the resource if it was deleted, a ``Damage`` if no stack update can fix it, and otherwise None.
+    """Check whether a stack resource has been deleted or damaged, and return None if it is intact.
 
-    A resource that the user may not read counts as intact.
+    Return the resource itself if it was deleted and a stack update can recreate it. Return a ``Damage`` if no stack
+    update can fix it. A resource that the user may not read counts as intact.
     """
     try:
         if resource.type == KMS_KEY_TYPE:
-            return _find_kms_key_damage(account.client("kms"), resource)
+            return _detect_disabled_or_pending_deletion_kms_key(account.client("kms"), resource)
         if resource.type == S3_ENDPOINT_TYPE:
             return resource if _is_s3_endpoint_missing(account, stack) else None
         if resource.type == METRIC_FILTER_TYPE:
@@ -343,7 +349,7 @@ def _build_permanent_loss_damage(stack: Stack, resource: StackResource) -> Damag
     return Damage(Problem("missing", text, remedy))
 
 
-def _find_kms_key_damage(kms: Any, resource: StackResource) -> Damage | None:
+def _detect_disabled_or_pending_deletion_kms_key(kms: Any, resource: StackResource) -> Damage | None:
     """Return a ``Damage`` with a fix if the KMS key is disabled or scheduled for deletion."""
     key = kms.describe_key(KeyId=resource.physical_id)["KeyMetadata"]
     is_pending_deletion = key["KeyState"] == "PendingDeletion"
@@ -385,9 +391,10 @@ def _is_s3_endpoint_missing(account: Account, stack: Stack) -> bool:
 
 
 def _read_dns_record_keys(account: Account, stack: Stack) -> set[object] | str:
-    """Return the name, type and set identifier of each Route 53 record in the cluster's domain, as a set.
+    """Return a set of keys that identify the Route 53 records which exist in the cluster's domain.
 
-    If the hosted zone was deleted, return its ID instead. If the records cannot be read, return an empty string.
+    Each key holds a record's name, type and set identifier. If the hosted zone was deleted, return its ID instead.
+    If the records cannot be read, return an empty string.
     """
     zone, domain = stack.outputs.get("HostedZoneId"), stack.outputs.get("Domain")
     if not (zone and domain):
@@ -397,7 +404,7 @@ def _read_dns_record_keys(account: Account, stack: Stack) -> set[object] | str:
     try:
         return {
             *map(
-                _get_record_key,
+                _get_dns_record_key,
                 takewhile(lambda record: f".{record['Name']}".endswith(f".{domain}."), records),
             )
         }
@@ -405,12 +412,12 @@ def _read_dns_record_keys(account: Account, stack: Stack) -> set[object] | str:
         return zone if NOT_FOUND_CODE_PATTERN.search(get_error_code(error)) else ""
 
 
-def _get_record_key(record: Mapping[str, Any]) -> object:
+def _get_dns_record_key(record: Mapping[str, Any]) -> object:
     """Return the name, type and set identifier that together identify a DNS record."""
     return record["Name"].rstrip(".").lower(), record["Type"], record.get("SetIdentifier")
 
 
-def _find_dns_damage(
+def _detect_deleted_dns_records_or_zone(
     account: Account, stack: Stack, members: Collection[Stack], present: set[object] | str
 ) -> Damage | None:
     """Return a ``Damage`` if members' DNS records, or the user's own hosted zone, have been deleted.
@@ -434,7 +441,7 @@ def _find_dns_damage(
             member.parameters["Colour"],
             tls=member.parameters.get("Tls") != "off",
         )
-        if _get_record_key(record) not in present
+        if _get_dns_record_key(record) not in present
     ]
     if not missing_records:
         return None

@@ -42,7 +42,7 @@ NON_TRANSFERABLE_PARAMETERS = {
 """The parameters of the lost stack that do not apply to the new stack."""
 
 
-def build_restore_parameters(
+def find_snapshot_and_build_new_stack_parameters(
     account: Account, address: str, assignments: Sequence[str], echo: Callable[[str], None]
 ) -> list[str]:
     """Return the ``NAME=VALUE`` parameters for a new stack that starts from a snapshot.

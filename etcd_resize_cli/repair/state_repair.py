@@ -78,7 +78,7 @@ def diagnose_stored_state(account: Account, stack: Stack) -> StateDiagnosis:
     return StateDiagnosis(tuple(stored_state.plan_repairs()), stored_state.permanent_ca_loss_message)
 
 
-def create_members_client(account: Account, stack: Stack) -> ProxyClient:
+def create_etcd_proxy_client(account: Account, stack: Stack) -> ProxyClient:
     """Return a client that reaches the etcd members through the stack's proxy Lambda function in the VPC."""
     return ProxyClient(lambda event, _: invoke_function(account, stack, "inside", to_dict(event)), time)
 
@@ -127,13 +127,17 @@ class StoredState:
         """Yield repairs that rewrite settings.json, state.json and the member records where missing or invalid."""
         settings, state = f"{self._prefix}/settings.json", f"{self._prefix}/state.json"
         if not self._has_any_version(settings):
-            yield Repair(f"write {settings} again, from the parameters of the stack", self._rebuild_settings)
+            yield Repair(
+                f"write {settings} again, from the parameters of the stack", self._rebuild_and_write_settings
+            )
         for desired in self._desired_members:
             if not self._has_any_version(get_member_record_key(desired.identity)):
                 action = f"write {get_member_record_key(desired.identity)} again, from the instance {desired.instance}"
-                yield Repair(action, partial(self._rebuild_member_record, desired))
+                yield Repair(action, partial(self._rebuild_and_write_member_record, desired))
         if not self._valid_state_version_id:
-            yield Repair(f"write {state} again, from the members and their instances", self._rebuild_state)
+            yield Repair(
+                f"write {state} again, from the members and their instances", self._rebuild_and_write_state
+            )
         elif self._valid_state_version_id != self._get_newest_version_id(state):
             action = f"write an older version of {state} again, because the newest one has no members"
             yield Repair(action, self._restore_valid_state_version)
@@ -224,7 +228,10 @@ class StoredState:
         return parameters.get("Tls") != "off" and not joined
 
     def _find_untrusted_ca_version_ids(self) -> list[str]:
-        """Return the IDs of the S3 versions of the CA object that were written after the CA which the members trust."""
+        """Return the S3 version IDs of the stored CA that the members do not trust.
+
+        These are the versions that have overwritten the real CA.
+        """
         key = self._build_s3_key(CA_OBJECT_NAME)
         if (
             not self._has_own_ca
@@ -245,7 +252,7 @@ class StoredState:
         ]
 
     def _is_function_certificate_trusted(self) -> bool:
-        """Return whether the functions' certificate exists and comes from a CA that the members trust.
+        """Return whether the Lambda functions have a client certificate from a CA that the members trust.
 
         If no member responds, an existing certificate is assumed to be trusted.
         """
@@ -310,7 +317,7 @@ class StoredState:
 
     @cached_property
     def _members_client(self) -> ProxyClient:
-        return create_members_client(self._account, self._stack)
+        return create_etcd_proxy_client(self._account, self._stack)
 
     @cached_property
     def _instance_statuses(self) -> Mapping[Any, InstanceStatus]:
@@ -343,7 +350,7 @@ class StoredState:
         files = [self._build_s3_key(f"client/{name}") for name in bundles.BUNDLE_FILE_NAMES.values()]
         if all(map(self._has_any_version, files)):
             return Credentials(*(self._read_object(file).decode() for file in files))
-        if local_bundle := connection.read_local_bundle(self._account, self._stack):
+        if local_bundle := connection.read_local_certificate_files(self._account, self._stack):
             return Credentials(*local_bundle)
         raise CommandError(
             "the bucket has no certificate that the members accept. Log in to the instance of a member, as"
@@ -410,13 +417,13 @@ class StoredState:
         ).evaluate_settings()
 
     def _resolve_ssm_value(self, value: str) -> str:
-        """Return the content of the SSM parameter that a value names, or the value itself if it is not a path."""
+        """Look up ``value`` in SSM Parameter Store if it starts with a slash, and return it unchanged otherwise."""
         if not value.startswith("/"):
             return value
         return str(self._account.client("ssm").get_parameter(Name=value)["Parameter"]["Value"])
 
-    def _rebuild_settings(self) -> None:
-        """Write settings.json from the stack's template and parameters."""
+    def _rebuild_and_write_settings(self) -> None:
+        """Rebuild settings.json from the stack's template and parameters, and write it to the S3 bucket."""
         properties = self._settings_properties
         described = self._account.client("ec2").describe_images(ImageIds=[properties["ImageId"]])["Images"]
         if not described:
@@ -436,9 +443,10 @@ class StoredState:
         self._write_json(f"{self._prefix}/settings.json", to_dict(settings))
 
     def _download_base_user_data(self, uri: str) -> tuple[tuple[str, str], ...]:
-        """Download the user's own UserData document from S3, and return ``((uri, base64 content),)``.
+        """Download the user's own UserData document from S3, in the form in which settings.json stores it.
 
-        Return an empty tuple if ``uri`` is not an S3 URI.
+        The result is a tuple with one pair, which holds the URI and the base64-encoded content. Return an empty
+        tuple if ``uri`` is not an S3 URI.
         """
         if not uri.startswith("s3://"):
             return ()
@@ -446,8 +454,8 @@ class StoredState:
         document = base_user_data.decode_document(self._s3.get_object(Bucket=bucket, Key=key)["Body"].read())
         return ((uri, base64.b64encode(document).decode()),)
 
-    def _rebuild_member_record(self, desired: DesiredMember) -> None:
-        """Write a member's record from the attributes of its instance."""
+    def _rebuild_and_write_member_record(self, desired: DesiredMember) -> None:
+        """Rebuild a member's record from the attributes of its EC2 instance, and write it to the S3 bucket."""
         stored_settings = self._read_settings()
         settings = parse_stored_settings(dict(stored_settings.properties), stored_settings.documents)
         record = state_rebuild.rebuild_member_record(
@@ -489,8 +497,8 @@ class StoredState:
             protected=bool(read_attribute("disableApiTermination")),
         )
 
-    def _rebuild_state(self) -> None:
-        """Write state.json from the cluster's members, their records and their instances."""
+    def _rebuild_and_write_state(self) -> None:
+        """Rebuild state.json from the cluster's members, their records and their instances, and write it to S3."""
         view = self.connect_to_cluster().view()
         # Skip members that have not joined, because the pending rollback deletes their instances.
         is_rolling_back = self._stack.status == ROLLBACK_FAILED_STATUS

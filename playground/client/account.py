@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from etcd_resize.model.membership import parse_host
-from etcd_resize_cli.cloud.stack_failures import iter_operations
+from etcd_resize_cli.cloud.stack_failures import iter_operation_start_times_and_failures
 from playground.host import tools
 from playground.host.addresses import FIRST_SUBNET_BY_REGION
 from playground.host.waiting import wait_until
@@ -114,14 +114,17 @@ class StackReader:
         return {output["OutputKey"]: output["OutputValue"] for output in description.get("Outputs", [])}
 
     def get_dns_endpoints(self, stack: str) -> tuple[str, ...]:
-        """Return the etcd client URLs from the stack output ClientEndpoints, except those with an IP address."""
+        """Return the etcd client URLs that use a DNS name instead of an IP address.
+
+        The URLs come from the stack output ClientEndpoints.
+        """
         urls = self.get_outputs(stack).get("ClientEndpoints", "").split(",")
         return tuple(url for url in urls if url and not parse_host(url)[-1].isdigit())
 
     def invoke_function(
         self, stack: str, function: str, event: Mapping[str, Any] | None = None
     ) -> dict[str, Any]:
-        """Invoke the stack's Lambda function with this logical ID, and return its response.
+        """Invoke one of the stack's Lambda functions, and return its response. `function` is the logical ID.
 
         Raise PlaygroundError if the stack has no such function, or if the function fails.
         """
@@ -156,7 +159,7 @@ class StackReader:
         """Return the first error message of the stack's last operation, or an empty string if it succeeded."""
         client = self.client("cloudformation")
         with contextlib.suppress(client.exceptions.ClientError):
-            for _, failed_events in iter_operations(client, stack):
+            for _, failed_events in iter_operation_start_times_and_failures(client, stack):
                 return failed_events[0].message if failed_events else ""
         return ""
 
@@ -273,7 +276,7 @@ class Account(StackReader):
         """
         return in_vpc.get_vpc_dns_command_prefix(self.directory)
 
-    def _read_vpc_ids(self) -> dict[str, Any]:
+    def _read_vpc_subnet_and_route_table_ids(self) -> dict[str, Any]:
         """Return the IDs of the default VPC, its subnets and its route table.
 
         The result is empty until the local AWS has started.
@@ -283,12 +286,12 @@ class Account(StackReader):
     @property
     def vpc_id(self) -> str:
         """Return the ID of the default VPC."""
-        return str(self._read_vpc_ids()["vpc"])
+        return str(self._read_vpc_subnet_and_route_table_ids()["vpc"])
 
     @property
     def subnet_ids(self) -> list[str]:
         """Return the IDs of the VPC's first three subnets: <network>.1.0/24, .2.0/24 and .3.0/24."""
-        return list(self._read_vpc_ids()["subnets"])
+        return list(self._read_vpc_subnet_and_route_table_ids()["subnets"])
 
     @property
     def route_table_id(self) -> str:
@@ -296,7 +299,7 @@ class Account(StackReader):
 
         This route table has an S3 endpoint from the start. A route table cannot have a second one.
         """
-        return str(self._read_vpc_ids()["route_table"])
+        return str(self._read_vpc_subnet_and_route_table_ids()["route_table"])
 
     @functools.cached_property
     def nat_subnet_ids(self) -> list[str]:
@@ -525,7 +528,7 @@ class Account(StackReader):
             **options,
         )
 
-    def create_service_role(self, name: str) -> str:
+    def create_admin_role_for_cloudformation(self, name: str) -> str:
         """Create a service role that grants CloudFormation all permissions, and return its ARN."""
         principal = {"Service": "cloudformation.amazonaws.com"}
         statement = {"Effect": "Allow", "Principal": principal, "Action": "sts:AssumeRole"}

@@ -35,7 +35,7 @@ class CommonOptions:
 def build_parser(
     program: str, description: str, *, success_condition: str, defaults: CommonOptions
 ) -> argparse.ArgumentParser:
-    """Build an argument parser with the options that all commands need to start their own playground.
+    """Build an argument parser with the options that are common to all commands that start a playground.
 
     ``program`` is the name of the command's module. ``success_condition`` completes the help text "Exit status: 0
     if ...".
@@ -65,10 +65,10 @@ def build_parser(
 
 
 def run_with_error_handling(run: Callable[[Console], int]) -> int:
-    """Call a command's main function, and return its exit status.
+    """Run a command's main function and return its exit status. Report expected errors without a traceback.
 
-    Ctrl-C and SIGTERM raise KeyboardInterrupt, so that the command stops everything that it started. Interruptions
-    and expected errors are printed as one message instead of a traceback.
+    Ctrl-C and SIGTERM raise KeyboardInterrupt, so that the command stops everything that it started. An
+    interruption is also reported as one message.
     """
     console = Console()
     signal.signal(signal.SIGINT, handle_interrupt_signal)

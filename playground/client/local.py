@@ -97,7 +97,7 @@ class Playground(Account):
 
     @classmethod
     def attach(cls, directory: Path) -> Playground:
-        """Return the playground that another process has started in a directory.
+        """Return a `Playground` object for a playground that another process has already started in a directory.
 
         Raise PlaygroundError if no playground is running there.
         """
@@ -130,12 +130,12 @@ class Playground(Account):
         with ExitStack() as reservations:
             listener = reservations.enter_context(self._reserve_port())
             source = self.prepare_etcd_binary_or_rootfs()
-            destroy_machines(self.directory)
+            kill_machines_and_remove_network(self.directory)
             sockets = [
                 listener,
                 *(reservations.enter_context(reservation) for reservation in self._reserve_network()),
             ]
-            self._server_process = self._spawn_server(
+            self._server_process = self._reset_directory_and_spawn_server(
                 source, listener.fileno(), [inherited.fileno() for inherited in sockets]
             )
         try:
@@ -146,7 +146,7 @@ class Playground(Account):
             self.stop()
             raise
 
-    def _spawn_server(
+    def _reset_directory_and_spawn_server(
         self, source: Path, listener_fd: int, inherited_fds: Sequence[int]
     ) -> subprocess.Popen[bytes]:
         """Reset the playground's directory, and start the process of the local AWS.
@@ -164,7 +164,8 @@ class Playground(Account):
         command = [str(tools.find_server_python()), "-m", "playground.server"]
         command += [str(self.directory), self.network, self.kind, str(source)]
         command += [
-            f"{name}={path}" for name, path in (self.etcd_binaries | self._prepare_image_sources()).items()
+            f"{name}={path}"
+            for name, path in (self.etcd_binaries | self._prepare_etcd_or_rootfs_for_each_ami()).items()
         ]
         with (self.directory / "logs/cloudformation.log").open("wb") as log:
             return subprocess.Popen(
@@ -185,11 +186,11 @@ class Playground(Account):
         A missing root file system is built first, which takes a few minutes. `start` also calls this method. Raise
         PlaygroundError or tools.ToolMissing if the binary or the root file system is unavailable.
         """
-        self._prepare_image_sources()
+        self._prepare_etcd_or_rootfs_for_each_ami()
         return self._find_etcd_binary() if self.kind == "process" else self._prepare_rootfs(self._release)
 
-    def _prepare_image_sources(self) -> dict[str, Path]:
-        """Map each Debian AMI ID to the etcd binary or the root file system that machines with this AMI run.
+    def _prepare_etcd_or_rootfs_for_each_ami(self) -> dict[str, Path]:
+        """Return the etcd binary or the root file system that machines run, keyed by Debian AMI ID.
 
         Missing root file systems are built. An AMI is left out if its machines run the playground's default
         instead.
@@ -219,7 +220,7 @@ class Playground(Account):
 
         The value includes a SHA-256 checksum, because the playground's archive differs from the official one.
         """
-        return archives.format_version_parameter(self.etcd_binaries[version], version)
+        return archives.format_version_with_archive_checksum(self.etcd_binaries[version], version)
 
     def get_required_parameters(self) -> dict[str, str]:
         """Return the parameters that every new stack needs in the playground, including EtcdVersion."""
@@ -238,7 +239,7 @@ class Playground(Account):
                 stop_server(pid, lambda: read_start_time(pid) != started)
             self._server_process.wait()
             self._server_process = None
-        destroy_machines(self.directory)
+        kill_machines_and_remove_network(self.directory)
         (self.directory / "state.json").unlink(missing_ok=True)
 
     @property
@@ -300,7 +301,7 @@ class Playground(Account):
                 filter(network.is_range_free, self._candidate_networks), self._candidate_networks[0]
             )
             return []
-        for prefix in itertools.filterfalse(addresses.has_running_members, self._candidate_networks):
+        for prefix in itertools.filterfalse(addresses.is_etcd_listening_in_range, self._candidate_networks):
             self.network = prefix
             with contextlib.suppress(OSError):
                 return [addresses.reserve_address_range(prefix)]
@@ -403,7 +404,7 @@ class Playground(Account):
 
     def _is_server_ready(self) -> bool:
         """Return whether the local AWS has created the default VPC and responds to a health check."""
-        if not (self.certificate_path.exists() and self._read_vpc_ids()):
+        if not (self.certificate_path.exists() and self._read_vpc_subnet_and_route_table_ids()):
             return False
         with contextlib.suppress(OSError, urllib.error.URLError):
             context = ssl.create_default_context(cafile=str(self.certificate_path))
@@ -414,7 +415,7 @@ class Playground(Account):
 
     def _save_state(self, server_pid: int) -> None:
         """Write `state.json`, which lets other processes attach to this playground or stop it."""
-        vpc = self._read_vpc_ids()
+        vpc = self._read_vpc_subnet_and_route_table_ids()
         state = {
             "pid": os.getpid(),
             "started": read_start_time(os.getpid()),
@@ -510,7 +511,7 @@ def read_state(directory: Path) -> dict[str, Any]:
     return read_json(directory / "state.json")
 
 
-def destroy_machines(directory: Path) -> bool:
+def kill_machines_and_remove_network(directory: Path) -> bool:
     """Kill all machines of a playground, remove their network, and return whether any was still running."""
     running = machines.kill_all(directory / "machines")
     network.remove_network(network.derive_network_name(directory))
@@ -518,7 +519,7 @@ def destroy_machines(directory: Path) -> bool:
 
 
 def stop_server(pid: int, has_exited: Callable[[], bool]) -> None:
-    """Send SIGTERM to the local AWS, wait for it to exit, and then kill its whole process group.
+    """Stop the local AWS: send it SIGTERM, wait for it to exit, and then kill its whole process group.
 
     The wait ends after SERVER_STOP_TIMEOUT_SECONDS. The processes that remain can be busy Lambda functions, or the
     server itself.

@@ -22,7 +22,7 @@ from playground.client.local import Playground
 from playground.demo import report
 from playground.demo.progress import create_progress_display, render_dashboard
 from playground.demo.runner import STACK_NAME, Demo
-from playground.demo.steps import DEFAULT_SIZES, MAX_CLUSTER_SIZE, find_upgrade_path
+from playground.demo.steps import DEFAULT_SIZES, MAX_CLUSTER_SIZE, find_longest_upgrade_path
 from playground.host import tools
 from playground.load import client_bundle
 
@@ -104,7 +104,7 @@ def choose_upgrade_versions(playground: Playground, console: Console) -> list[st
     allow no upgrade.
     """
     available = ", ".join(sorted(playground.etcd_binaries))
-    path = find_upgrade_path(playground.etcd_binaries)
+    path = find_longest_upgrade_path(playground.etcd_binaries)
     if len(path) == 1:
         raise PlaygroundError(
             "An upgrade needs two versions of etcd, of which one can be upgraded to the other. Installed are"
@@ -136,9 +136,9 @@ def run_demo(options: Options, console: Console) -> int:
         etcd_versions=choose_upgrade_versions(playground, console) if options.demo == "upgrade" else (),
     )
     playground.prepare_etcd_binary_or_rootfs()  # This prints what it builds, so it must run before the view starts.
-    with create_progress_display(demo.capture_frame, console, plain=options.plain), playground:
+    with create_progress_display(demo.capture_display_state, console, plain=options.plain), playground:
         result = demo.run()
-    report.write_report_files(result, options.result, render_dashboard(demo.capture_frame()))
+    report.write_report_files(result, options.result, render_dashboard(demo.capture_display_state()))
     console.print(report.render_summary(result))
     console.print(
         f"After the first step, the writer used only {', '.join(demo.dns_endpoints)}."

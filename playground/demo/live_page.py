@@ -30,7 +30,7 @@ from playground.demo.report import get_failure_reason
 from playground.demo.steps import MAX_CLUSTER_SIZE
 from playground.demo.timeline import get_member_address
 from playground.load import client_bundle
-from playground.load.observer import Observer, find_running_client_urls, get_member_role, sort_members
+from playground.load.observer import Observer, find_running_client_urls, get_member_role, sort_members_by_name
 from playground.machines import machines
 from playground.machines.machines import Machine, MachineError
 from playground.machines.network import NetworkError
@@ -80,7 +80,7 @@ def build_machine_rows(
     missing member or machine are empty. `disconnected` holds the IDs of the instances that are cut off from the
     network.
     """
-    members = {get_member_address(member): member for member in sort_members(view)}
+    members = {get_member_address(member): member for member in sort_members_by_name(view)}
     table = []
     for machine in machines.sort_by_name(instances):
         state = "paused" if machine.pid is not None and is_paused(machine) else machine.state
@@ -179,7 +179,11 @@ class LivePage:
         self.address = f"http://{SERVER_HOST}:{self._server.server_port}/{self.token}/"
         self._threads = [
             self._create_thread(work)
-            for work in (self._serve_requests, self._follow_journal, self._poll_stack_until_stopped)
+            for work in (
+                self._serve_requests,
+                self._append_journal_events_until_stopped,
+                self._poll_stack_and_update_observer,
+            )
         ]
 
     def _create_thread(self, work: Callable[[], None]) -> threading.Thread:
@@ -282,7 +286,7 @@ class LivePage:
     def _serve_requests(self) -> None:
         self._server.serve_forever(poll_interval=0.1)
 
-    def _follow_journal(self) -> None:
+    def _append_journal_events_until_stopped(self) -> None:
         """Append new records of the playground's event log to the page's event list, until the page shuts down."""
         for record in self._playground.journal.follow(should_stop=self.stopping.is_set):
             if record["kind"] == "machine":
@@ -290,7 +294,7 @@ class LivePage:
             if text := format_journal_record(record, self._started):
                 self._lines.append(text)
 
-    def _poll_stack_until_stopped(self) -> None:
+    def _poll_stack_and_update_observer(self) -> None:
         """Poll CloudFormation for the stack's description until the page shuts down.
 
         Replace the etcd observer whenever the stack's ID, TLS setting or cluster name changes.
@@ -314,7 +318,10 @@ class LivePage:
         cluster = parameters.get("ClusterName", self._stack)
 
         def load_bundle() -> Credentials | None:
-            """Load the client bundle again for each connection, because the stack's CA may have changed."""
+            """Download the client certificates from S3, or return None if the cluster does not use TLS.
+
+            The certificates are not cached, because the stack's CA may have changed since the last connection.
+            """
             return (
                 client_bundle.create_bundle_loader(self._playground, self._stack, cluster)() if tls else None
             )
@@ -337,7 +344,7 @@ class LivePageServer(ThreadingHTTPServer):
         self.live = live
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Report an error, unless the browser has closed the connection or the connection has timed out."""
+        """Print the traceback of a failed request, unless the browser disconnected or the connection timed out."""
         if not isinstance(sys.exc_info()[1], ConnectionError | TimeoutError):
             super().handle_error(request, client_address)
 
@@ -347,15 +354,15 @@ class _RequestHandler(BaseHTTPRequestHandler):
     timeout = 60
 
     def do_GET(self) -> None:
-        self._dispatch_request({"": self._send_page, "events": self._stream_page_state})
+        self._authorize_and_dispatch_request({"": self._send_page, "events": self._stream_page_state})
 
     def do_POST(self) -> None:
-        self._dispatch_request({"orders": self._handle_command})
+        self._authorize_and_dispatch_request({"orders": self._handle_command})
 
     def log_message(self, *_: Any) -> None:
-        """Suppress the request log, because the user works in this terminal."""
+        """Suppress the request log, which would otherwise clutter the user's terminal."""
 
-    def _dispatch_request(self, handlers: Mapping[str, Callable[[], None]]) -> None:
+    def _authorize_and_dispatch_request(self, handlers: Mapping[str, Callable[[], None]]) -> None:
         """Pass a request to its handler if it has the secret token and the expected Host and Origin headers.
 
         The headers are checked because other DNS names can also resolve to this address.

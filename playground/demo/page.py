@@ -142,7 +142,10 @@ def _render_event_line(event: Mapping[str, Any]) -> str:
 
 
 def format_short_step_title(step: Mapping[str, Any]) -> str:
-    """Return a label such as "3 → 5" for a demo step, or the step's title if the cluster size does not change."""
+    """Return a short label for a demo step, such as "3 → 5".
+
+    If the step does not change the cluster size, return the step's title instead.
+    """
     return (step["from"] == step["to"] and step.get("what")) or f"{step['from']} → {step['to']}"
 
 
@@ -182,10 +185,10 @@ def render_timeline(result: Mapping[str, Any], *, brief: bool = True) -> str:
 
 
 def _trim_result_for_brief_timeline(result: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy of a demo's result that omits the details that the README's timeline does not show.
+    """Return a simplified copy of a demo's result, from which the README's timeline chart is drawn.
 
-    The copy has no events, no steps that create or delete the stack, and no learner phases, which last under a
-    second. Its times are relative to the first remaining step.
+    The copy has no events and no learner phases, which last under a second. The steps that create or delete the
+    stack are also left out, unless there are no other steps. All times are relative to the first remaining step.
     """
     steps = [step for step in result["steps"] if step["from"] and step["to"]] or result["steps"]
     begin = min((step["at"] for step in steps), default=0.0)

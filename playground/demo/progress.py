@@ -20,7 +20,7 @@ from rich.text import Text
 from etcd_resize.model.membership import ClusterView, Member, format_hex_id
 from playground.demo.timeline import get_member_address
 from playground.host.threads import StoppableThread
-from playground.load.observer import EMPTY_VIEW, get_member_role, sort_members
+from playground.load.observer import EMPTY_VIEW, get_member_role, sort_members_by_name
 
 NO_EVENTS_MESSAGE = "nothing yet: sam builds and uploads first, for about a minute"
 MAX_EVENTS_SHOWN, MIN_EVENTS_SHOWN = 8, 2
@@ -145,7 +145,7 @@ def _render_members_table(frame: Frame) -> Table:
         title=f"members{unjoined}",
         title_justify="left",
     )
-    for member in sort_members(frame.cluster):
+    for member in sort_members_by_name(frame.cluster):
         table.add_row(
             format_hex_id(member.id),
             _get_display_name(member, frame.instances) or "(none yet)",
@@ -160,9 +160,10 @@ def _render_members_table(frame: Frame) -> Table:
 
 
 def _get_display_name(member: Member, instances: Mapping[str, str]) -> str:
-    """Return a member's name, with "(old)" or "(new)" appended while two instances share that name.
+    """Return the name under which a member is displayed.
 
-    Return an empty string if the member's etcd has not started yet.
+    During a replacement, two instances have the same name, so "(old)" or "(new)" is appended. Return an empty
+    string if the member's etcd has not started yet.
     """
     return member.name and instances.get(get_member_address(member), member.name)
 
@@ -172,7 +173,7 @@ def format_members(cluster: ClusterView, instances: Mapping[str, str] = MappingP
     return "; ".join(
         f"{_get_display_name(member, instances) or format_hex_id(member.id)} {get_member_role(member)}"
         f"{', leader' if member == cluster.leader else ''}, {describe_health(member)}"
-        for member in sort_members(cluster)
+        for member in sort_members_by_name(cluster)
     )
 
 

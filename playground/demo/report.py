@@ -22,7 +22,7 @@ from playground.demo import page
 from playground.demo.progress import format_members
 from playground.demo.steps import Step
 from playground.demo.timeline import get_event_member_label
-from playground.load.observer import has_healthy_voters, sort_members
+from playground.load.observer import has_healthy_voters, sort_members_by_name
 from playground.load.writer import WriteStatistics
 
 SUMMARY_WIDTH_COLUMNS = 110
@@ -59,7 +59,7 @@ def build_step_result(
         "ok": deployment.ok,
         "reason": get_failure_reason(deployment),
         "seconds": round(deployment.seconds, 3),
-        "members": [member.name for member in sort_members(cluster)],
+        "members": [member.name for member in sort_members_by_name(cluster)],
         "leader": cluster.leader.name if cluster.leader else "",
         "etcd": cluster.version,
         **serialize_statistics(statistics),
@@ -74,7 +74,7 @@ def format_step_result(row: Mapping[str, Any]) -> str:
     return f"{row['what']}: {row['seconds']:.1f} s{writes}"
 
 
-def find_step_problems(
+def find_first_step_problem(
     step: Step, deployment: DeploymentResult, cluster: ClusterView, statistics: WriteStatistics
 ) -> Iterator[str]:
     """Yield a message for the first problem of a demo step, or nothing if the step went as planned.

@@ -29,7 +29,7 @@ from playground.demo.report import get_failure_reason
 from playground.demo.runner import SETTLE_TIMEOUT_SECONDS, STACK_NAME
 from playground.host import tools
 from playground.load import client_bundle
-from playground.load.bulk import BulkWriter, ContentSummary, read_all_keys, summarize_key_values
+from playground.load.bulk import BulkWriter, ContentSummary, compute_count_size_and_checksum, read_all_keys
 from playground.load.connections import Connections, NoResponseError, call_with_failover
 from playground.load.observer import Observer, find_running_client_urls, has_healthy_voters
 from playground.load.writer import KeySequence, count_keys_per_member
@@ -71,7 +71,7 @@ class DemoCluster:
         cleanup.callback(self.observer.stop)
         self.observer.start()
 
-    def deploy(self, size: int, **parameters: str) -> None:
+    def deploy_and_wait_until_healthy(self, size: int, **parameters: str) -> None:
         """Run ``sam deploy``, and wait for ``size`` healthy voters.
 
         Raise PlaygroundError if the deployment fails or the voters do not become healthy in time.
@@ -89,7 +89,7 @@ class DemoCluster:
         """Write ``count`` keys to the cluster."""
         writer.write_keys(self.connections, self.observer.get_write_endpoints(), range(count))
 
-    def read_content_summary(self) -> ContentSummary:
+    def read_key_count_size_and_checksum(self) -> ContentSummary:
         """Read all keys and values from the cluster, and return their count, size and checksum.
 
         The health check's key is left out, because that key is overwritten every minute.
@@ -97,7 +97,7 @@ class DemoCluster:
         pairs = read_all_keys(
             self.connections, self.observer.get_write_endpoints(), exclude=[HEALTH_KEY.encode()]
         )
-        return summarize_key_values(pairs)
+        return compute_count_size_and_checksum(pairs)
 
     def read_revision(self) -> int:
         """Return the cluster's current revision."""
@@ -129,9 +129,11 @@ def run_restore_scenario(playground: Playground, count: int, console: Console) -
     with ExitStack() as cleanup:
         run_timed_step("build with sam build", playground.build)
         first = DemoCluster(playground, STACK_NAME, cleanup)
-        run_timed_step(f"create a cluster of {CLUSTER_SIZE}", partial(first.deploy, CLUSTER_SIZE))
+        run_timed_step(
+            f"create a cluster of {CLUSTER_SIZE}", partial(first.deploy_and_wait_until_healthy, CLUSTER_SIZE)
+        )
         run_timed_step(f"write {count:,} keys", partial(first.write_keys, BulkWriter(keys), count))
-        before = run_timed_step("read them all", first.read_content_summary)
+        before = run_timed_step("read them all", first.read_key_count_size_and_checksum)
         maintenance = partial(
             playground.invoke_function, STACK_NAME, "Watch/ClusterMaintenance", {"action": "snapshot"}
         )
@@ -144,9 +146,14 @@ def run_restore_scenario(playground: Playground, count: int, console: Console) -
         run_timed_step("kill all machines", kill_all_machines)
         first.observer.stop()
         second = DemoCluster(playground, RESTORED_STACK_NAME, cleanup)
-        run_timed_step("create a stack from the snapshot", partial(second.deploy, 1, RestoreFrom=snapshot))
-        run_timed_step(f"grow it to {CLUSTER_SIZE}", partial(second.deploy, CLUSTER_SIZE))
-        after = run_timed_step("read them all again", second.read_content_summary)
+        run_timed_step(
+            "create a stack from the snapshot",
+            partial(second.deploy_and_wait_until_healthy, 1, RestoreFrom=snapshot),
+        )
+        run_timed_step(
+            f"grow it to {CLUSTER_SIZE}", partial(second.deploy_and_wait_until_healthy, CLUSTER_SIZE)
+        )
+        after = run_timed_step("read them all again", second.read_key_count_size_and_checksum)
         key_counts = count_keys_per_member(
             second.connections, second.observer.get_write_endpoints(), keys, timeout=COUNT_TIMEOUT_SECONDS
         )

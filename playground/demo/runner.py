@@ -20,8 +20,8 @@ from playground.demo import report
 from playground.demo.progress import Frame, WriteSummary, format_events
 from playground.demo.steps import Step, build_resize_step, plan_demo_steps
 from playground.demo.timeline import (
-    build_member_bars,
-    get_roles_by_label,
+    build_member_role_bars,
+    get_healthy_member_roles_by_label,
     label_members_by_address,
     label_running_instances_by_address,
 )
@@ -33,7 +33,7 @@ from playground.load.observer import (
     find_running_client_urls,
     has_healthy_voters,
     select_write_endpoints,
-    sort_members,
+    sort_members_by_name,
 )
 from playground.load.writer import (
     KeySequence,
@@ -57,7 +57,10 @@ LATENCY_INTERVAL_SECONDS = 0.25
 
 
 class Demo:
-    """One run of a demo through all its steps. Any thread may call ``capture_frame``, but only one may call ``run``."""
+    """One run of a demo through all its steps.
+
+    Any thread may call ``capture_display_state``, but only one may call ``run``.
+    """
 
     def __init__(
         self,
@@ -134,10 +137,12 @@ class Demo:
             self._title = "reading every acknowledged key back"
             lost = self._find_lost_keys()
             size = next((row["to"] for row in reversed(self._step_results) if row["ok"]), 0)
-            self._run_step(build_resize_step(size, 0), partial(self._playground.delete_stack, STACK_NAME))
-        return self._build_result(lost)
+            self._deploy_and_verify_step(
+                build_resize_step(size, 0), partial(self._playground.delete_stack, STACK_NAME)
+            )
+        return self._run_final_checks_and_build_result(lost)
 
-    def capture_frame(self) -> Frame:
+    def capture_display_state(self) -> Frame:
         """Return the current state of the demo for display."""
         now, ledger = time.monotonic(), self._writer.ledger
         records = [
@@ -185,14 +190,14 @@ class Demo:
         for step in self._steps[:-1]:
             if self._leader_leaves and step.after < step.before:
                 # A shrinking cluster removes its last member first.
-                self._move_leader(lambda view: sort_members(view)[-1])
+                self._move_leader(lambda view: sort_members_by_name(view)[-1])
             if victim := step.member_to_kill:
                 self._title = f"the machine of {victim} dies"
                 # Killing the leader is the worst case.
                 self._move_leader(partial(ClusterView.find_member_by_name, name=victim))
                 self._playground.kill_member(victim)
             deploy = partial(self._playground.deploy, STACK_NAME, {**parameters, **step.parameters})
-            if not self._run_step(step, deploy):
+            if not self._deploy_and_verify_step(step, deploy):
                 return
             self.dns_endpoints = self.dns_endpoints or self._playground.get_dns_endpoints(STACK_NAME)
             # sam keeps the previous values, so later steps pass only their changes.
@@ -215,11 +220,11 @@ class Demo:
         finally:
             etcd.close()
 
-    def _run_step(self, step: Step, deploy: Callable[[], DeploymentResult]) -> bool:
-        """Call ``deploy`` for one demo step, and return whether the deployment succeeded.
+    def _deploy_and_verify_step(self, step: Step, deploy: Callable[[], DeploymentResult]) -> bool:
+        """Run one deployment of the demo, verify the cluster, and return whether the deployment succeeded.
 
-        After a successful deployment, wait for the members to become healthy. Record the step's measurements and
-        problems in either case.
+        ``deploy`` performs the deployment. If it succeeds, wait for the members to become healthy. Record the
+        step's measurements and problems in either case.
         """
         self._step = self._step + 1 if step.after else len(self._steps)
         self._title, self._step_begin = step.title, time.monotonic()
@@ -232,12 +237,12 @@ class Demo:
                 if step.after
                 else EMPTY_VIEW
             )
-        since, self._ledger_position = self._ledger_position, self._writer.ledger.get_position()
+        since, self._ledger_position = self._ledger_position, self._writer.ledger.get_write_counts()
         statistics = self._writer.ledger.compute_statistics(since, self._ledger_position)
         row = report.build_step_result(step, deployment, cluster, statistics)
         row |= {"at": round(begin - self._started, 3), "leader_moves": self._count_leader_changes(begin)}
         self._step_results.append(row)
-        self._problems += report.find_step_problems(step, deployment, cluster, statistics)
+        self._problems += report.find_first_step_problem(step, deployment, cluster, statistics)
         if step.after:
             self._check_key_counts(step, cluster)
         return deployment.ok
@@ -248,11 +253,11 @@ class Demo:
         return sum(before != after and time >= since for (_, before), (time, after) in pairwise(leaders))
 
     def _check_key_counts(self, step: Step, cluster: ClusterView) -> None:
-        """Record a problem for each healthy voter that stores fewer keys than etcd has acknowledged to the writer.
+        """Verify that every healthy voter stores at least as many keys as there were acknowledged writes.
 
-        A member that does not respond to the count request is also recorded as a problem.
+        Record a problem for each voter that has too few keys, or one problem if a voter does not respond.
         """
-        acked = self._writer.ledger.get_position().acked
+        acked = self._writer.ledger.get_write_counts().acked
         try:
             counts = count_keys_per_member(
                 self._connections, select_write_endpoints(cluster), self._writer.keys
@@ -286,7 +291,7 @@ class Demo:
             self._problems.append(f"The acknowledged keys could not be read back: {error}")
             return None
 
-    def _build_result(self, lost: list[str] | None) -> dict[str, Any]:
+    def _run_final_checks_and_build_result(self, lost: list[str] | None) -> dict[str, Any]:
         """Check for failed writes, skipped steps and leftover machines, and return the demo's result."""
         ledger, history = self._writer.ledger, self._observer.history
         labels = label_members_by_address(view for _, view, _ in history)
@@ -294,7 +299,8 @@ class Demo:
             self._playground.journal.read_records(), self._started, labels
         )
         role_history = [
-            (round(time - self._started, 3), get_roles_by_label(view, labels)) for time, view, _ in history
+            (round(time - self._started, 3), get_healthy_member_roles_by_label(view, labels))
+            for time, view, _ in history
         ]
         times = [row["at"] + row["seconds"] for row in self._step_results]
         times += [event["at"] for event in events] + [time for time, _ in role_history]
@@ -318,7 +324,7 @@ class Demo:
             "writes": {**writes, "lost": None if lost is None else len(lost), "errors": dict(ledger.errors)},
             "plain_client": {"acked": plain.acked, "failed": plain.failed},
             "events": events,
-            "members": build_member_bars(role_history, events, round(max(times, default=0.0), 3)),
+            "members": build_member_role_bars(role_history, events, round(max(times, default=0.0), 3)),
             "latency": [
                 [round(moment, 3), round(milliseconds, 3)]
                 for moment, milliseconds in ledger.find_slowest_write_per_interval(

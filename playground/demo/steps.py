@@ -64,7 +64,7 @@ def plan_demo_steps(demo: str, sizes: Sequence[int], etcd_versions: Sequence[str
     return [*planned, build_resize_step(size, 0)]
 
 
-def find_upgrade_path(available: Iterable[str]) -> list[str]:
+def find_longest_upgrade_path(available: Iterable[str]) -> list[str]:
     """Return the longest upgrade path through the available etcd versions.
 
     Each step goes to the newest version that may join the cluster, so no step can be skipped. If two paths have the

@@ -38,10 +38,10 @@ def label_running_instances_by_address(records: Iterable[Mapping[str, Any]]) -> 
 
 
 def label_members_by_address(views: Iterable[ClusterView]) -> dict[str, str]:
-    """Map the IP address of every member in these cluster states to the member's label in the timeline.
+    """Map the IP address of each member to the label that identifies the member in the timeline chart.
 
-    The label is the member's name. If another member already had that name when the member joined, ``(2)`` is
-    appended.
+    The members are collected from all the given cluster states. The label is the member's name. If another member
+    already had that name when the member joined, ``(2)`` is appended.
     """
     labels: dict[str, str] = {}
     for view in views:
@@ -55,7 +55,7 @@ def label_members_by_address(views: Iterable[ClusterView]) -> dict[str, str]:
     return labels
 
 
-def get_roles_by_label(view: ClusterView, labels: Mapping[str, str]) -> dict[str, str]:
+def get_healthy_member_roles_by_label(view: ClusterView, labels: Mapping[str, str]) -> dict[str, str]:
     """Map the label of each healthy member to ``learner``, ``voter`` or ``leader``."""
     return {
         labels[get_member_address(member)]: "leader" if member == view.leader else get_member_role(member)
@@ -65,7 +65,7 @@ def get_roles_by_label(view: ClusterView, labels: Mapping[str, str]) -> dict[str
 
 
 def get_event_member_label(event: Mapping[str, Any]) -> str:
-    """Return the name under which the timeline shows the member that an event refers to.
+    """Return the name of the member that an event refers to, as it is shown in the timeline chart.
 
     If the event has no name, take the name from the physical ID, which looks like ``etcd/etcd-2@10.0.0.2``.
     """
@@ -74,7 +74,7 @@ def get_event_member_label(event: Mapping[str, Any]) -> str:
     return str(event.get("physical") or event.get("logical") or "").rpartition("/")[2].partition("@")[0]
 
 
-def build_member_bars(
+def build_member_role_bars(
     history: Sequence[tuple[float, Mapping[str, str]]], events: Iterable[Mapping[str, Any]], end: float
 ) -> list[dict[str, Any]]:
     """Build one bar of the timeline chart for each period in which a member had the same role.

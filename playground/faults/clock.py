@@ -42,7 +42,7 @@ def build_skewed_clock_gettime_code(seconds: int) -> bytes:
     )  # fmt: skip
 
 
-def locate_clock_function(image: bytes) -> tuple[int, int]:
+def locate_clock_gettime_in_vdso(image: bytes) -> tuple[int, int]:
     """Return the offset and length of clock_gettime in a vDSO image, from its dynamic symbols (see elf(5)).
 
     Raise ClockError if the symbol is missing.
@@ -70,7 +70,7 @@ def skew_clock(pid: int, seconds: int, program: str = "etcd") -> None:
     Raise ClockError if the process cannot be patched in time.
     """
     deadline = time.monotonic() + PATCH_TIMEOUT_SECONDS
-    while not _is_running_program(pid, program) or not _try_patch_vdso(pid, seconds):
+    while not _is_running_program(pid, program) or not _try_patch_vdso_clock_gettime(pid, seconds):
         if time.monotonic() > deadline:
             raise ClockError(f"process {pid} never executed {program}, or was always reading the time")
         time.sleep(POLL_INTERVAL_SECONDS)
@@ -92,7 +92,7 @@ def _is_running_program(pid: int, program: str) -> bool:
     return False
 
 
-def _try_patch_vdso(pid: int, seconds: int) -> bool:
+def _try_patch_vdso_clock_gettime(pid: int, seconds: int) -> bool:
     """Overwrite clock_gettime in a process's vDSO with code that shifts the wall clock by ``seconds``.
 
     The process is stopped during the change. Return True on success. Return False without changing anything if a
@@ -106,7 +106,7 @@ def _try_patch_vdso(pid: int, seconds: int) -> bool:
             return False
         with Path(f"/proc/{pid}/mem").open("r+b", buffering=0) as memory:
             memory.seek(begin)
-            offset, length = locate_clock_function(memory.read(end - begin))
+            offset, length = locate_clock_gettime_in_vdso(memory.read(end - begin))
             if length < len(build_skewed_clock_gettime_code(seconds)):
                 raise ClockError(f"this kernel's {VDSO_SYMBOL.decode()} has only {length} bytes")
             memory.seek(begin + offset)

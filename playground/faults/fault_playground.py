@@ -38,7 +38,10 @@ class FaultPlayground(Playground):
     """A playground whose functions and machines read fault injection rules from control files."""
 
     def start(self) -> None:
-        """Start the playground, and remove any blackhole routes that an earlier, killed test run has left behind."""
+        """Start the playground, and remove any blackhole routes that a killed test run has left behind.
+
+        The routes are removed only if this process runs as root and the ``ip`` command is installed.
+        """
         super().start()
         if os.geteuid() == 0 and shutil.which("ip"):
             route_filter = ("table", "local", "type", "blackhole", "root", f"{self.network}.0.0/16")
@@ -46,7 +49,10 @@ class FaultPlayground(Playground):
                 network.run_ip("route", "delete", *route.split(), "table", "local")
 
     def _find_etcd_binary(self) -> Path:
-        """Write a shell script that applies fault injection rules before it runs etcd, and return the script's path."""
+        """Create a wrapper script for etcd, and return its path instead of the path of the real binary.
+
+        The script applies the member's fault injection rules before it runs etcd.
+        """
         etcd = super()._find_etcd_binary()
         image = self.directory / "image/etcd"
         image.parent.mkdir(parents=True, exist_ok=True)

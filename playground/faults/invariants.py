@@ -63,7 +63,10 @@ def find_current_invariant_violations(world: FaultWorld) -> Iterator[str]:
 
 
 def _belongs_to_stack(world: FaultWorld, member: Member) -> bool:
-    """Return whether this stack created the member, as opposed to a member of an existing cluster that it joined."""
+    """Return whether this stack created the member.
+
+    The result is False for the original members of an existing cluster that the stack has joined.
+    """
     seeds = {urlsplit(url).hostname for url in world.seeds}
     return not any(urlsplit(url).hostname in seeds for url in member.peer_urls)
 

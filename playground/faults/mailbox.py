@@ -58,7 +58,7 @@ class ResponseMailbox:
         self._server.server_close()
         self._thread.join()
 
-    def create_response_url(self) -> tuple[str, Callable[[float], dict[str, Any]]]:
+    def create_response_url_and_waiter(self) -> tuple[str, Callable[[float], dict[str, Any]]]:
         """Return a new URL for a custom resource response, and a function that waits for that response.
 
         The returned function takes a timeout in seconds, and returns an empty dictionary if no response arrives.

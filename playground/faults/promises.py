@@ -81,7 +81,7 @@ PROMISES = (
 )
 
 
-def select_fault_names(promise: Promise, names: Sequence[str]) -> list[str]:
+def select_fault_names_for_promise(promise: Promise, names: Sequence[str]) -> list[str]:
     """Return the names of the fault scenarios that test a documented guarantee, selected by name prefix."""
     return [name for name in names if name.startswith(promise.fault_prefixes)]
 
@@ -151,7 +151,9 @@ def _format_promise_cell(promise: Promise, rows: Sequence[dict[str, Any]]) -> st
     ran.
     """
     rows_of_promise = [
-        row for row in rows if row["name"] in select_fault_names(promise, [row["name"] for row in rows])
+        row
+        for row in rows
+        if row["name"] in select_fault_names_for_promise(promise, [row["name"] for row in rows])
     ]
     executed = [row for row in rows_of_promise if row["held"] is not None]
     if not executed:

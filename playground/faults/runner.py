@@ -68,7 +68,7 @@ class FaultRunner:
                 continue
             world = self._run_and_record_fault(fault, world)
         if world:
-            self._discard_stack(world)
+            self._delete_stack_and_leftover_instances(world)
 
     def _take_next_fault(self, pending: list[Fault], world: FaultWorld | None) -> Fault | None:
         """Remove a fault scenario from ``pending`` and return it, or return None if the list is empty.
@@ -97,7 +97,7 @@ class FaultRunner:
         """
         started_at = time.monotonic()
         try:
-            world = self._prepare_stack(fault, world)
+            world = self._reuse_or_create_stack(fault, world)
             row = self._run_fault_under_load(fault, world)
         except Exception as error:  # noqa: BLE001 - a scenario that raises counts as failed
             frame = traceback.extract_tb(error.__traceback__)[-1]
@@ -115,11 +115,11 @@ class FaultRunner:
             )
         self._record_result(row)
         if world and (not row.held or fault.ends_deleted or fault.etcd):
-            self._discard_stack(world)
+            self._delete_stack_and_leftover_instances(world)
             return None
         return world
 
-    def _prepare_stack(self, fault: Fault, world: FaultWorld | None) -> FaultWorld:
+    def _reuse_or_create_stack(self, fault: Fault, world: FaultWorld | None) -> FaultWorld:
         """Return a healthy stack with the cluster size at which the fault scenario starts.
 
         Reuse and resize the given stack if possible. Otherwise, delete it and create a new stack.
@@ -130,7 +130,7 @@ class FaultRunner:
                 world.wait_for_healthy_voters(fault.size)
                 return world
         if world:
-            self._discard_stack(world)
+            self._delete_stack_and_leftover_instances(world)
         with self._lock:
             self._stacks_created += 1
             created = FaultWorld(self.cloud, f"f{self._stacks_created}")
@@ -196,7 +196,7 @@ class FaultRunner:
             for problem in invariants.find_past_invariant_violations(world)
             if not (fault.pauses and "unstarted" in problem)
         ]
-        self._check_follow_up_resize(world, fault.next_size)
+        self._check_next_resize_and_terminate_leftovers(world, fault.next_size)
         return stream.stop_and_find_lost_writes()
 
     def _wait_for_invariants(self, world: FaultWorld) -> None:
@@ -208,7 +208,7 @@ class FaultRunner:
             time.sleep(0.3)
         world.problems += problems
 
-    def _check_follow_up_resize(self, world: FaultWorld, size: int) -> None:
+    def _check_next_resize_and_terminate_leftovers(self, world: FaultWorld, size: int) -> None:
         """Resize the cluster after a fault scenario, and record a problem unless the cluster becomes healthy.
 
         Terminate any leftover machine that has no member. Such a machine is also a problem unless the stack's
@@ -232,16 +232,16 @@ class FaultRunner:
                     invariants.is_failed_deletion_reported(world, machine.name),
                     f"{machine.name} ({machine.instance}) has no member, and no event of the stack reports it",
                 )
-                world.terminate_instance(machine.instance)
+                world.terminate_instance_and_delete_interfaces(machine.instance)
         except (TimeoutError, EtcdResizeError, NoResponseError) as problem:
             world.problems.append(str(problem))
 
-    def _discard_stack(self, world: FaultWorld) -> None:
+    def _delete_stack_and_leftover_instances(self, world: FaultWorld) -> None:
         """Delete a stack that is no longer needed, and terminate any instances that the deletion leaves behind."""
         world.reset_control_files()
         world.tear_down()
         for machine in world.machines:
-            world.terminate_instance(machine.instance)
+            world.terminate_instance_and_delete_interfaces(machine.instance)
 
     def _record_result(self, row: FaultResult) -> None:
         with self._lock:

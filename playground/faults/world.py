@@ -134,7 +134,7 @@ class FaultWorld(World):
         leader = self.read_cluster_view().leader
         return leader is not None and leader.name == f"{self.stack}-{number}"
 
-    def get_leader_number(self) -> int:
+    def wait_for_leader_number(self) -> int:
         """Wait until the cluster has a leader, and return the leader's member number."""
         wait_until(lambda: self.read_cluster_view().leader, f"{self.stack} has a leader")
         leader = self.read_cluster_view().leader
@@ -244,7 +244,7 @@ class FaultWorld(World):
     def power_on(self, machine: Machine) -> None:
         """Start a machine again, whether or not its etcd had started."""
         if machine.state == "booting":
-            machines.write_run_request(machine.folder, running=True)
+            machines.write_desired_power_state(machine.folder, running=True)
         else:
             self.playground.restart(machine)
 
@@ -268,7 +268,7 @@ class FaultWorld(World):
             [str(etcdctl_path), *arguments],
             env={
                 "PATH": os.defpath,
-                **self._build_etcdctl_environment(),
+                **self._write_certificates_and_build_etcdctl_env(),
                 **({"ETCDCTL_ENDPOINTS": endpoint} if endpoint else {}),
             },
             capture_output=True,
@@ -282,14 +282,14 @@ class FaultWorld(World):
 
     def create_ssl_context(self) -> ssl.SSLContext | None:
         """Return an SSL context for HTTPS requests to a member, or None if the cluster does not use TLS."""
-        environment = self._build_etcdctl_environment()
+        environment = self._write_certificates_and_build_etcdctl_env()
         if "ETCDCTL_CACERT" not in environment:
             return None
         context = ssl.create_default_context(cafile=environment["ETCDCTL_CACERT"])
         context.load_cert_chain(environment["ETCDCTL_CERT"], environment["ETCDCTL_KEY"])
         return context
 
-    def _build_etcdctl_environment(self) -> dict[str, str]:
+    def _write_certificates_and_build_etcdctl_env(self) -> dict[str, str]:
         """Return etcdctl's environment variables, and write the client certificate files if TLS is on."""
         environment = {"ETCDCTL_ENDPOINTS": ",".join(self.endpoints)}
         credentials = self.client_bundle() if self.tls else None
@@ -299,7 +299,7 @@ class FaultWorld(World):
             )
         return environment
 
-    def terminate_instance(self, instance: str) -> None:
+    def terminate_instance_and_delete_interfaces(self, instance: str) -> None:
         """Turn off an instance's termination protection, terminate the instance, and delete its network interfaces."""
         self.playground.unprotect_instances(instance)
         ec2 = self.playground.client("ec2")
@@ -325,7 +325,7 @@ class FaultWorld(World):
         The event's ResponseURL is replaced with a URL of ``mailbox``. Return an empty dictionary if no response
         arrives within 30 seconds.
         """
-        url, wait_for_response = mailbox.create_response_url()
+        url, wait_for_response = mailbox.create_response_url_and_waiter()
         payload = json.dumps({**event, "ResponseURL": url}).encode()
         self.playground.client("lambda").invoke(FunctionName=self.provider_function_name, Payload=payload)
         return wait_for_response(30.0)

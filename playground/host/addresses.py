@@ -38,7 +38,7 @@ def listen_on_free_port(host: str, ports: Iterable[int]) -> socket.socket:
     raise OSError(errno.EADDRINUSE, "it is taken")
 
 
-def has_running_members(prefix: str) -> bool:
+def is_etcd_listening_in_range(prefix: str) -> bool:
     """Return whether any process listens on etcd's client port at an address in the range <prefix>.x.y.
 
     Members can keep running after their playground was killed.

@@ -42,7 +42,7 @@ def is_frozen(group: Path) -> bool:
         return False
 
 
-def destroy_group(group: Path) -> None:
+def kill_processes_and_remove_group(group: Path) -> None:
     """Kill all processes in a control group and its subgroups, and remove the groups.
 
     Do nothing if the group does not exist. Raise ControlGroupError if the processes do not exit in time.

@@ -35,8 +35,8 @@ class Journal:
             self.path.write_text("", encoding="utf-8")
             self._cached_records, self._position = [], 0
 
-    def register_secrets(self, secrets: Iterable[str]) -> None:
-        """Register secrets, so that all records that are written from now on show SECRET_MASK in their place."""
+    def register_secrets_to_mask(self, secrets: Iterable[str]) -> None:
+        """Register secret values to mask in all future records. Each one is replaced by SECRET_MASK."""
         with self._lock:
             self._secrets.update(filter(None, secrets))
 

@@ -47,7 +47,10 @@ def find_uv() -> Path:
 
 
 def find_server_python() -> Path:
-    """Return the path of the Python interpreter that runs the local AWS, and has ministack installed."""
+    """Return the path of the Python interpreter that runs the local AWS.
+
+    ministack is installed in this interpreter's virtual environment.
+    """
     return _require_tool(TOOLS_DIR / "cloud/bin/python")
 
 

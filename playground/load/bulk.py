@@ -44,7 +44,10 @@ class BulkConnections(Protocol):
         """Write all the given keys in one atomic transaction."""
 
     def read(self, url: str, first: bytes, end: bytes, timeout: float, limit: int = 0) -> dict[bytes, bytes]:
-        """Return the first ``limit`` keys from ``first`` up to ``end`` (exclusive), in order."""
+        """Return the keys from ``first`` up to ``end`` (exclusive) in order, with their values.
+
+        At most ``limit`` keys are returned. A ``limit`` of 0 means no limit.
+        """
 
 
 class BulkWriter:
@@ -120,7 +123,7 @@ class ContentSummary:
     sha256: str
 
 
-def summarize_key_values(pairs: Iterable[tuple[bytes, bytes]]) -> ContentSummary:
+def compute_count_size_and_checksum(pairs: Iterable[tuple[bytes, bytes]]) -> ContentSummary:
     """Return the number of the given key-value pairs, their total size in bytes, and one SHA-256 checksum of them.
 
     This function does no I/O of its own.

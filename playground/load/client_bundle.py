@@ -18,7 +18,7 @@ ClientBundleLoader: TypeAlias = Callable[[], Credentials | None]
 
 
 def load_no_bundle() -> Credentials | None:
-    """Return None. This function stands in for a loader of client certificates when the cluster has no TLS."""
+    """Return None instead of client certificates, for a cluster that does not use TLS."""
     return None
 
 

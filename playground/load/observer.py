@@ -28,7 +28,7 @@ Role = Literal["voter", "learner", "unstarted"]
 
 
 def get_member_role(member: Member) -> Role:
-    """Return whether a member is a voter, is a learner, or has not started yet."""
+    """Return a member's role: "voter", "learner", or "unstarted" if its etcd has never started."""
     if not member.started:
         return "unstarted"
     return "learner" if member.is_learner else "voter"
@@ -50,7 +50,7 @@ def has_healthy_voters(view: ClusterView, size: int) -> bool:
     return len(view.members) == len(serving) == size and view.leader is not None
 
 
-def sort_members(view: ClusterView) -> list[Member]:
+def sort_members_by_name(view: ClusterView) -> list[Member]:
     """Return the members sorted by name, with the members whose etcd has never started at the end."""
     return sorted(view.members, key=lambda member: (not member.started, member.name))
 

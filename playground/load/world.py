@@ -110,12 +110,12 @@ class World:
             Parameters=to_api_parameters(stack_parameters),
         )["StackId"]
 
-    def attach_service_role(self, **parameters: str) -> None:
+    def update_stack_with_new_service_role(self, **parameters: str) -> None:
         """Create a CloudFormation service role, update the stack with that role, and wait for the update to end.
 
         This has the same effect as ``sam deploy --role-arn``. The update also applies the given stack parameters.
         """
-        role = self.playground.create_service_role(f"{self.stack}-deployer")
+        role = self.playground.create_admin_role_for_cloudformation(f"{self.stack}-deployer")
         self.playground.start_stack_update(self.stack, parameters, RoleARN=role)
         self.wait_for_stack_operation()
 
@@ -210,7 +210,7 @@ class World:
             for machine in self.machines
         )
 
-    def list_protected_members(self) -> list[str]:
+    def list_termination_protected_members(self) -> list[str]:
         """Return the names of the members whose instances have termination protection."""
         return [machine.name for machine in self.machines if machine.protected]
 
@@ -254,15 +254,15 @@ class World:
             member.name or member.peer_urls[0] for member in self.read_cluster_view(endpoints).members
         )
 
-    def describe_members_by_id(self) -> dict[str, str]:
+    def read_peer_urls_by_member_id(self) -> dict[str, str]:
         """Map each member ID to the member's peer URL, followed by the word "learner" for a learner."""
         return {
             f"{member.id:x}": f"{member.peer_urls[0]}{' learner' if member.is_learner else ''}"
             for member in self.read_cluster_view().members
         }
 
-    def read_membership_changes(self) -> list[str]:
-        """Return every membership change in the etcd log of the first machine."""
+    def read_membership_changes_from_etcd_log(self) -> list[str]:
+        """Return the messages about added, promoted and removed members from the first machine's etcd log."""
         log = (self.machines[0].folder / "etcd.log").read_text(encoding="utf-8")
         return re.findall(r'"msg":"((?:added|removed|promoted?) [a-z ]*member[a-z ]*)"', log)
 
@@ -301,11 +301,11 @@ class World:
     # ---- Background load and fault injection ----
 
     @contextmanager
-    def write_in_background(self, seeds: Sequence[str] = ()) -> Iterator[WriteStream]:
-        """Write keys to the cluster continuously while the ``with`` block runs.
+    def write_in_background_and_verify(self, seeds: Sequence[str] = ()) -> Iterator[WriteStream]:
+        """Write keys continuously while the ``with`` block runs, and then verify that no write failed or was lost.
 
         ``seeds`` holds the client URLs to connect to first, and defaults to those of the running machines. Raise
-        PlaygroundError at the end of the block if a write failed or was lost.
+        PlaygroundError at the end of the block if the verification fails.
         """
         with closing(WriteStream(lambda: seeds or self.endpoints, self.client_bundle, self.stack)) as stream:
             stream.start()

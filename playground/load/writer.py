@@ -90,7 +90,10 @@ class WriteStatistics:
 
 
 def compute_percentile(sorted_values: Sequence[float], fraction: float) -> float:
-    """Return the smallest value that is greater than or equal to ``fraction`` (0 to 1) of the sorted values."""
+    """Return a percentile of the sorted values, using the nearest-rank method.
+
+    ``fraction`` selects the percentile, so 0.99 means the 99th. Return 0 if there are no values.
+    """
     if not sorted_values:
         return 0.0
     rank = -int(-fraction * len(sorted_values) // 1)  # Round up.
@@ -142,7 +145,7 @@ class WriteLedger:
         with self._lock:
             self.failures.append(f"{key.decode()}: {reason}")
 
-    def get_position(self) -> LedgerPosition:
+    def get_write_counts(self) -> LedgerPosition:
         """Return the current counts of acknowledged, failed and retried writes.
 
         ``compute_statistics`` accepts the result as the start or the end of a period.
@@ -155,9 +158,9 @@ class WriteLedger:
     ) -> WriteStatistics:
         """Compute the counts and latencies of the writes in a period, by default from the first write until now.
 
-        ``since`` and ``until`` are results of ``get_position``.
+        ``since`` and ``until`` are results of ``get_write_counts``.
         """
-        until = until or self.get_position()
+        until = until or self.get_write_counts()
         with self._lock:
             durations = sorted(self._durations[since.acked : until.acked])
             # The gap before the first write belongs to the period, so include the previous acknowledgement.

@@ -41,20 +41,21 @@ DOWNLOAD_PATH_PATTERN = re.compile(
 
 
 @functools.cache
-def format_version_parameter(program: Path, version: str) -> str:
+def format_version_with_archive_checksum(program: Path, version: str) -> str:
     """Return the value `VERSION#sha256=CHECKSUM` for the stack parameter EtcdVersion.
 
-    The checksum is that of the release archive that `build_archive` builds from the etcd binary `program`.
+    The checksum belongs to the release archive that contains the etcd binary `program`. That archive is built first
+    if it is not cached.
     """
     return f"{version}#sha256={hashlib.sha256(build_archive(program, version).read_bytes()).hexdigest()}"
 
 
 @functools.cache
 def build_archive(program: Path, version: str) -> Path:
-    """Pack an etcd binary into a release archive with etcdctl and etcdutl, and return the archive's path.
+    """Pack etcd, etcdctl and etcdutl into an archive like that of an etcd release, and return its path.
 
-    etcdctl and etcdutl are taken from the binary's directory if they exist. The archive is built once, and then
-    kept in the user's cache directory.
+    `program` is the etcd binary. etcdctl and etcdutl are taken from its directory if they exist. The archive is
+    built once, and then kept in the user's cache directory.
     """
     binaries = {
         name: path.read_bytes() for name in ARCHIVED_PROGRAMS if (path := program.with_name(name)).exists()
@@ -85,7 +86,7 @@ def _write_archive(output: IO[bytes], programs: Mapping[str, bytes], version: st
 
 
 def get_release_file(path: str, programs: Mapping[str, Path]) -> bytes | None:
-    """Return the content that GitHub would serve at the URL path of an etcd release archive or its SHA256SUMS.
+    """Return the etcd release archive or the SHA256SUMS file that a GitHub download path refers to.
 
     `programs` maps the available versions to their etcd binaries. Return None for any other path or version.
     """
@@ -94,7 +95,7 @@ def get_release_file(path: str, programs: Mapping[str, Path]) -> bytes | None:
         return None
     version = match["version"]
     if match["sums"]:
-        checksum = format_version_parameter(programs[version], version).partition("=")[2]
+        checksum = format_version_with_archive_checksum(programs[version], version).partition("=")[2]
         return f"{checksum}  etcd-v{version}-linux-{ARCHITECTURE}.tar.gz\n".encode()
     return build_archive(programs[version], version).read_bytes()
 

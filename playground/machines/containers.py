@@ -117,7 +117,7 @@ class Container:
     # ---- lifecycle ----
 
     def set_user_data(self, user_data: bytes) -> None:
-        """Write the unmodified UserData and the instance metadata to cloud-init's seed directory."""
+        """Write the UserData and the instance metadata to the directory from which cloud-init reads them."""
         seed = self.upper_dir / CLOUD_INIT_SEED_DIR
         seed.mkdir(parents=True, exist_ok=True)
         metadata = {
@@ -131,7 +131,7 @@ class Container:
 
     def start(self) -> subprocess.Popen[bytes]:
         """Start the machine, and return the systemd-nspawn process, which runs as long as the machine does."""
-        control_groups.destroy_group(self.control_group)
+        control_groups.kill_processes_and_remove_group(self.control_group)
         self.control_group.mkdir()
         options = [
             *("--quiet", "--boot", "--directory=root", f"--machine={self.namespace}"),
@@ -141,7 +141,7 @@ class Container:
         ]
         with self.console_log.open("ab") as console:
             self.process = subprocess.Popen(
-                _build_launch_command(
+                _build_cgroup_and_overlay_wrapper_command(
                     self.control_group / "cgroup.procs", self._base, "systemd-nspawn", *options
                 ),
                 env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"},
@@ -164,22 +164,22 @@ class Container:
             self.process.wait(STOP_TIMEOUT_SECONDS)
         except subprocess.TimeoutExpired:
             self.process.kill()
-        self.reap_processes()
+        self.wait_for_exit_and_kill_leftovers()
 
     def kill(self) -> None:
         """Kill the machine as a power failure would."""
         if self.process is not None:
             self.process.kill()
-            self.reap_processes()
+            self.wait_for_exit_and_kill_leftovers()
 
-    def reap_processes(self) -> None:
+    def wait_for_exit_and_kill_leftovers(self) -> None:
         """Wait for systemd-nspawn to exit, and kill any processes that it left behind."""
         if self.process is not None:
             self.process.wait()
             self.process = None
-        control_groups.destroy_group(self.control_group)
+        control_groups.kill_processes_and_remove_group(self.control_group)
 
-    def remove(self) -> None:
+    def kill_and_detach_from_network(self) -> None:
         """Kill the container, and remove its network namespace. The container's folder is kept."""
         self.kill()
         self._network.detach_machine(self.namespace)
@@ -215,16 +215,16 @@ class Container:
 
     def disconnect_network(self) -> None:
         """Disconnect the machine from the network."""
-        network.set_port_state(self.port, on=False)
+        network.set_bridge_port_up_or_down(self.port, on=False)
 
     def reconnect_network(self) -> None:
         """Reconnect the container to the network after `disconnect_network`."""
-        network.set_port_state(self.port, on=True)
+        network.set_bridge_port_up_or_down(self.port, on=True)
 
     # ---- commands in the container ----
 
     def find_init_pid(self) -> int | None:
-        """Return the host's process ID of the container's init, or None if it is not running."""
+        """Return the PID that the container's init process has on the host, or None if init is not running."""
         return find_init_pid(self.process.pid) if self.process else None
 
     def run(self, *command: str, check: bool = True, timeout: float = 60.0) -> str:
@@ -282,7 +282,7 @@ def boot_container(
             prepare=prepare,
         )
         cleanup.callback(shutil.rmtree, container.folder / "work", ignore_errors=True)
-        cleanup.callback(container.remove)
+        cleanup.callback(container.kill_and_detach_from_network)
         container.start()
         yield container
 
@@ -293,7 +293,7 @@ def check_overlay_support(base: Path, folder: Path) -> None:
         for name in OVERLAY_DIRS:
             (Path(scratch) / name).mkdir()
         result = subprocess.run(
-            _build_launch_command(Path("/dev/null"), base, "true"),
+            _build_cgroup_and_overlay_wrapper_command(Path("/dev/null"), base, "true"),
             cwd=scratch,
             capture_output=True,
             text=True,
@@ -306,7 +306,7 @@ def check_overlay_support(base: Path, folder: Path) -> None:
 
 
 def find_init_pid(pid: int) -> int | None:
-    """Return the host's process ID of a container's init process, or None if init is not running.
+    """Return the PID that a container's init process has on the host, or None if init is not running.
 
     `pid` is the container's systemd-nspawn process. Its child starts as a fork of systemd-nspawn. The child counts
     as init only after it has changed its root and executed the init program.
@@ -328,9 +328,9 @@ def find_init_pid(pid: int) -> int | None:
 
 
 def build_nsenter_command(pid: int, *command: str) -> list[str]:
-    """Return the command line that runs a command as root in the container of a systemd-nspawn process.
+    """Return the `nsenter` command line that runs a command as root inside a container.
 
-    Raise ContainerError if the container is not running.
+    `pid` is the container's systemd-nspawn process. Raise ContainerError if the container is not running.
     """
     init_pid = find_init_pid(pid)
     if init_pid is None:
@@ -351,10 +351,10 @@ def build_nsenter_command(pid: int, *command: str) -> list[str]:
 
 
 def run_in_container(pid: int, *command: str, check: bool = True, timeout_seconds: float = 60.0) -> str:
-    """Run a command in the container of a systemd-nspawn process, and return its standard output.
+    """Run a command inside a container, and return its standard output.
 
-    The command may take up to `timeout_seconds`. Raise ContainerError if the container is not running, or if
-    `check` is set and the command fails.
+    `pid` is the container's systemd-nspawn process. The command may take up to `timeout_seconds`. Raise
+    ContainerError if the container is not running, or if `check` is set and the command fails.
     """
     result = subprocess.run(
         build_nsenter_command(pid, *command),
@@ -371,9 +371,10 @@ def run_in_container(pid: int, *command: str, check: bool = True, timeout_second
 
 
 def install_ca_certificate(base: Path, certificate: Path, root: Path) -> None:
-    """Add a CA certificate to a container's trust store, so that it also survives update-ca-certificates.
+    """Add a CA certificate to a container's trust store.
 
-    `base` is the read-only root file system, and `root` is the directory that the container sees as /.
+    The certificate stays trusted if the container runs update-ca-certificates. `base` is the read-only root file
+    system, and `root` is the directory that the container sees as /.
     """
     pem = certificate.read_text(encoding="utf-8")
     local_certificates_dir = root / "usr/local/share/ca-certificates"
@@ -384,7 +385,7 @@ def install_ca_certificate(base: Path, certificate: Path, root: Path) -> None:
     )
 
 
-def configure_dns(name_server: str, root: Path) -> None:
+def write_resolv_conf_and_hosts(name_server: str, root: Path) -> None:
     """Write a container's /etc/resolv.conf and /etc/hosts below the directory `root`.
 
     Some root file systems have no /etc/hosts of their own.
@@ -393,8 +394,10 @@ def configure_dns(name_server: str, root: Path) -> None:
     (root / "etc/hosts").write_text("127.0.0.1\tlocalhost\n::1\tlocalhost\n", encoding="utf-8")
 
 
-def _build_launch_command(cgroup_procs_file: Path, base: Path, *command: str) -> list[str]:
-    """Return a command line that joins a control group, mounts the container's overlay, and runs `command`.
+def _build_cgroup_and_overlay_wrapper_command(
+    cgroup_procs_file: Path, base: Path, *command: str
+) -> list[str]:
+    """Wrap `command` in a command line that first joins a control group and mounts the container's overlay.
 
     The command line must be run in the container's folder, because it mounts the overlay at the relative path
     `root`.

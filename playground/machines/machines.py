@@ -55,7 +55,7 @@ class Machine:
     control_group: str = ""
     """The control group that contains all processes of a container, or an empty string for a process machine."""
     port: str = ""
-    """The container's port on the playground's bridge, for `network.set_port_state`."""
+    """The container's port on the playground's bridge, for `network.set_bridge_port_up_or_down`."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -141,7 +141,7 @@ def sort_by_name(machines: Iterable[Machine]) -> list[Machine]:
 
 def kill(machine: Machine) -> None:
     """Kill a machine as a power failure would. The machine stays down until it is started again."""
-    write_run_request(machine.folder, running=False)
+    write_desired_power_state(machine.folder, running=False)
     send_signal(machine, signal.SIGKILL)
 
 
@@ -173,19 +173,19 @@ def is_paused(machine: Machine) -> bool:
 
 def restart(machine: Machine) -> None:
     """Start a machine again with its data, and shut it down first if it is running."""
-    write_run_request(machine.folder, running=True)
+    write_desired_power_state(machine.folder, running=True)
     send_signal(machine, signal.SIGTERM)
     resume(machine)  # A paused machine does not react to SIGTERM.
 
 
 def disconnect_network(machine: Machine) -> None:
     """Disconnect a container from the network. Raise MachineError for a process machine."""
-    network.set_port_state(_require_bridge_port(machine), on=False)
+    network.set_bridge_port_up_or_down(_require_bridge_port(machine), on=False)
 
 
 def reconnect_network(machine: Machine) -> None:
     """Reconnect a container to the network. Raise MachineError for a process machine."""
-    network.set_port_state(_require_bridge_port(machine), on=True)
+    network.set_bridge_port_up_or_down(_require_bridge_port(machine), on=True)
 
 
 def kill_all(root: Path) -> list[Machine]:
@@ -195,7 +195,7 @@ def kill_all(root: Path) -> list[Machine]:
     """
     running_machines = [machine for machine in read_machines(root) if machine.pid is not None]
     for machine in running_machines:
-        write_run_request(machine.folder, running=False)
+        write_desired_power_state(machine.folder, running=False)
         send_signal(machine, signal.SIGKILL)
     return running_machines
 
@@ -234,21 +234,22 @@ def _require_bridge_port(machine: Machine) -> str:
     return machine.port
 
 
-def write_run_request(folder: Path, *, running: bool) -> None:
-    """Write a file that tells a machine's supervisor thread whether the machine must run or stay down.
+def write_desired_power_state(folder: Path, *, running: bool) -> None:
+    """Write whether a machine should be running or stopped to the file that its supervisor thread polls.
 
-    Each request gets the next sequence number. The supervisor starts the machine once for each request to run.
+    Each write is a request with the next sequence number. The supervisor starts the machine once for each request
+    to run.
     """
     json_files.write_atomically(
-        folder / "orders.json", {"running": running, "number": read_run_request(folder)["number"] + 1}
+        folder / "orders.json", {"running": running, "number": read_desired_power_state(folder)["number"] + 1}
     )
 
 
-def read_run_request(folder: Path) -> dict[str, Any]:
-    """Return the latest request to start or stop a machine, as a dictionary with `running` and `number`.
+def read_desired_power_state(folder: Path) -> dict[str, Any]:
+    """Read whether a machine should be running or stopped, and return a dictionary with `running` and `number`.
 
-    `running` says whether the machine must run, and `number` is the request's sequence number. If no request has
-    been written, the machine must run.
+    `running` is the desired state, and `number` is the sequence number of the request that set it. If no request
+    has been written, the machine should be running.
     """
     try:
         request: dict[str, Any] = json.loads((folder / "orders.json").read_text(encoding="utf-8"))
@@ -294,10 +295,10 @@ class MachineManager:
         """
         machine = self._factory(self._root / launch.instance, launch)
         self._machines[launch.instance] = machine
-        booted = machine.boot(self._read_boot_conditions(launch.name))
+        booted = machine.boot(self._read_injected_boot_faults(launch.name))
         self._write_journal_record("start" if booted else "never-booted", machine)
 
-    def _read_boot_conditions(self, name: str) -> BootConditions:
+    def _read_injected_boot_faults(self, name: str) -> BootConditions:
         """Return the boot failures and delays that a test has configured for the member with this name."""
 
         def read_control_file(file: str) -> str | None:
@@ -336,7 +337,10 @@ class MachineManager:
         self._machines[instance].set_user_data(user_data)
 
     def reboot(self, instance: str) -> None:
-        """Reboot a machine after its UserData has changed, wait until it runs, and record this in the journal."""
+        """Reboot a machine, wait until it is running again, and record the reboot in the journal.
+
+        The local CloudFormation calls this method after it has changed the machine's UserData.
+        """
         machine = self._machines[instance]
         machine.reboot()
         self._write_journal_record("reboot", machine)
@@ -352,18 +356,21 @@ class MachineManager:
         if instance not in self._machines or machine is None:
             return
         if not on:
-            write_run_request(folder, running=False)
+            write_desired_power_state(folder, running=False)
             send_signal(machine, signal.SIGTERM)
-        elif machine.pid is None or not read_run_request(folder)["running"]:
-            write_run_request(folder, running=True)
+        elif machine.pid is None or not read_desired_power_state(folder)["running"]:
+            write_desired_power_state(folder, running=True)
 
     def restart(self, instance: str) -> None:
         """Restart a running or stopped machine with its data, without waiting for the result."""
         if machine := _read_machine(self._root / instance):
             restart(machine)
 
-    def record_protection(self, instance: str, *, protected: bool) -> None:
-        """Record in the machine's state and in the journal that its termination protection has changed."""
+    def record_termination_protection(self, instance: str, *, protected: bool) -> None:
+        """Record whether a machine has termination protection, both in its state and in the journal.
+
+        Do nothing if the machine is unknown or the setting has not changed.
+        """
         machine = self._machines.get(instance)
         if machine and machine.record["protected"] != protected:
             machine.update_record(protected=protected)

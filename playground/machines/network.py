@@ -123,9 +123,10 @@ class Network:
         remove_network(self.name)
 
     def attach_machine(self, address: str, unreachable: Iterable[str] = ()) -> tuple[str, str]:
-        """Create a machine's network namespace with this address, and connect it to the bridge.
+        """Create a network namespace for a machine, give it the IP address, and connect it to the bridge.
 
-        Return the name of the namespace, and its bridge port for `set_port_state`.
+        The machine cannot reach the addresses in `unreachable`. Return the name of the namespace, and its bridge
+        port for `set_bridge_port_up_or_down`.
         """
         suffix = "-".join(address.split(".")[2:])
         namespace, port = f"{self.name}-{suffix}", f"p{suffix}"
@@ -196,7 +197,7 @@ def is_range_free(prefix: str) -> bool:
     return not _find_conflicting_device(prefix)
 
 
-def set_port_state(port: str, *, on: bool) -> None:
+def set_bridge_port_up_or_down(port: str, *, on: bool) -> None:
     """Bring a machine's port on the bridge up or down."""
     network, device = port.split(" ")
     run_ip("-n", network, "link", "set", device, "up" if on else "down")
@@ -207,7 +208,9 @@ def remove_network(name: str) -> None:
     record = OWNER_RECORDS_DIR / f"{name}.json"
     if not record.exists():  # Returning early means that this case does not need root.
         return
-    control_groups.destroy_group(Path(json.loads(record.read_text(encoding="utf-8"))["control_group"]))
+    control_groups.kill_processes_and_remove_group(
+        Path(json.loads(record.read_text(encoding="utf-8"))["control_group"])
+    )
     for namespace in _list_namespaces():
         if namespace.startswith(f"{name}-"):
             _remove_namespace(namespace)

@@ -122,7 +122,9 @@ class ProcessMachine(SupervisedMachine):
         self._find_etcd = find_etcd
         self._ca_certificate = ca_certificate
         self._safe_folder = (
-            folder if SHELL_SAFE_PATH_PATTERN.fullmatch(str(folder)) else _create_shell_safe_alias(folder)
+            folder
+            if SHELL_SAFE_PATH_PATTERN.fullmatch(str(folder))
+            else _open_folder_as_shell_safe_path(folder)
         )
         """The path by which the machine's programs refer to its folder. It needs no quoting."""
         self._root = self._safe_folder / "root"
@@ -148,7 +150,7 @@ class ProcessMachine(SupervisedMachine):
         return True
 
     def terminate(self) -> None:
-        """Close the agent's port, and then stop all programs of the machine."""
+        """Shut the machine down permanently: close its listening port, and stop etcd and all its other processes."""
         if self._agent_listener:
             with contextlib.suppress(OSError):
                 self._agent_listener.shutdown(socket.SHUT_RDWR)
@@ -164,13 +166,13 @@ class ProcessMachine(SupervisedMachine):
         self._notify_socket.close()
 
     def _prepare_first_boot(self, conditions: BootConditions) -> bool:
-        """Emulate cloud-init by writing the UserData's files and running its boot script.
+        """Emulate cloud-init: write the UserData's files, run its boot script, and return whether that succeeded.
 
-        Fake versions of `systemctl` and other system programs are installed first. Return whether the boot script
-        succeeded. Also return False if the UserData is invalid, or if a test has made the image unbootable.
+        Fake versions of `systemctl` and other system programs are installed first. Also return False if the
+        UserData is invalid, or if a test has made the image unbootable.
         """
         try:
-            files, script = userdata.parse_user_data(self._resolve_user_data())
+            files, script = userdata.parse_user_data(self._get_or_download_full_user_data())
         except (InvalidUserData, OSError) as error:
             self._log(f"cloud-init: {error}")
             return False
@@ -185,24 +187,27 @@ class ProcessMachine(SupervisedMachine):
         for path in ETCD_BINARY_PATHS:
             (self._root / path).parent.mkdir(parents=True, exist_ok=True)
             (self._root / path).symlink_to(self._etcd_binary)
-        Path(self._relocate_paths(settings["DATA"])).mkdir(mode=0o700, parents=True)
+        Path(self._rewrite_paths_to_machine_folder(settings["DATA"])).mkdir(mode=0o700, parents=True)
         (self._root / "etc/ssl").mkdir(parents=True)
         # This matches Ignition's containers.
         (self._root / "etc/ssl/certs").symlink_to(self._root / CONFIG_DIR)
         packaged = {f"/usr/lib/systemd/system/{name}": text for name, text in PACKAGED_UNITS.items()}
         cloud_init = {BOOT_SCRIPT_PATH: script, "/var/lib/cloud/data/instance-id": self.record["instance"]}
         for path, text in {**packaged, **files, **cloud_init}.items():
-            self._write_file(self._root / path.lstrip("/"), self._relocate_paths(text))
+            self._write_file_and_set_mode(
+                self._root / path.lstrip("/"), self._rewrite_paths_to_machine_folder(text)
+            )
         for name, text in FAKE_PROGRAMS.items():
-            self._write_file(self.folder / "bin" / name, f"#!/bin/sh\n{text}")
+            self._write_file_and_set_mode(self.folder / "bin" / name, f"#!/bin/sh\n{text}")
         self._start_thread(self._serve_systemctl_calls)
         self._start_thread(self._receive_ready_notifications)
         return self._run_logged_command(
-            ["sh", self._relocate_paths(BOOT_SCRIPT_PATH)], {"INSTANCE_ID": self.record["instance"]}
+            ["sh", self._rewrite_paths_to_machine_folder(BOOT_SCRIPT_PATH)],
+            {"INSTANCE_ID": self.record["instance"]},
         )
 
-    def _write_file(self, path: Path, text: str) -> None:
-        """Write a file and its parent directories, and make the file executable if it starts with a shebang."""
+    def _write_file_and_set_mode(self, path: Path, text: str) -> None:
+        """Write a text file, and make it executable if it starts with a shebang. Create missing parent directories."""
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")
         path.chmod(0o755 if text.startswith("#!") else 0o644)
@@ -210,8 +215,8 @@ class ProcessMachine(SupervisedMachine):
     def _start_thread(self, target: Callable[..., object], *arguments: object) -> None:
         threading.Thread(target=target, args=arguments, daemon=True, name=self.record["instance"]).start()
 
-    def _resolve_user_data(self) -> bytes:
-        """Return the machine's full UserData, and download it from S3 if the launch data only contains its URL.
+    def _get_or_download_full_user_data(self) -> bytes:
+        """Return the machine's full UserData. If the machine was launched with only a link to S3, download it.
 
         Raise OSError if the download fails. Raise InvalidUserData if the URL does not use HTTPS, or if the checksum
         is wrong.
@@ -239,7 +244,7 @@ class ProcessMachine(SupervisedMachine):
         etcd must not have been stopped with `systemctl stop`, and the conditions of its unit must be met.
         """
         return (
-            machines.read_run_request(self.folder)["number"] != self._stop_request_number
+            machines.read_desired_power_state(self.folder)["number"] != self._stop_request_number
             and self._are_unit_conditions_met()
         )
 
@@ -253,7 +258,11 @@ class ProcessMachine(SupervisedMachine):
         self._state.active_state, self._state.pid = "inactive", 0
 
     def _start_main_process(self) -> subprocess.Popen[bytes]:
-        """Run the ExecStartPre, ExecStart and ExecStartPost commands of etcd's unit, and return the main process."""
+        """Start etcd as systemd would, and return its process.
+
+        This runs the ExecStartPre, ExecStart and ExecStartPost commands of etcd's unit. If an environment file is
+        missing or an ExecStartPre command fails, return a process that fails immediately instead.
+        """
         state, unit = self._state, self._unit
         state.active_state, state.restarts, state.starts = "activating", state.restarts + 1, state.starts + 1
         try:
@@ -348,7 +357,7 @@ class ProcessMachine(SupervisedMachine):
             if "etcd-talk.socket" in operands:
                 self._start_agent_listener()
             if "etcd-prepare.service" in operands:
-                self._start_thread(self._run_install_unit)
+                self._start_thread(self._simulate_etcd_installation)
             return 0, ""
         if verb == "kill":  # --signal=KILL
             machines.send_signal(self._get_machine_state(), signal.SIGKILL)
@@ -363,13 +372,13 @@ class ProcessMachine(SupervisedMachine):
     def _restart_or_stop_etcd(self, *, running: bool, wait: bool) -> int:
         """Restart etcd, or stop it if `running` is false, and return the exit status for `systemctl`."""
         # The machine's scripts keep running after a power failure.
-        if not machines.read_run_request(self.folder)["running"]:
+        if not machines.read_desired_power_state(self.folder)["running"]:
             return 1
         previous_starts, is_inactive = self._state.starts, self._state.active_state == "inactive"
         will_start = running and self._are_unit_conditions_met()
         if not will_start:  # systemd only evaluates conditions when it is asked to start the unit.
-            self._stop_request_number = machines.read_run_request(self.folder)["number"] + 1
-        machines.write_run_request(self.folder, running=True)
+            self._stop_request_number = machines.read_desired_power_state(self.folder)["number"] + 1
+        machines.write_desired_power_state(self.folder, running=True)
         if not is_inactive:  # Otherwise, the signal could hit the etcd that this request starts.
             machines.send_signal(self._get_machine_state(), signal.SIGTERM)
         if not wait:
@@ -416,15 +425,16 @@ class ProcessMachine(SupervisedMachine):
         with contextlib.suppress(OSError):  # Terminating the machine closes the socket.
             while True:
                 connection, _ = server.accept()
-                if machines.read_run_request(self.folder)["running"]:
-                    self._start_thread(self._run_agent, connection, command)
+                if machines.read_desired_power_state(self.folder)["running"]:
+                    self._start_thread(self._run_agent_on_connection, connection, command)
                 else:
                     connection.close()
 
-    def _run_agent(self, connection: socket.socket, command: Sequence[str]) -> None:
-        """Run the instance's agent with a connection as its standard input and output, until the agent exits.
+    def _run_agent_on_connection(self, connection: socket.socket, command: Sequence[str]) -> None:
+        """Serve one connection by running the instance's agent program, and wait until that program exits.
 
-        If the machine is paused, wait for it to resume first.
+        The connection becomes the agent's standard input and output. If the machine is paused, wait for it to
+        resume first.
         """
         while machines.is_paused(self._get_machine_state()):
             time.sleep(POLL_INTERVAL_SECONDS)
@@ -433,20 +443,22 @@ class ProcessMachine(SupervisedMachine):
                 self._spawn_command(command, stdin=connection, stdout=connection, stderr=log)
             )
 
-    def _run_install_unit(self) -> None:
-        """Run the commands of `etcd-prepare.service`, the systemd unit that installs etcd.
+    def _simulate_etcd_installation(self) -> None:
+        """Simulate the installation of etcd by running the commands of the systemd unit `etcd-prepare.service`.
 
-        The installation itself is faked. It takes the time that a test has configured, and then succeeds or fails.
+        Nothing is really installed. The step takes the time that a test has configured, and then succeeds or fails.
         """
         unit = Unit.read(self._root, "etcd-prepare.service")
         (command,) = unit.expand_commands("ExecStart", {})
-        problem = self._conditions.install_error or get_download_error(command, self._reachability)
+        problem = self._conditions.install_error or simulate_download_error_if_unreachable(
+            command, self._reachability
+        )
         failure_script = f"echo {shlex.quote(problem)} >&2; exit 1\n" if problem else ""
         podman_script = (
             f'[ "$1" != run ] || exec {self._safe_folder}/bin/in-image "$@"\n'
             f"sleep {self._conditions.install_seconds}\n{failure_script}"
         )
-        self._write_file(self.folder / "bin/podman", f"#!/bin/sh\n{podman_script}")
+        self._write_file_and_set_mode(self.folder / "bin/podman", f"#!/bin/sh\n{podman_script}")
         # With Ignition, the command does more and calls podman itself.
         if self._unit_name == "etcd.service":
             command[2:] = ["podman"]
@@ -458,7 +470,9 @@ class ProcessMachine(SupervisedMachine):
     def run(self, *command: str) -> tuple[int, str]:
         """Run a command on the machine, and return its exit status and its output."""
         program = self._spawn_command(
-            [self._relocate_paths(word) for word in command], stdout=subprocess.PIPE, text=True
+            [self._rewrite_paths_to_machine_folder(word) for word in command],
+            stdout=subprocess.PIPE,
+            text=True,
         )
         output, _ = program.communicate()
         return program.returncode, output
@@ -508,8 +522,8 @@ class ProcessMachine(SupervisedMachine):
         self._child_processes.discard(program)
         return status
 
-    def _relocate_paths(self, text: str) -> str:
-        """Rewrite the system paths in a text from the UserData, so that they point into the machine's folder."""
+    def _rewrite_paths_to_machine_folder(self, text: str) -> str:
+        """Rewrite system paths such as /etc and /var in a text, so that they point into the machine's folder."""
         return RELOCATED_PATH_PATTERN.sub(lambda match: f"{self._root}{match[0]}", text)
 
     def _log(self, line: str) -> None:
@@ -517,10 +531,11 @@ class ProcessMachine(SupervisedMachine):
             log.write(line + "\n")
 
 
-def _create_shell_safe_alias(folder: Path) -> Path:
-    """Open a folder, and return its path under /proc/PID/fd, which needs no quoting in a shell.
+def _open_folder_as_shell_safe_path(folder: Path) -> Path:
+    """Return an alternative path to a folder that needs no quoting in a shell.
 
-    A script would split the real path if it contains a space. The returned path is valid until this process exits.
+    A script would split the real path if it contains a space. This function therefore opens the folder and returns
+    its path under /proc/PID/fd, which is valid until this process exits.
     """
     return Path(f"/proc/{os.getpid()}/fd/{os.open(folder, os.O_PATH)}")
 
@@ -531,8 +546,8 @@ def _write_to_pipe(pipe: Path, text: str) -> None:
         file.write(text)
 
 
-def get_download_error(command: Sequence[str], reachability: Reachability) -> str:
-    """Return the error message that an etcd install command would print if it cannot reach its download source.
+def simulate_download_error_if_unreachable(command: Sequence[str], reachability: Reachability) -> str:
+    """Return a simulated error message if the machine cannot reach the source from which `command` downloads etcd.
 
     The source is either S3 or the internet. Return an empty string if the machine can reach the source.
     """

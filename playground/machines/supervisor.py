@@ -1,7 +1,7 @@
 """Define the base class that supervises a running machine, and the machines that are containers.
 
-Each machine has a supervisor thread that follows the run requests in the machine's folder (see
-`machines.write_run_request`). This lets any process stop the machine and start it again.
+Each machine has a supervisor thread that polls the desired power state in the machine's folder (see
+`machines.write_desired_power_state`). This lets any process stop the machine and start it again.
 """
 
 from __future__ import annotations
@@ -54,7 +54,9 @@ class SupervisedMachine:
         self._terminated = threading.Event()
         self._lock = threading.Lock()
         self._supervisor = threading.Thread(
-            target=self._poll_for_run_requests, daemon=True, name=f"machine-{launch.instance}"
+            target=self._start_machine_on_each_power_on_request,
+            daemon=True,
+            name=f"machine-{launch.instance}",
         )
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "user-data").write_bytes(launch.user_data)
@@ -75,7 +77,7 @@ class SupervisedMachine:
         (self.folder / "user-data").write_bytes(user_data)
 
     def reboot(self) -> None:
-        """Restart the machine, unless it has never booted."""
+        """Restart the machine, and wait until it is running again. Do nothing if it has never booted."""
         previous_start_time = self.record["started"]
         if self._supervisor.ident is not None:
             machines.restart(self._get_machine_state())
@@ -129,14 +131,14 @@ class SupervisedMachine:
         """Return an immutable view of the machine's current state."""
         return Machine(**self.record, user_data=self.user_data, folder=self.folder)
 
-    def _poll_for_run_requests(self) -> None:
-        """Poll the machine's folder for requests to run, and start the machine once for each new request.
+    def _start_machine_on_each_power_on_request(self) -> None:
+        """Run the supervisor thread's loop, which starts the machine each time that it is asked to power on.
 
-        This is the loop of the supervisor thread. It ends when the machine is terminated.
+        The loop polls the desired power state in the machine's folder, and ends when the machine is terminated.
         """
         handled_number = -1
         while not self._terminated.is_set():
-            request = machines.read_run_request(self.folder)
+            request = machines.read_desired_power_state(self.folder)
             if not request["running"] or request["number"] == handled_number:
                 self._terminated.wait(POLL_INTERVAL_SECONDS)
                 continue
@@ -147,39 +149,41 @@ class SupervisedMachine:
     def _run_with_restarts(self, request_number: int) -> None:
         """Run the machine's main process, and restart it after each exit if the restart policy allows that.
 
-        Return when the process stays down, or when a newer request to start or stop the machine arrives.
+        Return when the process stays down, when the machine is terminated, or when a newer request to start or stop
+        the machine arrives.
         """
         for attempt in itertools.count():
             status = self._run_main_process()
-            if self._check_run_request_superseded(request_number):
+            if self._detect_new_power_request_and_record_stop(request_number):
                 return
             restart_delay = self._get_restart_delay(status, attempt)
             if restart_delay is None:
                 break
-            self._wait_for_new_run_request(restart_delay, request_number)
-            if self._check_run_request_superseded(request_number):
+            self._wait_for_new_power_request(restart_delay, request_number)
+            if self._detect_new_power_request_and_record_stop(request_number):
                 return
         self.update_record(state="exited", pid=None)
 
-    def _check_run_request_superseded(self, request_number: int) -> bool:
-        """Return whether the machine has received a newer request to start or stop, or has been terminated.
+    def _detect_new_power_request_and_record_stop(self, request_number: int) -> bool:
+        """Return whether the machine has been terminated, or has received a newer request to start or stop.
 
         If the machine must now stay down, also set its state to `stopped`.
         """
-        request = machines.read_run_request(self.folder)
+        request = machines.read_desired_power_state(self.folder)
         if self._terminated.is_set() or not request["running"]:
             self.update_record(state="stopped", pid=None)
             return True
         return bool(request["number"] != request_number)
 
-    def _wait_for_new_run_request(self, seconds: float, request_number: int) -> None:
+    def _wait_for_new_power_request(self, seconds: float, request_number: int) -> None:
         """Wait up to `seconds` for a new request to start or stop the machine.
 
         The wait also ends if the machine is terminated.
         """
         deadline = time.monotonic() + seconds
         while (
-            time.monotonic() < deadline and machines.read_run_request(self.folder)["number"] == request_number
+            time.monotonic() < deadline
+            and machines.read_desired_power_state(self.folder)["number"] == request_number
         ):
             if self._terminated.wait(min(POLL_INTERVAL_SECONDS, seconds)):
                 return
@@ -243,7 +247,7 @@ class ContainerMachine(SupervisedMachine):
     def terminate(self) -> None:
         """Shut the machine down permanently, and release its address."""
         super().terminate()
-        self._container.remove()
+        self._container.kill_and_detach_from_network()
 
     def _prepare_first_boot(self, conditions: BootConditions) -> bool:
         return conditions.can_boot
@@ -252,7 +256,7 @@ class ContainerMachine(SupervisedMachine):
         return self._container.start()
 
     def _clean_up_after_exit(self) -> None:
-        self._container.reap_processes()
+        self._container.wait_for_exit_and_kill_leftovers()
 
     def _get_restart_delay(self, status: int, _attempt: int) -> float | None:
         return 0 if status == containers.REBOOT_EXIT_STATUS else None

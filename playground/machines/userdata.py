@@ -20,11 +20,11 @@ class InvalidUserData(Exception):
 
 
 def parse_download_reference(data: bytes) -> tuple[str, str] | None:
-    """Return the URL and the SHA-256 checksum from a UserData that points to the full document in S3.
+    """Return the download URL and SHA-256 checksum if the UserData is only a link to the full document in S3.
 
     Return None if the UserData is already the full document.
     """
-    text = _extract_stack_part(data)
+    text = _decompress_and_extract_last_mime_part(data)
     if not text.startswith("{"):
         return None
     document = json.loads(text)
@@ -43,7 +43,7 @@ def parse_user_data(data: bytes) -> tuple[dict[str, str], str]:
     The files are keyed by path. The user's own part of the UserData is ignored. Raise InvalidUserData if the
     UserData was not written by an etcd stack.
     """
-    text = _extract_stack_part(data)
+    text = _decompress_and_extract_last_mime_part(data)
     if text.startswith("#cloud-boothook\n"):
         return {}, text
     if text.startswith("{"):
@@ -56,7 +56,7 @@ def parse_user_data(data: bytes) -> tuple[dict[str, str], str]:
     return {file["path"]: file["content"] for file in document["write_files"]}, "\n".join(commands)
 
 
-def _extract_stack_part(data: bytes) -> str:
+def _decompress_and_extract_last_mime_part(data: bytes) -> str:
     """Decompress a UserData, and return the text of its last MIME part.
 
     The etcd stack appends this part to the user's own document. A UserData without MIME is returned whole. Releases
@@ -77,7 +77,10 @@ def _get_ignition_config(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def _parse_ignition(document: dict[str, Any]) -> tuple[dict[str, str], str]:
-    """Return the files and units of an Ignition document by path, and a script that starts the enabled units."""
+    """Parse an Ignition document, and return the files that it creates and a script that starts its enabled units.
+
+    The files include the systemd units and their drop-ins, and are keyed by path.
+    """
     if merged := _get_ignition_config(document).get("merge"):  # Releases before 0.5 use Ignition's merge.
         _, _, encoded = merged[-1]["source"].partition(",")
         document = json.loads(gzip.decompress(base64.b64decode(encoded)))

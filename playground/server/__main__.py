@@ -59,10 +59,10 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     hooks.install_engine(Engine(journal))
     hooks.install_ec2(ec2.Ec2(machines, control_dir), control_dir)
     hooks.install_hosted_zones()
-    hooks.limit_lambda_zones(control_dir)
+    hooks.reject_functions_in_unsupported_zones(control_dir)
     lambda_quotas.install_quotas(control_dir)
-    hooks.install_image_parameters(control_dir / "images.json")
-    hooks.show_ssm_parameter_names()
+    hooks.install_public_ami_ssm_parameters(control_dir / "images.json")
+    hooks.patch_describe_stacks_for_ssm_parameters()
     hooks.limit_availability_zones(control_dir / "zones")
     hooks.install_function_log_streaming(directory / "logs" / "function.log")
     hooks.install_function_networks_and_tokens(control_dir / "cold")
@@ -72,9 +72,9 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     hooks.allow_cross_account_copy()
     hooks.patch_lambda_error_types()
     hooks.enforce_kms_key_state()
-    secrets_manager.install_secret_actions()
+    secrets_manager.patch_create_secret_and_put_secret_value()
     alarms.install_alarm_evaluation(control_dir)
-    omissions.install_response_filters(control_dir)
+    omissions.patch_responses_to_omit_empty_fields(control_dir)
     for region, first_subnet in FIRST_SUBNET_BY_REGION.items():
         with parts.request_scope(parts.get_account_id(), region):
             vpc.set_up_default_vpc(network, first_subnet, directory / "cloud" / f"network-{region}.json")
@@ -104,8 +104,8 @@ def _set_up_process_machines(
 ) -> Iterator[tuple[MachineFactory, list[str]]]:
     """Start the VPC's name server, and yield a factory for machines that run etcd as a local process.
 
-    The second yielded value lists additional IP addresses on which the local AWS must listen. Process machines need
-    none.
+    The factory is yielded together with a list of additional IP addresses on which the local AWS must listen. This
+    list is empty for process machines.
     """
     certificate, _ = resolve_tls_material()
 
@@ -115,7 +115,9 @@ def _set_up_process_machines(
 
         return ProcessMachine(folder, launch, find_etcd=find_etcd, ca_certificate=Path(certificate))
 
-    _start_name_server(directory, f"{network}.0.2", Resolver({}, directory / "control").start)
+    _start_name_server_and_route_lambda_dns(
+        directory, f"{network}.0.2", Resolver({}, directory / "control").start
+    )
     yield create_machine, []
 
 
@@ -134,7 +136,7 @@ def _set_up_container_machines(
             machine_network.create_listening_socket(archives.HTTPS_PORT), named_sources, certificate, key
         )
         resolver = Resolver({archives.GITHUB_HOST: machine_network.internet_address}, directory / "control")
-        _start_name_server(
+        _start_name_server_and_route_lambda_dns(
             directory,
             machine_network.bridge_address,
             lambda address: machine_network.call_in_namespace(lambda: resolver.start(address)),
@@ -145,7 +147,7 @@ def _set_up_container_machines(
 
             def prepare_files(root: Path) -> None:
                 containers.install_ca_certificate(base, Path(certificate), root)
-                containers.configure_dns(machine_network.bridge_address, root)
+                containers.write_resolv_conf_and_hosts(machine_network.bridge_address, root)
 
             return ContainerMachine(
                 folder, launch, base=base, machine_network=machine_network, prepare=prepare_files
@@ -157,7 +159,9 @@ def _set_up_container_machines(
 SETUP_BY_MACHINE_KIND = {"process": _set_up_process_machines, "container": _set_up_container_machines}
 
 
-def _start_name_server(directory: Path, address: str, start_resolver: Callable[[str], None]) -> None:
+def _start_name_server_and_route_lambda_dns(
+    directory: Path, address: str, start_resolver: Callable[[str], None]
+) -> None:
     """Start the VPC's name server, and make the Lambda functions use it.
 
     Without root, the name server cannot start, and the functions use IP addresses.

@@ -68,9 +68,9 @@ def _compute_alarm_state(alarm: Record, now: float) -> str:
 
 
 def record_embedded_metrics(line: str) -> None:
-    """Record the metrics of a log line in CloudWatch's embedded metric format.
+    """Publish the metrics that a log line contains to CloudWatch.
 
-    The line is ignored unless it consists of a JSON object and nothing else.
+    The line is ignored unless it is a single JSON object in CloudWatch's embedded metric format.
     """
     try:
         document = json.loads(line)

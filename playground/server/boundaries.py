@@ -48,7 +48,7 @@ def install_permissions_boundaries() -> None:
 
 
 def _set_boundary(name: str, properties: Record) -> None:
-    """Copy the PermissionsBoundary property to ministack's record of a role, or remove it if it is unset."""
+    """Store a role's permissions boundary in ministack, or remove the boundary if `properties` has none."""
     role = parts.iam._roles[name]
     if boundary := properties.get(BOUNDARY_PROPERTY):
         role[BOUNDARY_PROPERTY] = boundary

@@ -89,7 +89,7 @@ class CallLogMiddleware:
         passed to the wrapped application.
         """
         if scope["type"] == "http":
-            receive, request = await _parse_request(scope, receive)
+            receive, request = await _parse_request_if_signed_by_function(scope, receive)
             if request and (denial := self._log_and_authorize_call(request)):
                 await _send_access_denied_response(request, denial, receive, send)
                 return
@@ -112,11 +112,13 @@ class CallLogMiddleware:
             )
 
 
-async def _parse_request(scope: Message, receive: Receive) -> tuple[Receive, Request | None]:
-    """Parse an ASGI request, and return a replacement for `receive` together with the parsed request.
+async def _parse_request_if_signed_by_function(
+    scope: Message, receive: Receive
+) -> tuple[Receive, Request | None]:
+    """Parse an HTTP request if a Lambda function has signed it.
 
-    The replacement replays any part of the body that was read here. The parsed request is None unless a Lambda
-    function has signed the request.
+    Return a new ASGI `receive` callable and the parsed request. The callable replays any part of the body that was
+    read here. The parsed request is None if no Lambda function has signed the request.
     """
     headers = {name.decode("latin-1").lower(): value.decode("latin-1") for name, value in scope["headers"]}
     query = parse_qs(scope["query_string"].decode(), keep_blank_values=True)
@@ -180,7 +182,11 @@ def _list_required_permissions(request: Request, call: Permission) -> Iterator[P
 
 
 def _list_ec2_permissions(request: Request, call: Permission) -> list[Permission]:
-    """Return one permission for each resource that the request names, with the tags of that resource."""
+    """Return the IAM permissions that an EC2 request needs.
+
+    There is one permission for each resource that the request names, with that resource's tags as condition keys.
+    Describe actions other than DescribeInstanceAttribute need a single permission on `*` instead.
+    """
     if call.action.startswith("ec2:Describe") and call.action != "ec2:DescribeInstanceAttribute":
         return [Permission(call.action, "*")]
     prefix, form = f"arn:aws:ec2:{request.region}:{request.account}", request.form
@@ -269,9 +275,9 @@ def _build_bucket_region_header(bucket: str) -> dict[str, str]:
 
 
 async def _buffer_request_body(receive: Receive) -> tuple[Receive, bytes]:
-    """Read the whole body of an ASGI request, and return a replacement for `receive` together with the body.
+    """Read the whole body of an ASGI request, and keep it available for the application to read again.
 
-    The replacement replays the messages that were read, so that the application can read the body again.
+    Return a new `receive` callable, which replays the messages that were read, and the body.
     """
     messages = [await receive()]
     while messages[-1].get("more_body"):

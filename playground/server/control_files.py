@@ -52,13 +52,14 @@ class ControlFiles:
         self._folders = (control_dir, control_dir / root_stack_name)
 
     def read_lines(self, name: str) -> list[str]:
-        """Return the lines of the account-wide control file with this name, followed by those of the stack's own.
+        """Return the lines of the control file with this name.
 
-        A file that does not exist contributes no lines.
+        The file can exist both for the whole account and for this stack. The account's lines come first. A file
+        that does not exist contributes no lines.
         """
         return [line for file in self._find_files(name) for line in _read_if_exists(file).splitlines()]
 
-    def consume(self, name: str) -> bool:
+    def delete_if_exists(self, name: str) -> bool:
         """Delete a control file, and return whether it existed.
 
         Callers use this method for faults that must be injected only once.

@@ -72,17 +72,22 @@ class CustomResourceHandler(ResourceHandler):
     reverts_failed_updates = True
 
     def create(self, request: ResourceRequest) -> ResourceResult:
-        """Send a Create event."""
-        return _parse_response(_send_request(request, "Create"), None)
+        """Create a custom resource by sending a Create event to its Lambda function."""
+        return _parse_response(_send_event_and_require_success(request, "Create"), None)
 
     def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:
-        """Send an Update event. A different physical ID in the response means that the resource was replaced."""
+        """Update a custom resource by sending an Update event to its Lambda function.
+
+        A different physical ID in the response means that the resource was replaced.
+        """
         physical_id = old["PhysicalResourceId"]
-        return _parse_response(_send_request(request, "Update", physical_id, old_properties), physical_id)
+        return _parse_response(
+            _send_event_and_require_success(request, "Update", physical_id, old_properties), physical_id
+        )
 
     def delete(self, request: ResourceRequest, physical: str) -> None:
-        """Send a Delete event."""
-        _send_request(request, "Delete", physical)
+        """Delete a custom resource by sending a Delete event to its Lambda function."""
+        _send_event_and_require_success(request, "Delete", physical)
 
 
 def _parse_response(response: Record, physical_id: str | None) -> ResourceResult:
@@ -93,7 +98,7 @@ def _parse_response(response: Record, physical_id: str | None) -> ResourceResult
     return ResourceResult(response.get("PhysicalResourceId") or physical_id or "", response.get("Data") or {})
 
 
-def _send_request(
+def _send_event_and_require_success(
     request: ResourceRequest,
     request_type: str,
     physical_id: str | None = None,
@@ -111,9 +116,9 @@ def _send_request(
         "stack": request.stack.name,
         "logical": request.logical_id,
     }
-    event, token = _build_event(request, request_type, physical_id, old_properties)
+    event, token = _build_event_and_response_token(request, request_type, physical_id, old_properties)
     control_files = ControlFiles(journal.path.parent / "control", request.stack)
-    _wait_while_held(f"{request_type} {request.type}", control_files)
+    _wait_while_event_is_on_hold(f"{request_type} {request.type}", control_files)
     journal.write("event", **journal_fields, physical=physical_id, properties=event["ResourceProperties"])
     started_at = time.monotonic()
     response = _ask(request, event, token, control_files)
@@ -140,8 +145,8 @@ def _send_request(
     raise Failed(reason, physical=response["PhysicalResourceId"])
 
 
-def _wait_while_held(event: str, control_files: ControlFiles) -> None:
-    """Block as long as a test lists this custom resource event in the file `hold`.
+def _wait_while_event_is_on_hold(event: str, control_files: ControlFiles) -> None:
+    """Delay a custom resource event for as long as the control file `hold` lists it.
 
     An event is listed by its request type and resource type, for example `Update Custom::EtcdCluster`. Tests use
     this file to make a change between two events.
@@ -150,10 +155,13 @@ def _wait_while_held(event: str, control_files: ControlFiles) -> None:
         time.sleep(POLL_INTERVAL_SECONDS)
 
 
-def _build_event(
+def _build_event_and_response_token(
     request: ResourceRequest, request_type: str, physical: str | None, old_properties: Record | None
 ) -> tuple[Record, str]:
-    """Return a custom resource event, and the token in its ResponseURL."""
+    """Build a custom resource event, and return it together with the token that identifies its response.
+
+    The token is part of the event's ResponseURL.
+    """
     token = str(parts.new_uuid())
     event = {
         "RequestType": request_type,
@@ -185,7 +193,7 @@ def _ask(request: ResourceRequest, event: Record, token: str, control_files: Con
     record, config, _ = parts.find_function(event["ServiceToken"])
     if record is None or config is None:
         return {"Status": "FAILED", "Reason": f"Function not found: {event['ServiceToken']}"}
-    if not _is_invoked_on_schedule(config["FunctionArn"]) and control_files.consume("idle"):
+    if not _is_invoked_on_schedule(config["FunctionArn"]) and control_files.delete_if_exists("idle"):
         return {"Status": "FAILED", "Reason": f"{INACTIVE_FUNCTION_MESSAGE}: {event['ServiceToken']}"}
     response_received = parts.register_token(token)
     context = contextvars.copy_context()
@@ -201,11 +209,11 @@ def _ask(request: ResourceRequest, event: Record, token: str, control_files: Con
         ).start()
     has_response = _wait_for_response(response_received, timeout, request.cancel, control_files)
     if f"{event['RequestType']} {event['ResourceType']}" in control_files.read_lines("lose"):
-        has_response = not control_files.consume("lose")
+        has_response = not control_files.delete_if_exists("lose")
     with parts.answers_lock:
         response = (parts.answers.pop(token, None) or {}).get("result")
     if has_response and isinstance(response, dict):
-        return _validate_response(response)
+        return _mark_response_if_invalid(response)
     if request.cancel.is_set():
         verb = {"Create": "creation", "Update": "update"}.get(event["RequestType"], "deletion")
         return {"Status": "CANCELLED", "Reason": f"Resource {verb} cancelled"}
@@ -232,15 +240,15 @@ def _wait_for_response(
     """Wait for the response until the request times out or is cancelled, and return whether it arrived."""
     deadline = time.monotonic() + timeout
     while not response_received.wait(POLL_INTERVAL_SECONDS):
-        if cancel.is_set() or time.monotonic() > deadline or control_files.consume("time-out"):
+        if cancel.is_set() or time.monotonic() > deadline or control_files.delete_if_exists("time-out"):
             return response_received.is_set()
     return True
 
 
-def _validate_response(response: Record) -> Record:
-    """Check a custom resource response as CloudFormation does, and return a copy of it.
+def _mark_response_if_invalid(response: Record) -> Record:
+    """Return a copy of a custom resource response, marked as INVALID if CloudFormation would reject it.
 
-    If CloudFormation would reject the response, the copy has the status INVALID and CloudFormation's reason.
+    An invalid response also gets CloudFormation's error message as its reason, and loses its data.
     """
     status = response.get("Status")
     problems = {

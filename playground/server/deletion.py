@@ -43,22 +43,22 @@ class Deletion:
         deleted."""
         self.failed_ids: list[str] = []
 
-    def run(self, graph: Graph) -> None:
-        """Delete the resources, and collect the logical IDs of the failures in `failed_ids`.
+    def delete_resources(self, graph: Graph) -> None:
+        """Delete the resources in reverse dependency order, and record the failed ones in `failed_ids`.
 
         `graph` contains the dependencies with which the resources were created.
         """
         dependencies: dict[str, set[str]] = {logical_id: set() for logical_id in self._to_delete}
         dependencies |= {logical_id: set(needed) for logical_id, needed in graph.items()}
-        walk_graph(reverse_graph(dependencies), self._delete_with_retries)
+        walk_graph(reverse_graph(dependencies), self._delete_or_retain_resource)
         self.failed_ids.sort()
 
-    def _delete_with_retries(self, logical: str) -> bool:
-        """Delete one resource with retries, and report the outcome in the stack's events.
+    def _delete_or_retain_resource(self, logical: str) -> bool:
+        """Delete one resource unless its policy retains it, and report the outcome in the stack's events.
 
-        A resource with a retaining policy is only removed from the stack's record. If all attempts fail, the
-        resource is added to `failed_ids`. The return value is always True, so that the other resources are still
-        deleted.
+        A retained resource is only removed from the stack's record. A failed deletion is retried, and if all
+        attempts fail, the resource is added to `failed_ids`. The return value is always True, so that the other
+        resources are still deleted.
         """
         self._on_visit(logical)
         record = self._to_delete.get(logical)
@@ -119,7 +119,7 @@ def delete_stack(
     """
     stack.set_status("DELETE_IN_PROGRESS")
     deletion = Deletion(stack, registry, dict(stack.resources), get_policy=get_policy)
-    deletion.run(graph)
+    deletion.delete_resources(graph)
     if deletion.failed_ids:
         stack.set_status("DELETE_FAILED", format_failure_reason("delete", deletion.failed_ids))
         return False

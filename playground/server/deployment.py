@@ -108,7 +108,7 @@ class Deployment:
         """
         outputs: list[Record] = []
         exports: dict[str, Record] = {}
-        self.failure_reason = self._describe_resource_type_changes()
+        self.failure_reason = self._find_resource_type_change_error()
         if self.failure_reason:
             return False
         try:
@@ -131,7 +131,7 @@ class Deployment:
         )
         return True
 
-    def _describe_resource_type_changes(self) -> str:
+    def _find_resource_type_change_error(self) -> str:
         """Return an error message if the new template changes a resource's type, or else an empty string.
 
         Such a template is rejected before any resource is updated.
@@ -159,13 +159,13 @@ class Deployment:
         )
         change = ResourceChange(self._new_revision.get_resource_type(logical), old, old_properties)
         try:
-            return self._call_resource_handler(logical, change)
+            return self._create_or_update_resource_if_changed(logical, change)
         except Exception as error:  # noqa: BLE001 - whatever a handler raises is the reason in the event
             self._changes[logical] = change
-            self._record_failure(logical, change, error)
+            self._record_failure_and_cancel_deployment(logical, change, error)
             return False
 
-    def _call_resource_handler(self, logical_id: str, change: ResourceChange) -> bool:
+    def _create_or_update_resource_if_changed(self, logical_id: str, change: ResourceChange) -> bool:
         """Resolve a resource's properties, create or update the resource, and add the stack events.
 
         An existing resource is skipped if its properties are unchanged. The return value is always True, because a
@@ -224,7 +224,9 @@ class Deployment:
             )
         self._add_event(logical_id, change, "COMPLETE", physical_id=result.physical_id)
 
-    def _record_failure(self, logical_id: str, change: ResourceChange, error: Exception) -> None:
+    def _record_failure_and_cancel_deployment(
+        self, logical_id: str, change: ResourceChange, error: Exception
+    ) -> None:
         """Record that a resource has failed, and cancel the rest of the deployment."""
         old_physical_id = change.old["PhysicalResourceId"] if change.old else ""
         physical_id = error.physical if isinstance(error, Failed) else ""
@@ -254,14 +256,14 @@ class Deployment:
             to_delete = self._find_created_resources()
             graph, get_policy, final_status = (
                 self._new_revision.build_dependency_graph(),
-                self._get_rollback_policy,
+                self._get_deletion_policy_for_rollback,
                 "UPDATE_ROLLBACK_COMPLETE",
             )
         else:
             to_delete = self._find_superseded_resources()
             graph, get_policy, final_status = (
                 self._old_revision.build_dependency_graph(),
-                self._get_cleanup_policy,
+                self._get_deletion_policy_for_cleanup,
                 "UPDATE_COMPLETE",
             )
         deletion = Deletion(
@@ -275,7 +277,7 @@ class Deployment:
         nested_stack_ids = [logical_id for logical_id, change in self._changes.items() if change.pending]
         walk_graph(
             {"": (), **dict.fromkeys(nested_stack_ids, ())},
-            lambda logical_id: self._run_cleanup_task(logical_id, deletion, graph),
+            lambda logical_id: self._clean_up_own_or_nested_stack(logical_id, deletion, graph),
         )
         for logical_id in deletion.failed_ids:
             if self.stack.resources.get(logical_id) is to_delete[logical_id]:
@@ -300,13 +302,13 @@ class Deployment:
         }
         return {logical_id: record for logical_id, record in records.items() if record}
 
-    def _run_cleanup_task(self, logical_id: str, deletion: Deletion, graph: Graph) -> bool:
+    def _clean_up_own_or_nested_stack(self, logical_id: str, deletion: Deletion, graph: Graph) -> bool:
         """Clean up one nested stack, or this stack's own resources if `logical_id` is empty.
 
         All of these tasks run in parallel.
         """
         if not logical_id:
-            deletion.run(graph)
+            deletion.delete_resources(graph)
             return True
         change = self._changes[logical_id]
         if change.pending:
@@ -320,9 +322,10 @@ class Deployment:
         return True
 
     def _run_deferred_deletes(self, logical: str) -> None:
-        """Delete the old physical resources that ministack has kept after replacing this resource.
+        """Delete the old physical resources that an update of this resource has replaced.
 
-        Do nothing if the update was rolled back. A failed deletion is reported as a stack event.
+        ministack defers these deletions until the cleanup phase. Do nothing if the update was rolled back. A failed
+        deletion is reported as a stack event.
         """
         change = self._changes.get(logical)
         if change is None:
@@ -336,7 +339,7 @@ class Deployment:
                     logical, change.type, "DELETE_FAILED", str(error) or repr(error), physical_id
                 )
 
-    def _get_cleanup_policy(self, logical: str) -> str:
+    def _get_deletion_policy_for_cleanup(self, logical: str) -> str:
         """Return the UpdateReplacePolicy of a replaced resource, or the DeletionPolicy of a removed one."""
         if logical in self._new_revision.definitions:
             return self._new_revision.get_retention_policy(logical, "UpdateReplacePolicy")
@@ -365,8 +368,10 @@ class Deployment:
         self.stack.set_status("ROLLBACK_IN_PROGRESS", f"{self.failure_reason} Rollback requested by user.")
         created = self._find_created_resources()
         self.stack.resources.update(created)
-        deletion = Deletion(self.stack, self._registry, created, get_policy=self._get_rollback_policy)
-        deletion.run(self._new_revision.build_dependency_graph())
+        deletion = Deletion(
+            self.stack, self._registry, created, get_policy=self._get_deletion_policy_for_rollback
+        )
+        deletion.delete_resources(self._new_revision.build_dependency_graph())
         if deletion.failed_ids:
             self.rollback_error = format_failure_reason("delete", deletion.failed_ids)
         self.stack.set_status(
@@ -374,14 +379,15 @@ class Deployment:
         )
 
     def continue_rollback(self, skip: frozenset[str] = frozenset()) -> None:
-        """Restore the old properties of each resource that is not yet rolled back, except those in `skip`.
+        """Start or resume the rollback of an update by restoring each changed resource's old properties.
 
-        If any resource fails, the stack's status becomes UPDATE_ROLLBACK_FAILED.
+        The resources in `skip` are marked as rolled back without being changed. If any resource fails, the stack's
+        status becomes UPDATE_ROLLBACK_FAILED.
         """
         self.stack.set_status("UPDATE_ROLLBACK_IN_PROGRESS", self.failure_reason)
         for logical_id in skip & self._ids_to_revert:
             self._mark_reverted(logical_id)
-        walk_graph(self._old_revision.build_dependency_graph(), self._revert_resource)
+        walk_graph(self._old_revision.build_dependency_graph(), self._roll_back_resource_and_add_events)
         if self._ids_to_revert:
             self.rollback_error = format_failure_reason("update", sorted(self._ids_to_revert))
             # ContinueUpdateRollback can skip these resources.
@@ -394,7 +400,7 @@ class Deployment:
         self.stack.record.update({key: (self._previous or {}).get(key) for key in REVISION_KEYS})
         self.stack.set_status("UPDATE_ROLLBACK_COMPLETE_CLEANUP_IN_PROGRESS")
 
-    def _revert_resource(self, logical: str) -> bool:
+    def _roll_back_resource_and_add_events(self, logical: str) -> bool:
         """Roll back one resource. Return True even on failure, so that the other resources are rolled back too."""
         if logical not in self._ids_to_revert:
             return True
@@ -446,15 +452,15 @@ class Deployment:
         self._ids_to_revert.discard(logical_id)
         self._add_event(logical_id, change, "COMPLETE", physical_id=old["PhysicalResourceId"])
 
-    def _get_rollback_policy(self, logical: str) -> str:
+    def _get_deletion_policy_for_rollback(self, logical: str) -> str:
         """Return `Retain` if a rollback must keep this newly created resource, or `Delete` if it must delete it."""
         policy = self._new_revision.get_retention_policy(logical, "DeletionPolicy")
         return "Retain" if policy == "Retain" and self.keep_retained else "Delete"
 
-    def keep_created_resources(self) -> None:
-        """Add the new resources of a failed deployment to the stack without rolling back.
+    def add_created_resources_to_stack(self) -> None:
+        """Record the resources that a failed deployment has created as part of the stack.
 
-        A later deletion of the stack can then find them.
+        This is needed if the deployment is not rolled back, so that a later deletion of the stack finds them.
         """
         self.stack.resources.update(self._find_created_resources())
 

@@ -160,18 +160,18 @@ class Ec2:
                 )
             ),
             "DeleteNetworkInterface": _translate_ec2_errors(delete_interface),
-            "ModifyNetworkInterfaceAttribute": _translate_ec2_errors(modify_interface_attribute),
+            "ModifyNetworkInterfaceAttribute": _translate_ec2_errors(modify_interface_public_ip_attribute),
             "GetConsoleOutput": _translate_ec2_errors(self.get_console_output),
             "DescribeImages": lambda parameters: self._add_root_volume_sizes(
                 _describe_images(parameters, original_actions["DescribeImages"])
             ),
-            "DescribeInstanceTypes": _describe_instance_types,
+            "DescribeInstanceTypes": _describe_instance_type_vcpus,
         }
 
     def _add_root_volume_sizes(self, response: Response) -> Response:
-        """Add a block device mapping with the size of the root volume to the images in a DescribeImages response.
+        """Add the size of the root volume to each image in a DescribeImages response.
 
-        Only images that have no block devices yet are changed.
+        The size is reported in a block device mapping. Only images that have no block devices yet are changed.
         """
 
         def append_block_device(match: re.Match[str]) -> str:
@@ -281,7 +281,7 @@ class Ec2:
         # The stack's tags are not propagated, as on AWS
         # (https://github.com/aws-cloudformation/cloudformation-coverage-roadmap/issues/1143).
         ec2._tags[interface_id] = list(properties.get("Tags") or [])
-        return interface_id, _get_interface_attributes(interface_id)
+        return interface_id, _build_interface_getatt_values(interface_id)
 
     def update_interface(
         self, physical: str, _old: Record, properties: Record, _stack: str, _logical_id: str
@@ -292,10 +292,10 @@ class Ec2:
         if "GroupSet" in properties:
             interface["Groups"] = [_build_security_group_reference(group) for group in properties["GroupSet"]]
         ec2._tags[physical] = list(properties.get("Tags") or [])
-        return physical, _get_interface_attributes(physical)
+        return physical, _build_interface_getatt_values(physical)
 
     def delete_interface(self, physical: str, _properties: Record) -> None:
-        """Delete a network interface, and raise Ec2Error if an instance still uses it."""
+        """Delete a network interface, or raise Ec2Error if an instance still uses it."""
         if physical in ec2._network_interfaces:
             _check_interface_unattached(physical)
             del ec2._network_interfaces[physical]
@@ -375,7 +375,9 @@ class Ec2:
                 image=instance["ImageId"],
                 user_data=base64.b64decode(properties.get("UserData", "")),
                 name=next((tag["Value"] for tag in ec2._tags[instance_id] if tag["Key"] == "Name"), ""),
-                reachability=routing.get_reachability([interface["SubnetId"]], public=interface["_public"]),
+                reachability=routing.get_s3_and_internet_reachability(
+                    [interface["SubnetId"]], public=interface["_public"]
+                ),
             )
         )
         if any(
@@ -390,7 +392,7 @@ class Ec2:
             )
         for attribute in PROTECTIONS:
             self._protect(instance, attribute, protected=_parse_bool(properties.get(attribute)))
-        return instance_id, _get_instance_attributes(instance)
+        return instance_id, _build_instance_getatt_values(instance)
 
     def _refuse_launch(self, properties: Record, zone: str) -> None:
         """Raise Ec2Error if EC2 would refuse to launch an instance with these properties.
@@ -438,17 +440,20 @@ class Ec2:
         instance["InstanceType"] = properties.get("InstanceType", instance["InstanceType"])
         aws_tags = [tag for tag in ec2._tags[physical] if tag["Key"].startswith("aws:")]
         ec2._tags[physical] = [*(properties.get("Tags") or []), *aws_tags]
-        return physical, _get_instance_attributes(instance)
+        return physical, _build_instance_getatt_values(instance)
 
     def delete_instance(self, physical: str, _properties: Record) -> None:
-        """Terminate an instance, and raise Ec2Error if it is protected."""
+        """Terminate an instance, or raise Ec2Error if it is protected."""
         if physical in ec2._instances and ec2._instances[physical]["State"]["Name"] != "terminated":
             self._check_not_protected(physical, "terminated")
             ec2._terminate_instances({"InstanceId.1": [physical]})
             self._end(physical)
 
     def _get_or_create_interface(self, properties: Record) -> Record:
-        """Return the unattached network interface that an instance's properties name, or create a new one."""
+        """Return the network interface for a new instance, and create one if the properties name none.
+
+        Raise Ec2Error if the named interface does not exist or is already attached.
+        """
         interfaces = properties.get("NetworkInterfaces") or [{}]
         interface_id = interfaces[0].get("NetworkInterfaceId")
         if interface_id is None:
@@ -521,7 +526,10 @@ class Ec2:
         return response
 
     def _set_user_data(self, instance: Record, user_data: str) -> None:
-        """Replace the UserData of an instance and its machine with a base64-encoded value."""
+        """Replace an instance's UserData, both in its EC2 record and on its machine.
+
+        `user_data` must be base64-encoded.
+        """
         instance["UserData"] = user_data
         self._machines.set_user_data(instance["InstanceId"], base64.b64decode(user_data))
 
@@ -569,7 +577,9 @@ class Ec2:
             expiry_times[attribute] = math.inf
         elif expiry_times.get(attribute) == math.inf:
             expiry_times[attribute] = time.monotonic() + PROTECTION_LAG_SECONDS
-        self._machines.record_protection(instance["InstanceId"], protected=math.inf in expiry_times.values())
+        self._machines.record_termination_protection(
+            instance["InstanceId"], protected=math.inf in expiry_times.values()
+        )
 
     def _check_not_protected(self, instance_id: str, target_state: str) -> None:
         """Raise Ec2Error if a protection prevents the instance from being stopped or terminated.
@@ -589,7 +599,7 @@ class Ec2:
             )
 
 
-def modify_interface_attribute(parameters: Parameters) -> Response:
+def modify_interface_public_ip_attribute(parameters: Parameters) -> Response:
     """Handle ModifyNetworkInterfaceAttribute for AssociatePublicIpAddress, and reject any other attribute.
 
     The attached instance gains or loses its public IP address immediately.
@@ -712,7 +722,7 @@ def _describe_images(parameters: Parameters, original_action: Callable[[Paramete
     return response
 
 
-def _describe_instance_types(parameters: Parameters) -> Response:
+def _describe_instance_type_vcpus(parameters: Parameters) -> Response:
     """Handle DescribeInstanceTypes for a list of names, and report only the number of vCPUs."""
     types = "".join(
         f"<item><instanceType>{instance_type}</instanceType>"
@@ -814,7 +824,7 @@ def _build_security_group_reference(group_id: str) -> Record:
     }
 
 
-def _get_interface_attributes(interface_id: str) -> Record:
+def _build_interface_getatt_values(interface_id: str) -> Record:
     """Return the attributes of a network interface for Fn::GetAtt."""
     interface = ec2._network_interfaces[interface_id]
     return {
@@ -825,7 +835,7 @@ def _get_interface_attributes(interface_id: str) -> Record:
     }
 
 
-def _get_instance_attributes(instance: Record) -> Record:
+def _build_instance_getatt_values(instance: Record) -> Record:
     """Return the attributes of an instance for Fn::GetAtt."""
     return {
         "InstanceId": instance["InstanceId"],

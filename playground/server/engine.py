@@ -36,7 +36,9 @@ class Engine:
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
-        self._registry = HandlerRegistry(CustomResourceHandler(), service_roles.check_resource_permissions)
+        self._registry = HandlerRegistry(
+            CustomResourceHandler(), service_roles.find_resource_permission_error
+        )
         self._registry.register_nested_handler(Nested(self._registry, journal))
         self._deployments: dict[str, Deployment] = {}
         """The latest deployment of each stack, by stack ID, so that it can be cancelled or rolled back."""
@@ -46,11 +48,11 @@ class Engine:
         """The IDs of stacks whose deletion is waiting for a deployment to finish. Such a deployment is not rolled
         back."""
 
-    def set_initial_status(self, name: str, status: str) -> None:
-        """Set a stack's status as soon as an operation is requested, before the operation starts.
+    def set_status_unless_in_progress(self, name: str, status: str) -> None:
+        """Set a stack's status, unless another operation on the stack is in progress.
 
-        No stack event is added, because the operation adds one when it starts. If another operation is in progress,
-        the status does not change.
+        This makes a requested operation visible before it starts. No stack event is added, because the operation
+        adds one when it starts.
         """
         stack = self._get_stack(name)
         if not stack.state.endswith("_IN_PROGRESS"):
@@ -75,7 +77,7 @@ class Engine:
                 if previous is not None:
                     deployment.clean_up()
             elif disable_rollback or stack.id in self._pending_deletions:
-                deployment.keep_created_resources()
+                deployment.add_created_resources_to_stack()
                 # Otherwise, the pending deletion sets the next status.
                 if stack.id not in self._pending_deletions:
                     stack.set_status(
@@ -119,7 +121,7 @@ class Engine:
         With `force`, also retain the resources whose previous deletion failed.
         """
         stack = self._get_stack(name)
-        self._abort_deployment(stack)
+        self._cancel_deployment_and_wait(stack)
         revision = Revision(stack, stack.record)
 
         def get_policy(logical: str) -> str:
@@ -130,7 +132,7 @@ class Engine:
 
         delete_stack(stack, self._registry, revision.build_dependency_graph(), get_policy)
 
-    def _abort_deployment(self, stack: Stack) -> None:
+    def _cancel_deployment_and_wait(self, stack: Stack) -> None:
         """Cancel the stack's running deployment, if there is one, and wait for it to finish."""
         finished = self._finished_events.get(stack.id)
         if finished and not finished.is_set():
@@ -138,7 +140,7 @@ class Engine:
             self.cancel_update(stack.name)
             finished.wait()
 
-    def report_internal_error(self, name: str, operation: str, error: Exception) -> None:
+    def fail_stack_with_internal_error(self, name: str, operation: str, error: Exception) -> None:
         """Log an unexpected exception in the engine, and mark the stack's operation as failed.
 
         Otherwise, clients would wait for the operation until they time out.

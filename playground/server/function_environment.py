@@ -53,14 +53,14 @@ def issue_session_token(role: str, code: bytes, event: object = None) -> str:
     return token
 
 
-def build_network_variables(function: Record) -> dict[str, str]:
+def build_network_restriction_variables(function: Record) -> dict[str, str]:
     """Return the environment variables that restrict a function to the networks it could reach on AWS."""
     vpc = ipaddress.IPv4Network(parts.ec2._vpcs[parts.ec2._DEFAULT_VPC_ID]["CidrBlock"])
     playground_range = next(vpc.subnets(new_prefix=24))  # This range has the playground's own addresses.
     subnets = (function.get("VpcConfig") or {}).get("SubnetIds")
     if not subnets:
         return {"OUT_OF_REACH": " ".join(map(str, vpc.address_exclude(playground_range)))}
-    environment, reachability = {"IN_VPC": "yes"}, routing.get_reachability(subnets)
+    environment, reachability = {"IN_VPC": "yes"}, routing.get_s3_and_internet_reachability(subnets)
     server_address = os.environ["INTERNET_ON_LOOPBACK"]
     if not reachability.internet:
         s3 = os.environ.get("AWS_ENDPOINT_URL_S3", f"https://{server_address}")

@@ -138,7 +138,7 @@ class _EngineAdapter:
         record = parts.stacks[stack_name]
         previous = previous_stack if is_update else None
         if imports:
-            self._engine.report_internal_error(
+            self._engine.fail_stack_with_internal_error(
                 stack_name, verb, NotImplementedError("the playground cannot import resources")
             )
             return
@@ -163,7 +163,7 @@ class _EngineAdapter:
 
         ministack calls this method before DeleteStack responds, so the new status is visible immediately.
         """
-        self._engine.set_initial_status(stack_name, "DELETE_IN_PROGRESS")
+        self._engine.set_status_unless_in_progress(stack_name, "DELETE_IN_PROGRESS")
         return self._run_in_thread(
             stack_name, "DELETE", lambda: self._engine.delete(stack_name, retain, force=force)
         )
@@ -180,7 +180,7 @@ class _EngineAdapter:
         ministack calls this method before ContinueUpdateRollback responds, so the new status is visible
         immediately.
         """
-        self._engine.set_initial_status(stack_name, "UPDATE_ROLLBACK_IN_PROGRESS")
+        self._engine.set_status_unless_in_progress(stack_name, "UPDATE_ROLLBACK_IN_PROGRESS")
         return self._run_in_thread(
             stack_name, "UPDATE_ROLLBACK", lambda: self._engine.continue_rollback(stack_name, skip)
         )
@@ -190,7 +190,7 @@ class _EngineAdapter:
         try:
             await parts.run_reentrant(operation, thread_name=f"stack-{stack_name}")
         except Exception as error:  # noqa: BLE001 - the stack must not stay in progress forever
-            self._engine.report_internal_error(stack_name, verb, error)
+            self._engine.fail_stack_with_internal_error(stack_name, verb, error)
 
 
 def _patch_cancel_update(engine: Engine) -> None:
@@ -264,9 +264,9 @@ def _find_stack_record(name_or_id: str) -> Record:
 def _fail_stack_if_properties_invalid(
     record: Record, template: Record, parameters: Record, previous: Mapping[str, object] | None
 ) -> bool:
-    """Validate the resource properties of a template, and return True if any of them is invalid.
+    """Mark a stack's operation as failed if its template has invalid resource properties.
 
-    In that case, ministack also marks the stack's operation as failed.
+    Return True if the operation was marked as failed.
     """
     conditions = parts.evaluate_conditions(template, parameters, record["StackName"])
     definitions = template.get("Resources", {})
@@ -369,7 +369,7 @@ def _patch_parameter_validation() -> None:
             for entry in resolved[name]["Value"].split(","):
                 if entry.strip() not in values:
                     raise ValueError(f"Parameter '{name}' value '{entry}' is not in AllowedValues: {values}")
-        _check_network_parameters(declared, resolved)
+        _check_vpc_and_subnet_parameters_exist(declared, resolved)
         return resolved
 
     for module in (parts.changesets, parts.handlers):
@@ -377,7 +377,7 @@ def _patch_parameter_validation() -> None:
     parts.resolve_parameters = resolve_and_validate  # Nested stacks call this.
 
 
-def _check_network_parameters(declared: Record, resolved: Record) -> None:
+def _check_vpc_and_subnet_parameters_exist(declared: Record, resolved: Record) -> None:
     """Raise ValueError if a parameter names a VPC or a subnet that does not exist, as CloudFormation does."""
     for name, parameter in declared.items():
         parameter_type, value = str(parameter.get("Type")), resolved[name]["Value"]
@@ -393,7 +393,7 @@ def _check_network_parameters(declared: Record, resolved: Record) -> None:
 
 
 def _patch_nested_template_urls() -> None:
-    """Make GetTemplate return a real S3 address in the TemplateURL of each nested stack.
+    """Patch GetTemplate to rewrite the local TemplateURL of each nested stack as an amazonaws.com URL.
 
     sam builds a TemplateURL from its endpoint, which is a local address in the playground. However, `sam delete`
     only accepts real S3 addresses, and fails with a ValueError on any other.
@@ -454,7 +454,7 @@ def _install_long_polling_and_authorization() -> None:
             deadline = time.monotonic() + MAX_LONG_POLL_SECONDS
             while _is_stack_in_progress(form.get("StackName", [""])[0]) and time.monotonic() < deadline:  # noqa: ASYNC110
                 await asyncio.sleep(POLL_INTERVAL_SECONDS)
-        if error_response := service_roles.authorize_request(headers, form):
+        if error_response := service_roles.authorize_request_and_record_session_expiry(headers, form):
             return error_response
         return await handle(method, path, headers, body, query)
 
@@ -486,13 +486,13 @@ def install_ec2(ec2: Ec2, control_dir: Path) -> None:
     actions.update(
         ec2.actions(original_actions)
         | vpc.build_api_actions(original_actions, control_dir)
-        | nat.build_api_actions(original_actions)
+        | nat.build_endpoint_actions_and_patch_delete_vpc(original_actions)
     )
 
 
 def install_hosted_zones() -> None:
     """Add support for Route 53 private hosted zones to CloudFormation."""
-    parts.provisioners._RESOURCE_HANDLERS.update(zones.build_resource_handlers())
+    parts.provisioners._RESOURCE_HANDLERS.update(zones.build_handlers_and_patch_route53_throttling())
     parts.provisioners._REPLACING_PROPERTIES.update(zones.REPLACING_PROPERTIES)
 
 
@@ -512,10 +512,11 @@ def limit_availability_zones(file: Path) -> None:
     parts.templates._resolve_refs = resolve_zones  # The original recurses through this name.
 
 
-def limit_lambda_zones(control_dir: Path) -> None:
-    """Patch CloudFormation to reject a new Lambda function with a subnet in a zone that lacks Lambda.
+def reject_functions_in_unsupported_zones(control_dir: Path) -> None:
+    """Patch CloudFormation to reject a new function in an availability zone that does not offer Lambda.
 
-    A test lists such zones in the file `not-offered` in `control_dir`.
+    A function's zones are those of its subnets. A test lists the unsupported zones in the file `not-offered` in
+    `control_dir`.
     """
     handler = parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
     create = handler["create"]
@@ -551,8 +552,8 @@ def route_function_dns_to_vpc(wrapper_path: Path, command_prefix: list[str]) -> 
     parts.lambda_runtime._detect_runtime_binary = detect_wrapped_runtime
 
 
-def install_image_parameters(file: Path) -> None:
-    """Add the public SSM parameters that contain the AMI IDs of Debian and Ubuntu to ministack.
+def install_public_ami_ssm_parameters(file: Path) -> None:
+    """Patch ministack to serve the AMI IDs of Debian and Ubuntu as public SSM parameters.
 
     A test can override the AMI IDs at any time in the JSON file `file`.
     """
@@ -572,10 +573,10 @@ def install_image_parameters(file: Path) -> None:
     parts.ssm._public_parameter = get_public_parameter
 
 
-def show_ssm_parameter_names() -> None:
-    """Patch DescribeStacks to report stack parameters that refer to SSM parameters as AWS does.
+def patch_describe_stacks_for_ssm_parameters() -> None:
+    """Patch DescribeStacks to report both the name and the value of each SSM parameter that a stack uses.
 
-    ParameterValue contains the name of the SSM parameter, and ResolvedValue contains its value.
+    As on AWS, ParameterValue contains the name of the SSM parameter, and ResolvedValue contains its value.
     """
     actions = parts.handlers._ACTION_HANDLERS
     describe = actions["DescribeStacks"]
@@ -589,16 +590,16 @@ def show_ssm_parameter_names() -> None:
                 )
         status, headers, body = describe(query)
         for stack in parts.stacks.values():
-            body = _add_resolved_values(body, stack)
+            body = _add_resolved_ssm_values_to_response(body, stack)
         return status, headers, body
 
     actions["DescribeStacks"] = describe_with_ssm_names
 
 
-def _add_resolved_values(body: bytes, stack: Record) -> bytes:
-    """Add a ResolvedValue element for each SSM parameter of a stack to a DescribeStacks response.
+def _add_resolved_ssm_values_to_response(body: bytes, stack: Record) -> bytes:
+    """Add the resolved values of a stack's SSM parameters to a DescribeStacks response.
 
-    Each element contains the value that the SSM parameter had at the stack's last update.
+    Each ResolvedValue element contains the value that the SSM parameter had at the stack's last update.
     """
     before, identity, rest = body.partition(f"<StackId>{stack['StackId']}</StackId>".encode())
     for name, parameter in stack.get("_resolved_params", {}).items():
@@ -614,7 +615,7 @@ def get_log_group_name(config: Record) -> str:
     return (config.get("LoggingConfig") or {}).get("LogGroup") or f"/aws/lambda/{config['FunctionName']}"
 
 
-def write_log_line(worker: Any, line: str) -> None:
+def write_log_line_and_record_metrics(worker: Any, line: str) -> None:
     """Append a line to a Lambda function's CloudWatch log group, and record any metrics embedded in the line.
 
     The line is written immediately, whereas ministack would wait until the function returns. The line is dropped if
@@ -649,7 +650,7 @@ def install_function_log_streaming(file: Path) -> None:
                 with file.open("a", encoding="utf-8") as log:
                     log.write(text)
                 lines.put(text.rstrip("\n"))
-                write_log_line(worker, text.rstrip("\n"))
+                write_log_line_and_record_metrics(worker, text.rstrip("\n"))
             if marker:
                 lines.put(END_OF_LOG_MARKER)
         lines.put(END_OF_LOG_MARKER)
@@ -670,10 +671,11 @@ def install_function_log_streaming(file: Path) -> None:
 
 
 def install_graceful_worker_shutdown() -> None:
-    """Patch ministack to stop the processes of an updated or deleted Lambda function as soon as they are idle.
+    """Patch ministack to stop a Lambda function's old processes gracefully after an update or a deletion.
 
-    AWS also lets running invocations finish. ministack would abort a running invocation on an update. It would also
-    never stop the process of a function that a stack deletes, which leaks 90 MB.
+    Each process stops as soon as it is idle, because AWS also lets running invocations finish. ministack would
+    abort a running invocation on an update. It would also never stop the process of a function that a stack
+    deletes, which leaks 90 MB.
     """
     runtime, handler = parts.lambda_runtime, parts.provisioners._RESOURCE_HANDLERS["AWS::Lambda::Function"]
     delete, release, retiring_workers = handler["delete"], parts.lambda_svc.release_worker, set[Any]()
@@ -713,7 +715,7 @@ def install_function_networks_and_tokens(cold_start_file: Path) -> None:
 
     def spawn_with_environment(process: Any) -> None:
         config = process.config
-        process.environment = function_environment.build_network_variables(config)
+        process.environment = function_environment.build_network_restriction_variables(config)
         function_variables = config.get("Environment", {}).get("Variables", {})
         process.token = getattr(process, "token", None) or function_environment.issue_session_token(
             config["Role"], process.code_zip
@@ -738,7 +740,7 @@ def install_function_networks_and_tokens(cold_start_file: Path) -> None:
             process.config["Role"], process.code_zip, event[0]
         )
         if is_cold or previous_settings != (
-            function_environment.build_network_variables(process.config),
+            function_environment.build_network_restriction_variables(process.config),
             process.token,
         ):
             process.kill()
@@ -821,8 +823,8 @@ def enforce_kms_key_state() -> None:
 def prevent_log_group_recreation() -> None:
     """Patch ministack, so that a Lambda invocation does not recreate a deleted log group.
 
-    The patch also removes the function's output from what ministack logs, because ``write_log_line`` has already
-    written that output.
+    The patch also removes the function's output from what ministack logs, because
+    ``write_log_line_and_record_metrics`` has already written that output.
     """
     write = parts.lambda_svc._emit_lambda_logs
 

@@ -133,7 +133,7 @@ class MinistackHandler(ResourceHandler):
     def create(self, request: ResourceRequest) -> ResourceResult:
         """Create the resource through ministack."""
         parts.NAME_SEED.set("")
-        with self._get_lock(request), record_operation(request, "create") as journal_fields:
+        with self._get_lock(request), record_operation_in_journal(request, "create") as journal_fields:
             physical_id, attributes = parts.provision_resource(
                 request.type, request.logical_id, request.properties, request.stack.name
             )
@@ -150,7 +150,10 @@ class MinistackHandler(ResourceHandler):
         parts.RETAIN_REPLACED.set(request.retain_replaced)
         parts.DEFERRED_DELETES.set(deferred)
         physical_id = old["PhysicalResourceId"]
-        with self._get_lock(request), record_operation(request, "update", physical_id) as journal_fields:
+        with (
+            self._get_lock(request),
+            record_operation_in_journal(request, "update", physical_id) as journal_fields,
+        ):
             physical_id, attributes = parts.update_resource(
                 request.type,
                 physical_id,
@@ -171,7 +174,7 @@ class MinistackHandler(ResourceHandler):
     def delete(self, request: ResourceRequest, physical: str) -> None:
         """Delete the resource through ministack."""
         parts.DEFERRED_DELETES.set(None)
-        with self._get_lock(request), record_operation(request, "delete", physical):
+        with self._get_lock(request), record_operation_in_journal(request, "delete", physical):
             parts.delete_resource(
                 request.type, physical, request.properties, request.stack.name, request.logical_id
             )
@@ -250,9 +253,10 @@ class SecurityGroupHandler(MinistackHandler):
         self._function_handler = function_handler
 
     def delete(self, request: ResourceRequest, physical: str) -> None:
-        """Delete the security group after Lambda has deleted its network interfaces.
+        """Delete a security group, after waiting for Lambda to delete any network interfaces in the group.
 
-        If the function's role no longer exists, the first attempt raises Failed.
+        Lambda needs the function's role to delete them. If that role no longer exists, the first attempt raises
+        Failed.
         """
         if role := self._function_handler.cleanup_role_by_group.pop(physical, ""):
             time.sleep(INTERFACE_CLEANUP_SECONDS)
@@ -268,7 +272,11 @@ class IamPolicyHandler(MinistackHandler):
     """The handler for managed policies and for roles with inline policies, which enforces IAM's size limits."""
 
     def create(self, request: ResourceRequest) -> ResourceResult:
-        """Create the policy or role, or raise Failed if it is too large or attaches a deleted managed policy."""
+        """Create a managed policy or a role.
+
+        Raise Failed if a policy is too large, or if the role refers to a customer managed policy that does not
+        exist.
+        """
         self._check_policy_sizes(request)
         for arn in request.properties.get("ManagedPolicyArns", ()):
             if ":aws:policy/" not in arn and arn not in parts.iam._policies:
@@ -316,7 +324,7 @@ class KmsKeyHandler(MinistackHandler):
             "kms:UpdateKeyDescription"
         ] * description_changed
         for action in required_actions:
-            if not _key_policy_allows(json.loads(key["Policy"]), action):
+            if not _key_policy_allows_account_root(json.loads(key["Policy"]), action):
                 raise Failed(
                     f"User: {parts.get_account_id()} is not authorized to perform: {action} on resource: {key['Arn']} "
                     "because no resource-based policy allows the action (Service: Kms, Status Code: 400, "
@@ -418,7 +426,7 @@ class HandlerRegistry:
 
 
 @contextlib.contextmanager
-def record_operation(
+def record_operation_in_journal(
     request: ResourceRequest, operation: str, physical_id: str = ""
 ) -> Iterator[dict[str, str]]:
     """Write to the journal when a resource operation begins, and when it ends or fails.
@@ -468,7 +476,7 @@ def _get_security_groups(properties: Record) -> list[str]:
     return list((properties.get("VpcConfig") or {}).get("SecurityGroupIds", []))
 
 
-def _key_policy_allows(policy: Record, action: str) -> bool:
+def _key_policy_allows_account_root(policy: Record, action: str) -> bool:
     """Return whether a KMS key policy allows an action for the root principal of an account.
 
     Such a statement delegates the decision to the account's IAM policies.

@@ -53,7 +53,11 @@ class LambdaFaultMiddleware:
             await self._app(scope, receive, send)
 
     def _consume_fault(self, file_name: str, function: str) -> bool:
-        """Return whether a fault injection file lists a Lambda function, and remove one such entry if it does."""
+        """Return whether a test has requested a fault for this Lambda function, and use up that request.
+
+        Each entry with the function's name in the control file `file_name` requests one fault. One such entry is
+        removed.
+        """
         file = self._control_dir / file_name
         lines = file.read_text(encoding="utf-8").split() if file.exists() else []
         if function not in lines:

@@ -23,9 +23,9 @@ launch_lock = threading.Lock()
 
 
 def read_control_lines(control_dir: Path, file_name: str) -> list[str]:
-    """Return the lines of a control file, with which a test configures the whole simulated account.
+    """Return the lines of a control file, or an empty list if the file does not exist.
 
-    Return an empty list if the file does not exist.
+    Tests write these files to configure the whole simulated account.
     """
     try:
         return (control_dir / file_name).read_text(encoding="utf-8").splitlines()

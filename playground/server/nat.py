@@ -72,14 +72,17 @@ def delete_nat_gateway(physical: str, _properties: Record) -> None:
 
 
 def create_vpc_endpoint(logical: str, properties: Record, stack: str) -> tuple[str, Record]:
-    """Create a VPC endpoint, or raise ValueError if one of its route tables already has one for the service."""
+    """Create a VPC endpoint.
+
+    Raise ValueError if another endpoint for the same service already uses one of the route tables.
+    """
     if conflict := _find_route_conflict("", properties["ServiceName"], properties.get("RouteTableIds") or []):
         raise ValueError(conflict)
     endpoint: tuple[str, Record] = parts.provisioners._ec2_vpc_endpoint_create(logical, properties, stack)
     return endpoint
 
 
-def build_api_actions(
+def build_endpoint_actions_and_patch_delete_vpc(
     original_actions: dict[str, Callable[[Parameters], Response]],
 ) -> dict[str, Callable[[Parameters], Response]]:
     """Return the handlers that replace ministack's EC2 API actions for VPC endpoints and for DeleteVpc.

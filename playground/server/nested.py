@@ -18,7 +18,7 @@ from playground.server.kinds import (
     ResourceHandler,
     ResourceRequest,
     ResourceResult,
-    record_operation,
+    record_operation_in_journal,
 )
 from playground.server.stack import REVISION_KEYS, STACK_TYPE, Record, Revision, Stack
 
@@ -40,7 +40,7 @@ class Nested(ResourceHandler):
         child = Stack.find(old_record["PhysicalResourceId"], self._journal)
         if child is None or child.state.startswith("DELETE_"):
             return False
-        revision = _load_stack_record_fields(request.properties)
+        revision = _fetch_template_and_build_stack_fields(request.properties)
         if any(child.record.get(key) != revision[key] for key in ("_template", "_resolved_params", "Tags")):
             return False
         return all(
@@ -56,7 +56,7 @@ class Nested(ResourceHandler):
         deletes the nested stack.
         """
         child = self._register_child_stack(request)
-        with record_operation(request, "create", child.id):
+        with record_operation_in_journal(request, "create", child.id):
             deployment = Deployment(child, self._registry, None, CancellationToken(request.cancel))
             if deployment.apply_changes():
                 return ResourceResult(child.id, _get_output_attributes(child))
@@ -67,7 +67,7 @@ class Nested(ResourceHandler):
             )
 
     def update(self, request: ResourceRequest, old: Record, old_properties: Record) -> ResourceResult:  # noqa: ARG002 - the child knows its old properties
-        """Update a nested stack, and postpone its cleanup phase until that of the parent stack.
+        """Update a nested stack, and defer the deletion of its old resources until the parent stack cleans up.
 
         If the update fails, roll the nested stack back immediately and raise Failed.
         """
@@ -76,9 +76,9 @@ class Nested(ResourceHandler):
             raise Failed(f"Stack {old['PhysicalResourceId']} does not exist")
         if child.state.startswith("DELETE_"):
             raise Failed(f"Stack:{child.id} is in {child.state} state and can not be updated.")
-        with record_operation(request, "update", child.id):
+        with record_operation_in_journal(request, "update", child.id):
             previous = _copy_stack_state(child)
-            child.record.update(_load_stack_record_fields(request.properties))
+            child.record.update(_fetch_template_and_build_stack_fields(request.properties))
             child.set_status("UPDATE_IN_PROGRESS")
             deployment = Deployment(child, self._registry, previous, CancellationToken(request.cancel))
             if deployment.apply_changes():
@@ -96,7 +96,7 @@ class Nested(ResourceHandler):
         if child is None or child.state == "DELETE_COMPLETE":
             return
         revision = Revision(child, child.record)
-        with record_operation(request, "delete", child.id):
+        with record_operation_in_journal(request, "delete", child.id):
             if not delete_stack(
                 child,
                 self._registry,
@@ -108,7 +108,7 @@ class Nested(ResourceHandler):
 
     def _register_child_stack(self, request: ResourceRequest) -> Stack:
         """Register a new, empty child stack with a generated name, in the status CREATE_IN_PROGRESS."""
-        revision = _load_stack_record_fields(request.properties)
+        revision = _fetch_template_and_build_stack_fields(request.properties)
         suffix_length = random.randint(*NAME_SUFFIX_LENGTH_RANGE)  # noqa: S311 - the suffix is not a secret
         suffix = "".join(random.choices(string.ascii_uppercase + string.digits, k=suffix_length))  # noqa: S311 - the suffix is not a secret
         name = f"{request.stack.name}-{request.logical_id}-{suffix}"
@@ -134,7 +134,7 @@ class Nested(ResourceHandler):
         return child
 
 
-def _load_stack_record_fields(properties: Record) -> Record:
+def _fetch_template_and_build_stack_fields(properties: Record) -> Record:
     """Load the template of a nested stack, and return the template, parameters and tags for the stack's record.
 
     `properties` are those of the AWS::CloudFormation::Stack resource. Raise Failed or ValueError if the template or

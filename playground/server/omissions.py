@@ -28,8 +28,12 @@ OMITTED_IF_EMPTY = {
 """The XML elements that AWS leaves out if they have no value, by API action."""
 
 
-def install_response_filters(control_dir: Path) -> None:
-    """Wrap the API actions of EC2 and CloudFormation, so that their responses omit the same fields as on AWS."""
+def patch_responses_to_omit_empty_fields(control_dir: Path) -> None:
+    """Patch the EC2 and CloudFormation APIs to omit empty fields from their responses, as AWS does.
+
+    While the control file `omit-optional` exists, CloudFormation also omits some fields that AWS documents as
+    optional.
+    """
     ec2, cloudformation = parts.ec2._ACTION_MAP, parts.handlers._ACTION_HANDLERS
     for name, elements in OMITTED_IF_EMPTY.items():
         actions = ec2 if name in ec2 else cloudformation

@@ -63,7 +63,10 @@ class Resolver:
             threading.Thread(target=server.serve_forever, daemon=True, name="resolver").start()
 
     def handle_query(self, message: bytes, *, is_udp: bool) -> bytes:
-        """Return the response to a DNS message in wire format, or empty bytes if it is not a valid query."""
+        """Answer a DNS query, and return empty bytes if the query is malformed.
+
+        Both the query and the response are in DNS wire format.
+        """
         try:
             query = dns.message.from_wire(message)
             response = dns.message.make_response(query, recursion_available=True)

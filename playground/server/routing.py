@@ -15,7 +15,7 @@ from playground.server.stack import Record
 ec2 = parts.ec2
 
 
-def get_reachability(subnets: Iterable[str], *, public: bool = False) -> Reachability:
+def get_s3_and_internet_reachability(subnets: Iterable[str], *, public: bool = False) -> Reachability:
     """Return whether all of these subnets can reach S3, and whether all of them can reach the internet.
 
     Set `public` if the instance has a public IP address. An internet gateway is then sufficient.

@@ -16,7 +16,7 @@ SECRET_NAME_PATTERN = re.compile(r"[A-Za-z0-9/_+=.@-]{1,512}")
 VALUE_FIELDS = ("SecretString", "SecretBinary")
 
 
-def install_secret_actions() -> None:
+def patch_create_secret_and_put_secret_value() -> None:
     """Patch CreateSecret and PutSecretValue to treat names, deleted secrets and versions as AWS does."""
     service = parts.secretsmanager
     create, put = service._create_secret, service._put_secret_value

@@ -49,12 +49,14 @@ def install_service_roles() -> None:
     """Patch ministack's CloudFormation API to validate, store and report the service role (RoleARN) of a stack."""
     actions = parts.handlers._ACTION_HANDLERS
     for name in ("CreateStack", "UpdateStack", "CreateChangeSet"):
-        actions[name] = _wrap_to_store_role(actions[name])
-    actions["ExecuteChangeSet"] = _wrap_to_transfer_role(actions["ExecuteChangeSet"])
+        actions[name] = _wrap_to_validate_and_store_role(actions[name])
+    actions["ExecuteChangeSet"] = _wrap_to_copy_change_set_role_to_stack(actions["ExecuteChangeSet"])
     actions["DescribeStacks"] = _wrap_to_report_role_and_parents(actions["DescribeStacks"])
 
 
-def authorize_request(headers: Mapping[str, str], query: Mapping[str, list[str]]) -> Any:
+def authorize_request_and_record_session_expiry(
+    headers: Mapping[str, str], query: Mapping[str, list[str]]
+) -> Any:
     """Return an error response if a CloudFormation request must be rejected, or None if it is allowed.
 
     A request is rejected if its session has expired, or if a Lambda function updates a stack that has no service
@@ -79,7 +81,7 @@ def authorize_request(headers: Mapping[str, str], query: Mapping[str, list[str]]
     return parts.handlers._error("ValidationError", f"AccessDenied. {message}")
 
 
-def check_resource_permissions(
+def find_resource_permission_error(
     stack: Record, resource_type: str, operation: str, names: Mapping[str, str]
 ) -> str:
     """Return the error message if CloudFormation lacks permission to create, update or delete a resource.
@@ -103,8 +105,8 @@ def check_resource_permissions(
     if "PermissionsBoundary" in names:
         context["iam:permissionsboundary"] = names["PermissionsBoundary"]
     for action, resource, action_context in (
-        *_list_parameter_lookups(stack, operation),
-        *_list_required_calls(resource_type, operation, names, root_stack[ROLE_ARN_KEY]),
+        *_list_permissions_to_validate_parameters(stack, operation),
+        *_list_permissions_for_resource_operation(resource_type, operation, names, root_stack[ROLE_ARN_KEY]),
     ):
         call = evaluator.EvalContext(
             principal_arn,
@@ -123,8 +125,14 @@ def check_resource_permissions(
     return ""
 
 
-def _list_parameter_lookups(stack: Record, operation: str) -> Iterator[tuple[str, str, Record]]:
-    """Yield the API calls with which CloudFormation verifies that the IDs in a stack's parameters exist."""
+def _list_permissions_to_validate_parameters(
+    stack: Record, operation: str
+) -> Iterator[tuple[str, str, Record]]:
+    """Yield the IAM permissions that CloudFormation needs to validate a stack's parameters.
+
+    CloudFormation verifies that each resource ID in a parameter, such as a subnet ID, exists. A deletion needs none
+    of these permissions.
+    """
     for parameter in stack["_template"].get("Parameters", {}).values():
         for parameter_type, permissions in REQUIRED_PERMISSIONS.items():
             if (
@@ -135,7 +143,7 @@ def _list_parameter_lookups(stack: Record, operation: str) -> Iterator[tuple[str
                 yield permissions["create"][0], "*", {}
 
 
-def _list_required_calls(
+def _list_permissions_for_resource_operation(
     resource_type: str, operation: str, names: Mapping[str, str], role_arn: str
 ) -> Iterator[tuple[str, str, Record]]:
     """Yield the IAM actions that a resource operation needs, each with its resource and its condition keys."""
@@ -157,12 +165,12 @@ def _list_required_calls(
         yield "iam:PassRole", role_arn, {"iam:passedtoservice": CLOUDFORMATION_PRINCIPAL}
 
 
-def _wrap_to_store_role(action: Callable[[Record], Any]) -> Callable[[Record], Any]:
+def _wrap_to_validate_and_store_role(action: Callable[[Record], Any]) -> Callable[[Record], Any]:
     """Wrap an API action, so that it validates the RoleARN and stores it in the stack or the change set."""
 
     def wrapper(parameters: Record) -> Any:
         role = parameters.get(ROLE_ARN_KEY, [""])[0]
-        if role and not _can_assume_role(role):
+        if role and not _can_cloudformation_assume_role(role):
             return parts.handlers._error("ValidationError", f"Role {role} is invalid or cannot be assumed")
         response = action(parameters)
         target = (
@@ -177,7 +185,7 @@ def _wrap_to_store_role(action: Callable[[Record], Any]) -> Callable[[Record], A
     return wrapper
 
 
-def _wrap_to_transfer_role(action: Callable[[Record], Any]) -> Callable[[Record], Any]:
+def _wrap_to_copy_change_set_role_to_stack(action: Callable[[Record], Any]) -> Callable[[Record], Any]:
     """Wrap ExecuteChangeSet, so that it copies the change set's role to the stack.
 
     A change set without changes is never executed, so its role never reaches the stack.
@@ -211,7 +219,7 @@ def _wrap_to_report_role_and_parents(action: Callable[[Record], Any]) -> Callabl
     return wrapper
 
 
-def _can_assume_role(arn: str) -> bool:
+def _can_cloudformation_assume_role(arn: str) -> bool:
     """Return whether the role exists and trusts CloudFormation."""
     role = parts.iam._roles.get(arn.rpartition("/")[2])
     return role is not None and CLOUDFORMATION_PRINCIPAL in json.dumps(role["AssumeRolePolicyDocument"])

@@ -143,7 +143,7 @@ class Revision:
         if old is None or resolved != old["Properties"]:
             resolved, values = parts.resolve_dynamic_references(properties, previous_values)
         secrets = (value for literal, value in values.items() if literal.startswith(SECRET_REFERENCE_PREFIX))
-        self._stack.journal.register_secrets(secrets)
+        self._stack.journal.register_secrets_to_mask(secrets)
         return resolved, values
 
     def add_stack_tags(self, logical_id: str, resource_type: str, properties: Record) -> Record:

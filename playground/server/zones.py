@@ -34,7 +34,7 @@ _busy_until: dict[str, float] = {}
 """The time at which Route 53 finishes the latest change, by zone ID."""
 
 
-def build_resource_handlers() -> dict[str, Record]:
+def build_handlers_and_patch_route53_throttling() -> dict[str, Record]:
     """Return the CloudFormation handlers for hosted zones and record set groups, keyed by resource type.
 
     This function also patches the Route 53 API to reject a change while the zone is busy with another change.
@@ -42,7 +42,7 @@ def build_resource_handlers() -> dict[str, Record]:
     change = route53._change_resource_record_sets
 
     def change_unless_busy(zone: str, body: bytes) -> Any:
-        if _check_zone_busy_or_reserve(zone):
+        if _is_zone_busy_else_mark_busy(zone):
             return route53._error_response("PriorRequestNotComplete", BUSY_MESSAGE)
         return change(zone, body)
 
@@ -51,7 +51,7 @@ def build_resource_handlers() -> dict[str, Record]:
         "AWS::Route53::HostedZone": {
             **parts.provisioners._RESOURCE_HANDLERS["AWS::Route53::HostedZone"],
             "create": create_zone,
-            "update": update_zone,
+            "update": update_zone_comment,
             "delete": delete_zone,
             "update_with_logical_id": False,
         },
@@ -82,7 +82,7 @@ def create_zone(logical: str, properties: Record, stack: str) -> tuple[str, Reco
     return zone_id, attributes
 
 
-def update_zone(physical: str, _old: Record, properties: Record, _stack: str) -> tuple[str, Record]:
+def update_zone_comment(physical: str, _old: Record, properties: Record, _stack: str) -> tuple[str, Record]:
     """Update a hosted zone's comment. A new name replaces the zone instead (see REPLACING_PROPERTIES)."""
     route53._zones[physical]["comment"] = (properties.get("HostedZoneConfig") or {}).get("Comment", "")
     return physical, {}
@@ -134,7 +134,7 @@ def _change_record_sets(zone: str, old_records: Iterable[Record], new_records: I
         raise ValueError(f"No hosted zone found with ID: {zone} (NoSuchHostedZone)")
     old_records, new_records = [*old_records], [*new_records]
     deadline = time.monotonic() + (WRITE_RETRY_SECONDS if new_records else DELETE_RETRY_SECONDS)
-    while _check_zone_busy_or_reserve(zone):
+    while _is_zone_busy_else_mark_busy(zone):
         if time.monotonic() > deadline:
             raise ValueError(f"{BUSY_MESSAGE} (PriorRequestNotComplete)")
         time.sleep(CHANGE_DURATION_SECONDS / 4)
@@ -151,7 +151,7 @@ def _change_record_sets(zone: str, old_records: Iterable[Record], new_records: I
     time.sleep(CHANGE_DURATION_SECONDS)
 
 
-def _check_zone_busy_or_reserve(zone: str) -> bool:
+def _is_zone_busy_else_mark_busy(zone: str) -> bool:
     """Return True if the zone is busy with another change. Otherwise, mark it as busy and return False."""
     with route53._lock:
         now = time.monotonic()

@@ -207,11 +207,13 @@ def _check_output_shows_noecho_value(facts: TrialObservations) -> CheckResult | 
     )
 
 
-def _make_instance_order_check(status: str, verb: str) -> Callable[[TrialObservations], CheckResult | None]:
-    """Return a check that no EC2 instance reached ``status`` while CloudFormation was changing the etcd membership.
+def _make_instance_event_order_check(
+    status: str, verb: str
+) -> Callable[[TrialObservations], CheckResult | None]:
+    """Build a check that no EC2 instance was created or deleted while the etcd membership was being changed.
 
-    The membership changes while the resource ``Custom::EtcdCluster`` is in progress. ``verb`` describes the status
-    in the report.
+    ``status`` is the CloudFormation status to look for, and ``verb`` describes it in the report. The membership
+    changes while the resource ``Custom::EtcdCluster`` is in progress.
     """
 
     def check_order(facts: TrialObservations) -> CheckResult | None:
@@ -252,8 +254,8 @@ def _check_no_deletion_failed(facts: TrialObservations) -> CheckResult | None:
     return (not failed, "; ".join(failed) or "no deletion failed") if facts.events else None
 
 
-def _check_instance_deletion_order(facts: TrialObservations) -> CheckResult | None:
-    """Check that a replaced member's old instance was deleted before the deletion of its network interface began."""
+def _check_instance_deleted_before_its_interface(facts: TrialObservations) -> CheckResult | None:
+    """Check that CloudFormation deleted a replaced instance before it began to delete its network interface."""
     deleting_stacks, instances, interfaces = set[str](), dict[str, float](), dict[str, float]()
     for event in facts.events:
         if (
@@ -474,8 +476,11 @@ def _check_dns_names_still_work(facts: TrialObservations) -> CheckResult | None:
     )
 
 
-def _check_interface_deletion_time(facts: TrialObservations) -> CheckResult | None:
-    """Check how long AWS took to delete functions and security groups, which both wait for network interfaces."""
+def _check_lambda_and_security_group_deletion_time(facts: TrialObservations) -> CheckResult | None:
+    """Check that AWS deleted each Lambda function and security group within 45 minutes.
+
+    Both kinds of deletion have to wait for the network interfaces of the functions.
+    """
     durations = _measure_change_durations(
         facts, {"AWS::Lambda::Function", "AWS::EC2::SecurityGroup"}, "DELETE"
     )
@@ -541,7 +546,9 @@ ASSUMPTIONS: Assumptions = {
     "Route 53 accepts the names of several members within a minute": _check_dns_changes_succeeded,
     "An output shows the real value from a response with `NoEcho`": _check_output_shows_noecho_value,
     "CloudFormation deletes several nested stacks at the same time": _check_parallel_stack_deletion,
-    "In a replacement, the old instance is deleted before its network interface": _check_instance_deletion_order,
+    "In a replacement, the old instance is deleted before its network interface": (
+        _check_instance_deleted_before_its_interface
+    ),
     "EC2 still shows a terminated instance, and refuses to change its protection": _check_terminated_instances_visible,
     "Each response of a function fits, with this account's session tokens": _check_no_custom_resource_response_too_long,
     "AWS reports the vCPU quota, and the default image fits the default volume": _check_quota_and_image_size,
@@ -596,16 +603,18 @@ ASSUMPTIONS: Assumptions = {
     "Two updates recreate deleted resources, also in a nested stack": lambda facts: _check_list_is_empty(
         facts.unrepaired
     ),
-    "Lambda's network interfaces delay a deletion by 45 minutes at most": _check_interface_deletion_time,
+    "Lambda's network interfaces delay a deletion by 45 minutes at most": (
+        _check_lambda_and_security_group_deletion_time
+    ),
     "The function in the VPC reaches S3 by its gateway endpoint": _check_snapshot_uploaded,
     "S3 redirects a client to a bucket in another region, and copies a snapshot there": _check_cross_region_copy,
     "The proxy function's cold start is shorter than the timeout for starting a change": _check_cold_start_time,
     "The instances have no public address": _check_no_public_addresses,
     "The instances' clocks are correct without internet access": _check_clock_skew,
-    "CloudFormation invokes `Cluster` only after it has created all new instances": _make_instance_order_check(
+    "CloudFormation invokes `Cluster` only after it has created all new instances": _make_instance_event_order_check(
         "CREATE_COMPLETE", "created"
     ),
-    "CloudFormation terminates no instance before `Cluster` has responded": _make_instance_order_check(
+    "CloudFormation terminates no instance before `Cluster` has responded": _make_instance_event_order_check(
         "DELETE_IN_PROGRESS", "terminated"
     ),
     "EC2 terminates an instance as soon as the function has lifted its protection": _check_no_deletion_failed,
@@ -698,13 +707,13 @@ def _render_table(results: Mapping[str, CheckResult | None], assumptions: Sequen
         "| assumption | held | seen |",
         "|---|---|---|",
         *(
-            f"| {assumption} | {_format_verdict(row)} | {_sanitize_cell(row[1]) if row else ''} |"
+            f"| {assumption} | {_format_verdict(row)} | {_redact_escape_and_truncate_cell(row[1]) if row else ''} |"
             for assumption, row in rows
         ),
     ]
 
 
-def _sanitize_cell(text: str) -> str:
+def _redact_escape_and_truncate_cell(text: str) -> str:
     """Prepare a message from AWS for a public Markdown table: redact the user's name, escape it and truncate it."""
     line = PRINCIPAL_NAME_PATTERN.sub(r"\1…", " ".join(text.split())).replace("|", "\\|")
     return line if len(line) <= MAX_CELL_LENGTH else f"{line[:MAX_CELL_LENGTH]}…"

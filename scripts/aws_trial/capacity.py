@@ -26,12 +26,12 @@ def choose_instance_type(account: Account, stack: str) -> str:
     default = defaults["InstanceType"]
     demand = build_peak_instance_demand(default)
     try:
-        usage = quota.read_usage(account, stack, demand)
+        usage = quota.read_vcpu_quota_usage(account, stack, demand)
     except ClientError:
         return default
-    if usage is None or quota.fits_into_quota(demand, usage):
+    if usage is None or quota.fits_into_vcpu_quota(demand, usage):
         return default
-    smaller = quota.find_one_vcpu_type(account, {**defaults, "SubnetIds": ""})
+    smaller = quota.find_single_vcpu_instance_type(account, {**defaults, "SubnetIds": ""})
     if smaller and usage.free_vcpus >= MAX_MEMBERS:
         return smaller
     needed = MAX_MEMBERS * (1 if smaller else usage.per_instance)
@@ -44,11 +44,11 @@ def choose_instance_type(account: Account, stack: str) -> str:
 
 
 def build_peak_instance_demand(instance_type: str, previous_size: int = 0) -> quota.Demand:
-    """Return the type and number of the instances in the trial's largest cluster, for the vCPU quota check."""
+    """Describe the most EC2 instances that the trial runs at once, as input for the vCPU quota check."""
     return quota.Demand(instance_type, MAX_MEMBERS, previous_size, ())
 
 
-def check_lambda_concurrency_limit(account: Account) -> int | None:
+def get_and_validate_lambda_concurrency_limit(account: Account) -> int | None:
     """Return Lambda's concurrency limit, or None if it is unknown. Raise PlaygroundError if it is too low."""
     limit: int | None = None
     with suppress(ClientError):

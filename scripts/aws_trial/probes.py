@@ -25,7 +25,7 @@ MEMORY_SIZES_MB = (3008, 10241)
 
 
 def _call_and_describe_outcome(call: Callable[..., object], **arguments: object) -> str:
-    """Make a call, and return ``ACCEPTED`` or the error's code and message."""
+    """Call an AWS API, and return ``ACCEPTED`` if it succeeds, or the error's code and message if it fails."""
     try:
         call(**arguments)
     except ClientError as error:
@@ -33,8 +33,11 @@ def _call_and_describe_outcome(call: Callable[..., object], **arguments: object)
     return ACCEPTED
 
 
-def request_too_much_memory(lambda_: Any, function: str) -> str:
-    """Increase a Lambda function's memory size until AWS refuses, and return the error, or else ``ACCEPTED``."""
+def probe_lambda_memory_limit_error(lambda_: Any, function: str) -> str:
+    """Increase a Lambda function's memory size until AWS refuses, and return the error message.
+
+    Return ``ACCEPTED`` if AWS accepts all sizes in ``MEMORY_SIZES_MB``.
+    """
     for size in MEMORY_SIZES_MB:
         response = _call_and_describe_outcome(
             lambda_.update_function_configuration, FunctionName=function, MemorySize=size
@@ -56,9 +59,10 @@ def probe_secret_without_value(secrets: Any, name: str) -> tuple[str, str]:
 
 
 def probe_secret_request_token_reuse(secrets: Any, name: str) -> tuple[bool, str]:
-    """Create a secret with a ClientRequestToken, write another value with the same token, and delete the secret.
+    """Test whether Secrets Manager lets a ClientRequestToken be reused for a different secret value.
 
-    Return whether the token became the VersionId, and the response to the write.
+    Create a secret with a token, write another value with the same token, and delete the secret. Return whether the
+    token became the VersionId, and the response to the write.
     """
     token = str(uuid.uuid4())
     arn = secrets.create_secret(Name=name, SecretString="first", ClientRequestToken=token)["ARN"]
@@ -87,7 +91,7 @@ def probe_secret_scheduled_for_deletion(secrets: Any, name: str) -> tuple[str, s
         secrets.delete_secret(SecretId=arn, ForceDeleteWithoutRecovery=True)
 
 
-def describe_instance_types(ec2: Any, names: Iterable[str]) -> dict[str, tuple[int, int]]:
+def get_vcpus_and_memory_by_instance_type(ec2: Any, names: Iterable[str]) -> dict[str, tuple[int, int]]:
     """Return the vCPUs and the memory in MiB of each instance type. A value that EC2 omits is 0."""
     sizes = {}
     for name in names:
@@ -107,7 +111,7 @@ def read_resolved_ssm_parameter_value(cloudformation: Any, stack: str) -> str:
 
 
 def probe_ssm_reports_parameters_invalid(ssm: Any, deleted: str, public: str) -> tuple[bool, bool]:
-    """Return whether SSM's GetParameters reports the ``deleted`` and the ``public`` parameter as invalid, as a pair."""
+    """Test whether SSM reports a deleted parameter and a public parameter as invalid, and return both results."""
 
     def is_invalid(name: str) -> bool:
         return name in ssm.get_parameters(Names=[name]).get("InvalidParameters", ())
@@ -130,9 +134,10 @@ def probe_presigned_upload_statuses(lambda_: Any, function: str, bucket: str) ->
 
 
 def probe_metric_filter_on_lambda_timeout(lambda_: Any, logs: Any, function: str) -> tuple[int, str]:
-    """Make the Lambda function time out, and test its log against the metric filter for failures in watch.yaml.
+    """Test whether the metric filter for failures in watch.yaml matches the log of a Lambda timeout.
 
-    Return the number of matching log lines, and the last line of the log.
+    The function is invoked so that it times out. Return the number of matching log lines, and the last line of the
+    log.
     """
     response = lambda_.invoke(FunctionName=function, Payload=json.dumps({"hang": True}), LogType="Tail")
     log = base64.b64decode(response.get("LogResult", "")).decode(errors="replace")

@@ -40,7 +40,7 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import poll_until
 from etcd_resize_cli.cloud.stacks import fetch_processed_template, get_cluster_stack
 from etcd_resize_cli.deployment import service_roles
-from etcd_resize_cli.deployment.quota import ONE_VCPU_TYPES, QUOTA_CODE, read_usage
+from etcd_resize_cli.deployment.quota import ONE_VCPU_TYPES, QUOTA_CODE, read_vcpu_quota_usage
 from etcd_resize_cli.repair import resource_inventory
 from playground.client.account import INVOKE_TIMEOUT_SECONDS, PlaygroundError, StackReader, to_api_parameters
 from playground.host import tools
@@ -101,7 +101,7 @@ class Trial(StackReader):
         # The service role may read buckets whose names have this prefix.
         self._bucket = f"etcd-resize-{self.account}-{self.region}-trial"
         self._cli_account = Account(self.region)
-        self.facts.concurrency = capacity.check_lambda_concurrency_limit(self._cli_account)
+        self.facts.concurrency = capacity.get_and_validate_lambda_concurrency_limit(self._cli_account)
         self.instance_type = capacity.choose_instance_type(self._cli_account, CLUSTER_STACK_NAME)
         self._has_created_role = self._has_created_parameter = False
         self._new_upload_bucket = ""
@@ -134,7 +134,7 @@ class Trial(StackReader):
         try:
             self._run_phases()
         finally:
-            self._delete_all()
+            self._delete_all_and_record_leftovers()
 
     def _run_phases(self) -> None:
         with self._time_phase("build"):
@@ -150,7 +150,7 @@ class Trial(StackReader):
         with self._time_phase("probe AWS"):
             self.run_probes(self._bucket)
         with self._time_phase("create a cluster of one member"):
-            network = self._find_or_create_network()
+            network = self._find_or_create_vpc_and_get_parameters()
             self._deploy_cluster_stack("--role-arn", role.arn, ClusterSize="1", **network)
             summary = self.client("cloudformation").get_template_summary(StackName=CLUSTER_STACK_NAME)
             self.facts.resource_types = summary.get("ResourceTypes", [])
@@ -168,11 +168,11 @@ class Trial(StackReader):
         with self._write_keys_in_background():
             with self._time_phase("1 to 3 members"):
                 self._deploy_cluster_stack(ClusterSize="3")
-            self._observe_instances()
-            self._observe_vcpu_usage()
+            self._record_instance_attributes_and_volumes()
+            self._record_vcpu_quota_usage()
             with self._time_phase("3 members to 1"):
                 self._deploy_cluster_stack(ClusterSize="1")
-            self._observe_terminated_instances()
+            self._probe_ec2_responses_for_terminated_instances()
             with self._time_phase("replace the member"):
                 self._deploy_cluster_stack(Members="green")
             with self._time_phase("take a snapshot"):
@@ -181,7 +181,7 @@ class Trial(StackReader):
                 )
                 self.facts.snapshot = str(response.get("Snapshot", response))
             with self._time_phase("copy the snapshot to another region"):
-                self.facts.copy_result = self._copy_snapshot_to_other_region(self.facts.snapshot)
+                self.facts.copy_result = self._probe_cross_region_snapshot_copy(self.facts.snapshot)
             with self._time_phase("check a snapshot"):
                 self._run_snapshot_check()
             self._measure_cold_and_warm_start_times()
@@ -190,7 +190,7 @@ class Trial(StackReader):
             self._try_resource_type_change()
         self.facts.access_denials = self._find_logged_access_denials()
         with self._time_phase("delete resources, and repair"):
-            self._detect_and_repair_deletions(self._delete_resources_outside_cloudformation())
+            self._detect_and_repair_deletions(self._delete_stack_resources_to_cause_drift())
         self._finish_credential_expiry_probe()
 
     def run_probes(self, bucket: str) -> None:
@@ -215,7 +215,7 @@ class Trial(StackReader):
             facts.reused_secret_token = probes.probe_secret_request_token_reuse(secrets, f"{prefix}-token")
         with suppress(ClientError):
             facts.scheduled_secret = probes.probe_secret_scheduled_for_deletion(secrets, f"{prefix}-deleted")
-        facts.one_vcpu_types = probes.describe_instance_types(
+        facts.one_vcpu_types = probes.get_vcpus_and_memory_by_instance_type(
             self.client("ec2"), chain.from_iterable(ONE_VCPU_TYPES.values())
         )
         if self._is_aws:
@@ -224,7 +224,7 @@ class Trial(StackReader):
                     lambda_, self.client("logs"), function
                 )
         with suppress(ClientError):
-            facts.memory_refusal = probes.request_too_much_memory(lambda_, function)
+            facts.memory_refusal = probes.probe_lambda_memory_limit_error(lambda_, function)
         with suppress(ClientError):
             cloudformation = self.client("cloudformation")
             facts.parameter_refusal = probes.probe_update_after_deleting_ssm_parameter(
@@ -236,7 +236,7 @@ class Trial(StackReader):
             facts.invalid_parameters = probes.probe_ssm_reports_parameters_invalid(ssm, PROBES_NAME, public)
 
     def _run_snapshot_check(self) -> None:
-        """Record the memory size of the check function, and the result of ``etcd-resize snapshot --check``."""
+        """Run ``etcd-resize snapshot --check``, and record the result and the memory size of its Lambda function."""
         function = self.get_physical_ids(CLUSTER_STACK_NAME)["Watch/SnapshotCheck"]
         configuration = self.client("lambda").get_function_configuration(FunctionName=function)
         self.facts.check_memory_mb = configuration["MemorySize"]
@@ -247,10 +247,11 @@ class Trial(StackReader):
             )
         self.facts.snapshot_check = status, output.getvalue()
 
-    def _copy_snapshot_to_other_region(self, snapshot: str) -> str:
-        """Copy a snapshot to a temporary bucket in another region, with the code that the Lambda functions use.
+    def _probe_cross_region_snapshot_copy(self, snapshot: str) -> str:
+        """Test whether a snapshot can be copied to a temporary bucket in another region.
 
-        Return the bucket's region, or the error message if the copy fails.
+        The copy is made by the same code that the Lambda functions use. Return the bucket's region, or the error
+        message if the copy fails.
         """
         region = next(name for name in ("eu-west-1", "us-east-2") if name != self.region)
         s3, name = self._session.client("s3", region_name=region), f"{self._bucket}-copies"
@@ -305,8 +306,8 @@ class Trial(StackReader):
             *overrides,
         )
 
-    def _find_or_create_network(self) -> dict[str, str]:
-        """Return the cluster's network parameters for the default VPC. Create a VPC if there is no default one."""
+    def _find_or_create_vpc_and_get_parameters(self) -> dict[str, str]:
+        """Return the stack parameters that place the cluster in the default VPC, or in a new VPC if there is none."""
         default = {"Name": "is-default", "Values": ["true"]}
         vpc_arguments = []
         if not self.client("ec2").describe_vpcs(Filters=[default])["Vpcs"]:
@@ -371,14 +372,16 @@ class Trial(StackReader):
             )
             self._wait_for_stack_operation(CLIENT_STACK_NAME)
         updated = [
-            event for event in self._collect_events(CLIENT_STACK_NAME) if event.status.startswith("UPDATE")
+            event
+            for event in self._collect_stack_events_recursively(CLIENT_STACK_NAME)
+            if event.status.startswith("UPDATE")
         ]
         self.facts.changed_with_type = sorted(
             {event.logical_id for event in updated if event.resource_type != STACK_RESOURCE_TYPE}
         )
 
-    def _delete_resources_outside_cloudformation(self) -> list[str]:
-        """Delete some resources outside CloudFormation, and return their names.
+    def _delete_stack_resources_to_cause_drift(self) -> list[str]:
+        """Delete some of the stack's resources directly, bypassing CloudFormation, and return their names.
 
         The stack can still be deleted without these resources.
         """
@@ -433,9 +436,13 @@ class Trial(StackReader):
         poll_until(are_deletions_detected, PROGRESS_INTERVAL_SECONDS)
         uploads = self._bucket.removesuffix("-trial")
         self._new_upload_bucket = "" if self._is_resource_present("AWS::S3::Bucket", uploads) else uploads
-        earlier_events = {*self._collect_events(CLUSTER_STACK_NAME)}
+        earlier_events = {*self._collect_stack_events_recursively(CLUSTER_STACK_NAME)}
         command.main(["--region", self.region, "--stack", CLUSTER_STACK_NAME, "repair", "--yes"])
-        events = [event for event in self._collect_events(CLUSTER_STACK_NAME) if event not in earlier_events]
+        events = [
+            event
+            for event in self._collect_stack_events_recursively(CLUSTER_STACK_NAME)
+            if event not in earlier_events
+        ]
         first_update_events = takewhile(
             lambda event: (event.logical_id, event.status) != (CLUSTER_STACK_NAME, "UPDATE_COMPLETE"), events
         )
@@ -489,9 +496,10 @@ class Trial(StackReader):
     # --- CloudFormation without a service role, when the credentials expire ---
 
     def _start_credential_expiry_probe(self) -> None:
-        """Start creating a stack that pauses at a wait condition, to test CloudFormation with expired credentials.
+        """Begin a test of how CloudFormation behaves when the caller's credentials expire during an operation.
 
-        Do nothing unless the current credentials will expire during the trial.
+        This starts creating a stack that pauses at a wait condition. Do nothing unless the current credentials will
+        expire during the trial.
         """
         remaining = self._cli_account.get_seconds_until_credentials_expire()
         if remaining is not None and remaining < SHORT_CREDENTIALS_SECONDS:
@@ -518,7 +526,7 @@ class Trial(StackReader):
                 self._wait_for_stack_operation(EXPIRY_STACK_NAME)
             final_events = [
                 event
-                for event in self._collect_events(EXPIRY_STACK_NAME)
+                for event in self._collect_stack_events_recursively(EXPIRY_STACK_NAME)
                 if event.logical_id == "Late" and "PROGRESS" not in event.status
             ]
             self.facts.status_after_expiry = (
@@ -557,12 +565,12 @@ class Trial(StackReader):
             self.facts.cold_start_seconds = max(pool.map(time_invocation, range(CONCURRENT_INVOCATIONS)))
         self.facts.warm_start_seconds = median(map(time_invocation, range(SEQUENTIAL_INVOCATIONS)))
 
-    def _observe_instances(self) -> None:
+    def _record_instance_attributes_and_volumes(self) -> None:
         """Record the public address, stack tag, termination protection and volumes of each member's instance."""
         ec2 = self.client("ec2")
         status = {
             event.physical_id: event.status
-            for event in self._collect_events(CLUSTER_STACK_NAME)
+            for event in self._collect_stack_events_recursively(CLUSTER_STACK_NAME)
             if event.resource_type == INSTANCE_RESOURCE_TYPE
         }
         for instance in [
@@ -578,10 +586,10 @@ class Trial(StackReader):
             volumes = ec2.describe_volumes(Filters=attached)["Volumes"]
             self.facts.volumes += [(volume["Size"], volume["Encrypted"]) for volume in volumes]
 
-    def _observe_terminated_instances(self) -> None:
-        """Record the state of each deleted instance, and EC2's response to a change of its protection."""
+    def _probe_ec2_responses_for_terminated_instances(self) -> None:
+        """Record how EC2 describes each terminated instance, and whether it allows disabling its stop protection."""
         ec2 = self.client("ec2")
-        for event in self._collect_events(CLUSTER_STACK_NAME):
+        for event in self._collect_stack_events_recursively(CLUSTER_STACK_NAME):
             if (event.resource_type, event.status) == (INSTANCE_RESOURCE_TYPE, "DELETE_COMPLETE"):
                 results = []
                 try:
@@ -605,11 +613,11 @@ class Trial(StackReader):
             image = self.client("ssm").get_parameter(Name=default)["Parameter"]["Value"]
             self.facts.limits = int(quota["Quota"]["Value"]), Instances().describe_image(image).size
 
-    def _observe_vcpu_usage(self) -> None:
-        """Record the vCPU usage that the quota check computes while three members are running."""
+    def _record_vcpu_quota_usage(self) -> None:
+        """Record how much of the account's vCPU quota is in use while three members are running."""
         demand = capacity.build_peak_instance_demand(self.instance_type, previous_size=capacity.MAX_MEMBERS)
         with suppress(ClientError):
-            self.facts.usage = read_usage(self._cli_account, CLUSTER_STACK_NAME, demand)
+            self.facts.usage = read_vcpu_quota_usage(self._cli_account, CLUSTER_STACK_NAME, demand)
 
     def _observe_alarm_history(self, name: str) -> None:
         history = self.client("cloudwatch").describe_alarm_history(
@@ -619,7 +627,7 @@ class Trial(StackReader):
             alarm_history_item["HistorySummary"] for alarm_history_item in history["AlarmHistoryItems"]
         ]
 
-    def _collect_events(self, *stacks: str) -> list[Event]:
+    def _collect_stack_events_recursively(self, *stacks: str) -> list[Event]:
         """Return the events of these stacks and of all stacks that were ever nested in them, oldest first."""
         pending, visited, events = [*stacks], set[str](), []
         while pending:
@@ -660,7 +668,7 @@ class Trial(StackReader):
             time.sleep(POLL_INTERVAL_SECONDS)
         return status
 
-    def _delete_all(self) -> None:
+    def _delete_all_and_record_leftovers(self) -> None:
         """Delete the stacks, buckets and role that the trial created, and record which resources remain."""
         with self._time_phase("delete everything"):
             descriptions = map(
@@ -674,7 +682,7 @@ class Trial(StackReader):
                     self._echo(
                         f"The stack {stack} is in {status}. {self.get_failure_reason(stack)} See docs/operations.md."
                     )
-            self.facts.events = self._collect_events(*created)
+            self.facts.events = self._collect_stack_events_recursively(*created)
             stack_buckets = {
                 event.physical_id for event in self.facts.events if event.resource_type == "AWS::S3::Bucket"
             }

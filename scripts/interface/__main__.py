@@ -21,7 +21,7 @@ from scripts.interface.names import NO_CONDITIONS, extract_interface_names, is_v
 PROMISED_FILE = Path(__file__).with_name("promised.txt")
 
 
-def parse_promised_names(text: str) -> dict[str, frozenset[str]]:
+def parse_public_interface_baseline(text: str) -> dict[str, frozenset[str]]:
     """Parse promised.txt, which lists the parameters, outputs and other public names of earlier releases.
 
     Return a mapping from each entry to the CloudFormation conditions under which a stack has it. Retired entries
@@ -35,7 +35,7 @@ def parse_promised_names(text: str) -> dict[str, frozenset[str]]:
 def find_backward_incompatible_changes(
     promises: Mapping[str, frozenset[str]], checkout_files: files.FileContents
 ) -> Iterator[str]:
-    """Yield each entry of the public interface in which this checkout is incompatible with earlier releases.
+    """Yield each change to the public interface that makes this checkout incompatible with earlier releases.
 
     These are names that are missing or have a new condition, values that are now rejected, and newly required
     parameters or fields.
@@ -61,7 +61,7 @@ def find_backward_incompatible_changes(
 
 
 def list_new_interface_entries(known_names: Collection[str], release: files.FileContents) -> Iterator[str]:
-    """Yield a line for promised.txt for each public name of a release that is not in ``known_names``.
+    """Yield the public names that a release has added to ``known_names``, formatted as lines of promised.txt.
 
     Public names are template parameters, outputs, command line options and the like. Scripts and make targets count
     only if the release's documentation mentions them.
@@ -95,7 +95,9 @@ def main(archives: list[str]) -> str | None:
         text += "\n".join([*lines, ""])
         PROMISED_FILE.write_text(text, encoding="utf-8")
     if problems := [
-        *find_backward_incompatible_changes(parse_promised_names(text), files.read_checkout_files())
+        *find_backward_incompatible_changes(
+            parse_public_interface_baseline(text), files.read_checkout_files()
+        )
     ]:
         advice = f"Restore these, or add ' -> ' and the replacement in {PROMISED_FILE.name}:"
         return "\n".join(["Earlier releases promise what this checkout lacks.", advice, *problems])

@@ -51,7 +51,10 @@ def extract_interface_names(files: FileContents) -> dict[str, frozenset[str]]:
     Each key is a line like ``output template.yaml ClientEndpoints``. Its value holds the CloudFormation conditions
     under which a stack has that name.
     """
-    lines = [*_extract_lambda_interface_entries(files), *_extract_command_line_entries(files)]
+    lines = [
+        *_extract_metric_health_and_s3_data_entries(files),
+        *_extract_make_script_cli_and_sam_entries(files),
+    ]
     for path in files:
         if (
             re.fullmatch(r"(examples/)?[\w-]+\.yaml", path) and path != "watch.yaml"
@@ -72,7 +75,7 @@ def is_value_accepted(parameter: Mapping[str, Any], value: str) -> bool:
 
 
 def _extract_parameter_and_output_entries(path: str, content: Mapping[str, Any]) -> InterfaceNames:
-    """Yield the promised.txt entries for a template's outputs and parameters, including defaults and limits."""
+    """Yield a template's outputs and parameters, with defaults and limits, as entries of the public interface."""
     yield f"template {path} {path}", NO_CONDITIONS
     for name, output in content.get("Outputs", {}).items():
         yield f"output {path} {name}", _expand_condition(content, output)
@@ -91,7 +94,7 @@ def _extract_parameter_and_output_entries(path: str, content: Mapping[str, Any])
 def _extract_resource_name_entries(
     files: FileContents, path: str, stack_prefix: str, outer_conditions: frozenset[str]
 ) -> InterfaceNames:
-    """Yield the promised.txt entries for the logical IDs and physical names of a template's resources.
+    """Yield the logical IDs and physical names of a template's resources as entries of the public interface.
 
     Only the types that users refer to are included, such as functions and alarms. Nested stacks are searched too.
     """
@@ -135,11 +138,12 @@ def _expand_condition(content: Mapping[str, Any], definition: Mapping[str, Any])
     )
 
 
-def _extract_lambda_interface_entries(files: FileContents) -> InterfaceNames:
-    """Return the promised.txt entries for the metrics, health report keys and S3 data of the Lambda functions.
+def _extract_metric_health_and_s3_data_entries(files: FileContents) -> InterfaceNames:
+    """List the public names that the Lambda functions define: metrics, health report keys and data stored in S3.
 
-    The entries contain no file names, so that a definition may move to another module. The regular expressions also
-    match the function names of release 0.6 and earlier, because those releases are read in the same way.
+    The entries have the format of promised.txt. They contain no file names, so that a definition may move to
+    another module. The regular expressions also match the function names of release 0.6 and earlier, because those
+    releases are read in the same way.
     """
     modules = {path: text for path, text in files.items() if re.fullmatch(r"functions/.*\.py", path)}
     source = "\n".join(modules.values())
@@ -172,9 +176,10 @@ def _find_class_bodies(source: str) -> dict[str, str]:
 
 
 def _extract_stored_field_entries(path: str, record: str, records: Mapping[str, str]) -> Iterator[str]:
-    """Yield the promised.txt entries for the fields of a dataclass that is stored as JSON, including nested fields.
+    """Yield the fields of a dataclass that is stored as JSON, as entries of the public interface.
 
-    The names of nested dataclasses are left out of the entries, so that those classes may be renamed.
+    Nested fields are included. The names of nested dataclasses are left out of the entries, so that those classes
+    may be renamed.
     """
     # promised.txt has the earlier name of this alias.
     body = records[record].replace(": ArchiveChecksums", ": Archives")
@@ -187,8 +192,11 @@ def _extract_stored_field_entries(path: str, record: str, records: Mapping[str, 
             yield from _extract_stored_field_entries(f"{path}{name}.", type_name, records)
 
 
-def _extract_command_line_entries(files: FileContents) -> InterfaceNames:
-    """Return the promised.txt entries for make targets and variables, scripts, command options and sam's defaults."""
+def _extract_make_script_cli_and_sam_entries(files: FileContents) -> InterfaceNames:
+    """List the public make targets and variables, scripts, command line options and sam defaults.
+
+    The entries have the format of promised.txt.
+    """
     makefile = files["Makefile"]
     lines = [f"make target {name}" for name in re.findall(r"(?m)^([a-z][a-z-]*):", makefile)]
     lines += [f"make variable {name}" for name in re.findall(r"\b[A-Z_]+\b", makefile)]

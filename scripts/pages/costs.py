@@ -53,7 +53,7 @@ def estimate_costs(size: int, **parameters: str) -> list[costs.CostItem]:
     }
     values = {**defaults, "ClusterSize": str(size), **parameters}
     return [
-        *costs.estimate_member_costs(values),
+        *costs.estimate_member_and_snapshot_costs(values),
         *costs.estimate_monitoring_costs(values, main_template["Resources"], watch_template["Resources"]),
     ]
 

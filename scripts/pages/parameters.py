@@ -60,7 +60,10 @@ def render_page(template: Mapping[str, Any]) -> str:
     """Return the Markdown page for a template. Each parameter must belong to exactly one group."""
     parts = [PAGE_HEADER]
     for group in template["Metadata"]["AWS::CloudFormation::Interface"]["ParameterGroups"]:
-        rows = {name: _render_row_cells(template["Parameters"][name]) for name in group["Parameters"]}
+        rows = {
+            name: _render_default_and_description_cells(template["Parameters"][name])
+            for name in group["Parameters"]
+        }
         title = group["Label"]["default"]
         anchor = f'\n<a id="{LEGACY_ANCHORS[title]}"></a>\n' if title in LEGACY_ANCHORS else ""
         parts.append(f"{anchor}\n## {title}\n\n| parameter | default | |\n|---|---|---|\n")
@@ -68,8 +71,8 @@ def render_page(template: Mapping[str, Any]) -> str:
     return "".join(parts)
 
 
-def _render_row_cells(parameter: Mapping[str, Any]) -> str:
-    """Return the cells with the default and the description of a parameter."""
+def _render_default_and_description_cells(parameter: Mapping[str, Any]) -> str:
+    """Return the Markdown table cells that show a parameter's default value and its description."""
     text = " ".join(parameter["Description"].split())
     default = f"`{parameter['Default']}`" if parameter.get("Default", "") != "" else ""
     return f"{default} | {f'{text} {_describe_constraints(parameter, text)}'.rstrip().replace('|', '&#124;')}"

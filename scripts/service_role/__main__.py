@@ -33,7 +33,7 @@ from scripts.service_role.needs import (
 from scripts.service_role.statements import (
     BOUNDARY_PLACEHOLDER,
     Statement,
-    build_boundary_statements,
+    build_permissions_boundary_statements,
     build_service_role_statements,
     group_permissions_by_type,
 )
@@ -94,7 +94,7 @@ def _load_template(path: Path) -> Any:
 
 
 def build_template_scopes(templates: Mapping[str, Any]) -> list[Scope]:
-    """Return a ``Scope`` for each template of the cluster, which holds that template's resources and parameters.
+    """Return one ``Scope`` for each of the cluster's templates. A scope holds the resources and parameters.
 
     One more scope holds the nested stacks of the example templates.
     """
@@ -112,7 +112,7 @@ def build_template_scopes(templates: Mapping[str, Any]) -> list[Scope]:
 
 
 def _render_role_template(templates: Mapping[str, Any], revision: int) -> str:
-    """Return role.yaml.in with the generated policies and the revision in place of its placeholders."""
+    """Render role.yaml from its skeleton role.yaml.in by inserting the generated policies and the revision."""
     all_scopes = build_template_scopes(templates)
     permissions = collect_required_permissions(all_scopes)
     cluster, functions = (
@@ -138,11 +138,11 @@ def _render_role_template(templates: Mapping[str, Any], revision: int) -> str:
     )
     values = {
         "REVISION": str(revision),
-        "ROLES": _format_list(remove_redundant_patterns(roles), 18),
-        "KEY_ACTIONS": _format_list(
+        "ROLES": _format_yaml_list(remove_redundant_patterns(roles), 18),
+        "KEY_ACTIONS": _format_yaml_list(
             [action for action in key_actions if not READ_ACTION_PATTERN.match(action)], 14
         ),
-        "BOUNDARY": _format_statements(build_boundary_statements(all_scopes)),
+        "BOUNDARY": _format_statements(build_permissions_boundary_statements(all_scopes)),
         "CLUSTER": _format_statements(cluster),
         "FUNCTIONS": _format_statements(functions),
     }
@@ -159,7 +159,7 @@ def collect_required_permissions(scopes: Iterable[Scope]) -> list[RequiredPermis
 
 
 def render_playground_permissions(templates: Mapping[str, Any]) -> str:
-    """Return the JSON of the permissions that the playground's CloudFormation requires of a service role.
+    """Return the content of permissions.json, which the playground uses to check a service role's permissions.
 
     The resources of network.yaml and of the examples are included.
     """
@@ -195,33 +195,41 @@ def _format_statement(statement: Statement) -> str:
     """Format an IAM statement as YAML, indented as an item in a policy document's list."""
     lines = [
         "          - Effect: Allow",
-        f"            Action:{_format_list(statement['Action'], 14)}",
-        f"            Resource:{_format_list(statement['Resource'], 14)}",
+        f"            Action:{_format_yaml_list(statement['Action'], 14)}",
+        f"            Resource:{_format_yaml_list(statement['Resource'], 14)}",
     ]
     if statement["Condition"]:
         lines.append("            Condition:")
     for operator, tests in statement["Condition"].items():
-        pairs = ", ".join(f"'{key}': {_format_value(value)}" for key, value in tests.items())
-        lines.append(f"              {_format_value(operator)}: {{{pairs}}}")
+        pairs = ", ".join(f"'{key}': {_format_inline_yaml_value(value)}" for key, value in tests.items())
+        lines.append(f"              {_format_inline_yaml_value(operator)}: {{{pairs}}}")
     return "\n".join(lines)
 
 
-def _format_list(values: Sequence[str], indent: int) -> str:
-    """Format the YAML after a key's colon: a single value on the same line, or a list on the following lines."""
+def _format_yaml_list(values: Sequence[str], indent: int) -> str:
+    """Format a list of strings as the value of a YAML key.
+
+    The result follows the key's colon. A single value stays on the same line, and several values go on the
+    following lines.
+    """
     if len(values) == 1:
-        return f" {_format_value(values[0])}"
+        return f" {_format_inline_yaml_value(values[0])}"
     line_start = "\n" + " " * indent
     if any("$" in value for value in values):
-        return line_start + line_start.join(f"- {_format_value(value)}" for value in values)
+        return line_start + line_start.join(f"- {_format_inline_yaml_value(value)}" for value in values)
     return line_start + line_start.join(
         wrap(f"[{', '.join(values)}]", MAX_LINE_LENGTH - indent, subsequent_indent=" ")
     )
 
 
-def _format_value(value: str | Sequence[str]) -> str:
+def _format_inline_yaml_value(value: str | Sequence[str]) -> str:
     """Format a string or a list of strings as inline YAML, with quotes or ``!Sub`` where necessary."""
     if not isinstance(value, str):
-        return _format_value(value[0]) if len(value) == 1 else f"[{', '.join(map(_format_value, value))}]"
+        return (
+            _format_inline_yaml_value(value[0])
+            if len(value) == 1
+            else f"[{', '.join(map(_format_inline_yaml_value, value))}]"
+        )
     if value == BOUNDARY_PLACEHOLDER:
         return "!If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]"
     if "$" in value:

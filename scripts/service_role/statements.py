@@ -156,7 +156,7 @@ def group_permissions_by_type(permissions: Iterable[RequiredPermission]) -> dict
     return entries
 
 
-def build_boundary_statements(scopes: Iterable[Scope]) -> list[Statement]:
+def build_permissions_boundary_statements(scopes: Iterable[Scope]) -> list[Statement]:
     """Return the statements of the permissions boundary: everything that the functions' roles are allowed to do."""
     builder = PolicyBuilder()
     for scope in scopes:
@@ -175,7 +175,7 @@ def build_boundary_statements(scopes: Iterable[Scope]) -> list[Statement]:
 
 
 def _find_function_role_grants(resource: Resource, scope: Scope) -> Iterator[Mapping[str, Any]]:
-    """Yield the statements in a resource that grant a permission to the role of a Lambda function."""
+    """Yield the IAM statements in a template resource that grant permissions to a Lambda function's role."""
     for statement in _find_allow_statements(resource.properties):
         if resource.type in {"AWS::IAM::Role", "AWS::IAM::ManagedPolicy"} and "Principal" not in statement:
             yield statement
@@ -208,7 +208,10 @@ def _build_wildcard_patterns(scope: Scope, value: Any) -> list[str]:
 
 
 def _convert_to_string_like(conditions: Mapping[str, Any]) -> Conditions:
-    """Replace StringEquals with StringLike in conditions that contain wildcards, which StringEquals does not match."""
+    """Replace the operator StringEquals with StringLike in IAM conditions whose values contain wildcards.
+
+    StringEquals would treat a wildcard as a literal character.
+    """
     return {
         operator.replace("StringEquals", "StringLike")
         if any("*" in value for values in tests.values() for value in values)

@@ -49,7 +49,7 @@ def run_command(
     return process.stdout
 
 
-def unpack_packages(packages: Sequence[str], folder: Path, release: str | None) -> None:
+def download_and_unpack_packages(packages: Sequence[str], folder: Path, release: str | None) -> None:
     """Download packages into ``folder``, and unpack them into its subfolder ``root``.
 
     ``release`` is a Debian codename such as ``trixie``, or None for this machine's release.
@@ -109,9 +109,10 @@ def write_sources_list(path: Path, release: str) -> None:
 
 
 def render_sources_list(targets: str, own_release: str, release: str) -> str:
-    """Return the sources.list lines for ``release``, derived from the index targets of this machine's own release.
+    """Return a sources.list for the Debian release ``release`` that uses the same mirrors as this machine.
 
-    Suites such as ``-updates`` are omitted, because not every release has them.
+    ``targets`` is the output of ``apt-get indextargets``, and ``own_release`` is this machine's release. Suites
+    such as ``-updates`` are omitted, because not every release has them.
     """
     lines = []
     for suite, mirror, component, settings in (line.split("|") for line in targets.splitlines()):
@@ -131,7 +132,7 @@ def main(arguments: Sequence[str]) -> str | None:
     folder, *packages = arguments
     Path(folder).mkdir(parents=True)
     try:
-        unpack_packages(packages, Path(folder).resolve(), None)
+        download_and_unpack_packages(packages, Path(folder).resolve(), None)
     except UnavailableError as error:
         return f"apt: {error}"
     return None

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from playground.host.tools import TOOLS_DIR
-from scripts.tools.debian import UnavailableError, run_command, unpack_packages
+from scripts.tools.debian import UnavailableError, download_and_unpack_packages, run_command
 
 
 @dataclass(frozen=True)
@@ -68,7 +68,7 @@ def install_validator(name: str) -> None:
     for release in validator.releases:
         with tempfile.TemporaryDirectory(prefix=f"{name}-", dir=TOOLS_DIR) as scratch:
             try:
-                unpack_packages(validator.packages, Path(scratch), release)
+                download_and_unpack_packages(validator.packages, Path(scratch), release)
                 output = run_command([Path(scratch) / "root" / validator.program, "-version"])
             except UnavailableError as error:
                 reasons.append(str(error))

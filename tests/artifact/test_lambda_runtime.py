@@ -277,7 +277,7 @@ class BuiltFunctionStack(ProcessStack):
 
     def dispatch_event(self, event: dict[str, Any], budget: float = 0) -> dict[str, str]:
         """Send an event to the function, and return the data of its response to CloudFormation."""
-        url, wait_for_response = self._mailbox.create_response_url()
+        url, wait_for_response = self._mailbox.create_response_url_and_waiter()
         assert self._runtime.invoke({**event, "ResponseURL": url}) == ("response", None), (
             self._runtime.read_log()
         )

@@ -163,7 +163,7 @@ def test_connect_unsets_srv_discovery_of_another_cluster() -> None:
     stack = Stack(
         "c", "arn", "CREATE_COMPLETE", {"Tls": "off"}, {"ClientEndpoints": "http://c.internal:2379"}
     )
-    assert connection.prepare_etcdctl_environment(Account("", ""), stack) == [
+    assert connection.download_certificates_and_build_etcdctl_exports(Account("", ""), stack) == [
         "unset ETCDCTL_DISCOVERY_SRV",
         "export ETCDCTL_ENDPOINTS=http://c.internal:2379",
     ]

@@ -117,8 +117,8 @@ def test_the_report_says_how_long_route_53_took_for_the_names_of_a_member() -> N
 def choose_type_with_quota(
     monkeypatch: pytest.MonkeyPatch, vcpus: int, smaller: str | None = "c6g.medium"
 ) -> str:
-    monkeypatch.setattr(quota, "read_usage", lambda *_: quota.Usage("eu-west-1", vcpus, 0, 0, 2))
-    monkeypatch.setattr(quota, "find_one_vcpu_type", lambda *_: smaller)
+    monkeypatch.setattr(quota, "read_vcpu_quota_usage", lambda *_: quota.Usage("eu-west-1", vcpus, 0, 0, 2))
+    monkeypatch.setattr(quota, "find_single_vcpu_instance_type", lambda *_: smaller)
     return capacity.choose_instance_type(mock.Mock(), "etcd-trial")
 
 
@@ -137,7 +137,7 @@ def test_the_trial_refuses_an_account_whose_quotas_are_too_low(monkeypatch: pyte
     account = mock.Mock()
     account.client().get_account_settings.return_value = {"AccountLimit": {"ConcurrentExecutions": 5}}
     with pytest.raises(PlaygroundError, match="this account allows 5"):
-        capacity.check_lambda_concurrency_limit(account)
+        capacity.get_and_validate_lambda_concurrency_limit(account)
 
 
 @pytest.mark.parametrize(

@@ -97,9 +97,9 @@ def test_health_report_makes_as_many_requests_as_the_cost_model_assumes(
     for name in (
         "read_state",
         "read_settings",
-        "read_snapshot_check",
+        "read_snapshot_check_result",
         "find_newest_snapshot",
-        "read_document",
+        "read_pki_object",
     ):
         real = getattr(FakeBucket, name)
 
@@ -110,5 +110,5 @@ def test_health_report_makes_as_many_requests_as_the_cost_model_assumes(
         monkeypatch.setattr(FakeBucket, name, count_request)
     assert check_cluster_health(stack.stack(), max_check_age=1.0)
     assert requests["find_newest_snapshot"] == model.LISTS_PER_REPORT
-    assert requests["read_document"] == model.DECRYPTS_PER_REPORT
+    assert requests["read_pki_object"] == model.DECRYPTS_PER_REPORT
     assert requests.total() == model.GETS_PER_REPORT + model.LISTS_PER_REPORT

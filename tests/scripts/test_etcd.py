@@ -38,7 +38,7 @@ def stub_debian_package(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def unpack(packages: Sequence[str], folder: Path, release: str | None) -> None:
         write_stub_binaries(folder / "root/usr/bin", version)
 
-    monkeypatch.setattr(etcd, "unpack_packages", unpack)
+    monkeypatch.setattr(etcd, "download_and_unpack_packages", unpack)
 
 
 def test_binaries_are_cached_for_all_checkouts(
@@ -46,7 +46,7 @@ def test_binaries_are_cached_for_all_checkouts(
 ) -> None:
     stub_debian_package(DEBIAN_ETCD_VERSION, monkeypatch)
     assert etcd.main([DEBIAN_ETCD_VERSION]) is None
-    monkeypatch.setattr(etcd, "unpack_packages", None)
+    monkeypatch.setattr(etcd, "download_and_unpack_packages", None)
     assert etcd.main([DEBIAN_ETCD_VERSION]) is None, "it is installed"
     monkeypatch.setattr(tools, "TOOLS_DIR", tmp_path / "another checkout")
     assert etcd.main([DEBIAN_ETCD_VERSION]) is None, "it is in the cache"
@@ -71,7 +71,7 @@ def test_a_missing_version_does_not_stop_the_others(installed: Path, monkeypatch
         write_stub_binaries(folder / "programs", version)
         return folder / "programs"
 
-    monkeypatch.setattr(etcd, "build_etcd", build)
+    monkeypatch.setattr(etcd, "build_or_download_etcd", build)
     assert etcd.main(["versions"]) == f"etcd: {DEBIAN_ETCD_VERSION} is not available here: no network"
     assert {*tools.find_installed_etcds()} == {
         *etcd.DEBIAN_RELEASES_BY_VERSION,

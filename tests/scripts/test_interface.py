@@ -15,7 +15,7 @@ from scripts.interface.__main__ import (
     PROMISED_FILE,
     find_backward_incompatible_changes,
     list_new_interface_entries,
-    parse_promised_names,
+    parse_public_interface_baseline,
 )
 from scripts.interface.names import is_value_accepted
 
@@ -74,7 +74,7 @@ def test_each_breaking_change_is_reported(before: str, after: str, expected: set
     assert any(before in text for text in CHECKOUT_FILES.values())
     changed = {path: text.replace(before, after) for path, text in CHECKOUT_FILES.items()}
     assert {
-        *find_backward_incompatible_changes(parse_promised_names(PROMISED_INTERFACE_TEXT), changed)
+        *find_backward_incompatible_changes(parse_public_interface_baseline(PROMISED_INTERFACE_TEXT), changed)
     } == expected
 
 
@@ -86,7 +86,7 @@ def test_missing_files_are_reported_and_moved_code_is_not() -> None:
     missing = {"scripts/why.sh", "examples/vpc.yaml"}
     losses = {
         *find_backward_incompatible_changes(
-            parse_promised_names(PROMISED_INTERFACE_TEXT),
+            parse_public_interface_baseline(PROMISED_INTERFACE_TEXT),
             {path: moved[path] for path in moved if path not in missing},
         )
     }
@@ -98,7 +98,7 @@ def test_name_with_declared_successor_may_be_removed() -> None:
     text = re.sub("(?m)^make target up$", "make target up -> make target start", PROMISED_INTERFACE_TEXT)
     assert [
         *find_backward_incompatible_changes(
-            parse_promised_names(text),
+            parse_public_interface_baseline(text),
             {**CHECKOUT_FILES, "Makefile": CHECKOUT_FILES["Makefile"].replace("\nup:", "\nstart:")},
         )
     ] == []

@@ -49,7 +49,7 @@ def run_git(folder: Path, *arguments: str) -> None:
 
 def test_templates_refer_only_to_files_of_the_release(built: Path, tmp_path: Path) -> None:
     folder = tmp_path / "release"
-    release.write_artifacts(built, folder)
+    release.write_zips_templates_and_release_files(built, folder)
     present = {file.name for file in folder.iterdir()}
     referenced = set()
     for name in release.TEMPLATE_NAMES:
@@ -71,7 +71,7 @@ def test_templates_refer_only_to_files_of_the_release(built: Path, tmp_path: Pat
 @pytest.mark.ci
 def test_terraform_aws_provider_parses_each_template(built: Path, tmp_path: Path) -> None:
     """The provider rejects an unquoted name like AWS::Region in braces, but only after it has created the stack."""
-    release.write_artifacts(built, tmp_path / "release")
+    release.write_zips_templates_and_release_files(built, tmp_path / "release")
     templates = [*(tmp_path / "release").glob("*.yaml"), *ROOT.glob("examples/*.yaml")]
     terraform = Terraform(tmp_path / "terraform")
     stack = 'resource "aws_cloudformation_stack" "{0.stem}" {{\n name = "{0.stem}"\n template_body = file("{0}")\n}}\n'
@@ -80,11 +80,11 @@ def test_terraform_aws_provider_parses_each_template(built: Path, tmp_path: Path
 
 
 def test_release_is_reproducible(built: Path, tmp_path: Path) -> None:
-    release.write_artifacts(built, tmp_path / "one")
+    release.write_zips_templates_and_release_files(built, tmp_path / "one")
     for file in built.rglob("*.py"):
         os.utime(file, (1, 1))
         file.chmod(0o600)
-    release.write_artifacts(built, tmp_path / "two")
+    release.write_zips_templates_and_release_files(built, tmp_path / "two")
     first, second = (
         {file.name: file.read_bytes() for file in (tmp_path / name).iterdir()} for name in ("one", "two")
     )

@@ -18,7 +18,10 @@ from scripts.interface import files
 from scripts.service_role import __main__ as service_role
 from scripts.service_role.names import Scope, does_pattern_cover
 from scripts.service_role.needs import iter_template_resources
-from scripts.service_role.statements import build_boundary_statements, build_service_role_statements
+from scripts.service_role.statements import (
+    build_permissions_boundary_statements,
+    build_service_role_statements,
+)
 
 TEMPLATES = service_role.load_cluster_templates()
 ROLE_TEMPLATE_TEXT = service_role.ROLE_TEMPLATE_FILE.read_text(encoding="utf-8")
@@ -188,7 +191,10 @@ def _find_denied_actions(statements: Iterable[Mapping[str, Any]], *policies: str
 @pytest.mark.parametrize("archive", files.list_release_archives(), ids=files.get_archive_version)
 def test_boundary_allows_what_the_functions_of_earlier_releases_do(archive: Path) -> None:
     """An existing stack gets the boundary first, and the new release after it."""
-    assert _find_denied_actions(build_boundary_statements(_load_release_scopes(archive)), "Boundary") == []
+    assert (
+        _find_denied_actions(build_permissions_boundary_statements(_load_release_scopes(archive)), "Boundary")
+        == []
+    )
 
 
 @pytest.mark.parametrize("archive", files.list_release_archives(), ids=files.get_archive_version)

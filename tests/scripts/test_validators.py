@@ -30,7 +30,7 @@ def install_ignition(
 
     monkeypatch.setattr(validators, "TOOLS_DIR", folder)
     monkeypatch.setattr(validators, "VALIDATORS", {"ignition": IGNITION_VALIDATOR})
-    monkeypatch.setattr(validators, "unpack_packages", unpack)
+    monkeypatch.setattr(validators, "download_and_unpack_packages", unpack)
     return validators.main(["ignition"])
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from playground.client.account import SERVER_HOST
 from playground.client.local import Playground
-from playground.faults.rows.image_refresh import get_current_refresh_hour
+from playground.faults.rows.image_refresh import choose_current_hour_as_refresh_window
 from playground.host.waiting import wait_until
 from playground.load.world import World
 from playground.machines import archives, images
@@ -59,10 +59,10 @@ def test_all_members_get_a_newer_image_automatically(
             "",
             True,
         )
-        desk.deploy(ENABLE_REFRESH_COMMANDS, {"Tue-03:00": get_current_refresh_hour()})
+        desk.deploy(ENABLE_REFRESH_COMMANDS, {"Tue-03:00": choose_current_hour_as_refresh_window()})
         assert (fetch_health_report(world)["warnings"], fetch_health_report(world)["refreshing"]) == ([], "")
         newest = {images.TRIXIE.get_ssm_parameter_name(): NEWER_IMAGE}
-        with world.write_in_background(), world.inject_fault("images.json", json.dumps(newest)):
+        with world.write_in_background_and_verify(), world.inject_fault("images.json", json.dumps(newest)):
             assert {member["newer_image"] for member in fetch_health_report(world)["members"]} == {
                 NEWER_IMAGE
             }
@@ -109,7 +109,7 @@ def test_members_get_a_patch_release_that_this_project_does_not_know(
         world.inject_fault("cold", "secured-etcd-health"),
         world.inject_fault("published", f"{newer} {known}"),
     ):
-        desk.deploy(ENABLE_REFRESH_COMMANDS, {"Tue-03:00": get_current_refresh_hour()})
+        desk.deploy(ENABLE_REFRESH_COMMANDS, {"Tue-03:00": choose_current_hour_as_refresh_window()})
         wait_until(lambda: before not in world.machines, "the member is replaced", timeout=200)
         assert world.wait_for_stack_operation() == "UPDATE_COMPLETE"
         world.wait_for_healthy_voters(1)
@@ -117,7 +117,7 @@ def test_members_get_a_patch_release_that_this_project_does_not_know(
         assert (report["refreshing"], report["newer_version"], report["warnings"]) == ("", newer, [])
         github = f"INTERNET_ON_LOOPBACK={SERVER_HOST}:{playground.port} SSL_CERT_FILE={playground.certificate_path}"
         assert f"The sha256 of etcd {newer} for " in desk.deploy([f"{github} etcd-resize upgrade"])
-    packed = archives.format_version_parameter(playground.etcd_binaries[known], newer)
+    packed = archives.format_version_with_archive_checksum(playground.etcd_binaries[known], newer)
     assert playground.get_stack_parameters("secured")["EtcdVersion"] == packed
 
 

@@ -100,14 +100,16 @@ def test_settings_round_trip_with_their_restore_source(bucket: Bucket | FakeBuck
 
 
 def test_object_is_replaced_only_if_unchanged_since_it_was_read(bucket: Bucket | FakeBucket) -> None:
-    assert bucket.read_document("etcd", "pki/revoked") is None
-    assert bucket.replace_document("etcd", "pki/revoked", b"1")
-    assert not bucket.replace_document("etcd", "pki/revoked", b"2")  # The last read found no value.
-    assert bucket.read_document("etcd", "pki/revoked") == b"1"
-    bucket.write_document("etcd", "pki/revoked", b"3")
-    assert not bucket.replace_document("etcd", "pki/revoked", b"2")
-    assert bucket.read_document("etcd", "pki/revoked") == b"3"
-    assert bucket.replace_document("etcd", "pki/revoked", b"4")
+    assert bucket.read_pki_object("etcd", "pki/revoked") is None
+    assert bucket.replace_pki_object_if_unchanged("etcd", "pki/revoked", b"1")
+    assert not bucket.replace_pki_object_if_unchanged(
+        "etcd", "pki/revoked", b"2"
+    )  # The last read found no value.
+    assert bucket.read_pki_object("etcd", "pki/revoked") == b"1"
+    bucket.write_encrypted_pki_object("etcd", "pki/revoked", b"3")
+    assert not bucket.replace_pki_object_if_unchanged("etcd", "pki/revoked", b"2")
+    assert bucket.read_pki_object("etcd", "pki/revoked") == b"3"
+    assert bucket.replace_pki_object_if_unchanged("etcd", "pki/revoked", b"4")
 
 
 def test_restart_lock_expiry_round_trips(bucket: Bucket | FakeBucket) -> None:
@@ -198,7 +200,7 @@ def test_document_is_stored_unchanged_and_its_url_needs_no_credentials(
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
         # The playground's S3 verifies signatures and knows these keys.
         monkeypatch.setenv(name, "test")
-    url = bucket.publish_user_data(IDENTITY, document)
+    url = bucket.upload_and_presign_user_data(IDENTITY, document)
     if isinstance(bucket, FakeBucket):
         assert bucket.documents == {url: document}
         return
@@ -221,7 +223,7 @@ def test_missing_bucket_raises_a_clear_error(aws: Playground) -> None:
     with pytest.raises(
         Refused, match=r"cannot store etcd/userdata/etcd-2@10\.0\.0\.2-\w{16} in the bucket nowhere: "
     ):
-        Bucket("nowhere").publish_user_data(IDENTITY, b"document")
+        Bucket("nowhere").upload_and_presign_user_data(IDENTITY, b"document")
 
 
 def test_missing_instance_can_be_unprotected_but_not_protected(aws: Playground) -> None:

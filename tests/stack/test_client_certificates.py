@@ -103,7 +103,7 @@ def test_certificate_is_issued_renewed_and_revoked_while_patroni_keeps_its_lock(
             everywhere,
         )
         assert world.fingerprint_machines() == machines_before, "an etcd has restarted"
-        with world.write_in_background():  # This writer uses the shared bundle.
+        with world.write_in_background_and_verify():  # This writer uses the shared bundle.
             desk.run_commands([DISCONNECT_COMMAND])
         assert try_write_to_each_member(connected, world) == nowhere
         bystander.assert_still_writing()

@@ -83,7 +83,7 @@ def test_members_join_leave_and_are_replaced(world: StackUnderTest) -> None:
     ]
     assert (
         parse_member_numbers(world.list_member_names())
-        == parse_member_numbers(world.list_protected_members())
+        == parse_member_numbers(world.list_termination_protected_members())
         == [1, 2, 3]
     )
 
@@ -97,7 +97,7 @@ def test_members_join_leave_and_are_replaced(world: StackUnderTest) -> None:
     ]
     assert (
         parse_member_numbers(world.list_member_names())
-        == parse_member_numbers(world.list_protected_members())
+        == parse_member_numbers(world.list_termination_protected_members())
         == [1, 2]
     )
 
@@ -127,7 +127,7 @@ def test_failed_installation_rolls_back_without_changing_the_cluster(world: Stac
     ]
     assert (
         parse_member_numbers(world.list_member_names())
-        == parse_member_numbers(world.list_protected_members())
+        == parse_member_numbers(world.list_termination_protected_members())
         == [1]
     )
 
@@ -139,7 +139,7 @@ def test_no_member_is_removed_while_a_remaining_member_is_down(world: StackUnder
     assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
     assert "-2 (" in refused.reason
     assert "is not healthy" in refused.reason
-    assert parse_member_numbers(world.list_protected_members()) == [1, 2, 3]
+    assert parse_member_numbers(world.list_termination_protected_members()) == [1, 2, 3]
     world.restart(2)
     assert parse_member_numbers(world.list_member_names()) == [1, 2, 3]
     assert world.deploy(2).ok

@@ -243,7 +243,7 @@ def test_separate_stack_adds_a_member_through_another_stacks_function(
         "subnet-0aaaaaaaaaaaaaaaa": playground.subnet_ids[1],
     }
     desk = DocShell(extra_stack, tmp_path / "clone", OriginRepository(tmp_path / "origin"))
-    with world.write_in_background():
+    with world.write_in_background_and_verify():
         desk.deploy(ADD_ONE_MEMBER_COMMANDS, substitutions)
         assert world.list_member_names() == [extra_stack.stack, f"{world.stack}-1"]
         if playground.in_vpc_prefix:

@@ -68,10 +68,10 @@ def test_terminated_stopped_and_hung_members_are_healed_automatically(
     world.resize(3, HealAfterMinutes="5")
     (warning,) = fetch_health_report(world)["warnings"]
     assert warning.startswith("the stack has no service role")
-    world.attach_service_role(HealAfterMinutes="10")
+    world.update_stack_with_new_service_role(HealAfterMinutes="10")
     assert (fetch_health_report(world)["warnings"], fetch_health_report(world)["healing"]) == ([], "")
     ec2, old_parameters = playground.client("ec2"), playground.get_stack_parameters("heals")
-    with world.write_in_background():
+    with world.write_in_background_and_verify():
         first, second, third = world.machines
 
         playground.unprotect_instances(second.instance)

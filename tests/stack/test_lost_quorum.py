@@ -79,7 +79,7 @@ def force_new_cluster_without_systemd(world: World, machine: Machine) -> None:
     program = (process / "exe").readlink()
     pairs = (process / "environ").read_text().rstrip("\0").split("\0")
     environment = dict(pair.split("=", 1) for pair in pairs)
-    machines.write_run_request(machine.folder, running=False)
+    machines.write_desired_power_state(machine.folder, running=False)
     # Use SIGTERM as systemd does. After SIGKILL, etcd could forget which entries are committed.
     machines.send_signal(machine, signal.SIGTERM)
     wait_until(lambda: not process.exists(), "its etcd ends")

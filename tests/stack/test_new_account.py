@@ -30,7 +30,7 @@ def test_cluster_is_created_grown_replaced_and_checked_in_a_new_account(
     world.resize(1, InstanceType="c6g.medium", EtcdVersion=etcd)
     assert functions.get_function_configuration(FunctionName="novice-etcd-check")["MemorySize"] == 512
 
-    with world.write_in_background():
+    with world.write_in_background_and_verify():
         desk.run_commands(["etcd-resize resize 3"])
         old = world.get_machine(2)
         desk.run_commands(["etcd-resize replace novice-2"])

@@ -71,7 +71,9 @@ def test_connect_reuses_a_legacy_folder_and_separates_accounts(
 
     def connect(to: stacks.Stack) -> Path:
         return Path(
-            connection.prepare_etcdctl_environment(account, to)[2].removeprefix("export ETCDCTL_CACERT=")
+            connection.download_certificates_and_build_etcdctl_exports(account, to)[2].removeprefix(
+                "export ETCDCTL_CACERT="
+            )
         )
 
     def create_release_0_5_folder(user: str, authorities: bytes | None) -> Path:
@@ -92,4 +94,4 @@ def test_connect_reuses_a_legacy_folder_and_separates_accounts(
     ca_file = create_release_0_5_folder("stranger", b"the authority of another account")
     assert connect(stack).parent.name == f"twice@{account.account_id}"
     assert ca_file.read_bytes() == b"the authority of another account"
-    assert connection.read_local_bundle(account, stack)[0].encode() == changed
+    assert connection.read_local_certificate_files(account, stack)[0].encode() == changed

@@ -18,7 +18,7 @@ from etcd_resize.certificates import pki
 from etcd_resize.errors import EtcdResizeError, Retryable
 from etcd_resize.etcd.client import create_client
 from playground.client.local import Playground
-from playground.faults.rows.image_refresh import get_current_refresh_hour
+from playground.faults.rows.image_refresh import choose_current_hour_as_refresh_window
 from playground.host.tools import ROOT
 from playground.host.waiting import wait_until
 from playground.load.world import World
@@ -197,7 +197,7 @@ def fill_database(night: OnCallSession) -> None:
             with suppress(EtcdResizeError):
                 if (view := gateway.observe_cluster()).alarms:
                     break
-                gateway.measure_write(view.voters[0], f"/full/{number}", LARGE_VALUE)
+                gateway.measure_write_latency(view.voters[0], f"/full/{number}", LARGE_VALUE)
         wait_until(lambda: gateway.observe_cluster().alarms, "it is full")
 
 
@@ -270,7 +270,9 @@ def publish_unbootable_image(night: OnCallSession) -> None:
     for control_file, text in (("cold", "night-etcd-health"), ("images.json", json.dumps(newest))):
         night.cleanup.enter_context(night.world.inject_fault(control_file, text))
     with night.world.inject_fault("never-boot"):
-        night.world.attach_service_role(RefreshDays="1", RefreshHour=get_current_refresh_hour())
+        night.world.update_stack_with_new_service_role(
+            RefreshDays="1", RefreshHour=choose_current_hour_as_refresh_window()
+        )
         wait_until(lambda: "ROLLBACK" in night.world.status, "the stack has tried it", timeout=200)
         night.world.wait_for_stack_operation()
 

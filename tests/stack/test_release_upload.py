@@ -26,7 +26,7 @@ SINGLE_MEMBER = {"ClusterSize=3": "ClusterSize=1"}
 def printed(playground: Playground, tmp_path_factory: pytest.TempPathFactory) -> str:
     """Return the output of ``upload.sh`` for a release made from the playground's build."""
     folder = tmp_path_factory.mktemp("release")
-    release.write_artifacts(playground.directory / "build", folder / "release")
+    release.write_zips_templates_and_release_files(playground.directory / "build", folder / "release")
     desk = DocShell(World(playground, "etcd"), folder / "desk")
     return desk.run_commands(UPLOAD_COMMANDS, {"upload.sh": str(folder / "release/upload.sh")})
 

@@ -129,7 +129,7 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
     added = deploy_extra_member(release, world, extra_stack)
     assert added.ok, added.reason
 
-    with world.write_in_background():
+    with world.write_in_background_and_verify():
         if release.number == FIRST_RELEASE:
             refused = playground.deploy(stack_name, {"ClusterSize": "1"})
             assert refused.reason.startswith("the stack more has added more "), refused
@@ -151,7 +151,7 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
         world.resize(2, **healed)  # This uses the old release's template and function.
         machines, members = (
             {**world.fingerprint_machines(), **extra_stack.fingerprint_machines()},
-            world.describe_members_by_id(),
+            world.read_peer_urls_by_member_id(),
         )
         # Deploy the value from before healing. Since 0.5, healing does not change Replace1, so the old value would
         # request a replacement.
@@ -160,7 +160,7 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
         assert updated.ok, updated.reason
         assert (
             {**world.fingerprint_machines(), **extra_stack.fingerprint_machines()},
-            world.describe_members_by_id(),
+            world.read_peer_urls_by_member_id(),
         ) == (machines, members)
         check = playground.client("lambda").get_function_configuration(
             FunctionName=f"{stack_name}-etcd-check"

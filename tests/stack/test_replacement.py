@@ -39,7 +39,7 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
     """The first member is replaced too, and all old members leave in the same update."""
     world = new_world(playground, "rolled")
     world.resize(2)
-    before, machines = world.describe_members_by_id(), world.fingerprint_machines()
+    before, machines = world.read_peer_urls_by_member_id(), world.fingerprint_machines()
     newer = {images.TRIXIE.get_ssm_parameter_name(): "ami-0fedcba9876543210"}
     with world.inject_fault("images.json", json.dumps(newer)):
         prometheus = playground.client("ec2").create_security_group(
@@ -59,7 +59,7 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
         assert outputs["Outdated"] == f"rolled-1 ({outdated_settings}); rolled-2 ({outdated_settings})"
         event_count = len(world.event_summaries)
         desk = DocShell(world, tmp_path)
-        with world.write_in_background():
+        with world.write_in_background_and_verify():
             desk.deploy(REPLACE_ALL_COMMANDS, {"VolumeSize=40": "ClusterSize=3"})
     events = world.event_summaries[event_count:]
     joined = events.index("Update Cluster")
@@ -70,7 +70,7 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
     assert sorted(events[joined + 1 :]) == ["Delete Member1", "Delete Member2", "stop 1", "stop 2"]
     world.wait_for_healthy_voters(3)
     assert world.list_member_names() == ["rolled-1", "rolled-2", "rolled-3"]
-    assert not before.keys() & world.describe_members_by_id().keys()
+    assert not before.keys() & world.read_peer_urls_by_member_id().keys()
     assert [machine.protected for machine in world.machines] == [True, True, True]
     outputs = world.playground.get_outputs(world.stack)
     assert resolve_endpoint_addresses(playground, "rolled") == {machine.address for machine in world.machines}
@@ -85,7 +85,7 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
     first, dead, last = world.machines
     old_parameters = playground.get_stack_parameters("rolled")
     playground.kill(dead)
-    with world.write_in_background(world.endpoints):
+    with world.write_in_background_and_verify(world.endpoints):
         desk.deploy(REPLACE_COMMANDS, {"etcd-2": "rolled-2"})
         replaced = world.fingerprint_machines()
         world.resize(3, **old_parameters)
@@ -94,7 +94,7 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
         )
         desk.deploy(REPLACE_BY_PARAMETER_COMMANDS)
     assert world.list_member_names() == ["rolled-1", "rolled-2", "rolled-3"]
-    assert dead.address not in "".join(world.describe_members_by_id().values())
+    assert dead.address not in "".join(world.read_peer_urls_by_member_id().values())
     assert {first.instance, dead.instance, last.instance} & {
         machine.instance for machine in world.machines
     } == {last.instance}
@@ -109,7 +109,7 @@ def test_upgrade_passes_through_each_minor_version(
         require_etcd(version)
     world = new_world(playground, "upgraded")
     world.resize(1, EtcdVersion=playground.format_etcd_version_parameter(first))
-    with world.write_in_background():
+    with world.write_in_background_and_verify():
         # The versions include the SHA-256 of the local builds.
         parameters = " ".join(map(playground.format_etcd_version_parameter, (between, last)))
         DocShell(world, tmp_path).deploy(UPGRADE_COMMANDS, {last: parameters})
@@ -129,7 +129,7 @@ def test_replacement_upgrades_debian_12_to_13_and_etcd_3_4_to_3_5(
         (images.BOOKWORM, "blue", "distribution", images.BOOKWORM.etcd_version),
         (images.TRIXIE, "green", playground_containers.format_etcd_version_parameter(newest), newest),
     ):
-        with world.write_in_background() if world.exists else nullcontext():
+        with world.write_in_background_and_verify() if world.exists else nullcontext():
             world.resize(
                 1,
                 Members=marker,

@@ -53,7 +53,7 @@ def test_cluster_grows_to_three_shrinks_to_one_and_is_deleted(
     world.resize(1, EtcdVersion=playground.format_etcd_version_parameter(version))
     assert world.event_summaries == ["Create Settings", "Create Member1", "start 1", "Create Cluster"]
     first = world.fingerprint_machines()
-    with world.write_in_background() as writer:
+    with world.write_in_background_and_verify() as writer:
         grow_and_verify(world, desk, version, first)
         shrink_and_verify(world, first)
         acknowledged = len(writer.ledger.acked_numbers)

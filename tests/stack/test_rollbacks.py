@@ -27,21 +27,21 @@ def test_no_instance_joins_if_one_of_the_new_instances_fails(
     """Lambda's concurrency is limited to two, as in a new account. The update and its rollback must still finish."""
     world = new_world(playground, "seventh")
     world.resize(1)
-    before, members = world.fingerprint_machines(), world.read_membership_changes()
+    before, members = world.fingerprint_machines(), world.read_membership_changes_from_etcd_log()
     low_concurrency, broken = (
         world.inject_fault("at-most", "2"),
         world.inject_fault("install-fails", f"seventh-7 {NO_PACKAGE_ERROR}"),
     )
-    with low_concurrency, broken, world.write_in_background():
+    with low_concurrency, broken, world.write_in_background_and_verify():
         failed = world.deploy(7)
     assert (failed.ok, failed.status) == (False, "UPDATE_ROLLBACK_COMPLETE")
     assert f"seventh-7 could not install etcd: {NO_PACKAGE_ERROR}" in failed.reason
     assert failed.reason in playground.run_command("sh", "scripts/why.sh", "seventh", timeout=180).stdout
     assert len([event for event in world.event_summaries if event.startswith("start ")]) == 7
-    assert world.read_membership_changes() == members, "nobody was ever added"
+    assert world.read_membership_changes_from_etcd_log() == members, "nobody was ever added"
     assert world.fingerprint_machines() == before
 
-    with world.inject_fault("never-boot"), world.write_in_background():
+    with world.inject_fault("never-boot"), world.write_in_background_and_verify():
         silent = world.deploy(2)
     assert silent.status == "UPDATE_ROLLBACK_COMPLETE"
     assert silent.reason.startswith("seventh-2 does not answer yet")
@@ -49,7 +49,7 @@ def test_no_instance_joins_if_one_of_the_new_instances_fails(
         f"the last line of seventh-2's console is: {KERNEL_PANIC_MESSAGE}: check that the image boots"
         in silent.reason
     )
-    assert (world.read_membership_changes(), world.fingerprint_machines()) == (members, before)
+    assert (world.read_membership_changes_from_etcd_log(), world.fingerprint_machines()) == (members, before)
 
 
 @pytest.mark.long
@@ -59,18 +59,18 @@ def test_shrink_with_a_lost_response_rolls_back_with_all_members_and_data(
     world = new_world(playground, "lost-answer")
     world.resize(3)
     before = {name: machine[:2] for name, machine in world.fingerprint_machines().items()}
-    with world.write_in_background(), world.inject_fault("lose", "Update Custom::EtcdCluster"):
+    with world.write_in_background_and_verify(), world.inject_fault("lose", "Update Custom::EtcdCluster"):
         failed = world.deploy(1)
     assert failed.status == "UPDATE_ROLLBACK_COMPLETE"
     assert "did not receive a response" in failed.reason
-    assert world.read_membership_changes().count("removed member") == 2, "they had left"
+    assert world.read_membership_changes_from_etcd_log().count("removed member") == 2, "they had left"
     assert sorted(member.name for member in world.wait_for_healthy_voters(3).voters) == sorted(before)
     assert {name: machine[:2] for name, machine in world.fingerprint_machines().items()} == before
     assert [machine.protected for machine in world.machines] == [True] * 3
 
     playground.kill(world.machines[1])
     event_count = len(world.event_summaries)
-    with world.write_in_background():
+    with world.write_in_background_and_verify():
         refused = world.deploy(2)
     assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
     assert "lost-answer-2" in refused.reason
@@ -97,11 +97,11 @@ def test_deploying_an_unrelated_template_does_not_delete_the_cluster(
     world = new_world(playground, "covered")
     world.resize(2)
     endpoints = world.endpoints
-    with world.write_in_background(endpoints):
+    with world.write_in_background_and_verify(endpoints):
         playground.client("cloudformation").update_stack(StackName="covered", TemplateBody=UNRELATED_TEMPLATE)
         assert world.wait_for_stack_operation() == "UPDATE_COMPLETE"
         assert world.list_member_names(endpoints) == ["covered-1", "covered-2"]
-    assert world.list_protected_members() == ["covered-1", "covered-2"]
+    assert world.list_termination_protected_members() == ["covered-1", "covered-2"]
     events = playground.client("cloudformation").describe_stack_events(StackName="covered")["StackEvents"]
     reasons = [
         event.get("ResourceStatusReason", "") for event in events if event["LogicalResourceId"] == "Cluster"

@@ -141,7 +141,7 @@ def test_the_pages_show_what_status_prints(world: SameNameWorld, desk: DocShell)
     desk.run_commands(start, {"etcd-2": "etcd-2 etcd-3", "i-0123456789abcdef0": second.instance})
     ec2.modify_instance_attribute(InstanceId=third.instance, DisableApiStop={"Value": True})
     world.wait_for_healthy_voters(3)
-    assert world.list_protected_members() == ["etcd-1", "etcd-2", "etcd-3"]
+    assert world.list_termination_protected_members() == ["etcd-1", "etcd-2", "etcd-3"]
     # The page shortens this line.
     two_down = re.sub(r"(?m)^(etcd-1 is not healthy:) .*", r"\1 …", two_down)
     for page, printed in (("README.md", one_down), ("docs/operations.md", two_down)):
@@ -257,7 +257,7 @@ def test_runbook_section_works_and_affects_no_other_cluster(
         if element in printed
     ]
     world.wait_for_healthy_voters(3)
-    assert (staging.fingerprint_machines(), staging.list_protected_members()) == (
+    assert (staging.fingerprint_machines(), staging.list_termination_protected_members()) == (
         staging_before,
         ["etcd-1", "etcd-2"],
     )

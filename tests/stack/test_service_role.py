@@ -81,7 +81,7 @@ def test_stack_of_release_0_4_adopts_the_role_and_keeps_its_dns_records(
         name.partition(".")[0]: actual for name, actual in read_member_records(playground).items()
     } == addresses
 
-    custom_role = playground.create_service_role("own")
+    custom_role = playground.create_admin_role_for_cloudformation("own")
     desk.run_commands([f"etcd-resize resize 1 --role-arn {custom_role}"])
     assert get_service_role_name(playground) == "own"
     desk.run_commands(["etcd-resize deploy StabilizationSeconds=1"])

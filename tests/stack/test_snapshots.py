@@ -108,7 +108,7 @@ def test_cluster_restored_from_a_full_cluster_accepts_writes(
 
 def fill_database(gateway: EtcdClient, member: Member) -> None:
     for number in range(200):
-        gateway.measure_write(member, f"/full/{number}", "-" * 10**6)
+        gateway.measure_write_latency(member, f"/full/{number}", "-" * 10**6)
 
 
 @pytest.mark.ci

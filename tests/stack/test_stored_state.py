@@ -52,7 +52,7 @@ def test_emptied_bucket_blocks_changes_and_deletion_until_it_is_repaired(
     world.resize(1)
     objects, desk = StackBucket(world), DocShell(world, tmp_path / "desk")
     before = objects.keys()
-    with world.write_in_background():
+    with world.write_in_background_and_verify():
         objects.delete(before)
         refused = world.deploy(2)
         assert refused.status == "UPDATE_ROLLBACK_COMPLETE"
@@ -75,7 +75,7 @@ def test_emptied_bucket_blocks_changes_and_deletion_until_it_is_repaired(
         assert "s3://" in desk.run_commands(["etcd-resize snapshot"])
     objects.delete(objects.keys())
     assert "nothing was deleted" in desk.run_commands(["! etcd-resize delete --yes"])
-    assert world.list_protected_members() == ["forgotten-1", "forgotten-2", "forgotten-3"]
+    assert world.list_termination_protected_members() == ["forgotten-1", "forgotten-2", "forgotten-3"]
     desk.run_commands([*REPAIR_COMMANDS, "etcd-resize delete --yes"])
     assert not world.exists
     assert [key for key in sorted(objects.keys()) if "/snapshots/last-" in key]
@@ -99,7 +99,7 @@ def test_repair_rolls_back_an_update_during_which_the_bucket_was_emptied(
     world = new_world(playground, "halfway")
     world.resize(1)
     objects, desk = StackBucket(world), DocShell(world, tmp_path / "desk")
-    with world.write_in_background():
+    with world.write_in_background_and_verify():
         for destroyed in ((), ("state.json", "settings.json")):
             with world.inject_fault("hold", "Update Custom::EtcdCluster"):
                 world.start_deploy(2)

@@ -109,7 +109,7 @@ def test_terraform_creates_changes_imports_and_deletes_a_cluster(
     (data,) = json.loads(first.desk.run_commands(["etcd-resize list --all-regions --json"]))
     assert (data["stack"], data["health"], data["next"]) == ("etcd", "healthy", "")
 
-    with world.write_in_background():
+    with world.write_in_background_and_verify():
         for size in (5, 3):
             first.set_parameters(ClusterSize=size, StabilizationSeconds=0)
             first.run(APPLY_COMMAND)

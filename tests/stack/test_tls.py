@@ -61,7 +61,7 @@ def test_ca_is_rotated_under_writes_without_leaking_a_private_key(
         return str(s3.get_object(Bucket=bucket, Key=f"sealed/{name}")["Body"].read().decode())
 
     assert_a_forged_event_gets_no_certificate(world)
-    with world.write_in_background():
+    with world.write_in_background_and_verify():
         world.resize(3)
     machines_before = world.fingerprint_machines()
     rotate_ca(world, desk)
@@ -164,7 +164,7 @@ def rotate_ca(world: World, desk: DocShell) -> None:
     ) as writers:
         for update in CA_ROTATION_STEPS:
             world.client_bundle = client_bundle.create_bundle_loader(playground, world.stack)
-            with world.write_in_background():
+            with world.write_in_background_and_verify():
                 desk.deploy(update)
             writers.assert_still_writing()
             desk.run_commands(download)
@@ -199,7 +199,7 @@ def assert_a_forged_event_gets_no_certificate(world: World) -> None:
             self.wfile.write(f"ready 3.6.17\netcd: \n{get_instance_public_key()}".encode())
             received.extend(self.rfile.read())
 
-    before = world.describe_members_by_id()
+    before = world.read_peer_urls_by_member_id()
     with ThreadingTCPServer((FORGED_ADDRESS, AGENT_PORT), Listener) as listener:
         Thread(target=listener.serve_forever, daemon=True).start()
         playground.client("lambda").invoke(FunctionName=provider, Payload=json.dumps(event))
@@ -207,7 +207,7 @@ def assert_a_forged_event_gets_no_certificate(world: World) -> None:
     output = json.loads(s3.get_object(**response_object)["Body"].read())
     assert (output["Status"], bytes(received)) == ("FAILED", b"")
     assert "but EC2 shows another address for that instance" in output["Reason"]
-    assert world.describe_members_by_id() == before
+    assert world.read_peer_urls_by_member_id() == before
 
 
 def read_bundle(folder: Path) -> Credentials:

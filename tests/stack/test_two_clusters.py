@@ -60,7 +60,7 @@ def test_clusters_with_the_same_name_are_monitored_healed_and_deleted_independen
         )
         assert_alarms_watch_only_this_stack(stack, resources)
 
-    production.attach_service_role(HealAfterMinutes="5")
+    production.update_stack_with_new_service_role(HealAfterMinutes="5")
     dead, left_alone = production.get_machine(2), staging.get_machine(2)
     playground.kill(left_alone)
     before = staging.fingerprint_machines()
@@ -81,7 +81,10 @@ def test_clusters_with_the_same_name_are_monitored_healed_and_deleted_independen
     staging.wait_for_healthy_voters(3)
     before = staging.fingerprint_machines()
     production.delete()
-    assert (staging.fingerprint_machines(), staging.list_protected_members()) == (before, MEMBER_NAMES)
+    assert (staging.fingerprint_machines(), staging.list_termination_protected_members()) == (
+        before,
+        MEMBER_NAMES,
+    )
     staging.resize(4)  # The S3 endpoint that production created must still exist.
     staging.wait_for_healthy_voters(4)
     assert playground.invoke_function(staging.stack, "Watch/ClusterMaintenance", {"action": "snapshot"})[

@@ -28,7 +28,7 @@ def test_only_the_members_of_a_failed_zone_are_moved_while_clients_write(
     for number in (1, 4):
         world.kill(number)
     subnets = {"subnet-0bbbbbbbbbbbbbbbb": second, "subnet-0cccccccccccccccc": third}
-    with world.write_in_background():
+    with world.write_in_background_and_verify():
         DocShell(world, tmp_path).deploy(MOVE_MEMBERS_COMMANDS, {"etcd-1": "zones-1", **subnets})
         world.wait_for_healthy_voters(5)
     addresses = {machine.name: machine.address.split(".")[2] for machine in world.machines}

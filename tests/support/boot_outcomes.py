@@ -141,7 +141,7 @@ def collect_boot_outcomes(
         try:
             return instance.boot_and_reboot()
         finally:
-            instance.machine.remove()
+            instance.machine.kill_and_detach_from_network()
 
     with ThreadPoolExecutor(CONCURRENT_BOOTS) as pool:
         return dict(zip(documents, pool.map(boot, range(11, 99), documents), strict=True))

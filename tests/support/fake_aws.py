@@ -52,7 +52,7 @@ class FakeInstances:
         if member.instance in self.foreign_instances:
             raise Refused(f"{member.identity.name}: this stack did not create that instance", remedy="")
 
-    def find_stack_ids(self, provider: str) -> set[str]:
+    def find_stack_ids_of_member_instances(self, provider: str) -> set[str]:
         self.raise_if_broken()
         assert provider == events.FUNCTION_ARN
         return self.nested
@@ -71,7 +71,7 @@ class FakeInstances:
     def read_last_console_line(self, instance: str) -> str:
         return f"{instance} login:"
 
-    def get_ec2_status(self, instance: str) -> Ec2Status:
+    def get_state_and_scheduled_stop(self, instance: str) -> Ec2Status:
         self.raise_if_broken()
         state = (
             TERMINATED
@@ -83,11 +83,11 @@ class FakeInstances:
         return Ec2Status(state, self.scheduled_stops.get(instance, ""))
 
     def start(self, instance: str) -> None:
-        assert self.get_ec2_status(instance).state == "stopped", f"{instance} was started"
+        assert self.get_state_and_scheduled_stop(instance).state == "stopped", f"{instance} was started"
         self.power_actions.append(f"start {instance}")
 
     def reboot(self, instance: str) -> None:
-        assert self.get_ec2_status(instance).state == "running", f"{instance} was restarted"
+        assert self.get_state_and_scheduled_stop(instance).state == "running", f"{instance} was restarted"
         self.power_actions.append(f"restart {instance}")
 
 
@@ -138,7 +138,7 @@ class FakeStacks:
             raise Refused(f"cannot look up the stack {name}: AccessDenied", remedy="")
         return self.stack
 
-    def list_failed_creations(self, name: str) -> list[Mapping[str, str]]:
+    def list_parameters_of_failed_stacks(self, name: str) -> list[Mapping[str, str]]:
         return self.failed if name == "etcd" else []
 
     def update_parameters(self, name: str, changed: Mapping[str, str], token: str) -> None:

@@ -99,12 +99,12 @@ class FakeBucket:
         self.kept_settings[prefix] = self.settings_read[prefix] = settings
         return True
 
-    def read_client_registry(self, prefix: str) -> ClientRegistry:
+    def read_client_certificate_registry(self, prefix: str) -> ClientRegistry:
         self._raise_if_broken()
         self.issued_read[prefix] = self.issued.get(prefix)
         return self.issued.get(prefix, ClientRegistry())
 
-    def write_client_registry(self, prefix: str, clients: ClientRegistry) -> bool:
+    def write_client_certificate_registry(self, prefix: str, clients: ClientRegistry) -> bool:
         self._raise_if_broken()
         if self.issued.get(prefix) != self.issued_read.get(prefix):
             return False
@@ -120,41 +120,41 @@ class FakeBucket:
         self.restart_locks[prefix] = until
         return True
 
-    def read_snapshot_check(self, prefix: str) -> SnapshotCheckResult | None:
+    def read_snapshot_check_result(self, prefix: str) -> SnapshotCheckResult | None:
         self._raise_if_broken()
         return self.checks.get(prefix)
 
-    def write_snapshot_check(self, prefix: str, result: SnapshotCheckResult) -> None:
+    def write_snapshot_check_result(self, prefix: str, result: SnapshotCheckResult) -> None:
         self._raise_if_broken()
         self.checks[prefix] = result
 
-    def read_copy_status(self, prefix: str, bucket: str) -> SnapshotCopyRecord:
+    def read_offsite_copy_status(self, prefix: str, bucket: str) -> SnapshotCopyRecord:
         self._raise_if_broken()
         copied = self.copies.get(prefix, SnapshotCopyRecord())
         return copied if copied.bucket == bucket else SnapshotCopyRecord(bucket)
 
-    def write_copy_status(self, prefix: str, status: SnapshotCopyRecord) -> None:
+    def write_offsite_copy_status(self, prefix: str, status: SnapshotCopyRecord) -> None:
         self._raise_if_broken()
         self.copies[prefix] = status
 
-    def read_outages(self, prefix: str) -> Outages:
+    def read_member_outages(self, prefix: str) -> Outages:
         self._raise_if_broken()
         self.outages_read[prefix] = self.stored_outages.get(prefix, Outages())
         return self.outages_read[prefix]
 
-    def write_outages(self, prefix: str, outages: Outages) -> bool:
+    def write_member_outages(self, prefix: str, outages: Outages) -> bool:
         self._raise_if_broken()
         if self.stored_outages.get(prefix, Outages()) != self.outages_read.get(prefix):
             return False
         self.stored_outages[prefix] = outages
         return True
 
-    def read_last_refresh(self, prefix: str) -> RefreshRecord:
+    def read_last_instance_refresh(self, prefix: str) -> RefreshRecord:
         self._raise_if_broken()
         self.refreshes_read[prefix] = self.refreshes.get(prefix, RefreshRecord())
         return self.refreshes_read[prefix]
 
-    def write_last_refresh(self, prefix: str, refresh: RefreshRecord) -> bool:
+    def write_last_instance_refresh(self, prefix: str, refresh: RefreshRecord) -> bool:
         self._raise_if_broken()
         if self.refreshes.get(prefix, RefreshRecord()) != self.refreshes_read.get(prefix):
             return False
@@ -166,7 +166,7 @@ class FakeBucket:
         self.members_read[str(identity)] = self.members.get(str(identity))
         return self.members_read[str(identity)]
 
-    def write_member_record(self, identity: Identity, record: MemberRecord) -> bool:
+    def write_member_record_if_unchanged(self, identity: Identity, record: MemberRecord) -> bool:
         unchanged = self.members.get(str(identity)) == self.members_read.get(str(identity))
         if unchanged:
             self.overwrite_member_record(identity, record)
@@ -223,13 +223,13 @@ class FakeBucket:
     def download_snapshot(self, snapshot: StoredSnapshot, path: str) -> None:
         raise NotImplementedError(f"{snapshot.uri} to {path}")
 
-    def publish_user_data(self, identity: Identity, document: bytes) -> str:
+    def upload_and_presign_user_data(self, identity: Identity, document: bytes) -> str:
         self._raise_if_broken()
         url = f"https://bucket/{identity}?signed={next(self.numbers)}"
         self.documents[url] = document
         return url
 
-    def read_user_document(self, uri: str, max_bytes: int) -> bytes:
+    def read_base_user_data_from_s3(self, uri: str, max_bytes: int) -> bytes:
         self._raise_if_broken()
         if uri not in self.user_documents:
             raise Refused(f"cannot read {uri}: NoSuchKey", remedy="")
@@ -241,7 +241,7 @@ class FakeBucket:
             raise Refused(f"cannot read {uri}: NoSuchKey", remedy="")
         return self.restorations[uri]
 
-    def prepare_snapshot(
+    def join_snapshot_parts_and_revoke_leases(
         self, cluster: str, uris: list[str], leases: str, *, summarize: bool
     ) -> tuple[RestoreSnapshot, LeaseSummary]:
         restoration, survey = self.describe_snapshot(uris[0]), self.surveys.get(uris[0], LeaseSummary())
@@ -259,10 +259,10 @@ class FakeBucket:
     def check_writable(self, cluster: str) -> None:
         self._raise_if_broken()
 
-    def presign_upload(self, cluster: str, name: str) -> list[tuple[str, str]]:
+    def presign_database_part_uploads(self, cluster: str, name: str) -> list[tuple[str, str]]:
         return [(f"s3://bucket/{cluster}/restore/{name}.0", f"{self.get_upload_url_prefix(cluster)}{name}.0")]
 
-    def stream_joined_parts(self, uris: list[str]) -> Iterator[bytes]:
+    def stream_and_verify_snapshot_parts(self, uris: list[str]) -> Iterator[bytes]:
         yield self.describe_snapshot(uris[0]).uri.encode()
 
     def find_etcd_archive(self, cluster: str, name: str) -> str:
@@ -280,23 +280,23 @@ class FakeBucket:
 
     # --- The key store ---
 
-    def read_document(self, cluster: str, name: str) -> bytes | None:
+    def read_pki_object(self, cluster: str, name: str) -> bytes | None:
         key = f"{cluster}/{name}"
-        self.key_store_read[key] = self.read_external_document(key)
+        self.key_store_read[key] = self.read_object_from_other_bucket(key)
         return self.key_store_read[key]
 
-    def write_document(self, cluster: str, name: str, document: bytes) -> None:
+    def write_encrypted_pki_object(self, cluster: str, name: str, document: bytes) -> None:
         self._raise_if_broken()
         self.key_store[f"{cluster}/{name}"] = document
 
-    def replace_document(self, cluster: str, name: str, document: bytes) -> bool:
+    def replace_pki_object_if_unchanged(self, cluster: str, name: str, document: bytes) -> bool:
         key = f"{cluster}/{name}"
         if self.key_store.get(key) is not self.key_store_read.get(key):
             return False
-        self.write_document(cluster, name, document)
+        self.write_encrypted_pki_object(cluster, name, document)
         return True
 
-    def read_external_document(self, location: str) -> bytes | None:
+    def read_object_from_other_bucket(self, location: str) -> bytes | None:
         self._raise_if_broken()
         return self.key_store.get(location)
 
@@ -315,7 +315,7 @@ class FakeCopyBucket:
     """The source URI of each copied snapshot, by key."""
     broken: str = ""
 
-    def check_durability(self, account: str) -> None:
+    def check_is_offsite_with_object_lock(self, account: str) -> None:
         assert account == "000000000000"
         self._raise_if_broken()
 

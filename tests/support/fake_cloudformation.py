@@ -134,7 +134,7 @@ class FakeCloudFormation:
         )
         self.digest = ""
 
-    def list_protected_members(self) -> list[str]:
+    def list_termination_protected_members(self) -> list[str]:
         """Return the names of the members whose instances have termination protection."""
         names = {get_entry_instance(entry): get_entry_name(entry) for entry in self.member_entries}
         return sorted(names.get(instance, instance) for instance in self.instances.protected)

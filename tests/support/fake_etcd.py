@@ -295,7 +295,7 @@ class FakeGateway:
         self.cluster.check_free_space()
         self.cluster.published[key] = text
 
-    def measure_write(self, member: Member, key: str, value: str) -> float:
+    def measure_write_latency(self, member: Member, key: str, value: str) -> float:
         if not self.cluster.is_serving(member):
             raise Retryable(f"write through {member.label}: cannot be reached")
         self.cluster.check_free_space()
@@ -308,7 +308,7 @@ class FakeGateway:
     def is_serving_v2_api(self, member: Member) -> bool:
         return self.cluster.serves_v2 and self.cluster.is_serving(member)
 
-    def exclude_removed_members(self, removed: Mapping[str, int]) -> Mapping[str, int]:
+    def exclude_removed_members_from_probes(self, removed: Mapping[str, int]) -> Mapping[str, int]:
         return removed
 
     def close(self) -> None:

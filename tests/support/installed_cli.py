@@ -22,7 +22,7 @@ def install_cli(playground: Playground) -> Path:
     if not program.exists():
         shutil.copytree(ROOT / package.name, package, ignore=shutil.ignore_patterns("__pycache__"))
         (folder / release.WHEEL_CHECKSUM_FILE).write_text(release.compute_source_checksum(), encoding="utf-8")
-        release.write_artifacts(playground.directory / "build", package / "release")
+        release.write_zips_templates_and_release_files(playground.directory / "build", package / "release")
         program.write_text(LAUNCHER_TEMPLATE.format(folder=folder, python=sys.executable), encoding="utf-8")
         program.chmod(0o755)
     return folder

@@ -260,7 +260,7 @@ def check_recovery_from_own_data(cluster: HostCluster, machine: Container, unit:
     with cluster.connect() as client:
         member = client.observe_cluster().find_member_by_url(identity.peer_url)
         assert member
-        client.measure_write(member, "key", "value")
+        client.measure_write_latency(member, "key", "value")
         revision = client.read_revision(member)
     cluster.send_command(build_stop_command(pem))
     cluster.wait_for_status(lambda status: status.stopped, "etcd is stopped")
@@ -312,7 +312,7 @@ def check_certificate_renewal(cluster: HostCluster, machine: Container, unit: st
     managed, other = cluster.issuer.authority, pki.create_ca("etcd", time.time(), 2)
     pair = managed.certificate + other.certificate
     output = pair.replace("CERTIFICATE", "AUTHORITY")
-    output += pki.issue_ca_voucher(managed, pair, time.time()).replace("CERTIFICATE", "VOUCHER")
+    output += pki.sign_ca_bundle(managed, pair, time.time()).replace("CERTIFICATE", "VOUCHER")
     with suppress(Retryable):  # etcd can take longer to restart than the function waits.
         AgentClient().send_command(cluster.identity, signed.certificate + cluster.issuer.build_crl() + output)
     cluster.wait_for_status(lambda status: status.authorities == pair, "it trusts another authority as well")

@@ -58,6 +58,6 @@ def send_defaults_event(
     properties |= {"Internet": internet, "SubnetIds": ["subnet-1"]}
     properties |= {"HostedZoneId": "", "Domain": "etcd.internal", "ExistingEndpoints": "", **domain}
     event = {"RequestType": "Update" if physical else "Create", "StackId": "stack"}
-    return network.handle_network_defaults_resource(
+    return network.handle_release_defaults_resource(
         {**event, "ResourceProperties": properties, "PhysicalResourceId": physical}
     )

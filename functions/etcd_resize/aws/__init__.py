@@ -83,11 +83,11 @@ def get_throttling_retry_delay(attempts: int, response: tuple[Any, Any] | None, 
 
 
 def enable_tcp_keepalive(client: Any) -> Any:
-    """Configure a new client so that its connections survive a long wait behind a NAT gateway, and return it.
+    """Enable TCP keep-alive on a new boto3 client, so that a NAT gateway does not drop its idle connections.
 
-    botocore's ``tcp_keepalive`` only turns keep-alive on and has no setting for the interval, and Linux sends the
-    first probe after two hours. This function therefore extends the socket options that botocore applies to each
-    new connection.
+    Returns the same client. botocore's ``tcp_keepalive`` only turns keep-alive on and has no setting for the
+    interval, and Linux sends the first probe after two hours. This function therefore extends the socket options
+    that botocore applies to each new connection.
     """
     options = [
         (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),

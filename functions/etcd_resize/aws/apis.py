@@ -25,7 +25,7 @@ from etcd_resize.aws import (
 from etcd_resize.aws.queries import (
     SECRET_KEY_SEPARATOR,
     extract_password,
-    iter_failed_creations,
+    iter_deleted_stacks_that_failed_to_create,
     list_stack_resources,
 )
 from etcd_resize.errors import RETRY_LATER_REMEDY, Refused, Unanswered, Unreached
@@ -88,7 +88,10 @@ class LambdaFunction:
 
 @cache
 def _get_lambda_client(timeout: float) -> Any:
-    """Return a Lambda client without retries, because a retry after a lost response would run the function twice."""
+    """Return a cached Lambda client that never retries a call.
+
+    A retry after a lost response would run the function twice.
+    """
     config = Config(connect_timeout=3, read_timeout=timeout, retries={"total_max_attempts": 1})
     return enable_tcp_keepalive(boto3.client("lambda", config=config))
 
@@ -118,13 +121,18 @@ class Stacks:
             resource["LogicalResourceId"]: resource.get("PhysicalResourceId", "") for resource in summaries
         }
 
-    def list_failed_creations(self, name: str) -> list[Mapping[str, str]]:
-        """Return the parameters of each deleted stack with this name whose creation failed, newest first.
+    def list_parameters_of_failed_stacks(self, name: str) -> list[Mapping[str, str]]:
+        """Return the parameters of earlier stacks with this name that failed to create and were then deleted.
 
-        The list ends at the most recent stack that was created successfully.
+        The newest stack comes first. The list ends at the most recent stack that was created successfully.
         """
         with translate_aws_errors(f"look up the deleted stacks {name}"):
-            return [*map(parse_stack_parameters, iter_failed_creations(self._cloudformation, name))]
+            return [
+                *map(
+                    parse_stack_parameters,
+                    iter_deleted_stacks_that_failed_to_create(self._cloudformation, name),
+                )
+            ]
 
     def update_parameters(self, name: str, changed: Mapping[str, str], token: str) -> None:
         """Start a stack update that keeps the template, and changes only these parameters.

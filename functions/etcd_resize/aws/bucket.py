@@ -110,9 +110,9 @@ class ObjectStore:
         return written or self._get_object(key) == body
 
     def _try_conditional_write(self, key: str, write: Callable[[Mapping[str, str]], None]) -> bool:
-        """Call ``write`` with an S3 precondition that the object is unchanged, and return False if S3 rejects it.
+        """Write an S3 object only if it is unchanged since it was last read, and return whether that succeeded.
 
-        The precondition uses the ETag from the last read or write of ``key``.
+        ``write`` receives the S3 precondition, which uses the ETag from the last read or write of ``key``.
         """
         etag = self._etags.get(key)
         try:
@@ -202,18 +202,18 @@ class StateStore(ObjectStore):
         """Replace the settings. Returns False if another writer has changed them since ``read_settings``."""
         return self._replace_if_unchanged(f"{prefix}/settings.json", _dump_json(to_dict(stored)))
 
-    def read_snapshot_check(self, prefix: str) -> SnapshotCheckResult | None:
+    def read_snapshot_check_result(self, prefix: str) -> SnapshotCheckResult | None:
         """Return the result of the last test restore of a snapshot, or None if there was none.
 
         Raises Missing if the result was deleted.
         """
         return self._read_record(SnapshotCheckResult, f"{prefix}/checked.json", fail_if_deleted=True)
 
-    def write_snapshot_check(self, prefix: str, result: SnapshotCheckResult) -> None:
+    def write_snapshot_check_result(self, prefix: str, result: SnapshotCheckResult) -> None:
         """Store the result of a test restore of a snapshot."""
         self._put_object(f"{prefix}/checked.json", _dump_json(to_dict(result)))
 
-    def read_copy_status(self, prefix: str, bucket: str) -> SnapshotCopyRecord:
+    def read_offsite_copy_status(self, prefix: str, bucket: str) -> SnapshotCopyRecord:
         """Return the outcome of the last attempt to copy a snapshot to the offsite bucket named ``bucket``.
 
         The status is empty if the last copy went to a different bucket.
@@ -221,46 +221,46 @@ class StateStore(ObjectStore):
         copied = self._read_record(SnapshotCopyRecord, f"{prefix}/copied.json")
         return copied if copied and copied.bucket == bucket else SnapshotCopyRecord(bucket)
 
-    def write_copy_status(self, prefix: str, status: SnapshotCopyRecord) -> None:
+    def write_offsite_copy_status(self, prefix: str, status: SnapshotCopyRecord) -> None:
         """Store the outcome of the last attempt to copy a snapshot to the offsite bucket."""
         self._put_object(f"{prefix}/copied.json", _dump_json(to_dict(status)))
 
-    def read_outages(self, prefix: str) -> Outages:
+    def read_member_outages(self, prefix: str) -> Outages:
         """Return the members that were unhealthy at the last health check.
 
         If the object was deleted, the outage times of the members that are down start again.
         """
         return self._read_record(Outages, f"{prefix}/outages.json") or Outages()
 
-    def write_outages(self, prefix: str, outages: Outages) -> bool:
+    def write_member_outages(self, prefix: str, outages: Outages) -> bool:
         """Store which members are unhealthy, and return False if another writer has changed the record.
 
-        Call ``read_outages`` first, because the write is conditional on the version that was read.
+        Call ``read_member_outages`` first, because the write is conditional on the version that was read.
         """
         return self._replace_if_unchanged(f"{prefix}/outages.json", _dump_json(to_dict(outages)))
 
-    def read_last_refresh(self, prefix: str) -> RefreshRecord:
+    def read_last_instance_refresh(self, prefix: str) -> RefreshRecord:
         """Return the record of the last automatic replacement of all members. Raises Missing if it was deleted."""
         return (
             self._read_record(RefreshRecord, f"{prefix}/refresh.json", fail_if_deleted=True)
             or RefreshRecord()
         )
 
-    def write_last_refresh(self, prefix: str, refresh: RefreshRecord) -> bool:
+    def write_last_instance_refresh(self, prefix: str, refresh: RefreshRecord) -> bool:
         """Store the record of the last automatic replacement of all members.
 
         Returns False, and writes nothing, if another writer has changed the record since it was read.
         """
         return self._replace_if_unchanged(f"{prefix}/refresh.json", _dump_json(to_dict(refresh)))
 
-    def read_client_registry(self, prefix: str) -> ClientRegistry:
+    def read_client_certificate_registry(self, prefix: str) -> ClientRegistry:
         """Return the record of the client certificates that the stack has issued. Raises Missing if it was deleted."""
         return (
             self._read_record(ClientRegistry, f"{prefix}/clients.json", fail_if_deleted=True)
             or ClientRegistry()
         )
 
-    def write_client_registry(self, prefix: str, clients: ClientRegistry) -> bool:
+    def write_client_certificate_registry(self, prefix: str, clients: ClientRegistry) -> bool:
         """Store the registry of client certificates.
 
         Returns False, and writes nothing, if another writer has changed the registry since it was read.
@@ -291,8 +291,11 @@ class StateStore(ObjectStore):
         """Write the member's record unconditionally."""
         self._put_object(get_member_record_key(identity), serialize_member_record(record))
 
-    def write_member_record(self, identity: Identity, record: MemberRecord) -> bool:
-        """Write the member's record. Returns False, and writes nothing, if it has changed since it was read."""
+    def write_member_record_if_unchanged(self, identity: Identity, record: MemberRecord) -> bool:
+        """Write the member's record, unless another writer has changed the stored record since it was read.
+
+        Returns whether the record was written.
+        """
         return self._replace_if_unchanged(get_member_record_key(identity), serialize_member_record(record))
 
     def read_legacy_records(
@@ -421,7 +424,7 @@ class SnapshotStore(ObjectStore):
         with self._translate_errors(f"fetch {key}"):
             self._s3.download_file(bucket, key, path)
 
-    def publish_user_data(self, identity: Identity, document: bytes) -> str:
+    def upload_and_presign_user_data(self, identity: Identity, document: bytes) -> str:
         """Upload a member's UserData, and return a presigned URL for it.
 
         The key contains the document's SHA-256, so no other document can overwrite it.
@@ -449,14 +452,15 @@ class SnapshotStore(ObjectStore):
         return f"s3://{self._name}/{key}"
 
     def presign_get(self, uri: str) -> str:
-        """Return a presigned URL with which anyone can download the object for ``PRESIGNED_URL_SECONDS``."""
+        """Return a presigned download URL for the S3 object. The URL is valid for ``PRESIGNED_URL_SECONDS``."""
         bucket, _, key = uri.removeprefix("s3://").partition("/")
         return self._presign(bucket, key)
 
-    def read_user_document(self, uri: str, max_bytes: int) -> bytes:
-        """Return the first ``max_bytes`` of the user's object at ``s3://bucket/key``, which can be in any bucket.
+    def read_base_user_data_from_s3(self, uri: str, max_bytes: int) -> bytes:
+        """Download the user's ``BaseUserData`` document from ``s3://bucket/key``, reading at most ``max_bytes``.
 
-        Raises Retryable if access is denied, because a new permission takes effect only after a few seconds.
+        The object can be in any bucket. Raises Retryable if access is denied, because a new permission takes effect
+        only after a few seconds.
         """
         bucket, _, key = uri.removeprefix("s3://").partition("/")
         with translate_aws_errors_with_remedy(
@@ -497,21 +501,21 @@ class _ChunkStream(io.RawIOBase):
 class KeyStore(ObjectStore):
     """The store for a cluster's private keys and certificates. Every method raises Refused if an S3 call fails."""
 
-    def read_document(self, cluster: str, name: str) -> bytes | None:
+    def read_pki_object(self, cluster: str, name: str) -> bytes | None:
         """Read the private key or certificate object ``<cluster>/<name>``, or return None if it never existed.
 
         Raises Missing if the document was deleted.
         """
         return self._get_object(f"{cluster}/{name}", fail_if_deleted=True)
 
-    def write_document(self, cluster: str, name: str, document: bytes) -> None:
+    def write_encrypted_pki_object(self, cluster: str, name: str, document: bytes) -> None:
         """Write the private key or certificate object ``<cluster>/<name>``, encrypted with the stack's KMS key.
 
         Few principals may use that key. Without a KMS key, the bucket's default encryption applies.
         """
         self._put_encrypted(f"{cluster}/{name}", document, {})
 
-    def replace_document(self, cluster: str, name: str, document: bytes) -> bool:
+    def replace_pki_object_if_unchanged(self, cluster: str, name: str, document: bytes) -> bool:
         """Replace the private key or certificate object ``<cluster>/<name>``, if it is unchanged since it was read.
 
         Returns False, and writes nothing, if another writer has changed the object.
@@ -521,7 +525,7 @@ class KeyStore(ObjectStore):
             key, lambda condition: self._put_encrypted(key, document, condition)
         )
 
-    def read_external_document(self, location: str) -> bytes | None:
+    def read_object_from_other_bucket(self, location: str) -> bytes | None:
         """Return the user's object at ``<bucket>/<key>``, or None if it does not exist."""
         bucket, _, key = location.partition("/")
         return KeyStore(bucket)._get_object(key)  # noqa: SLF001 - an instance of the same class

@@ -34,10 +34,10 @@ class CopyBucket:
     def __init__(self, name: str) -> None:
         self._name = name
 
-    def check_durability(self, account: str) -> None:
-        """Raise Refused if the bucket lacks Object Lock retention, or is in the stack's own region and account.
+    def check_is_offsite_with_object_lock(self, account: str) -> None:
+        """Raise Refused unless the bucket has Object Lock retention, and is in another region or account.
 
-        Copies in such a bucket could be deleted, or would be lost together with the stack.
+        Otherwise, the copies could be deleted, or would be lost together with the stack.
         """
         with self._translate_errors("use"):
             lock = self._get_object_lock_configuration()

@@ -80,18 +80,21 @@ class Instances:
             text = f"{name} should run on {instance}, but this stack did not create that instance"
             raise Refused(text, "let only CloudFormation invoke the function")
 
-    def find_stack_ids(self, provider: str) -> set[str]:
-        """Return the CloudFormation stack IDs of the instances that are tagged with the Lambda ARN ``provider``."""
+    def find_stack_ids_of_member_instances(self, provider: str) -> set[str]:
+        """Return the IDs of the CloudFormation stacks that created the instances of the members.
+
+        The instances are found by their tag with ``provider``, the ARN of the Lambda function that manages them.
+        """
         with translate_aws_errors("look up the instances"):
             return {*map(_get_stack_id, find_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]}))}
 
     def protect(self, instance: str) -> None:
         """Turn on the stop and termination protection of an instance, unless it is already terminated."""
-        self._set_protection(instance, protected=True)
+        self._set_stop_and_termination_protection(instance, protected=True)
 
     def unprotect(self, instance: str) -> None:
         """Turn off the stop and termination protection of an instance. The instance may already be gone."""
-        self._set_protection(instance, protected=False)
+        self._set_stop_and_termination_protection(instance, protected=False)
 
     def is_protected(self, instance: str) -> bool:
         """Return whether EC2 reports stop or termination protection for the instance.
@@ -124,7 +127,7 @@ class Instances:
         lines = ["".join(char for char in line if " " <= char <= "~").strip() for line in output.splitlines()]
         return next((line[:_MAX_CONSOLE_LINE_LENGTH] for line in reversed(lines) if line), "")
 
-    def get_ec2_status(self, instance: str) -> Ec2Status:
+    def get_state_and_scheduled_stop(self, instance: str) -> Ec2Status:
         """Return the state of an instance, and the date on which AWS has scheduled it to stop, if any.
 
         EC2 still lists a scheduled event for a week after it is over. The description of such an event begins with
@@ -165,7 +168,7 @@ class Instances:
         with translate_aws_errors(f"restart {instance}"):
             self._ec2.reboot_instances(InstanceIds=[instance])
 
-    def _set_protection(self, instance: str, *, protected: bool) -> None:
+    def _set_stop_and_termination_protection(self, instance: str, *, protected: bool) -> None:
         """Turn the stop protection and the termination protection of an instance on or off.
 
         A terminated instance is not an error. An unknown instance is an error only when the protection is turned
@@ -230,9 +233,10 @@ class Images:
     _ssm = lazy_client("ssm", _FAST_FAIL_CONFIG)
 
     def get_newest_image_id(self, stack: str, *, bypass_cache: bool = False) -> str:
-        """Return the AMI that new members would get, from the SSM parameter that the stack's ImageId names.
+        """Return the ID of the AMI that new members would get.
 
-        The result is cached for an hour, unless ``bypass_cache`` is set.
+        The ID is read from the SSM parameter that the stack's ImageId names. The result is cached for an hour,
+        unless ``bypass_cache`` is set.
         """
         cached_at, image = _newest_image_cache.get(stack, (-IMAGE_CACHE_SECONDS, ""))
         if bypass_cache or not 0 <= time.time() - cached_at < IMAGE_CACHE_SECONDS:
@@ -292,7 +296,10 @@ class NetworkInterfaces:
     _ec2 = lazy_client("ec2")
 
     def has_member_instances(self, provider: str) -> bool:
-        """Return whether any instance that is not terminated is tagged with the Lambda ARN ``provider``."""
+        """Return whether the Lambda function with the ARN ``provider`` still manages any EC2 instance.
+
+        The instances are found by their tag. Terminated instances are ignored.
+        """
         return bool(_find_live_instances(self._ec2, {f"tag:{PROVIDER_TAG}": [provider]}))
 
     def find_member_vpcs(self, provider: str) -> set[str]:
@@ -380,7 +387,7 @@ class HostedZone:
         )
 
     def list_member_names_by_address(self, domain: str) -> dict[str, str]:
-        """Return the names of the etcd members that have an A record for ``domain``, by IP address."""
+        """Return a mapping from IP address to member name, read from the zone's A records for ``domain``."""
         return {
             record["ResourceRecords"][0]["Value"]: record["SetIdentifier"].rpartition("-")[0]
             for record in self._list_records(StartRecordName=domain, StartRecordType="A")
@@ -401,7 +408,10 @@ class HostedZone:
             raise Refused(f"the hosted zone {self._id} still has the record {names[0]}", "delete it")
 
     def _list_records(self, **start: str) -> list[dict[str, Any]]:
-        """Return up to 300 records, beginning at the position that ``start`` gives."""
+        """Return the first page of the zone's DNS records, which has up to 300 of them.
+
+        ``start`` holds Route 53's arguments for the record at which the page begins, such as ``StartRecordName``.
+        """
         with translate_aws_errors(f"list the records in the hosted zone {self._id}"):
             return list(
                 self._route53.list_resource_record_sets(HostedZoneId=self._id, **start)["ResourceRecordSets"]

@@ -15,9 +15,10 @@ METRIC_NAME = "HasLeader"
 
 
 def emit_heartbeat_metric(stack: str, now: float) -> None:
-    """Log the metric ``HasLeader`` for the stack in CloudWatch's embedded metric format.
+    """Publish a sample of the metric ``HasLeader``, so that the stack's alarm for missing data does not fire.
 
-    The sample keeps the alarm for missing data from firing. Its value is 1, because 0 would fire ``NoLeaderAlarm``.
+    The sample is logged in CloudWatch's embedded metric format. Its value is 1, because 0 would fire
+    ``NoLeaderAlarm``.
     """
     metrics = {
         "Namespace": METRIC_NAMESPACE,

@@ -24,7 +24,7 @@ _COMPLETE_STATUSES = {"CREATE_COMPLETE", "UPDATE_COMPLETE", "IMPORT_COMPLETE"}
 _DELETED_STATUSES = {"DELETE_COMPLETE", "DELETE_SKIPPED"}
 
 
-def list_stack_events(cloudformation: Any, stack: str) -> Iterator[Mapping[str, Any]]:
+def iter_stack_events(cloudformation: Any, stack: str) -> Iterator[Mapping[str, Any]]:
     """Yield the events of a stack, the newest first. The next page is read only when it is needed.
 
     CloudFormation may omit an event's resource and status, like the ID of a resource that it could not create. These
@@ -34,8 +34,8 @@ def list_stack_events(cloudformation: Any, stack: str) -> Iterator[Mapping[str, 
         yield {**dict.fromkeys(_OPTIONAL_EVENT_FIELDS, ""), **event}
 
 
-def iter_failed_creations(cloudformation: Any, name: str) -> Iterator[Mapping[str, Any]]:
-    """Yield the description of each deleted stack with this name whose creation failed, newest first.
+def iter_deleted_stacks_that_failed_to_create(cloudformation: Any, name: str) -> Iterator[Mapping[str, Any]]:
+    """Yield the earlier stacks with this name that failed to create and were then deleted, newest first.
 
     The descriptions are in the format of DescribeStacks. The iteration ends at the most recent stack that was
     created successfully. CloudFormation keeps deleted stacks for 90 days.
@@ -44,7 +44,7 @@ def iter_failed_creations(cloudformation: Any, name: str) -> Iterator[Mapping[st
     same_name = [stack for stack in deleted if stack["StackName"] == name]
     for stack in sorted(same_name, key=lambda stack: stack["CreationTime"], reverse=True):
         stack_id = stack["StackId"]
-        events = list_stack_events(cloudformation, stack_id)
+        events = iter_stack_events(cloudformation, stack_id)
         statuses = {event["ResourceStatus"] for event in events if event["PhysicalResourceId"] == stack_id}
         if "CREATE_IN_PROGRESS" in statuses and not statuses & _COMPLETE_STATUSES:
             yield cloudformation.describe_stacks(StackName=stack_id)["Stacks"][0]
@@ -91,7 +91,10 @@ def extract_password(text: str, key: str, name: str) -> str:
 
 
 def parse_image(description: Mapping[str, Any]) -> ImageDescription:
-    """Parse an image of DescribeImages. Raise Refused if it has no root device, like an instance store image."""
+    """Convert one AMI from a DescribeImages response into an ``ImageDescription``.
+
+    Raises Refused if the AMI has no root device, as is the case for an instance store image.
+    """
     root = description.get("RootDeviceName")
     if not root:
         raise Refused(

@@ -33,11 +33,18 @@ class RestoreFolder(SnapshotStore):
     """The folder with the data for a recovery. Every method raises Refused if an S3 call fails."""
 
     def get_upload_url_prefix(self, cluster: str) -> str:
-        """Return the common prefix of the presigned S3 URLs to which an instance may upload its etcd database."""
+        """Return the URL prefix of the cluster's restore folder in S3, to which instances upload their databases.
+
+        Every presigned upload URL begins with this prefix.
+        """
         return self._presign(self._name, f"{cluster}/restore/", "put_object").partition("?")[0]
 
-    def presign_upload(self, cluster: str, name: str) -> list[tuple[str, str]]:
-        """Presign the upload of an etcd database, and return the S3 URI and the PUT URL of each possible part."""
+    def presign_database_part_uploads(self, cluster: str, name: str) -> list[tuple[str, str]]:
+        """Create the presigned URLs with which an instance uploads its etcd database to S3 in several parts.
+
+        Returns the S3 URI and the PUT URL of each of the ``MAX_UPLOAD_PARTS`` parts. A small database needs only
+        the first.
+        """
         keys = [f"{cluster}/restore/{name}.{part}" for part in range(MAX_UPLOAD_PARTS)]
         return [(f"s3://{self._name}/{key}", self._presign(self._name, key, "put_object")) for key in keys]
 
@@ -52,7 +59,7 @@ class RestoreFolder(SnapshotStore):
         with translate_aws_errors(f"write to {cluster}/restore/ in the bucket {self._name}", remedy):
             self._s3.put_object(Bucket=self._name, Key=f"{cluster}/restore/write-check", Body=b"")
 
-    def stream_joined_parts(self, uris: Iterable[str]) -> Iterator[bytes]:
+    def stream_and_verify_snapshot_parts(self, uris: Iterable[str]) -> Iterator[bytes]:
         """Stream these S3 objects one after another, as the bytes of a single etcd snapshot.
 
         The iterator raises Retryable after the last chunk if the snapshot is damaged.
@@ -82,20 +89,20 @@ class RestoreFolder(SnapshotStore):
             size = int(first_byte["ContentRange"].rpartition("/")[2])
             return RestoreSnapshot(uri, "", size, **vars(read_snapshot_metadata(read_range, size)))
 
-    def prepare_snapshot(
+    def join_snapshot_parts_and_revoke_leases(
         self, cluster: str, uris: Sequence[str], leases: str, *, summarize: bool
     ) -> tuple[RestoreSnapshot, LeaseSummary]:
-        """Join the parts of a snapshot into one S3 object, and remove the leases that the policy ``leases`` revokes.
+        """Prepare a snapshot for a restore: join its parts into one S3 object, and remove the leases to revoke.
 
         The whole snapshot is read and verified. A snapshot with one part and no lease to revoke is not copied.
         Returns the description of the result, and a summary of its leases.
 
-        ``leases`` is one of ``LEASE_POLICIES``. ``summarize`` says whether the full summary is needed, which
-        requires reading all keys.
+        ``leases`` is one of ``LEASE_POLICIES``, and decides which leases are revoked. ``summarize`` says whether
+        the full summary is needed, which requires reading all keys.
         """
         digest = hashlib.sha256()
         with _translate_snapshot_errors(uris[0]), tempfile.TemporaryFile() as file:
-            for chunk in self.stream_joined_parts(uris):
+            for chunk in self.stream_and_verify_snapshot_parts(uris):
                 file.write(chunk)
                 digest.update(chunk)
             with bolt.open_mmap_reader(file) as read:

@@ -69,19 +69,20 @@ class CertificateAuthority:
         self._tls_settings = tls_settings
 
     def ensure_authorities(self) -> None:
-        """Create the CAs that the parameter TlsAuthorities names, if they are missing, and store them as trusted.
+        """Create any missing CAs, and record which CAs the cluster trusts, as set by the parameter TlsAuthorities.
 
-        Two events can safely do this concurrently.
+        A restored cluster first imports the CAs that it inherits. Two events can safely call this method
+        concurrently.
 
         Raise Refused if the change would leave some members or clients unable to trust each other. Raise Missing if
         the CA of an existing cluster has been deleted from the bucket.
         """
         numbers = [*self._tls_settings.authorities]
         while True:
-            stored = self._key_store.read_document(self._cluster, CA_DOCUMENT)
+            stored = self._key_store.read_pki_object(self._cluster, CA_DOCUMENT)
             if not stored and self._has_issued_function_certificate():
                 raise Missing(f"{self._cluster}/{CA_DOCUMENT}")
-            record = json.loads(stored) if stored else self._import_inherited_authorities()
+            record = json.loads(stored) if stored else self._read_inherited_cas_and_store_revocations()
             trusted = record.get("trusted", [1]) if record else numbers
             if trusted == numbers and stored:
                 return
@@ -96,7 +97,9 @@ class CertificateAuthority:
                     authorities[str(number)] = _build_key_pair_record(new.certificate, new.key)
             # The signing CA is also stored at the top level, where release 0.2 expects it.
             document = {**authorities[str(numbers[0])], "authorities": authorities, "trusted": numbers}
-            if self._key_store.replace_document(self._cluster, CA_DOCUMENT, _encode_json(document)):
+            if self._key_store.replace_pki_object_if_unchanged(
+                self._cluster, CA_DOCUMENT, _encode_json(document)
+            ):
                 return
 
     def export_authorities(self, members: Iterable[ManagedMember], clients: ClientRegistry) -> bytes:
@@ -123,25 +126,27 @@ class CertificateAuthority:
         Return None if this cluster inherits no CAs, or if ``ensure_authorities`` has already imported them.
         """
         location = self._tls_settings.inherited_ca_location
-        if not location or self._key_store.read_document(self._cluster, CA_DOCUMENT):
+        if not location or self._key_store.read_pki_object(self._cluster, CA_DOCUMENT):
             return None
         return from_dict(
             ClientRegistry,
-            _parse_ca_document(location, self._key_store.read_external_document(location)).get("clients", {}),
+            _parse_ca_document(location, self._key_store.read_object_from_other_bucket(location)).get(
+                "clients", {}
+            ),
         )
 
-    def _import_inherited_authorities(self) -> dict[str, Any]:
-        """Read and validate the CA document that an earlier cluster has exported, and return it.
+    def _read_inherited_cas_and_store_revocations(self) -> dict[str, Any]:
+        """Read the CAs that an earlier cluster has exported, and copy their revocations to this cluster's bucket.
 
-        The document's revoked serial numbers are written to this cluster's bucket. The caller must store the CAs.
-        The result is empty if this cluster gets new CAs.
+        Return the validated CA document, which the caller must store. The result is empty if this cluster gets new
+        CAs.
         """
         location = self._tls_settings.inherited_ca_location
         if not location:
             return {}
-        record = dict(_parse_ca_document(location, self._key_store.read_external_document(location)))
+        record = dict(_parse_ca_document(location, self._key_store.read_object_from_other_bucket(location)))
         self._load_authorities(location, record)
-        self._key_store.write_document(
+        self._key_store.write_encrypted_pki_object(
             self._cluster, REVOKED_DOCUMENT, _encode_json(record.pop("revoked", {}))
         )
         return record
@@ -151,7 +156,7 @@ class CertificateAuthority:
 
         If so, the CA must not be recreated, because no member would accept certificates from a new CA.
         """
-        stored = self._key_store.read_document(self._cluster, FUNCTION_DOCUMENT)
+        stored = self._key_store.read_pki_object(self._cluster, FUNCTION_DOCUMENT)
         return stored is not None and not json.loads(stored).get("adopted")
 
     def ensure_function_credentials(self, *, renew: bool) -> Credentials:
@@ -174,9 +179,9 @@ class CertificateAuthority:
                 **self._issue_function_and_client_certificates(),
                 "adopted": self._tls_settings.adopted_ca_location,
             }
-            self._key_store.write_document(self._cluster, FUNCTION_DOCUMENT, _encode_json(record))
+            self._key_store.write_encrypted_pki_object(self._cluster, FUNCTION_DOCUMENT, _encode_json(record))
         elif renew and self._has_legacy_client_bundle():
-            self._write_client_bundle()
+            self._issue_and_store_shared_client_bundle()
         return Credentials(record["authority"], record["certificate"], record["key"])
 
     def issue_member_certificate(self, identity: Identity, public_key: str) -> pki.SignedCertificate:
@@ -202,7 +207,9 @@ class CertificateAuthority:
 
     def matches_shared_key_checksum(self, sha256: str) -> bool:
         """Return whether ``sha256`` is the checksum of the private key in the shared client bundle."""
-        key = self._key_store.read_document(self._cluster, f"{CLIENT_BUNDLE_PREFIX}/{CLIENT_BUNDLE_FILES[2]}")
+        key = self._key_store.read_pki_object(
+            self._cluster, f"{CLIENT_BUNDLE_PREFIX}/{CLIENT_BUNDLE_FILES[2]}"
+        )
         return bool(key and hmac.compare_digest(hashlib.sha256(key).hexdigest().encode(), sha256.encode()))
 
     @property
@@ -215,10 +222,12 @@ class CertificateAuthority:
         return pki.needs_renewal(self._signing_ca, certificate_pem, self._clock.time())
 
     def renew_member_certificate(self, identity: Identity, certificate_pem: str) -> str:
-        """Renew a member's certificate for the same key if it is due, and return the certificate to use from now on.
+        """Renew a member's certificate if necessary, and return the certificate that the member must use, in PEM.
 
-        A new certificate is recorded before it is returned, so that it is revoked when the member leaves. Raises
-        Refused if ``certificate_pem`` does not belong to this member.
+        The certificate is renewed if it is due, or if its subject alternative names have changed. The member keeps
+        its key. A new certificate is recorded before it is returned, so that it is revoked when the member leaves.
+
+        Raise Refused if ``certificate_pem`` does not belong to this member.
         """
         try:
             now, domain = self._clock.time(), self._tls_settings.domain
@@ -232,7 +241,9 @@ class CertificateAuthority:
         while True:
             renewals = self._read_renewed_member_certificates()
             renewals[identity.address] = {**renewals.get(identity.address, {}), signed.serial: signed.expires}
-            if self._key_store.replace_document(self._cluster, RENEWED_DOCUMENT, _encode_json(renewals)):
+            if self._key_store.replace_pki_object_if_unchanged(
+                self._cluster, RENEWED_DOCUMENT, _encode_json(renewals)
+            ):
                 return signed.certificate
 
     def read_renewed_serials(self, identities: Iterable[Identity]) -> dict[str, float]:
@@ -256,8 +267,8 @@ class CertificateAuthority:
         """Return the certificates of all CAs that the members trust, as one PEM bundle."""
         return "".join(sorted(authority.certificate for authority in self._trusted_authorities))
 
-    def build_strict_client_warning(self) -> str:
-        """Return a warning if strict TLS clients reject this CA's certificates, or otherwise an empty string."""
+    def build_strict_tls_verification_warning(self) -> str:
+        """Return a warning if clients with strict X.509 verification would reject this CA, or else an empty string."""
         missing_extensions = pki.find_missing_strict_extensions(self._signing_ca.certificate)
         if not missing_extensions:
             return ""
@@ -267,7 +278,7 @@ class CertificateAuthority:
             " see docs/existing-cluster.md"
         )
 
-    def build_vouched_ca_bundle(self) -> str:
+    def build_signed_ca_bundle(self) -> str:
         """Return the trusted CA certificates in PEM, followed by a signed proof that they are authentic.
 
         The proof, called a voucher, is a certificate that contains the hash of the CA bundle. A CA that the
@@ -275,7 +286,7 @@ class CertificateAuthority:
         labelled ``AUTHORITY`` and ``VOUCHER``.
         """
         bundle = self.get_ca_bundle()
-        voucher = pki.issue_ca_voucher(self._signing_ca, bundle, self._clock.time())
+        voucher = pki.sign_ca_bundle(self._signing_ca, bundle, self._clock.time())
         return bundle.replace("CERTIFICATE", "AUTHORITY") + voucher.replace("CERTIFICATE", "VOUCHER")
 
     def revoke_certificates(self, serials: Mapping[str, float]) -> str:
@@ -288,7 +299,7 @@ class CertificateAuthority:
         while True:
             now, revoked = self._clock.time(), self._read_revoked_serials()
             extended = _add_revoked_serials(revoked, serials, now)
-            if extended == revoked or self._key_store.replace_document(
+            if extended == revoked or self._key_store.replace_pki_object_if_unchanged(
                 self._cluster, REVOKED_DOCUMENT, _encode_json(extended)
             ):
                 return pki.build_crl(self._signing_ca, extended, now)
@@ -319,7 +330,7 @@ class CertificateAuthority:
         return stored is not None and pki.has_common_name(stored.decode())
 
     def _read_shared_certificate_pem(self) -> bytes | None:
-        return self._key_store.read_document(
+        return self._key_store.read_pki_object(
             self._cluster, f"{CLIENT_BUNDLE_PREFIX}/{CLIENT_BUNDLE_FILES[1]}"
         )
 
@@ -340,7 +351,7 @@ class CertificateAuthority:
         return {serial: until for serial, until in record.items() if until > now}
 
     def _read_document(self, name: str) -> dict[str, Any]:
-        return dict(json.loads(self._key_store.read_document(self._cluster, name) or "{}"))
+        return dict(json.loads(self._key_store.read_pki_object(self._cluster, name) or "{}"))
 
     @property
     def _signing_ca(self) -> pki.CaKeyPair:
@@ -351,12 +362,12 @@ class CertificateAuthority:
         """Return the stored CA document. It is read once per event, because each joining member needs it twice."""
         location = self._tls_settings.adopted_ca_location or f"{self._cluster}/{CA_DOCUMENT}"
         adopted = (
-            self._key_store.read_external_document(self._tls_settings.adopted_ca_location)
+            self._key_store.read_object_from_other_bucket(self._tls_settings.adopted_ca_location)
             if self._tls_settings.adopted_ca_location
             else None
         )
         return _parse_ca_document(
-            location, adopted or self._key_store.read_document(self._cluster, CA_DOCUMENT)
+            location, adopted or self._key_store.read_pki_object(self._cluster, CA_DOCUMENT)
         )
 
     @cached_property
@@ -387,7 +398,7 @@ class CertificateAuthority:
         The shared certificate is written to the bucket. The function's certificate and key are returned for the
         caller to store.
         """
-        self._write_client_bundle()
+        self._issue_and_store_shared_client_bundle()
         function = pki.issue_client_certificate(self._signing_ca, pki.FUNCTION_SUBJECT, self._clock.time())
         return {
             "authority": self.get_ca_bundle(),
@@ -396,8 +407,8 @@ class CertificateAuthority:
             "expires": str(function.expires),
         }
 
-    def _write_client_bundle(self) -> None:
-        """Issue and store a new shared client bundle.
+    def _issue_and_store_shared_client_bundle(self) -> None:
+        """Issue a new shared client certificate, and store it in the bucket with its key and the CA certificates.
 
         The key is written first. If the function is interrupted, the old certificate is still due for renewal, so
         the next attempt writes the bundle again.
@@ -405,7 +416,9 @@ class CertificateAuthority:
         client = pki.issue_client_certificate(self._signing_ca, pki.CLIENT_SUBJECT, self._clock.time())
         contents = (self.get_ca_bundle(), client.certificate, client.key)
         for name, text in reversed([*zip(CLIENT_BUNDLE_FILES, contents, strict=True)]):
-            self._key_store.write_document(self._cluster, f"{CLIENT_BUNDLE_PREFIX}/{name}", text.encode())
+            self._key_store.write_encrypted_pki_object(
+                self._cluster, f"{CLIENT_BUNDLE_PREFIX}/{name}", text.encode()
+            )
 
 
 def _parse_ca_document(location: str, stored: bytes | None) -> Mapping[str, Any]:
@@ -437,7 +450,7 @@ def _add_revoked_serials(
 
 def read_function_certificate_expiry(key_store: KeyStore, cluster: str) -> float:
     """Return the expiry of the function's own certificate in seconds since the epoch, or 0 without TLS."""
-    stored = key_store.read_document(cluster, FUNCTION_DOCUMENT)
+    stored = key_store.read_pki_object(cluster, FUNCTION_DOCUMENT)
     return float(json.loads(stored).get("expires", 0)) if stored else 0.0
 
 

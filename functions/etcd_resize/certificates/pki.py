@@ -168,7 +168,10 @@ def issue_member_certificate(
 
 
 def needs_renewal(authority: CaKeyPair, certificate_pem: str, now: float) -> bool:
-    """Return whether a certificate was signed by a different CA, or a new one would be valid for much longer."""
+    """Return whether a certificate must be renewed, because it is too old or ``authority`` has not signed it.
+
+    A certificate is too old if a new one would outlast it by at least ``RENEWAL_FRACTION`` of the validity period.
+    """
     issuer, old = (
         x509.load_pem_x509_certificate(text.encode()) for text in (authority.certificate, certificate_pem)
     )
@@ -207,11 +210,11 @@ def renew_member_certificate(
     return None if has_same_names and not needs_renewal(authorities[0], certificate_pem, now) else new
 
 
-def issue_ca_voucher(authority: CaKeyPair, ca_bundle: str, now: float) -> str:
-    """Issue a certificate whose common name is the SHA-256 hash of ``ca_bundle``, and return it in PEM.
+def sign_ca_bundle(authority: CaKeyPair, ca_bundle: str, now: float) -> str:
+    """Sign a CA bundle, so that an instance that trusts ``authority`` can verify and trust the bundle's CAs.
 
-    An instance that trusts ``authority`` accepts this certificate as proof that it can also trust the CAs in the
-    bundle. The certificate's private key is discarded.
+    The signature, called a voucher, is a certificate whose common name is the SHA-256 hash of ``ca_bundle``. It is
+    returned in PEM, and its private key is discarded.
     """
     unused_key = ec.generate_private_key(ec.SECP256R1()).public_key()
     bundle_hash = hashlib.sha256(ca_bundle.encode()).hexdigest()

@@ -9,7 +9,7 @@ from typing import Protocol
 
 from etcd_resize.cloudformation.request import Settings
 from etcd_resize.etcd import releases
-from etcd_resize.etcd.tuning import build_client_load_settings, build_raft_log_settings
+from etcd_resize.etcd.tuning import build_raft_log_settings, build_settings_for_many_clients
 from etcd_resize.instance import userdata
 from etcd_resize.model.membership import Identity, build_metrics_url
 from etcd_resize.model.specs import EtcdSource, MemberSpec
@@ -33,7 +33,7 @@ def build_member_spec(
     ``authority`` is None for a cluster without TLS. ``version`` is the etcd version of the cluster, or empty for a
     new cluster.
     """
-    user_configuration = userdata.extract_configuration_text(settings.base_user_data)
+    user_configuration = userdata.decode_user_data_and_strip_comments(settings.base_user_data)
     etcd = choose_etcd_source(settings, version or None)
     metrics = (
         (("ETCD_LISTEN_METRICS_URLS", build_metrics_url(identity.address)),) if settings.prometheus else ()
@@ -43,7 +43,7 @@ def build_member_spec(
         *metrics,
         *releases.build_corruption_check_settings(etcd.version, user_configuration),
         *build_raft_log_settings(etcd.version, instance_type, user_configuration),
-        *build_client_load_settings(etcd.version, user_configuration),
+        *build_settings_for_many_clients(etcd.version, user_configuration),
     )
     # The stack's parameters take precedence over the built-in values.
     not_overridden = [(name, value) for name, value in built_in if name not in dict(settings.tuning)]
@@ -71,7 +71,7 @@ def choose_etcd_source(settings: Settings, version: str | None) -> EtcdSource:
             settings.release.url if settings.release else settings.image
         )
         return EtcdSource(mirror_version, settings.release, settings.image)
-    user_configuration = userdata.extract_configuration_text(settings.base_user_data)
+    user_configuration = userdata.decode_user_data_and_strip_comments(settings.base_user_data)
     install_method = userdata.RENDERERS[settings.dialect].install_method
     return releases.choose_etcd_source(
         settings.version, install_method, user_configuration, None if version is None else [version]

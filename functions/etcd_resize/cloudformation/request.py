@@ -497,7 +497,7 @@ RESOURCE_SCHEMAS: dict[str, tuple[dict[str, Parser], Callable[[Mapping[str, Any]
             "ProtectMachines": validators.parse_boolean,
             "StabilizationSeconds": make_integer_parser(0, 300),
             "TimeoutSeconds": make_integer_parser(MIN_TIMEOUT_SECONDS, MAX_TIMEOUT_SECONDS),
-            "Replacements": validators.parse_replacements,
+            "Replacements": validators.parse_replacement_markers,
             "AutomaticReplacement": validators.parse_automatic_replacement,
         },
         _build_settings,
@@ -597,9 +597,9 @@ def parse_request(event: Mapping[str, Any]) -> Request:
 
 
 def omit_default_properties(raw: Mapping[str, Any]) -> tuple[tuple[str, Any], ...]:
-    """Return the properties sorted by name, without the newer ones that have their default values.
+    """Prepare a resource's properties for storage by omitting the newer properties that have their default values.
 
-    The result is what gets stored. After a failed upgrade, the previous release reads the stored properties, and
+    The result is sorted by name. After a failed upgrade, the previous release reads the stored properties, and
     rejects any that it does not know.
     """
     omitted = [pair for pair in PROPERTY_DEFAULTS.items() if pair[0] not in _ALWAYS_STORED_PROPERTIES]

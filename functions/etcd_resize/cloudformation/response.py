@@ -292,7 +292,7 @@ def build_cluster_attributes(view: ClusterView) -> dict[str, str]:
 
 
 def format_outdated_members(state: State, attributes: Mapping[str, str]) -> str:
-    """Format a list of the members that were launched with other settings than those in ``attributes``.
+    """List the members whose launch settings differ from the current settings in ``attributes``.
 
     Each entry names the member and the settings that differ, such as ``etcd-1 (ImageId)``. The result is ``none``
     if all members are up to date.
@@ -307,11 +307,11 @@ def format_outdated_members(state: State, attributes: Mapping[str, str]) -> str:
 
 
 def format_dns_endpoints(state: State, domain: str) -> str:
-    """Format the members' client URLs with DNS names, so that clients have to be configured only once.
+    """Format the members' client URLs as a comma-separated list, with DNS names instead of IP addresses.
 
-    The list has each member's own name, so that a client can fail over to another member. A single member is listed
-    under the cluster's name, which resolves to all members once the cluster grows. Members of other stacks are
-    listed by address.
+    The names survive a replacement, so clients have to be configured only once. The list has each member's own
+    name, so that a client can fail over to another member. A single member is listed under the cluster's name,
+    which resolves to all members once the cluster grows. Members of other stacks are listed by address.
     """
     members = {managed.identity.client_url: managed.identity for managed in state.members}
     urls = dict(state.response).get("Endpoints", "").split(",")

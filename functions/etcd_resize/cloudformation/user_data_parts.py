@@ -16,11 +16,11 @@ _LEGACY_TOLERANCE_BYTES = 32
 since gained another attribute."""
 
 
-def get_first_part(user_data: str, available_bytes: int) -> str:
-    """Return the start of the base64 UserData that fits into the first response to CloudFormation.
+def get_first_chunk(user_data: str, available_bytes: int) -> str:
+    """Return the first chunk of the base64 UserData, sized to fit into one response to CloudFormation.
 
-    The whole UserData is returned if it fits. Otherwise, the first part has a length that is invalid for base64. A
-    template without the other parts therefore cannot launch an instance with half a document.
+    The whole UserData is returned if it fits. Otherwise, the chunk has a length that is invalid for base64. A
+    template that does not fetch the other chunks therefore cannot launch an instance with half a document.
     """
     return (
         user_data
@@ -30,7 +30,7 @@ def get_first_part(user_data: str, available_bytes: int) -> str:
 
 
 def compute_max_user_data_length(available_bytes: int) -> int:
-    """Return the maximum length of UserData that can be split over the responses to CloudFormation.
+    """Return the maximum length of UserData that fits into all responses to CloudFormation combined.
 
     ``available_bytes`` is the free space in the first response.
     """
@@ -38,10 +38,10 @@ def compute_max_user_data_length(available_bytes: int) -> int:
 
 
 def is_whole_user_data(first_part: str) -> bool:
-    """Return whether ``first_part`` is the whole UserData, so that no other parts follow."""
+    """Return whether the chunk ``first_part`` contains the whole UserData, so that no other chunks follow."""
     return len(first_part) % _BASE64_GROUP_LENGTH == 0
 
 
-def get_extra_part(user_data: str, first_part: str, number: int) -> str:
-    """Return a part of the UserData that follows ``first_part``. ``number`` counts these parts from 1."""
+def get_continuation_chunk(user_data: str, first_part: str, number: int) -> str:
+    """Return one of the UserData chunks that follow ``first_part``. ``number`` counts these chunks from 1."""
     return user_data[len(first_part) + (number - 1) * PART_LENGTH :][:PART_LENGTH]

@@ -96,12 +96,12 @@ def parse_members(value: Any) -> tuple[DesiredMember, ...]:
     return desired_members
 
 
-def parse_replacements(value: Any) -> tuple[str, ...]:
-    """Parse the property ``Replacements`` into one string for each member, such as ``blue green``.
+def parse_replacement_markers(value: Any) -> tuple[str, ...]:
+    """Parse the property ``Replacements`` into a pair of blue/green markers for each member.
 
     The property contains the values of the stack parameters Members and Replace1 to Replace7, separated by spaces.
-    Members has either one marker for all members, or one marker for each member. Each returned string has the
-    member's marker from Members, followed by the value of its own Replace parameter.
+    Members has either one marker for all members, or one marker for each member. Each returned string, such as
+    ``blue green``, has the member's marker from Members, followed by the value of its own Replace parameter.
 
     The property is empty for a template that does not have these parameters.
     """

@@ -12,10 +12,10 @@ from etcd_resize.model.records import RecoveryRecord
 def backfill_recovery_record(
     last_recovery: RecoveryRecord, uris: Iterable[str], now: float
 ) -> RecoveryRecord:
-    """Return the record of a recovery with the start time and snapshot URI that etcd-resize 0.5 did not store.
+    """Fill in the start time and the snapshot URI, which etcd-resize 0.5 did not store in a recovery record.
 
     The time is an estimate. The recovery ended before its last heartbeat, and before the first snapshot that
-    contains its revisions.
+    contains its revisions. A record that is already complete is returned unchanged.
     """
     if last_recovery.started_at or not last_recovery.number:
         return last_recovery

@@ -48,9 +48,10 @@ def find_legacy_records(
 
 
 def write_migrated_state(services: Services, prefix: str, state: State, version: str) -> None:
-    """Write the cluster state that was migrated from etcd-resize 0.2, if the S3 object still has this ETag.
+    """Store the cluster state that was migrated from etcd-resize 0.2 in S3.
 
-    ``version`` is the ETag. Raises Refused if another update has written the state in the meantime.
+    ``version`` is the ETag that the stored state must still have. Raises Refused if another update has written the
+    state in the meantime.
     """
     try:
         services.state_store.write_state(prefix, state, version)
@@ -104,7 +105,7 @@ def fill_in_instance_ids(state: State, desired_members: Iterable[DesiredMember])
     return replace(state, members=members)
 
 
-def find_legacy_upgrade_error(
+def find_foreign_member_blocking_upgrade(
     cluster: str, stack_id: str, records: LegacyRecords, view: ClusterView
 ) -> Refused | None:
     """Return an error if a member of another stack prevents the upgrade from etcd-resize 0.2, or else None.

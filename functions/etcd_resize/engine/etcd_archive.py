@@ -16,13 +16,13 @@ from etcd_resize.model.specs import ReleaseArchive
 logger = logging.getLogger(__name__)
 
 
-def mirror_etcd_archive(
+def mirror_and_presign_etcd_archive(
     services: Services, cluster: str, release: ReleaseArchive, architecture: str
 ) -> ReleaseArchive:
-    """Copy etcd's archive into the bucket, and return the release with a presigned URL that is valid for an hour.
+    """Copy etcd's release archive into the stack's bucket, so that instances can download it from there.
 
-    The archive is downloaded only once for each cluster. ``architecture`` is EC2's name of the CPU architecture.
-    Raises Refused if the download fails.
+    Returns the release with a presigned URL that is valid for an hour. The archive is downloaded only once for each
+    cluster. ``architecture`` is EC2's name of the CPU architecture. Raises Refused if the download fails.
     """
     url, name = _get_archive_url_and_name(release, architecture)
     uri = services.snapshots.find_etcd_archive(cluster, name)
@@ -32,8 +32,13 @@ def mirror_etcd_archive(
     return replace(release, url=services.snapshots.presign_get(uri))
 
 
-def read_etcd_archive(services: Services, cluster: str, release: ReleaseArchive, architecture: str) -> bytes:
-    """Download and verify etcd's release archive, from the stack's bucket if possible, or from the internet."""
+def download_etcd_archive_preferring_mirror(
+    services: Services, cluster: str, release: ReleaseArchive, architecture: str
+) -> bytes:
+    """Download etcd's release archive, and verify its checksum.
+
+    The archive comes from the stack's bucket if that has a copy, and otherwise from the internet.
+    """
     url, name = _get_archive_url_and_name(release, architecture)
     uri = services.snapshots.find_etcd_archive(cluster, name)
     return _download_archive(services, services.snapshots.presign_get(uri) if uri else url, release)

@@ -99,7 +99,7 @@ class ControlLoop:
             try:
                 observed = observe()
             except Retryable as observe_error:
-                self._sleep_or_give_up(
+                self._sleep_or_raise_on_timeout(
                     Wait(
                         "silence",
                         observe_error.problem.text,
@@ -119,9 +119,9 @@ class ControlLoop:
             except Retryable as step_error:
                 wait = Wait("retry", step_error.problem.text, remedy=step_error.problem.remedy)
                 if isinstance(step, JoinCommand | StopEtcd):  # The instance has reported what is wrong.
-                    self._sleep_or_give_up(replace(wait, timeout=HEALTH_TIMEOUT_SECONDS))
+                    self._sleep_or_raise_on_timeout(replace(wait, timeout=HEALTH_TIMEOUT_SECONDS))
                 else:  # etcd may need a long time, but a temporary refusal of etcd ends within seconds.
-                    self._sleep_or_give_up(replace(wait, poll_quickly=True))
+                    self._sleep_or_raise_on_timeout(replace(wait, poll_quickly=True))
 
     def apply_steps(self, steps: Iterable[Step]) -> None:
         """Apply the steps in order, without observing the cluster between them."""
@@ -133,7 +133,7 @@ class ControlLoop:
         if isinstance(step, Refuse):
             raise Refused(step.reason, step.remedy)
         if isinstance(step, Wait):
-            self._sleep_or_give_up(step)
+            self._sleep_or_raise_on_timeout(step)
             return
         if isinstance(step, WaitUntilStable):
             self._track_healthy_time_and_sleep()
@@ -156,8 +156,11 @@ class ControlLoop:
             "the members have not been healthy for long enough", POLL_INTERVAL_SECONDS
         )
 
-    def _sleep_or_give_up(self, wait: Wait) -> None:
-        """Sleep for one poll interval, or raise GaveUp if the wait for ``wait.cause`` has exceeded its timeout."""
+    def _sleep_or_raise_on_timeout(self, wait: Wait) -> None:
+        """Sleep until the next poll, or raise GaveUp if the loop has already waited too long for the same cause.
+
+        The time waited is recorded in ``progress``. Raises OutOfTime if the loop's deadline has passed.
+        """
         now = self.clock.monotonic()
         self._healthy_since = None
         self.progress = replace(self.progress, healthy_for=0.0)
@@ -194,7 +197,7 @@ class ControlLoop:
 
 
 def _get_next_step_batch(steps: tuple[Step, ...]) -> tuple[Step, ...]:
-    """Return the leading steps of a plan that can be applied without observing the cluster again.
+    """Return the first steps of a plan, as many as can be applied before the cluster must be observed again.
 
     The batch has the first step, and the steps directly after it that do not change etcd's membership.
     """
@@ -289,9 +292,10 @@ def _wait_for_snapshot(services: Services, cluster: str, name_prefix: str, deadl
 
 
 def find_drainable_instances(stack: Stack, members: Iterable[Member]) -> dict[int, Identity]:
-    """Return the stack's instances that can shut etcd down gracefully on request, by member ID.
+    """Find out which members' instances support a graceful etcd shutdown, and return them by member ID.
 
-    Instances from older releases of etcd-resize do not know the drain command.
+    Only the stack's own instances are asked. Instances from older releases of etcd-resize do not know the drain
+    command.
     """
     identity_by_address = {managed.identity.address: managed.identity for managed in stack.state.members}
     identities = {
@@ -343,13 +347,17 @@ class StepExecutor:
         Without a gateway, the loop can only protect and unprotect instances, and apply ``extra_handlers``.
         """
         handlers: dict[type, StepHandler] = {
-            ProtectInstance: lambda step: self._set_termination_protection(step.instance, protected=True),
-            UnprotectInstance: lambda step: self._set_termination_protection(step.instance, protected=False),
+            ProtectInstance: lambda step: self._set_and_record_termination_protection(
+                step.instance, protected=True
+            ),
+            UnprotectInstance: lambda step: self._set_and_record_termination_protection(
+                step.instance, protected=False
+            ),
             **(extra_handlers or {}),
         }
         if gateway:
             handlers |= {
-                JoinCommand: self._send_join_command,
+                JoinCommand: self._record_member_and_send_join_command,
                 AddLearner: lambda step: self._add_learner(gateway, step),
                 StartEtcd: self._start_etcd,
                 Promote: lambda step: gateway.promote(step.member),
@@ -361,11 +369,12 @@ class StepExecutor:
                 DisarmAlarm: lambda _: gateway.disarm(),
             }
         locked_handlers = {
-            step_type: self._guard_with_lock(handler) for step_type, handler in handlers.items()
+            step_type: self._guard_with_lock_and_record_change(handler)
+            for step_type, handler in handlers.items()
         }
         return ControlLoop(locked_handlers, self.stack.services.clock, self.deadline)
 
-    def run_loop(
+    def run_loop_until_done_or_out_of_time(
         self,
         loop: ControlLoop,
         observe: Callable[[], ObservationT],
@@ -384,7 +393,7 @@ class StepExecutor:
             raise
 
     def wait_for_interrupted_change(self) -> None:
-        """Sleep until any etcd change that the previous holder of the lock requested has had time to finish.
+        """Sleep for a few seconds, in case etcd is still applying a change from the previous CloudFormation event.
 
         This returns immediately if the previous event is known to have ended.
         """
@@ -403,7 +412,7 @@ class StepExecutor:
             while self.stack.services.instances.is_protected(instance) and clock.monotonic() < deadline:
                 clock.sleep(1)
 
-    def _guard_with_lock(self, handler: StepHandler) -> StepHandler:
+    def _guard_with_lock_and_record_change(self, handler: StepHandler) -> StepHandler:
         """Wrap a step handler so that it runs only while this event holds the lock.
 
         Before the first step, the wrapper records in the stored state that a change is in progress.
@@ -422,8 +431,12 @@ class StepExecutor:
 
         return guarded_handler
 
-    def _send_join_command(self, step: JoinCommand) -> None:
-        """Record the new member in the stored state, then tell its instance which cluster to join."""
+    def _record_member_and_send_join_command(self, step: JoinCommand) -> None:
+        """Record the new member in the stored state, then tell its instance which cluster to join or to start.
+
+        With TLS, a new certificate is issued for the command. Raises Refused if the member should start a new
+        cluster, but another member may already have started it.
+        """
         desired, state = step.desired, self.stack.state
         if step.state == "new" and state.bootstrap_member not in {"", str(desired)}:
             raise Refused(
@@ -433,10 +446,10 @@ class StepExecutor:
         existing = next((managed for managed in state.members if managed.desired == desired), None)
         record = self.stack.services.state_store.read_member_record(desired.identity)
         managed = existing or ManagedMember(desired, settings=record.settings if record else ())
-        managed, pem = self._issue_certificate(managed)
+        managed, pem = self._issue_member_certificate_with_crl(managed)
         restore = token = ""
         if step.state == "new":
-            restore, token = self._get_bootstrap_arguments(state.recovery)
+            restore, token = self._build_restore_source_and_cluster_token(state.recovery)
             state = replace(state, bootstrap_member=str(desired))
         self.stack.lock.write_state(state.with_member(managed))
         if status := self.statuses.get(desired.identity):
@@ -445,7 +458,7 @@ class StepExecutor:
         command = build_join_command(step.initial_cluster, step.state, pem, restore, token)
         self.stack.services.proxy.send_command(desired.identity, command)
 
-    def _issue_certificate(self, managed: ManagedMember) -> tuple[ManagedMember, str]:
+    def _issue_member_certificate_with_crl(self, managed: ManagedMember) -> tuple[ManagedMember, str]:
         """Sign a new TLS certificate for the member, to be sent with the next command to its instance.
 
         With TLS, every command must contain a certificate.
@@ -463,10 +476,11 @@ class StepExecutor:
         pem = self._sent_pems[desired.identity] = signed.certificate + authority.build_crl()
         return replace(managed, certificates=(*managed.certificates, (signed.serial, signed.expires))), pem
 
-    def _get_bootstrap_arguments(self, recovery: RecoveryRecord) -> tuple[str, str]:
-        """Return the restore source and the cluster token for the join command of a cluster's first member.
+    def _build_restore_source_and_cluster_token(self, recovery: RecoveryRecord) -> tuple[str, str]:
+        """Return the data source and the cluster token with which the first member starts a new cluster.
 
-        The source is empty for an empty cluster, and the token is empty unless this is a recovery.
+        Both go into the join command. The source is a snapshot's presigned URL or the instance's own data, and is
+        empty for an empty cluster. The token is empty unless this is a recovery.
         """
         snapshot, token, bump = recovery.snapshot, "", ""
         if recovery.number:
@@ -481,13 +495,13 @@ class StepExecutor:
             )
         return f"{OWN_DATA_SOURCE}{bump}" if recovery.number else "", token
 
-    def stop_etcd(self, step: StopEtcd) -> None:
+    def send_stop_command_with_new_certificate(self, step: StopEtcd) -> None:
         """Tell a member's instance to stop etcd.
 
         With TLS, a new certificate is issued for the command, and is recorded in the stored state.
         """
         state = self.stack.state
-        managed, pem = self._issue_certificate(
+        managed, pem = self._issue_member_certificate_with_crl(
             next(managed for managed in state.members if managed.desired == step.desired)
         )
         self.stack.lock.write_state(state.with_member(managed))
@@ -517,7 +531,7 @@ class StepExecutor:
             raise
 
     def _choose_instance_to_drain(self, member: Member) -> Identity | None:
-        """Return the instance whose etcd should shut down gracefully before this member is removed, or None.
+        """Return the member's instance if its etcd should shut down gracefully before the removal, or else None.
 
         Only a healthy voter whose instance supports draining is drained. The attempt is remembered, so that no
         member is drained twice. If etcd refuses the removal, the drained member restarts, and that restart may make
@@ -547,7 +561,7 @@ class StepExecutor:
     def _apply_snapshot_step(self, gateway: Gateway, step: TakeSnapshot) -> None:
         self.last_snapshot_uri = take_snapshot(self.stack, gateway, step.source, last=step.last)
 
-    def _set_termination_protection(self, instance: str, *, protected: bool) -> None:
+    def _set_and_record_termination_protection(self, instance: str, *, protected: bool) -> None:
         """Turn an instance's stop and termination protection on or off, and record that in the stored state."""
         change = (
             self.stack.services.instances.protect if protected else self.stack.services.instances.unprotect

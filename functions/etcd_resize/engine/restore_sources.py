@@ -50,7 +50,7 @@ class RestoreSources:
     summarize: bool = False
     """Whether the full summary of the leases is needed, for which all keys are read."""
 
-    def prepare_snapshot(
+    def validate_snapshot_and_revoke_leases(
         self, uri: str, login_remedy: str = "set EtcdPasswordSecret to a secret with the snapshot's password"
     ) -> tuple[RestoreSnapshot, LeaseSummary]:
         """Check that a snapshot can be restored, and remove the leases that must not survive the restore.
@@ -78,15 +78,15 @@ class RestoreSources:
         )
         if obstacle:
             raise obstacle.with_context(f"cannot restore {uri}")
-        return self.prepare_snapshot_from_parts([uri])
+        return self.join_snapshot_parts_and_revoke_leases([uri])
 
-    def prepare_own_snapshot(self, uri: str) -> tuple[RestoreSnapshot, LeaseSummary]:
-        """Validate a snapshot and prepare it for a restore, and raise Refused if it comes from another cluster.
+    def prepare_snapshot_and_check_same_cluster(self, uri: str) -> tuple[RestoreSnapshot, LeaseSummary]:
+        """Validate a snapshot, remove the leases to revoke, and check that it was taken from this cluster.
 
-        The snapshot is recognized by its members, because the bucket has a record of every member that was ever
-        added.
+        Raises Refused for a snapshot of another cluster. The snapshot is recognized by its members, because the
+        bucket has a record of every member that was ever added.
         """
-        snapshot, lease_summary = self.prepare_snapshot(uri, LOGIN_MISMATCH_REMEDY)
+        snapshot, lease_summary = self.validate_snapshot_and_revoke_leases(uri, LOGIN_MISMATCH_REMEDY)
         members = [
             Identity(self.settings.cluster, name, host)
             for name, _, host in (text.partition("@") for text in snapshot.members)
@@ -99,22 +99,26 @@ class RestoreSources:
             )
         return snapshot, lease_summary
 
-    def prepare_snapshot_from_parts(self, parts: Sequence[str]) -> tuple[RestoreSnapshot, LeaseSummary]:
+    def join_snapshot_parts_and_revoke_leases(
+        self, parts: Sequence[str]
+    ) -> tuple[RestoreSnapshot, LeaseSummary]:
         """Join these S3 objects into one snapshot, and remove the leases that must not survive the restore.
 
         Returns the description of the snapshot, and a summary of its leases. The quota, the version and the users
         are not checked, because the cluster has already worked with data that a member uploads.
         """
-        snapshot, lease_summary = self.services.restore_folder.prepare_snapshot(
+        snapshot, lease_summary = self.services.restore_folder.join_snapshot_parts_and_revoke_leases(
             self.settings.cluster, parts, self.leases, summarize=self.summarize
         )
         logger.info("leases in the data: %d are revoked, %d stay", lease_summary.revoked, lease_summary.kept)
         return replace(snapshot, passwords=()), lease_summary
 
-    def choose_newest_source(
+    def choose_and_prepare_newest_source(
         self, members: Iterable[RecoverySource], last_recovery: RecoveryRecord
     ) -> tuple[list[RecoverySource], RestoreSnapshot | None, LeaseSummary | None]:
-        """Choose the member or snapshot with the newest usable data, from which a repair starts the cluster.
+        """Choose the data from which a repair restarts the cluster: the newest usable member or snapshot.
+
+        If a snapshot is chosen, it is also validated, and the leases to revoke are removed from it.
 
         Returns three values: all sources with the chosen one first, the prepared snapshot, and its lease summary.
         The last two are None if a member has the newest data. The list is empty if there is no data at all.
@@ -146,7 +150,9 @@ class RestoreSources:
                 return [source, *others], None, None
             try:
                 if not source.problem:
-                    return [source, *others], *self.prepare_snapshot(source.uri, LOGIN_MISMATCH_REMEDY)
+                    return [source, *others], *self.validate_snapshot_and_revoke_leases(
+                        source.uri, LOGIN_MISMATCH_REMEDY
+                    )
             except Refused as reason:
                 sources[index] = replace(source, problem=reason.full_message)
         if unusable := [source for source in sources if source.uri != last_recovery.snapshot_uri]:
@@ -156,7 +162,10 @@ class RestoreSources:
         return [], None, None
 
     def read_newest_snapshot_members(self) -> tuple[str, ...]:
-        """Return the members in the newest snapshot as ``name@host``, or none if the snapshot cannot be read."""
+        """Return the etcd members that the newest snapshot lists, each as ``name@host``.
+
+        The result is empty if there is no snapshot, or if it cannot be read.
+        """
         with suppress(Refused):
             if newest := self.services.snapshots.find_newest_snapshot(self.settings.cluster):
                 return self.services.restore_folder.describe_snapshot(newest[1]).members

@@ -50,7 +50,10 @@ def is_rollback_request(
 
 
 def with_published_etcd_releases(settings: Settings, published: ArchiveChecksums) -> Settings:
-    """Return a copy of the settings that can select the etcd releases whose checksums are in ``published``."""
+    """Return a copy of the settings in which ``published`` is the table of etcd releases found on GitHub.
+
+    The table holds the checksums of these releases, so that new members can install them.
+    """
     return replace(settings, version=replace(settings.version, published=published))
 
 
@@ -136,8 +139,11 @@ class Stack:
         finally:
             store.write_restart_lock_expiry(self.prefix, 0.0)
 
-    def get_settings_with_latest_etcd_releases(self, version: str) -> Settings:
-        """Look up the newest patch releases of this etcd version, and return settings that can select them."""
+    def fetch_settings_with_latest_etcd_releases(self, version: str) -> Settings:
+        """Return a copy of the stack's settings that includes the checksums of the newest etcd patch releases.
+
+        The patch releases of ``version`` are looked up on GitHub.
+        """
         known = self.settings.version.published
         return with_published_etcd_releases(
             self.settings, {**known, **self.services.find_published_releases(version)}
@@ -165,10 +171,10 @@ class Stack:
     def connect_to_endpoints(
         self, endpoints: Iterable[str], *, renew: bool = False, user: User | None = None
     ) -> Gateway:
-        """Return an etcd client for these client URLs, which also uses the other members that it discovers.
+        """Return an etcd client that reaches the cluster through these client URLs.
 
-        With ``renew``, the function's own certificate is renewed if that is due. ``user`` is used instead of
-        EtcdUser.
+        The client also uses the endpoints in the settings, and the other members that it discovers. With ``renew``,
+        the function's own certificate is renewed if that is due. ``user`` is used instead of EtcdUser.
         """
         settings, authority = self.settings, self.authority
 
@@ -184,7 +190,7 @@ class Stack:
             read_user,
         )
 
-    def check_ready_for_change(self, *, is_recovery: bool = False) -> State:
+    def reload_state_and_check_ready_for_change(self, *, is_recovery: bool = False) -> State:
         """Reload and return the state, and check that the cluster may be changed.
 
         Raises Missing if the state, the settings, the certificate authority or a member's record was deleted.
@@ -196,7 +202,7 @@ class Stack:
             for member in state.members
             if not store.read_member_record(member.identity)
         ]
-        if missing_keys := [*self._find_missing_pki_objects(CA_DOCUMENT), *missing_keys]:
+        if missing_keys := [*self._list_pki_object_keys_if_all_missing(CA_DOCUMENT), *missing_keys]:
             raise Missing(*missing_keys)
         if state.recovery.unfinished and not is_recovery:
             raise Refused(
@@ -205,12 +211,16 @@ class Stack:
             )
         return state
 
-    def check_ready_for_snapshot(self) -> None:
-        """Raise Missing if the settings or TLS credentials that a snapshot needs were deleted from the bucket."""
-        if missing_keys := self._find_missing_pki_objects(FUNCTION_DOCUMENT, CA_DOCUMENT):
+    def check_snapshot_prerequisites_exist(self) -> None:
+        """Raise Missing if a snapshot cannot be taken because the settings or the TLS credentials were deleted.
+
+        The TLS credentials count as deleted only if both the function's certificate and the CA are gone from the
+        bucket.
+        """
+        if missing_keys := self._list_pki_object_keys_if_all_missing(FUNCTION_DOCUMENT, CA_DOCUMENT):
             raise Missing(*missing_keys)
 
-    def _find_missing_pki_objects(self, *names: str) -> list[str]:
+    def _list_pki_object_keys_if_all_missing(self, *names: str) -> list[str]:
         """Return the S3 keys of these certificate objects if all of them are missing, or else an empty list.
 
         The list is also empty if the cluster has no TLS, or uses a CA that the stack does not own.
@@ -223,7 +233,7 @@ class Stack:
             return []
         for name in names:
             with suppress(Missing):
-                if self.services.key_store.read_document(self.cluster, name) is not None:
+                if self.services.key_store.read_pki_object(self.cluster, name) is not None:
                     return []
         return [f"{self.cluster}/{name}" for name in names]
 
@@ -283,8 +293,8 @@ class Lock:
         self._version = self._state_store.write_state(self._prefix, state, self._version)
         self.state = state
 
-    def mark_event_ended(self) -> None:
-        """Record in S3 that the event that holds the lock has failed, and will make no more changes.
+    def record_that_event_failed(self) -> None:
+        """Record in the stored state that this CloudFormation event has failed, and will make no more changes.
 
         The rollback then does not have to wait for this event.
 

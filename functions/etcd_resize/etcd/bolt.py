@@ -53,7 +53,10 @@ _T = TypeVar("_T")
 
 @contextmanager
 def open_mmap_reader(file: IO[bytes]) -> Iterator[ReadAt]:
-    """Flush and memory-map a file, and yield a function that reads from it. The file may be larger than the memory."""
+    """Memory-map a file, and yield a function that reads a range of bytes from it.
+
+    The file is flushed first. It may be larger than the available memory.
+    """
     file.flush()
     with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
         yield lambda offset, length: content[offset : offset + length]
@@ -144,16 +147,19 @@ def build_patch(
     new contents of each bucket that is overwritten.
     """
     writer = _PageWriter(database)
-    roots = {bucket: writer.write_root(writer.write_leaves(pairs)) for bucket, pairs in replaced.items()}
+    roots = {
+        bucket: writer.write_branches_up_to_root(writer.write_leaves(pairs))
+        for bucket, pairs in replaced.items()
+    }
     for bucket, pairs in appended.items():
         if root := database.get_root_page(bucket):
-            roots[bucket] = writer.write_root(writer.append_entries(root, pairs))
+            roots[bucket] = writer.write_branches_up_to_root(writer.append_entries(root, pairs))
         else:
             inline = [(entry.key, entry.value) for entry in database.iter_entries(bucket)]
-            roots[bucket] = writer.write_root(writer.write_leaves([*inline, *pairs]))
+            roots[bucket] = writer.write_branches_up_to_root(writer.write_leaves([*inline, *pairs]))
     buckets = {name: entry.value for name, entry in database.buckets.items()}
     buckets |= {name: _BUCKET_HEADER.pack(root, 0) for name, root in roots.items()}
-    root = writer.write_root(writer.write_leaves(sorted(buckets.items()), _BUCKET_FLAG))
+    root = writer.write_branches_up_to_root(writer.write_leaves(sorted(buckets.items()), _BUCKET_FLAG))
     page_size, head = database.page_size, b""
     for number in (0, 1):  # bolt stores a transaction in the meta page with its ID modulo 2.
         transaction = 2 * (database.transaction_id // 2 + 1) + number
@@ -175,17 +181,17 @@ class _PageWriter:
         self.tail = bytearray()
 
     def append_entries(self, page_number: int, pairs: KeyValuePairs) -> _Children:
-        """Append entries to the subtree at a page, and return the new pages that replace that page.
+        """Append entries to the subtree whose root is ``page_number``, by writing new copies of the changed pages.
 
-        All leaves stay at the same depth, which bolt relies on.
+        Returns the new pages that replace that root. All leaves stay at the same depth, which bolt relies on.
         """
         children, entries = self._database.read_page(page_number)
         if children:
             return self._write_branches([*children[:-1], *self.append_entries(children[-1][1], pairs)])
         return self.write_leaves([*((entry.key, entry.value) for entry in entries), *pairs])
 
-    def write_root(self, level: _Children) -> int:
-        """Write branch pages above the pages in ``level`` until one root remains. Return the root's page number."""
+    def write_branches_up_to_root(self, level: _Children) -> int:
+        """Build the upper levels of a B+ tree above the pages in ``level``, and return the root's page number."""
         while len(level) > 1:
             level = self._write_branches(level)
         return level[0][1]

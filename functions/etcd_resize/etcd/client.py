@@ -142,7 +142,7 @@ _TLS_ERROR_EXPLANATIONS = (
 
 
 def describe_rpc_error(error: Any) -> str:
-    """Describe a gRPC error in a few words."""
+    """Return a short description of a gRPC error for the user, such as "cannot be reached"."""
     code, details = error.code().name.lower().replace("_", " "), error.details() or ""
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
         return TIMEOUT_PROBLEM
@@ -213,10 +213,10 @@ class Connection:
         *,
         may_be_starting: bool = False,
     ) -> Any:
-        """Call a gRPC method that etcd3 does not support. Raise grpc.RpcError on failure.
+        """Call a gRPC method by its path, and return the response. This is for methods that the etcd3 library lacks.
 
         ``timeout`` is in seconds. Set ``may_be_starting`` if the member's etcd may open its port only during that
-        time.
+        time. Raises grpc.RpcError on failure.
         """
         call = self.client.channel.unary_unary(
             f"/etcdserverpb.{path}",
@@ -366,7 +366,9 @@ class EtcdClient:
 
         Raises Retryable if no endpoint responds, and Refused if the endpoints belong to different clusters.
         """
-        probes = self._probe_with_login(dict.fromkeys((*self._seed_endpoints, *self._discovered_endpoints)))
+        probes = self._probe_endpoints_and_log_in_if_needed(
+            dict.fromkeys((*self._seed_endpoints, *self._discovered_endpoints))
+        )
         members = select_newest_member_list(probes)
         for url, member_id in ((url, member.id) for member in members for url in member.client_urls):
             # A new member has started at this URL.
@@ -374,7 +376,9 @@ class EtcdClient:
                 del self._removed_id_by_url[url]
         self._discovered_endpoints = tuple(url for member in members for url in member.client_urls)
         self._learner_urls = {url for member in members if member.is_learner for url in member.client_urls}
-        probes |= self._probe_with_login(url for url in self._discovered_endpoints if url not in probes)
+        probes |= self._probe_endpoints_and_log_in_if_needed(
+            url for url in self._discovered_endpoints if url not in probes
+        )
         self._member_id_by_url |= {
             url: probe.member_id for url, probe in probes.items() if isinstance(probe, Probe)
         }
@@ -386,14 +390,14 @@ class EtcdClient:
             )
         )
         if not all(member.health.serving for member in view.members):
-            self._wake_stalled_members()
+            self._send_raft_noop_to_wake_stalled_members()
         return view
 
-    def _wake_stalled_members(self) -> None:
-        """Send an alarm list request through Raft, so that stalled members start to serve clients.
+    def _send_raft_noop_to_wake_stalled_members(self) -> None:
+        """Make stalled members start to serve clients, by sending a harmless request through Raft.
 
-        The request creates a Raft entry that changes nothing. It is sent at most once in ``WAKE_INTERVAL_SECONDS``,
-        and errors are ignored.
+        The request lists the alarms, and creates a Raft entry that changes nothing. It is sent at most once in
+        ``WAKE_INTERVAL_SECONDS``, and errors are ignored.
 
         A member that has received its data as a snapshot believes that it is 5,000 entries behind, and does not
         serve clients until it applies another entry (etcd 3.6.17 and 3.7.4). If no client writes, that would not
@@ -406,8 +410,12 @@ class EtcdClient:
                     etcdrpc.AlarmRequest(), PROBE_TIMEOUT_SECONDS
                 )
 
-    def _probe_with_login(self, urls: Iterable[str]) -> dict[str, Probe | str]:
-        """Probe the endpoints, and log in and retry where etcd requires it. Raise Refused if etcd rejects the user."""
+    def _probe_endpoints_and_log_in_if_needed(self, urls: Iterable[str]) -> dict[str, Probe | str]:
+        """Probe the endpoints in parallel, and return the result for each URL.
+
+        If an endpoint requires authentication, the client logs in and probes it again. The URLs of removed members
+        are skipped. Raises Refused if etcd rejects the user.
+        """
         probes = self._probe_in_parallel(url for url in urls if url not in self._removed_id_by_url)
         if self._user:
             logged_in = bool(self._interceptor.token)
@@ -429,15 +437,15 @@ class EtcdClient:
                     probes |= self._probe_in_parallel(lagging_urls)
         for probe in probes.values():
             if auth_problem := diagnose_auth_error(get_probe_problem(probe), self._user):
-                has_quorum = any(self._pool.map(self._is_dummy_login_rejected, probes))
+                has_quorum = any(self._pool.map(self._has_quorum_and_auth_enabled, probes))
                 raise (LockedOut if has_quorum else Refused).from_problem(auth_problem)
         return probes
 
-    def _is_dummy_login_rejected(self, url: str) -> bool:
-        """Try to log in as a nonexistent user, and return whether etcd reports that the authentication failed.
+    def _has_quorum_and_auth_enabled(self, url: str) -> bool:
+        """Return whether the cluster has a quorum and requires authentication, by trying a dummy login at ``url``.
 
-        etcd gives that response only if authentication is enabled and the cluster has a quorum. A successful login
-        proves the same, so the result is also true in that case.
+        The login uses a nonexistent user. etcd reports a failed authentication only if authentication is enabled
+        and the cluster has a quorum. A successful login proves the same, so the result is also true in that case.
         """
         try:
             self._get_connection(url).authenticate(DUMMY_USER)
@@ -565,7 +573,7 @@ class EtcdClient:
                 if problem.code() is not grpc.StatusCode.UNIMPLEMENTED:
                     raise
             # etcd 3.4 lacks AuthStatus.
-            return self._is_dummy_login_rejected(self._get_member_url(self._healthy_voters[0]))
+            return self._has_quorum_and_auth_enabled(self._get_member_url(self._healthy_voters[0]))
 
         return self._call_on_voter("read whether authentication is enabled", is_auth_enabled)
 
@@ -619,7 +627,7 @@ class EtcdClient:
         """Transfer the leadership from ``leader`` to ``target``. Only the leader accepts this call."""
         request = etcdrpc.MoveLeaderRequest(targetID=target.id)
         client = self._get_member_client(leader)
-        self._call_with_login(
+        self._call_and_log_in_if_refused(
             f"move the leadership to {target.label}",
             lambda: client.maintenancestub.MoveLeader(request, CHANGE_TIMEOUT_SECONDS),
         )
@@ -627,7 +635,7 @@ class EtcdClient:
     def read_revision(self, member: Member) -> int:
         """Return the current revision of ``member``. A snapshot that is taken afterwards contains this revision."""
         client = self._get_member_client(member)
-        status = self._call_with_login(
+        status = self._call_and_log_in_if_refused(
             f"read the status of {member.label}",
             lambda: client.maintenancestub.Status(etcdrpc.StatusRequest(), PROBE_TIMEOUT_SECONDS),
         )
@@ -642,11 +650,11 @@ class EtcdClient:
         all_keys = etcdrpc.RangeRequest(
             key=b"\0", range_end=b"\0", revision=revision, count_only=True, serializable=True
         )
-        count_response = self._call_with_login(
+        count_response = self._call_and_log_in_if_refused(
             f"count the keys of {member.label}",
             lambda: connection.client.kvstub.Range(all_keys, KEYSPACE_SCAN_TIMEOUT_SECONDS),
         )
-        hash_response = self._call_with_login(
+        hash_response = self._call_and_log_in_if_refused(
             f"hash the keys of {member.label}",
             lambda: connection.call_rpc(
                 "Maintenance/HashKV",
@@ -660,9 +668,9 @@ class EtcdClient:
         )
 
     def stream_snapshot(self, source: Member) -> Iterator[bytes]:
-        """Stream the database of ``source`` in chunks, followed by its SHA-256 checksum, as etcdctl saves it.
+        """Stream a snapshot of the member ``source`` in chunks, in the format that ``etcdctl snapshot save`` writes.
 
-        The checksum is verified at the end of the stream.
+        The format is the database followed by its SHA-256 checksum, which is verified at the end of the stream.
         """
         return verify_stream(self._stream_snapshot_chunks(source))
 
@@ -673,18 +681,18 @@ class EtcdClient:
             stream = client.maintenancestub.Snapshot(etcdrpc.SnapshotRequest(), SNAPSHOT_TIMEOUT_SECONDS)
             return stream, next(stream, None)
 
-        stream, response = self._call_with_login(action, open_stream)
+        stream, response = self._call_and_log_in_if_refused(action, open_stream)
         while response is not None:
             yield response.blob
             response = call_and_translate_errors(action, lambda: next(stream, None), self._user)
 
     def defragment(self, member: Member) -> None:
-        """Defragment the database of ``member``, which does not respond to requests until it has finished.
+        """Defragment the database of ``member``. The member does not respond until the defragmentation has finished.
 
         The call does not affect the other members.
         """
         request, client = etcdrpc.DefragmentRequest(), self._get_member_client(member)
-        self._call_with_login(
+        self._call_and_log_in_if_refused(
             f"defragment {member.label}",
             lambda: client.maintenancestub.Defragment(request, DEFRAGMENT_TIMEOUT_SECONDS),
         )
@@ -711,14 +719,14 @@ class EtcdClient:
             f"write {key}", lambda voter: voter.client.kvstub.Put(request, CHANGE_TIMEOUT_SECONDS)
         )
 
-    def measure_write(self, member: Member, key: str, value: str) -> float:
+    def measure_write_latency(self, member: Member, key: str, value: str) -> float:
         """Write one key through the voter ``member``, and return the duration of the write in seconds."""
         client = self._get_member_client(member)
         start_time = time.perf_counter()
-        self._call_with_login(f"write through {member.label}", lambda: client.put(key, value))
+        self._call_and_log_in_if_refused(f"write through {member.label}", lambda: client.put(key, value))
         return time.perf_counter() - start_time
 
-    def exclude_removed_members(self, removed: Mapping[str, int]) -> Mapping[str, int]:
+    def exclude_removed_members_from_probes(self, removed: Mapping[str, int]) -> Mapping[str, int]:
         """Stop probing the client URLs of removed members, and return all URLs that are now excluded.
 
         ``removed`` maps each URL to the ID of the removed member. A URL is probed again once a new member uses it.
@@ -765,7 +773,10 @@ class EtcdClient:
             connection.close()
 
     def _call_rpc_on_voter(self, action: str, path: str, request: Any) -> Any:
-        """Call a gRPC method that etcd3 does not support, once, on a healthy voter."""
+        """Call a gRPC method by its path on a healthy voter. This is for methods that the etcd3 library lacks.
+
+        A failed call is not repeated on another voter.
+        """
         return self._call_on_voter(
             action, lambda voter: voter.call_rpc(path, request, wire.Nothing, CHANGE_TIMEOUT_SECONDS)
         )
@@ -784,15 +795,15 @@ class EtcdClient:
         ] or self._healthy_voters
         if not voters:
             raise Retryable(f"cannot {action}: no voting member is healthy")
-        return self._call_with_login(
+        return self._call_and_log_in_if_refused(
             action, lambda: call(self._get_connection(self._get_member_url(voters[0])))
         )
 
-    def _call_with_login(self, action: str, call: Callable[[], _T]) -> _T:
-        """Run ``call``, and translate gRPC errors into Refused or Retryable.
+    def _call_and_log_in_if_refused(self, action: str, call: Callable[[], _T]) -> _T:
+        """Make an etcd call, and if etcd refuses it, log in and repeat it once.
 
-        If the call is refused and the client has not logged in yet, log in as the configured user, and repeat the
-        call once. This is needed if the client's certificate grants only read access.
+        The login happens only if a user is configured and the client has not logged in yet. It is needed if the
+        client's certificate grants only read access. gRPC errors are translated into Refused or Retryable.
         """
         try:
             return call_and_translate_errors(action, call, self._user)

@@ -167,9 +167,11 @@ class Gateway:
 
         Raises Retryable if no endpoint responds, and Refused if the endpoints belong to different clusters.
         """
-        return self._parse_view(self._call_operation("view"))
+        return self._parse_view_and_remember_client_urls(
+            self._call_operation_and_retry_with_new_password("view")
+        )
 
-    def _parse_view(self, data: Any) -> ClusterView:
+    def _parse_view_and_remember_client_urls(self, data: Any) -> ClusterView:
         """Deserialize a cluster view, and remember the client URLs of its members."""
         view: ClusterView = from_dict(ClusterView, data)
         self._last_client_urls = tuple(url for member in view.members for url in member.client_urls)
@@ -178,12 +180,15 @@ class Gateway:
     def view_with_statuses(
         self, identities: Iterable[Identity]
     ) -> tuple[ClusterView, dict[Identity, InstanceStatus]]:
-        """Return the current view of the cluster and the status of these instances, which are queried concurrently."""
+        """Return the current view of the cluster, and the status of each of these instances.
+
+        The cluster and the instances are queried concurrently.
+        """
         targets = tuple(identities)
         if not targets:
             return self.view(), {}
-        view, statuses = self._call_operation("look", identities=targets)
-        return self._parse_view(view), _parse_statuses(targets, statuses)
+        view, statuses = self._call_operation_and_retry_with_new_password("look", identities=targets)
+        return self._parse_view_and_remember_client_urls(view), _parse_statuses(targets, statuses)
 
     def examine(self, cluster_id: int, key: str, value: str) -> ClusterExamination:
         """Observe the cluster, and measure how long a test write of ``key`` takes through each healthy voter.
@@ -191,7 +196,10 @@ class Gateway:
         Nothing is written if ``key`` is empty, or if the cluster has an ID other than ``cluster_id``.
         """
         return from_dict(
-            ClusterExamination, self._call_operation("examine", cluster_id=cluster_id, key=key, value=value)
+            ClusterExamination,
+            self._call_operation_and_retry_with_new_password(
+                "examine", cluster_id=cluster_id, key=key, value=value
+            ),
         )
 
     def authorize(self) -> None:
@@ -200,18 +208,18 @@ class Gateway:
 
     def auth(self, *calls: tuple[str, Mapping[str, Any]], changes: bool = True) -> list[Mapping[str, Any]]:
         """Call methods of etcd's Auth service, and return their responses. See ``EtcdClient.auth``."""
-        return list(self._call_operation("auth", changes=changes, calls=calls))
+        return list(self._call_operation_and_retry_with_new_password("auth", changes=changes, calls=calls))
 
     def first_keys(self, ranges: Iterable[tuple[str, str]]) -> list[str]:
         """Return the first etcd key in each range, or an empty string for a range without keys.
 
         Each range includes its start and excludes its end. All keys are in base64.
         """
-        return list(self._call_operation("first_keys", ranges=[*ranges]))
+        return list(self._call_operation_and_retry_with_new_password("first_keys", ranges=[*ranges]))
 
     def asks_for_users(self) -> bool:
         """Return whether etcd's authentication is enabled."""
-        return bool(self._call_operation("asks_for_users"))
+        return bool(self._call_operation_and_retry_with_new_password("asks_for_users"))
 
     def add_learner(self, peer_url: str) -> None:
         """Add a learner with this peer URL to the cluster."""
@@ -238,7 +246,10 @@ class Gateway:
         self._call_mutating_operation("remove", member=member, **drain_argument)
 
     def drain(self, member: Member, identity: Identity) -> None:
-        """Restart a member gracefully so that its clients move to other members, and wait until it stops responding."""
+        """Shut a member's etcd down gracefully, so that its clients move to other members.
+
+        This waits until the member stops responding. Its instance then restarts etcd.
+        """
         self._call_mutating_operation("drain", member=member, drain=identity)
 
     def move_leader(self, leader: Member, target: Member) -> None:
@@ -275,9 +286,11 @@ class Gateway:
 
         The request has a deadline, and is not retried after a lost response.
         """
-        return self._call_operation(operation, seconds=seconds, changes=True, **arguments)
+        return self._call_operation_and_retry_with_new_password(
+            operation, seconds=seconds, changes=True, **arguments
+        )
 
-    def _call_operation(self, operation: str, **arguments: Any) -> Any:
+    def _call_operation_and_retry_with_new_password(self, operation: str, **arguments: Any) -> Any:
         """Run an operation of the proxy function, and return its result.
 
         If etcd rejects the login and the password has changed, retry once with the new password.

@@ -91,10 +91,11 @@ def fetch_newer_releases(
 
 
 def fetch_newer_releases_cached(version: str) -> ArchiveChecksums:
-    """Return the checksums of the patch releases that are newer than ``releases.ARCHIVE_CHECKSUMS``.
+    """Return the checksums of the etcd patch releases on GitHub that are newer than the built-in table.
 
-    Only the minor version of ``version`` is searched. GitHub is queried at most once an hour. If GitHub cannot be
-    reached, a warning is logged, and the previous result is returned.
+    The built-in table is ``releases.ARCHIVE_CHECKSUMS``. Only the minor version of ``version`` is searched. GitHub
+    is queried at most once an hour. If GitHub cannot be reached, a warning is logged, and the previous result is
+    returned.
     """
     current = releases.parse_version(version)
     if current is None:

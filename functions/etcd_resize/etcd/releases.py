@@ -353,13 +353,14 @@ def choose_etcd_source(
 def choose_release_for_snapshot(
     written_by: str, requested: EtcdVersion, install_method: str
 ) -> ReleaseArchive:
-    """Choose an etcd release archive that can restore a snapshot from the etcd version ``written_by``.
+    """Choose an etcd release that can restore a snapshot, and return its archive.
 
-    The same release is preferred if its checksum is known, either from the built-in table or from ``requested``.
-    The checksum that the user has set counts only if ``install_method`` is ``archive``. The fallback is the newest
-    known release of the same minor version, or of the next one.
+    ``written_by`` is the version of the etcd that wrote the snapshot. The same release is preferred if its checksum
+    is known, either from the built-in table or from ``requested``. The checksum that the user has set counts only
+    if ``install_method`` is ``archive``. The fallback is the newest known release of the same minor version, or of
+    the next one.
 
-    Raise Refused if all known releases are older, because they cannot read the data.
+    Raises Refused if all known releases are older, because they cannot read the data.
     """
     version = parse_version(written_by) or (0, 0, 0)
     archives = {
@@ -393,13 +394,13 @@ def _select_checksums(user_checksum: str, known_checksums: Mapping[str, str]) ->
 
 
 def _choose_release_of_same_minor_version(known: Iterable[str], voters: list[Version]) -> str:
-    """Return the newest release in ``known`` that has the same minor version as the cluster's oldest voter.
+    """Return the newest release in ``known`` that has the lowest minor version among the cluster's voters.
 
     A new member with that release does not upgrade the cluster. If the cluster is older than all known releases,
     the result is ``DISTRIBUTION``. That is also the result if no voter responds, but no member can join in that
     case.
 
-    Raise InvalidRequest if no release of a newer cluster's minor version is known.
+    Raises InvalidRequest if no release of a newer cluster's minor version is known.
     """
     releases = {version: name for name in known if (version := parse_version(name))}
     minor = min(voters, default=(0, 0, 0))[:2]

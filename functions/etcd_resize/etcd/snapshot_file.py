@@ -108,10 +108,7 @@ def read_snapshot_metadata(read: ReadAt, size: int) -> SnapshotMetadata:
 
 
 def iter_revision_sizes(read: ReadAt) -> Iterator[tuple[bytes, int, bool]]:
-    """Yield a tuple for each revision in a snapshot, oldest first.
-
-    The tuple contains the key, the revision's size in bytes, and a flag that is true for a deletion.
-    """
+    """Yield ``(key, size in bytes, is_deletion)`` for each revision in a snapshot, oldest first."""
     for entry in Database(read).iter_entries(b"key"):
         length, offset = _decode_varint(entry.value, 1)  # The key is the first field.
         yield (

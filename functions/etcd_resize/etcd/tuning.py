@@ -91,7 +91,7 @@ again.
 """
 
 
-def build_client_load_settings(version: str, user_config: bytes) -> tuple[tuple[str, str], ...]:
+def build_settings_for_many_clients(version: str, user_config: bytes) -> tuple[tuple[str, str], ...]:
     """Build the environment variables that tune an etcd server for hundreds of clients.
 
     The names of the variables depend on the etcd ``version``. ``user_config`` is the part of ``BaseUserData`` that

@@ -73,7 +73,9 @@ SLOW_READ_THRESHOLD_SECONDS = 0.05
 """After a read that took longer than this, a second read shows whether a volume is slow."""
 
 
-def examine_cluster(etcd: EtcdClient, cluster_id: int, key: str, value: str) -> ClusterExamination:
+def read_cluster_status_and_test_voters(
+    etcd: EtcdClient, cluster_id: int, key: str, value: str
+) -> ClusterExamination:
     """Read the status of the etcd cluster, and test each serving voter by writing ``key`` through it.
 
     The result also says whether etcd lets the Lambda functions administer the cluster. Nothing is written if
@@ -87,7 +89,9 @@ def examine_cluster(etcd: EtcdClient, cluster_id: int, key: str, value: str) -> 
     if view.cluster_id != cluster_id:
         return ClusterExamination(view)
     serving_voters = (member for member in view.voters if member.health.serving and member.client_urls)
-    voter_tests = tuple(_test_voter(etcd, member, key, value) for member in serving_voters)
+    voter_tests = tuple(
+        _probe_voter_write_certificate_and_v2_api(etcd, member, key, value) for member in serving_voters
+    )
     return ClusterExamination(
         view, voter_tests, _find_etcd_permission_problem(etcd) if view.has_quorum else ""
     )
@@ -111,14 +115,16 @@ def _find_etcd_permission_problem(etcd: EtcdClient) -> str:
     return ""
 
 
-def _test_voter(etcd: EtcdClient, member: Member, key: str, value: str) -> VoterCheck:
+def _probe_voter_write_certificate_and_v2_api(
+    etcd: EtcdClient, member: Member, key: str, value: str
+) -> VoterCheck:
     """Time a test write through one voter, read its certificate expiry, and probe it for the v2 API.
 
     The write is skipped if ``key`` is empty.
     """
     seconds, problem = None, ""
     try:
-        seconds = etcd.measure_write(member, key, value) if key else None
+        seconds = etcd.measure_write_latency(member, key, value) if key else None
     except Retryable as error:
         problem = str(error)
     except Refused:
@@ -182,7 +188,7 @@ class EtcdProxy:
             text = f"a defect of the function inside the VPC, {type(bug).__name__}"
             response = _serialize_error(Refused(text, f"{REPORT_BUG_REMEDY} inside"))
         if self._etcd:
-            response["left"] = self._etcd.exclude_removed_members({})
+            response["left"] = self._etcd.exclude_removed_members_from_probes({})
         return to_dict({**response, "now": self.clock.time()})
 
     def _dispatch_operation(self, event: Event) -> Any:
@@ -232,7 +238,7 @@ class EtcdProxy:
         if action == "look":
             return self._read_view_and_statuses(etcd, arguments["identities"])
         if action == "examine":
-            return examine_cluster(etcd, **arguments)
+            return read_cluster_status_and_test_voters(etcd, **arguments)
         view = self._last_view
         if (
             view is None
@@ -247,7 +253,7 @@ class EtcdProxy:
             for name, argument in arguments.items()
         }
         if action in {"promote", "remove"}:
-            _check_quorum_after_change(view, action, parsed["member"])
+            _check_change_would_keep_quorum(view, action, parsed["member"])
         if (drain := parsed.pop("drain", None)) and can_drain_member(view, parsed["member"]):
             change = self._drain_member if action == "drain" else self._drain_and_remove_member
             return change(etcd, event, parsed["member"], from_dict(Identity, drain))
@@ -275,7 +281,7 @@ class EtcdProxy:
                 "%s could not be drained, so its clients may stay connected: %s", member.label, reason
             )
         else:
-            self._wait_until(lambda: not etcd.is_responding(member))
+            self._wait_until_true_or_timeout(lambda: not etcd.is_responding(member))
             self.clock.sleep(DRAIN_GRACE_SECONDS)
 
     def _drain_and_remove_member(
@@ -288,13 +294,13 @@ class EtcdProxy:
         """
         with etcd.hold_watch_stream(member) as has_ended:
             self._drain_member(etcd, event, member, identity)
-            _check_quorum_after_change(etcd.observe_cluster(), "remove", member)
+            _check_change_would_keep_quorum(etcd.observe_cluster(), "remove", member)
             self._check_deadline(event)
             etcd.remove(member=member)
             # If etcd exits before it learns of its removal, the instance restarts it.
-            self._wait_until(has_ended)
+            self._wait_until_true_or_timeout(has_ended)
 
-    def _wait_until(self, condition: Callable[[], bool]) -> None:
+    def _wait_until_true_or_timeout(self, condition: Callable[[], bool]) -> None:
         """Poll until ``condition`` is true, for at most ``SHUTDOWN_TIMEOUT_SECONDS``. A timeout is not an error."""
         deadline = self.clock.monotonic() + SHUTDOWN_TIMEOUT_SECONDS
         while not condition() and self.clock.monotonic() < deadline:
@@ -327,7 +333,7 @@ class EtcdProxy:
             )
             self._access = access
         self._last_used_at = now
-        self._etcd.exclude_removed_members(removed)
+        self._etcd.exclude_removed_members_from_probes(removed)
         return self._etcd
 
 
@@ -341,7 +347,7 @@ def _serialize_error(error: Refused | Retryable) -> dict[str, Any]:
     return {outcome: str(error), "locked_out": isinstance(error, LockedOut), "problem": error.problem}
 
 
-def _check_quorum_after_change(view: ClusterView, action: str, member: Member) -> None:
+def _check_change_would_keep_quorum(view: ClusterView, action: str, member: Member) -> None:
     """Raise Retryable if too few voters would be healthy for a quorum after this promotion or removal.
 
     etcd's own check is not enough, because etcd reports a hanging member as connected for five seconds.
@@ -379,6 +385,9 @@ def _get_proxy() -> EtcdProxy:
 
 
 def handler(event: dict[str, Any], context: Any) -> dict[str, Any]:
-    """Handle a Lambda invocation. Errors are returned as part of the response."""
+    """Execute the etcd or instance operation that another Lambda function requests.
+
+    This is the entry point of the proxy function. Errors are returned as part of the response.
+    """
     del context
     return _get_proxy().handle_request(event)

@@ -37,7 +37,7 @@ from etcd_resize.maintenance.report import (
     build_report,
     compute_max_snapshot_age,
     format_report_lines,
-    select_alarm_metrics,
+    select_metrics_needed_by_alarms,
     serialize_report,
 )
 from etcd_resize.model.client_registry import ClientRegistry
@@ -85,8 +85,10 @@ def check_cluster_health(
             observed, clients=_read_client_registry_or_problem(stack), authorities=tls.authorities
         )
     if bucket := stack.settings.copy_bucket:
-        observed = replace(observed, copy_status=services.state_store.read_copy_status(stack.prefix, bucket))
-    observed = _add_member_test_results(stack.connect(state), observed, "" if read_only else HEALTH_KEY)
+        observed = replace(
+            observed, copy_status=services.state_store.read_offsite_copy_status(stack.prefix, bucket)
+        )
+    observed = _test_members_and_add_results(stack.connect(state), observed, "" if read_only else HEALTH_KEY)
     if (problem := observed.problem) and problem.kind in {"login", "password"}:
         observed = replace(
             observed, problem=replace(problem, command=_suggest_command_to_fix_login(problem, stack))
@@ -117,7 +119,7 @@ def _suggest_command_to_fix_login(problem: Problem, stack: Stack) -> str:
 
 
 def _read_cluster_size_parameter(stack: Stack) -> int:
-    """Return the stack parameter ClusterSize, or 0 if the stack is not in a complete state or is unreadable.
+    """Return the stack parameter ClusterSize, or 0 if the stack is unreadable, is changing or has failed.
 
     The cluster can have a different size after a rollback that skipped the resource ``Cluster``.
     """
@@ -134,15 +136,15 @@ def _read_last_snapshot_check(stack: Stack) -> SnapshotCheckResult | None:
     A deleted result may have been a failure, so it is treated as a check that is too old.
     """
     try:
-        return stack.services.state_store.read_snapshot_check(stack.prefix)
+        return stack.services.state_store.read_snapshot_check_result(stack.prefix)
     except Missing:
         return SnapshotCheckResult(0.0, "")
 
 
 def _read_client_registry_or_problem(stack: Stack) -> ClientRegistry | Problem:
-    """Read the registry of issued client certificates from S3, or return a problem if it was deleted."""
+    """Read the registry of client certificates from S3, or return a ``Problem`` if the registry was deleted."""
     try:
-        return stack.services.state_store.read_client_registry(stack.prefix)
+        return stack.services.state_store.read_client_certificate_registry(stack.prefix)
     except Missing as reason:
         return reason.problem
 
@@ -171,7 +173,7 @@ def _add_ami_details(stack: Stack, observed: Observations) -> Observations:
 
 
 def _find_members_without_data(services: Services, observed: Observations) -> frozenset[Identity]:
-    """Return the stack's members that do not respond, and whose instances report that their data is gone."""
+    """Return the stack's members whose etcd is unreachable and whose instances report that the data is lost."""
     unreachable = [
         managed.identity
         for managed in observed.state.members
@@ -188,7 +190,7 @@ def _find_members_without_data(services: Services, observed: Observations) -> fr
     )
 
 
-def _add_member_test_results(gateway: Gateway, observed: Observations, key: str) -> Observations:
+def _test_members_and_add_results(gateway: Gateway, observed: Observations, key: str) -> Observations:
     """Test the etcd members, and return a copy of the observations with the results.
 
     Each serving voter is tested with a write of ``key``, unless ``key`` is empty. If the cluster cannot be
@@ -248,7 +250,9 @@ def handler(event: object, context: Any) -> dict[str, Any]:
     if not read_only:
         _log_report(report, stack.name, context.aws_request_id)
         metrics = build_metrics(report)
-        metrics_to_send = metrics if os.environ["METRICS"] == "all" else select_alarm_metrics(metrics)
+        metrics_to_send = (
+            metrics if os.environ["METRICS"] == "all" else select_metrics_needed_by_alarms(metrics)
+        )
         for member, member_metrics in groupby(metrics_to_send, key=lambda metric: metric.member):
             _emit_metrics(stack.name, member, list(member_metrics))
     return {"text": format_report_lines(report), **serialize_report(report)}

@@ -45,7 +45,7 @@ def run_maintenance_action(stack: Stack, event: object, budget: float) -> dict[s
     )
 
 
-def take_and_copy_snapshot(context: MaintenanceContext) -> Attributes:
+def take_snapshot_and_copy_offsite(context: MaintenanceContext) -> Attributes:
     """Store an etcd snapshot in the stack's bucket, and copy it to the offsite bucket if there is one.
 
     The snapshot comes from a healthy voter, preferably not the leader. The parameter ``SnapshotCopyBucket`` names
@@ -68,11 +68,11 @@ def take_and_copy_snapshot(context: MaintenanceContext) -> Attributes:
 
 
 ACTIONS: dict[str, Callable[[MaintenanceContext], dict[str, Any]]] = {
-    "snapshot": take_and_copy_snapshot,
+    "snapshot": take_snapshot_and_copy_offsite,
     "defragment": defragment_all,
     "tidy": auto_defragment,
-    "upkeep": lambda context: {**take_and_copy_snapshot(context), **auto_defragment(context)},
-    "list-users": authentication.list_users,
+    "upkeep": lambda context: {**take_snapshot_and_copy_offsite(context), **auto_defragment(context)},
+    "list-users": authentication.list_users_and_access_gaps,
     "add-user": authentication.add_user,
     "remove-user": authentication.remove_user,
     "enable-auth": authentication.enable_authentication,
@@ -82,7 +82,7 @@ ACTIONS: dict[str, Callable[[MaintenanceContext], dict[str, Any]]] = {
 
 
 def handler(event: object, context: Any) -> dict[str, Any]:
-    """Handle a Lambda invocation, such as ``{"action": "snapshot"}`` or ``{"action": "defragment"}``."""
+    """Run the maintenance action that the Lambda event names, such as ``{"action": "snapshot"}``."""
     return run_maintenance_action(
         Stack(create_services(), os.environ["STATE_PREFIX"]), event, get_time_budget(context)
     )

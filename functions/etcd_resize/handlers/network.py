@@ -62,9 +62,10 @@ class ResourceResponse:
 
 
 def handler(event: object, context: Any) -> None:
-    """Handle a Lambda invocation, and send the response to CloudFormation.
+    """Handle a CloudFormation event for one of the network's custom resources, and send the response.
 
-    Raises InvalidRequest, without sending a response, if the event does not come from CloudFormation.
+    A Delete is reported as successful even if it fails. The daily keep-alive event is ignored. Raises
+    InvalidRequest, without sending a response, if any other event does not come from CloudFormation.
     """
     if event == KEEP_ACTIVE_EVENT:
         return
@@ -104,9 +105,10 @@ def handle_vpc_guard_resource(request: Event) -> ResourceResponse:
 
 
 def _find_previous_vpc(stack: str, provider: str, requested: str) -> str | None:
-    """Return the VPC in which the stack's instances run, or None if there are none or it is ``requested``.
+    """Return the VPC in which the stack's instances already run, if it differs from the ``requested`` VPC.
 
-    A stack of release 0.6 or earlier has no guard yet, and the update that adds it may also change ``VpcId``.
+    The result is None if the stack has no instances, or if they run in the requested VPC. A stack of release 0.6 or
+    earlier has no guard yet, and the update that adds the guard may also change ``VpcId``.
     """
     vpcs = retry_while_refused(lambda: NetworkInterfaces().find_member_vpcs(provider))
     if not vpcs or requested in vpcs:
@@ -117,7 +119,7 @@ def _find_previous_vpc(stack: str, provider: str, requested: str) -> str | None:
 
 
 def handle_s3_endpoint_resource(request: Event) -> ResourceResponse:
-    """Make the stack a user of the VPC's shared S3 gateway endpoint, or release the endpoint on Delete.
+    """Register the stack as a user of the VPC's shared S3 gateway endpoint, or unregister it on Delete.
 
     This handles ``Custom::EtcdS3Endpoint``. An endpoint is created if the VPC has none that the stack can use.
     """
@@ -142,7 +144,7 @@ def handle_s3_endpoint_resource(request: Event) -> ResourceResponse:
 
 
 def _add_stack_tags_to_endpoint_step(step: EndpointStep | None, stack: str) -> EndpointStep | None:
-    """Return the step with the stack's tags added if it creates a VPC endpoint, and otherwise unchanged.
+    """Add the stack's tags to a step that creates a VPC endpoint, and return any other step unchanged.
 
     A company policy may require those tags. If they cannot be read, the failure is logged and is not raised.
     """
@@ -155,7 +157,7 @@ def _add_stack_tags_to_endpoint_step(step: EndpointStep | None, stack: str) -> E
         return step
 
 
-def handle_network_defaults_resource(request: Event) -> ResourceResponse:
+def handle_release_defaults_resource(request: Event) -> ResourceResponse:
     """Return the defaults that depend on which release of etcd-resize created the stack.
 
     This handles ``Custom::EtcdNetworkDefaults``. The attributes say whether members get public addresses, how much
@@ -226,11 +228,11 @@ def _check_domain_available(zone: str, domain: str, provider: str) -> None:
 
 
 def _check_user_data_has_internet_access(dependency: str, subnets: Sequence[str]) -> None:
-    """Raise Refused if the user's UserData needs the internet, and one of the subnets is public.
+    """Raise Refused if the user's UserData needs the internet, but the members would have no access to it.
 
-    Members get no public address by default, so they have no internet access in a subnet that assigns public
-    addresses at launch. Up to release 0.4, they did get one. ``dependency`` names the part of BaseUserData that
-    needs the internet, and is empty if nothing does.
+    That is the case in a public subnet, which means one that assigns public addresses at launch, because members
+    get no public address by default. Up to release 0.4, they did get one. ``dependency`` names the part of
+    BaseUserData that needs the internet, and is empty if nothing does.
     """
     interfaces = NetworkInterfaces()
     if dependency and any(
@@ -263,7 +265,7 @@ def handle_dns_records_resource(request: Event) -> ResourceResponse:
     return ResourceResponse(f"{zone}/{domain}/{name}-{marker}")
 
 
-def handle_hosted_zone_resource(request: Event) -> ResourceResponse:
+def handle_zone_deletion_guard_resource(request: Event) -> ResourceResponse:
     """Delay the deletion of a Route 53 hosted zone until its records are gone or a timeout expires.
 
     This handles ``Custom::EtcdZone``, whose physical ID is the ID of the hosted zone. Create and Update only return
@@ -304,17 +306,18 @@ def handle_public_address_resource(request: Event) -> ResourceResponse:
 HANDLERS: Mapping[str, Callable[[Event], ResourceResponse]] = {
     "Custom::EtcdVpcGuard": handle_vpc_guard_resource,
     "Custom::EtcdNames": handle_dns_records_resource,
-    "Custom::EtcdZone": handle_hosted_zone_resource,
+    "Custom::EtcdZone": handle_zone_deletion_guard_resource,
     "Custom::EtcdS3Endpoint": handle_s3_endpoint_resource,
-    "Custom::EtcdNetworkDefaults": handle_network_defaults_resource,
+    "Custom::EtcdNetworkDefaults": handle_release_defaults_resource,
     "Custom::EtcdPublicAddress": handle_public_address_resource,
 }
 
 
 def reconcile_s3_endpoints(endpoints: S3Endpoints, plan: Callable[[], EndpointStep | None]) -> None:
-    """Call ``plan`` and apply its step to the VPC's S3 gateway endpoints, until ``plan`` returns None.
+    """Create, change or delete the VPC's S3 gateway endpoints step by step, until no change is left.
 
-    Raises Refused if EC2 keeps rejecting a call for ``RETRY_TIMEOUT_SECONDS``.
+    ``plan`` returns the next step, or None when the endpoints are as desired. Raises Refused if EC2 keeps rejecting
+    a call for ``RETRY_TIMEOUT_SECONDS``.
     """
 
     def apply_next_step() -> bool:
@@ -329,5 +332,8 @@ def reconcile_s3_endpoints(endpoints: S3Endpoints, plan: Callable[[], EndpointSt
 
 
 def retry_while_refused(call: Callable[[], Any], clock: Any = time) -> Any:
-    """Return the result of ``call``, and retry it while AWS refuses it. The error is raised after the timeout."""
+    """Retry an AWS call until it succeeds, and return its result.
+
+    Only Refused is retried. It is raised if the call still fails after ``RETRY_TIMEOUT_SECONDS``.
+    """
     return call_with_retries(call, (Refused,), RETRY_TIMEOUT_SECONDS, PAUSE_SECONDS, clock)

@@ -54,16 +54,16 @@ from etcd_resize.model.client_registry import CLIENT_EVENT_KEY
 from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State, parse_stack_name
 from etcd_resize.recovery import procedure
 from etcd_resize.resources import cluster, member, settings
-from etcd_resize.resources.cluster import prepare_state_for_deletion
+from etcd_resize.resources.cluster import ensure_state_exists_before_deletion
 
 logger = logging.getLogger(__name__)
 
 
 def dispatch_request(services: Services, request: Request, budget: float) -> Attributes:
-    """Handle a custom resource request, and return the attributes for the response, shortened to fit.
+    """Pass a custom resource request to its handler, and return the attributes for CloudFormation.
 
-    ``budget`` is the number of seconds that are left for this event. No event changes a cluster whose stored state
-    is missing.
+    The attributes are truncated to the size limit of a response. ``budget`` is the number of seconds that are left
+    for this event. No event changes a cluster whose stored state is missing.
 
     Raises Refused, Retryable or InvalidRequest, whose text becomes the reason in the stack's events. Raises
     Overtaken or Unfinished if no response must be sent.
@@ -77,14 +77,14 @@ def dispatch_request(services: Services, request: Request, budget: float) -> Att
 def _route_to_resource(services: Services, request: Request, budget: float) -> Attributes:
     """Pass the request to the module that handles its resource type, and return the attributes."""
     if request.resource_type == SETTINGS_RESOURCE_TYPE:
-        return _handle_settings_event(services, request, budget)
+        return _store_settings_and_initialize_state(services, request, budget)
     if request.resource_type == MEMBER_RESOURCE_TYPE:
         return member.handle_member_resource(services, request)
     if request.resource_type == CLUSTER_RESOURCE_TYPE:
         stack = Stack(services, request.prefix)
         if request.action == "Delete":
-            prepare_state_for_deletion(stack, request)
-        elif not _is_cluster_change_allowed(stack, request):
+            ensure_state_exists_before_deletion(stack, request)
+        elif not _check_change_allowed_unless_rollback(stack, request):
             # A rollback adds no new member, so it needs only the state and the settings.
             stack.reload()
         return cluster.handle_cluster_resource(services, request, budget)
@@ -92,13 +92,14 @@ def _route_to_resource(services: Services, request: Request, budget: float) -> A
     return {}
 
 
-def _is_cluster_change_allowed(stack: Stack, request: Request) -> bool:
-    """Return True if the cluster may be changed, and otherwise raise Refused, or return False in a rollback.
+def _check_change_allowed_unless_rollback(stack: Stack, request: Request) -> bool:
+    """Raise Refused if the cluster must not be changed now, unless CloudFormation is rolling the stack back.
 
-    A change is forbidden if objects are missing from the stack's bucket, or if a recovery is unfinished.
+    A change is forbidden if objects are missing from the stack's bucket, or if a recovery is unfinished. Returns
+    True if the change is allowed, and False if it is forbidden but the rollback must continue.
     """
     try:
-        stack.check_ready_for_change()
+        stack.reload_state_and_check_ready_for_change()
     except Refused as reason:
         if not is_rollback_request(stack.services, request, None):
             raise
@@ -107,14 +108,14 @@ def _is_cluster_change_allowed(stack: Stack, request: Request) -> bool:
     return True
 
 
-def _handle_settings_event(services: Services, request: Request, budget: float) -> Attributes:
+def _store_settings_and_initialize_state(services: Services, request: Request, budget: float) -> Attributes:
     """Validate and store the stack's settings, and on Create also write the cluster's initial state to S3.
 
     ``Custom::EtcdSettings`` is the first resource in every deployment. An Update is therefore refused here if the
     stored state is missing. A Create also sends the first sample of the health metric.
     """
     is_update = request.action == "Update" and request.previous_physical_id == request.prefix
-    if is_update and not _is_cluster_change_allowed(Stack(services, request.prefix), request):
+    if is_update and not _check_change_allowed_unless_rollback(Stack(services, request.prefix), request):
         return settings.build_rollback_response_without_storing(services, request)
     attributes = settings.handle_settings_resource(services, request, budget)
     if request.action == "Create" and not services.state_store.read_state(request.prefix)[1]:
@@ -127,7 +128,7 @@ def _handle_settings_event(services: Services, request: Request, budget: float) 
 
 @contextmanager
 def _skip_crhelper_clients() -> Iterator[None]:
-    """Set ``AWS_SAM_LOCAL`` temporarily, so that crhelper does not create three unused AWS clients for polling."""
+    """Keep crhelper from creating three unused AWS clients, by setting ``AWS_SAM_LOCAL`` temporarily."""
     previous_value = os.environ.get("AWS_SAM_LOCAL")
     os.environ["AWS_SAM_LOCAL"] = previous_value or "true"
     try:
@@ -144,7 +145,10 @@ class _CfnResourceHelper(CfnResource):
     """The reason why no response is sent to CloudFormation, or why the response did not arrive."""
 
     def _send(self, status: Any = None, reason: str = "", _: object = None) -> None:
-        """Send the response to CloudFormation with an untruncated reason, unless ``no_response_reason`` is set."""
+        """Send the response to CloudFormation, unless ``no_response_reason`` is set.
+
+        Unlike crhelper's own method, this does not truncate the reason of a failure.
+        """
         if self.no_response_reason:
             return
         remaining_millis = self._context.get_remaining_time_in_millis  # type: ignore[attr-defined]

@@ -27,7 +27,7 @@ from http.client import HTTPException
 from pathlib import Path
 from typing import Any, BinaryIO, TypeVar
 
-from etcd_resize.engine.etcd_archive import read_etcd_archive
+from etcd_resize.engine.etcd_archive import download_etcd_archive_preferring_mirror
 from etcd_resize.engine.services import Attributes, Services, create_services, get_time_budget
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import EtcdResizeError, Problem, Refused
@@ -110,8 +110,8 @@ def check_disk_space(folder: Path, size: int) -> None:
         )
 
 
-def install_etcd(archive: bytes, folder: Path) -> None:
-    """Unpack the programs of an official etcd archive into ``folder``. Raises Refused if that fails."""
+def unpack_etcd_binaries(archive: bytes, folder: Path) -> None:
+    """Unpack the binaries of an official etcd archive into ``folder``, or raise Refused if that fails."""
     try:
         unpack(archive, str(folder))  # type: ignore[no-untyped-call]
     except (OSError, ValueError, subprocess.SubprocessError) as error:
@@ -145,7 +145,7 @@ class RestoredEtcd:
             raise Refused(f"{path}: {error}", _SEE_DOCS_REMEDY) from error
         return document
 
-    def read_keyspace_summary(self, revision: int) -> KeyspaceSummary:
+    def read_key_count_and_hash(self, revision: int) -> KeyspaceSummary:
         """Return the number of keys and the hash of the keyspace at ``revision``.
 
         The latest revision is used if ``revision`` is 0, or is higher than the latest one. The hash covers every
@@ -287,7 +287,7 @@ _DISABLE_CHECK_COMMAND = "etcd-resize deploy SnapshotCheck=off"
 logger = logging.getLogger(__name__)
 
 
-def check_newest_snapshot(stack: Stack, budget: float, memory_mb: int) -> Attributes:
+def verify_newest_snapshot_and_store_result(stack: Stack, budget: float, memory_mb: int) -> Attributes:
     """Test-restore the newest snapshot, and store the result for the health report.
 
     ``budget`` is the number of seconds that are left. Raises Refused if the snapshot is bad or could not be
@@ -316,7 +316,7 @@ def check_newest_snapshot(stack: Stack, budget: float, memory_mb: int) -> Attrib
             result = replace(result, command=error.problem.command)
     seconds = round(services.clock.monotonic() - started_at, 1)
     result = replace(result, finished_at=services.clock.time(), problem=str(failure or ""), seconds=seconds)
-    services.state_store.write_snapshot_check(stack.prefix, result)
+    services.state_store.write_snapshot_check_result(stack.prefix, result)
     logger.info("checked: %s", result)
     if failure:
         raise failure.with_context(snapshot.uri)
@@ -330,18 +330,21 @@ def _test_restore_and_count_keys(stack: Stack, stored: StoredSnapshot, limits: L
     the snapshot cannot be restored, or if the contents differ.
     """
     services, expected = stack.services, stored.contents
-    settings = stack.get_settings_with_latest_etcd_releases(stored.version)
+    settings = stack.fetch_settings_with_latest_etcd_releases(stored.version)
     release = releases.choose_release_for_snapshot(
         stored.version, settings.version, userdata.RENDERERS[settings.dialect].install_method
     )
     with tempfile.TemporaryDirectory(prefix="snapshot-") as folder:
         work_dir = Path(folder)
         check_disk_space(work_dir, stored.size)
-        install_etcd(read_etcd_archive(services, settings.cluster, release, os.uname().machine), work_dir)
+        unpack_etcd_binaries(
+            download_etcd_archive_preferring_mirror(services, settings.cluster, release, os.uname().machine),
+            work_dir,
+        )
         snapshot = work_dir / "snapshot.db"
         services.snapshots.download_snapshot(stored, str(snapshot))
         with run_etcd_on_snapshot(snapshot, work_dir, limits) as etcd:
-            contents = etcd.read_keyspace_summary(expected.revision if expected else 0)
+            contents = etcd.read_key_count_and_hash(expected.revision if expected else 0)
     if expected and (problem := describe_snapshot_mismatch(expected, contents)):
         raise Refused(problem, _SEE_DOCS_REMEDY)
     return contents.keys
@@ -368,21 +371,23 @@ def _read_prefix_usage(services: Services, uri: str, limits: Limits) -> dict[str
         path = Path(folder, "snapshot.db")
         services.snapshots.download_snapshot(StoredSnapshot(uri, 0), str(path))
         with path.open("rb") as file, bolt.open_mmap_reader(file) as read:
-            return compute_usage_by_prefix(iterate_within_limits(iter_revision_sizes(read), limits))
+            return compute_usage_by_prefix(
+                iterate_with_time_and_memory_checks(iter_revision_sizes(read), limits)
+            )
 
 
-def iterate_within_limits(entries: Iterable[_T], limits: Limits) -> Iterator[_T]:
+def iterate_with_time_and_memory_checks(entries: Iterable[_T], limits: Limits) -> Iterator[_T]:
     """Yield the entries, and raise Refused before this process runs out of time or memory."""
     max_bytes = (limits.memory_mb - _HEADROOM_MB) * check_memory.MEGABYTE
     for number, entry in enumerate(entries):
         if number % _REVISIONS_PER_LIMIT_CHECK == 0:
             limits.check_deadline()
-            if _measure_own_memory() > max_bytes:
+            if _measure_resident_memory_bytes() > max_bytes:
                 raise limits.build_limit_exceeded_error("memory")
         yield entry
 
 
-def _measure_own_memory() -> int:
+def _measure_resident_memory_bytes() -> int:
     """Return the resident memory of this process in bytes, not counting memory-mapped files.
 
     The kernel can evict the pages of those files.
@@ -397,4 +402,4 @@ def handler(event: object, context: Any) -> dict[str, Any]:
     budget, memory_mb = get_time_budget(context), int(context.memory_limit_in_mb)
     if isinstance(event, Mapping) and event.get("action") == "prefixes":
         return report_key_prefix_usage(stack, Limits(time.monotonic() + budget, memory_mb))
-    return check_newest_snapshot(stack, budget, memory_mb)
+    return verify_newest_snapshot_and_store_result(stack, budget, memory_mb)

@@ -39,9 +39,9 @@ _PRESIGNED_URL_MARKER = "X-Amz-Signature="
 
 
 def download_verified(url: str, checksums: Iterable[str]) -> bytes:
-    """Download an internet URL, and return its content if that has one of these SHA-256 checksums.
+    """Download a URL, and return the content if its SHA-256 is one of ``checksums``.
 
-    Raises OSError or ValueError.
+    Raises OSError if the download fails, and ValueError if the checksum is wrong.
     """
     # A presigned URL already leads to the playground, and its signature covers the host.
     if (fake_internet := os.environ.get(FAKE_INTERNET_VARIABLE)) and _PRESIGNED_URL_MARKER not in url:
@@ -184,7 +184,7 @@ def build_drain_command(certificate: str = "") -> str:
     return f"{DRAIN_COMMAND}\n{certificate}"
 
 
-def build_upload_command(name: str, part_bytes: int, urls: Iterable[str], pem: str = "") -> str:
+def build_database_upload_command(name: str, part_bytes: int, urls: Iterable[str], pem: str = "") -> str:
     """Build the command that tells an instance to upload its etcd database, in one part for each URL.
 
     The instance's status then reports the result under ``name``. Without URLs, the instance only reads the

@@ -97,7 +97,11 @@ def _decode_if_base64(data: bytes) -> bytes:
 
 
 def _gunzip(data: bytes) -> bytes:
-    """Decompress at most one byte more than ``MAX_DOCUMENT_BYTES``. Raises ValueError if the data is damaged."""
+    """Decompress gzip data, and stop as soon as the output exceeds ``MAX_DOCUMENT_BYTES``.
+
+    The result then has one byte more than the limit, so that the caller can refuse it. Raises ValueError if the
+    data is damaged.
+    """
     decompressor = zlib.decompressobj(wbits=31)
     try:
         unpacked = decompressor.decompress(data, MAX_DOCUMENT_BYTES + 1)
@@ -289,7 +293,10 @@ def find_ignition_problems(document: Document, version: tuple[int, int]) -> Iter
 def _find_schema_violations(
     value: object, schema: Schema, version: tuple[int, int], section: str = "", entry: str = ""
 ) -> Iterator[Finding]:
-    """Yield the keys that are not in the schema, and the values of a wrong type. Ignition ignores null values."""
+    """Yield a finding for each unknown key and each value of a wrong type in a part of an Ignition document.
+
+    Null values are accepted, because Ignition ignores them.
+    """
     if isinstance(value, dict) and isinstance(schema, dict):
         for name, child in value.items():
             if problem := _explain_unknown_key(name, schema, version):
@@ -317,7 +324,11 @@ def _find_schema_violations(
 
 
 def _suggest_decimal_mode(text: str) -> str:
-    """Return a hint such as " like 420", which gives the decimal number for a file mode written as a string."""
+    """Return the end of an error message that suggests a file mode as a decimal number, such as " like 420".
+
+    If ``text`` looks like an octal mode, such as "0644", its decimal value is suggested. Otherwise, the example is
+    420.
+    """
     octal = re.fullmatch("0[0-7]{3}", text) or (text.isdigit() and int(text) in _MODES_MEANT_AS_OCTAL)
     return f" like {int(text, 8) if octal else 420}"
 
@@ -435,7 +446,7 @@ _OTHER_FORMAT_HINTS = {
 }
 
 
-def strip_comments(base: bytes) -> str:
+def strip_comments_and_join_continued_lines(base: bytes) -> str:
     """Return the user's UserData without comment lines, and with backslash-continued lines joined.
 
     The stack searches this text for etcd settings, proxies and packages.
@@ -530,7 +541,10 @@ def validate_ignition_document(base: bytes) -> None:
         raise InvalidRequest(GENERATED_DOCUMENT_MESSAGE)
     if not re.fullmatch(r"3\.[0-6]\.0", version):
         raise InvalidRequest(f"BaseUserData is Ignition of version {version!r}: use 3.0.0 to 3.6.0")
-    problems = [*find_ignition_problems(document, (3, int(version[2]))), *_find_duplicate_entries(document)]
+    problems = [
+        *find_ignition_problems(document, (3, int(version[2]))),
+        *_find_duplicate_or_misnamed_entries(document),
+    ]
     if problems:
         raise InvalidRequest(*problems)
 
@@ -543,7 +557,7 @@ def _embeds_generated_user_data(reference: dict[str, Any]) -> bool:
     return False
 
 
-def _find_duplicate_entries(document: dict[str, Any]) -> Iterator[str]:
+def _find_duplicate_or_misnamed_entries(document: dict[str, Any]) -> Iterator[str]:
     """Yield an error message for each unit, drop-in or path that Ignition refuses as a duplicate.
 
     Entries without a name and paths that are not normalized are reported, too.

@@ -20,7 +20,7 @@ from etcd_resize.instance.instance_files import (
     PROFILE_PATH,
     SYSTEMD_UNIT_DIR,
     join_lines,
-    render_shell_profile,
+    render_etcdctl_shell_profile,
 )
 from etcd_resize.instance.on_instance import read_program
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec
@@ -112,8 +112,10 @@ def _build_first_boot_files(spec: MemberSpec, base: bytes) -> dict[str, str]:
     launcher_path = "/usr/local/bin/etcd" if spec.release else "/usr/bin/etcd"
     etcd_path = "/usr/lib/etcd-resize/etcd" if spec.release else f"{INSTANCE_CONFIG_DIR}/etcd"
     files = {
-        f"{SYSTEMD_UNIT_DIR}/{ETCD_UNIT}.d/99-etcd-resize.conf": _render_drop_in(spec, launcher_path),
-        PROFILE_PATH: render_shell_profile(spec),
+        f"{SYSTEMD_UNIT_DIR}/{ETCD_UNIT}.d/99-etcd-resize.conf": _render_etcd_wrapper_drop_in(
+            spec, launcher_path
+        ),
+        PROFILE_PATH: render_etcdctl_shell_profile(spec),
         **instance_files.build_agent_files_with_etcd_wrapper(
             spec, ETCD_UNIT, spec.build_etcd_environment(), launcher_path, etcd_path
         ),
@@ -133,17 +135,17 @@ def _build_first_boot_files(spec: MemberSpec, base: bytes) -> dict[str, str]:
         ]
     return files | {
         f"{SYSTEMD_UNIT_DIR}/{name}": text
-        for name, text in instance_files.render_agent_units(spec, install).items()
+        for name, text in instance_files.render_agent_and_etcd_install_units(spec, install).items()
     }
 
 
-def _render_drop_in(spec: MemberSpec, launcher_path: str) -> str:
+def _render_etcd_wrapper_drop_in(spec: MemberSpec, launcher_path: str) -> str:
     """Render the systemd drop-in that makes etcd's unit start etcd through the wrapper script ``run.sh``.
 
     The wrapper is bind-mounted over ``launcher_path``. The mount exists only inside this unit, so other programs
     see the real etcd at that path.
     """
-    return instance_files.render_drop_in(
+    return instance_files.render_etcd_start_and_restart_drop_in(
         "User=etcd",
         # run.sh reads both files again. They are listed here for an etcd that a different ExecStart may call.
         *(f"EnvironmentFile={INSTANCE_CONFIG_DIR}/member", f"EnvironmentFile={instance_files.JOIN_FILE}"),
@@ -161,7 +163,10 @@ def _render_drop_in(spec: MemberSpec, launcher_path: str) -> str:
 
 def _list_etcd_packages(base: bytes) -> Sequence[str]:
     """Return the names of Debian's etcd packages, with the versions that the user's document pins, if any."""
-    pinned = re.findall(r"\b(etcd-(?:server|client)=[\w.+:~*-]+)", base_user_data.strip_comments(base))
+    pinned = re.findall(
+        r"\b(etcd-(?:server|client)=[\w.+:~*-]+)",
+        base_user_data.strip_comments_and_join_continued_lines(base),
+    )
     return [
         next((package for package in pinned if package.startswith(name)), name)
         for name in ("etcd-server", "etcd-client")

@@ -38,7 +38,7 @@ FETCHED_SCRIPT_PATH, USER_DOCUMENT_PATH = (
 LISTEN_CLIENT_URLS = "{scheme}://0.0.0.0:2379,{scheme}://0.0.0.0:4001"
 """fleet, locksmith and containers reach etcd through the loopback interface and the bridge. Old clients use port
 4001."""
-_DROP_IN = instance_files.render_drop_in(
+_DROP_IN = instance_files.render_etcd_start_and_restart_drop_in(
     # The old systemd of these images expects this limit in the service section.
     "StartLimitInterval=0",
     *(
@@ -118,11 +118,11 @@ def _build_first_boot_files(spec: MemberSpec) -> dict[str, str]:
     return {
         f"{SYSTEMD_UNIT_DIR}/{ETCD_UNIT}.d/98-etcd-resize.conf": _DROP_IN,
         f"{INSTANCE_CONFIG_DIR}/coreos.sh": read_program("coreos.sh"),
-        instance_files.PROFILE_PATH: instance_files.render_shell_profile(spec),
+        instance_files.PROFILE_PATH: instance_files.render_etcdctl_shell_profile(spec),
         **instance_files.build_agent_files(spec, ETCD_UNIT, environment, refused=refused_options),
         **{
             f"{SYSTEMD_UNIT_DIR}/{name}": text
-            for name, text in instance_files.render_agent_units(spec, ["true"]).items()
+            for name, text in instance_files.render_agent_and_etcd_install_units(spec, ["true"]).items()
         },
     }
 

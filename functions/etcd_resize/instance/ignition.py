@@ -20,7 +20,7 @@ from urllib.parse import quote
 
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import base_user_data, instance_files
-from etcd_resize.instance.instance_files import PROFILE_PATH, render_shell_profile
+from etcd_resize.instance.instance_files import PROFILE_PATH, render_etcdctl_shell_profile
 from etcd_resize.instance.on_instance import read_program
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, MemberSpec
 
@@ -51,9 +51,9 @@ etcd."""
 
 
 def render(spec: MemberSpec, base: bytes) -> bytes:
-    """Render a member's UserData as an Ignition document that merges the user's document ``base`` with its own.
+    """Render a member's UserData as an Ignition document that combines the user's document and the stack's.
 
-    The result is compact JSON in UTF-8.
+    ``base`` is the user's document. The result is compact JSON in UTF-8.
 
     Raises InvalidRequest if the settings or the user's document cannot work with Ignition.
     """
@@ -75,7 +75,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
         if name not in instance_files.get_overridable_variables(spec)
     }
     # podman and Flatcar's wrapper need root, whichever user the unit in BaseUserData names.
-    contents = instance_files.render_member_drop_in(enforced | source) + "User=\nGroup=\n"
+    contents = instance_files.render_etcd_environment_drop_in(enforced | source) + "User=\nGroup=\n"
     pull = _PULL_COMMAND.format(image=spec.image) if spec.image else "true"
     # etcd-1 to etcd-7 get different weekdays. Other members get the weekday from their address.
     number = int(re.findall(r"\d+", f"{spec.identity.address} {spec.identity.name}")[-1])
@@ -84,7 +84,7 @@ def render(spec: MemberSpec, base: bytes) -> bytes:
         "-c",
         f"sh {INSTANCE_CONFIG_DIR}/container.sh {_WEEKDAYS[number % 7]} && {{ {pull}; }}",
     ]
-    units = instance_files.render_agent_units(spec, install)
+    units = instance_files.render_agent_and_etcd_install_units(spec, install)
     stack_document = {
         "ignition": {"version": SPEC_VERSION},
         "storage": _build_storage_section(spec, environment),
@@ -142,7 +142,7 @@ def _build_storage_section(spec: MemberSpec, environment: Mapping[str, str]) -> 
     texts[f"{INSTANCE_CONFIG_DIR}/container.sh"] = read_program("container.sh")
     files = [_build_file_entry(path, text) for path, text in texts.items()]
     if not spec.image:
-        return {"files": [_build_file_entry(PROFILE_PATH, render_shell_profile(spec)), *files]}
+        return {"files": [_build_file_entry(PROFILE_PATH, render_etcdctl_shell_profile(spec)), *files]}
     # Flatcar ships etcdctl, but Fedora CoreOS has only the one in the container.
     env_options = [
         f"--env={variable}"
@@ -154,7 +154,7 @@ def _build_storage_section(spec: MemberSpec, environment: Mapping[str, str]) -> 
         "directories": [{"path": data_dir, "mode": 0o700}],
         "files": [
             _build_file_entry(QUADLET_PATH, _render_quadlet(spec, data_dir)),
-            _build_file_entry(PROFILE_PATH, render_shell_profile(spec) + alias),
+            _build_file_entry(PROFILE_PATH, render_etcdctl_shell_profile(spec) + alias),
             *files,
         ],
     }

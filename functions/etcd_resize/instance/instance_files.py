@@ -63,9 +63,10 @@ PROFILE_PATH = "/etc/profile.d/etcd-resize.sh"
 
 
 def get_client_tls_paths(spec: MemberSpec, folder: str = INSTANCE_CONFIG_DIR) -> dict[str, str]:
-    """Return the paths of the member's TLS files by etcdctl flag, or an empty dictionary without TLS.
+    """Return the paths of the member's CA, certificate and key files, keyed by the name of etcdctl's flag.
 
-    A client on the instance uses the member's own certificate. Only root and etcd can read the key.
+    The result is empty without TLS. A client on the instance uses the member's own certificate. Only root and etcd
+    can read the key.
     """
     files = {"cacert": CA_FILE, "cert": CERTIFICATE_FILE, "key": KEY_FILE} if spec.ca_certificate else {}
     return {name: f"{folder}/{file}" for name, file in files.items()}
@@ -80,7 +81,7 @@ def build_etcdctl_environment(spec: MemberSpec, folder: str = INSTANCE_CONFIG_DI
     return [f"ETCDCTL_{name.upper()}={value}" for name, value in flags.items()]
 
 
-def render_shell_profile(spec: MemberSpec) -> str:
+def render_etcdctl_shell_profile(spec: MemberSpec) -> str:
     """Render the shell profile that exports the variables for ``etcdctl``."""
     return join_lines(*(f"export {variable}" for variable in build_etcdctl_environment(spec)))
 
@@ -128,7 +129,7 @@ def get_etcd_flag_name(variable: str) -> str:
     return variable.removeprefix("ETCD_").lower().replace("_", "-")
 
 
-def render_drop_in(*settings: str, timeout: str = "infinity") -> str:
+def render_etcd_start_and_restart_drop_in(*settings: str, timeout: str = "infinity") -> str:
     """Render a systemd drop-in that lets etcd start only after a join command, and restarts it on failure.
 
     ``settings`` are added to the service section.
@@ -147,7 +148,7 @@ def render_drop_in(*settings: str, timeout: str = "infinity") -> str:
     )
 
 
-def render_member_drop_in(environment: Mapping[str, str]) -> str:
+def render_etcd_environment_drop_in(environment: Mapping[str, str]) -> str:
     """Render the systemd drop-in that sets etcd's environment variables and its restart policy.
 
     The drop-in also runs ``data.sh`` before and after each start, so that etcd does not start if its data was lost.
@@ -155,7 +156,7 @@ def render_member_drop_in(environment: Mapping[str, str]) -> str:
     systemd applies ``UnsetEnvironment`` last, so etcd never sees the variables that are listed there.
     """
     quiet_assignments = [f"ETCD_LOG_LEVEL={level}" for level in QUIET_LOG_LEVELS]
-    return render_drop_in(
+    return render_etcd_start_and_restart_drop_in(
         *(f'Environment="{name}={escape_systemd_value(value)}"' for name, value in environment.items()),
         *(
             f"EnvironmentFile={JOIN_FILE}",
@@ -228,10 +229,10 @@ def get_overridable_variables(spec: MemberSpec) -> dict[str, str]:
 def build_agent_files_with_etcd_wrapper(
     spec: MemberSpec, unit: str, environment: Mapping[str, str], launcher_path: str, etcd_path: str
 ) -> dict[str, str]:
-    """Return the files of the instance's agent, plus a script that wraps etcd to enforce its settings, by path.
+    """Return the agent's files and a wrapper script for etcd, as a mapping from path to content.
 
-    The wrapper is ``run.sh``. Inside the unit, it is mounted over ``launcher_path``, the program that starts etcd.
-    The real program is then at ``etcd_path``.
+    The wrapper is ``run.sh``, which enforces the stack's etcd settings. Inside the unit, it is mounted over
+    ``launcher_path``, the program that starts etcd. The real program is then at ``etcd_path``.
     """
     overridable = get_overridable_variables(spec)
     enforced = {name: value for name, value in environment.items() if name not in overridable}
@@ -318,8 +319,8 @@ def _render_shell_variables(values: Mapping[str, str]) -> str:
     return "".join(f"{name}={shlex.quote(value)}\n" for name, value in values.items())
 
 
-def render_agent_units(spec: MemberSpec, install_command: Sequence[str]) -> dict[str, str]:
-    """Return the systemd units of the agent and of etcd's installation, by name.
+def render_agent_and_etcd_install_units(spec: MemberSpec, install_command: Sequence[str]) -> dict[str, str]:
+    """Return the systemd unit files that run the instance's agent and install etcd, keyed by unit name.
 
     ``install_command`` is the command that installs etcd.
     """

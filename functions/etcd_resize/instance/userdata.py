@@ -66,19 +66,24 @@ def render(dialect: str, spec: MemberSpec, base: bytes) -> bytes:
     return _get_renderer(dialect).render(spec, document)
 
 
-def extract_configuration_text(base: bytes) -> bytes:
+def decode_user_data_and_strip_comments(base: bytes) -> bytes:
     """Return the user's UserData decoded and without comments, so that it can be searched for etcd settings.
 
     The result is empty if the document cannot be decoded.
     """
     try:
-        return base_user_data.strip_comments(base_user_data.decode_document(base)).encode()
+        return base_user_data.strip_comments_and_join_continued_lines(
+            base_user_data.decode_document(base)
+        ).encode()
     except ValueError:
         return b""
 
 
 def render_fetcher(dialect: str, url: str, document: bytes) -> bytes:
-    """Render a short document with which the instance fetches ``document`` from ``url``, and uses that instead."""
+    """Render short UserData that makes the instance download its full UserData from ``url``.
+
+    ``document`` is the full UserData. The instance verifies the download against its checksum.
+    """
     return _get_renderer(dialect).render_fetcher(url, hashlib.sha256(document).hexdigest())
 
 
@@ -106,7 +111,7 @@ def encode(dialect: str, document: bytes, available_bytes: int) -> str:
     return base64.b64encode(fitting[0]).decode()
 
 
-def get_http_tokens_option(dialect: str) -> str:
+def get_imds_http_tokens_option(dialect: str) -> str:
     """Return the value of EC2's metadata option HttpTokens for instances that boot with this dialect.
 
     The value is ``required``, or ``optional`` if the program that reads the UserData does not support IMDSv2.

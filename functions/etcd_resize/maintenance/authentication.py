@@ -33,14 +33,14 @@ def _get_reserved_user_names(context: MaintenanceContext) -> set[str]:
     return users.get_reserved_user_names(context.stack.cluster, context.stack.settings.user)
 
 
-def list_users(context: MaintenanceContext) -> dict[str, Any]:
+def list_users_and_access_gaps(context: MaintenanceContext) -> dict[str, Any]:
     """List etcd's users with the keys that they can access.
 
     The result also says whether authentication is enabled, which key prefixes belong to no user, and which clients
     have no user.
     """
     accounts, _ = _read_users_and_roles(context)
-    issued = context.stack.services.state_store.read_client_registry(context.stack.prefix)
+    issued = context.stack.services.state_store.read_client_certificate_registry(context.stack.prefix)
     has_kubernetes = any(context.gateway.first_keys(users.encode_key_ranges(clients.KUBERNETES_KEY_RANGES)))
     # These keys are reported under LockedOut.
     kubernetes = users.UserAccount("Kubernetes", (), clients.KUBERNETES_KEY_RANGES)
@@ -59,7 +59,12 @@ def list_users(context: MaintenanceContext) -> dict[str, Any]:
         "Users": {account.name: account.access_description for account in accounts},
         "Unowned": sorted(unowned),
         "LockedOut": [
-            *map(str, clients.find_locked_out_clients(issued, accounts, has_kubernetes=has_kubernetes))
+            *map(
+                str,
+                clients.find_clients_that_auth_would_lock_out(
+                    issued, accounts, has_kubernetes=has_kubernetes
+                ),
+            )
         ],
     }
 

@@ -78,7 +78,7 @@ def handle_client_certificate_request(services: Services, event: Mapping[str, An
             case "add" | "renew":
                 return _issue_certificate(stack, authority, request)
             case "revoke":
-                return _revoke_certificates(stack, authority, request)
+                return _revoke_certificates_and_distribute_crl(stack, authority, request)
             case "disconnect":
                 return _restart_members_to_disconnect_clients(stack, authority, budget)
             case _:
@@ -120,7 +120,7 @@ def _issue_certificate(stack: Stack, authority: CertificateAuthority, request: C
         renewal.record_shared_client_certificate(stack, authority, everywhere=True)
         return {"Kubernetes": False, "Secret": ""}
 
-    def check_and_get_previous(clients: ClientRegistry) -> IssuedCertificate | None:
+    def check_and_get_certificate_to_renew(clients: ClientRegistry) -> IssuedCertificate | None:
         """Check that the request is allowed, and return the certificate that it renews, if any."""
         if request.action == "renew":
             return decisions.require_unrevoked_certificates(clients, name)[-1]
@@ -128,10 +128,12 @@ def _issue_certificate(stack: Stack, authority: CertificateAuthority, request: C
         decisions.check_new_client_name(clients, name, reserved_names, kubernetes=request.kubernetes)
         return None
 
-    previous = check_and_get_previous(stack.services.state_store.read_client_registry(stack.prefix))
+    previous = check_and_get_certificate_to_renew(
+        stack.services.state_store.read_client_certificate_registry(stack.prefix)
+    )
     kubernetes = previous.kubernetes if previous else request.kubernetes
     if kubernetes:
-        _add_kubernetes_user(stack, name, dry_run=request.dry_run)
+        _ensure_kubernetes_root_user(stack, name, dry_run=request.dry_run)
     reply = {"Kubernetes": kubernetes, "Secret": previous.secret if previous else ""}
     if request.dry_run:
         return {**reply, "Authentication": _read_authentication_status(stack)}
@@ -142,11 +144,11 @@ def _issue_certificate(stack: Stack, authority: CertificateAuthority, request: C
 
     def add_certificate(clients: ClientRegistry) -> ClientRegistry:
         # Check again, because another command may have added or revoked the name.
-        check_and_get_previous(clients)
-        return decisions.add_certificate(clients, issued, now)
+        check_and_get_certificate_to_renew(clients)
+        return decisions.add_certificate_and_prune_expired(clients, issued, now)
 
     renewal.update_client_registry(stack, add_certificate)
-    renewal.try_update_offsite_copy(stack)
+    renewal.try_copy_parameters_and_ca_offsite(stack)
     files = dict(
         zip(CLIENT_BUNDLE_FILES, (authority.get_ca_bundle(), signed.certificate, signed.key), strict=True)
     )
@@ -165,7 +167,7 @@ def _read_authentication_status(stack: Stack) -> str:
         return "unknown"
 
 
-def _add_kubernetes_user(stack: Stack, name: str, *, dry_run: bool) -> None:
+def _ensure_kubernetes_root_user(stack: Stack, name: str, *, dry_run: bool) -> None:
     """Add the etcd user for Kubernetes, even if authentication is not enabled yet.
 
     The user gets the role root, because only that role may compact. With ``dry_run``, nothing is changed.
@@ -177,12 +179,14 @@ def _add_kubernetes_user(stack: Stack, name: str, *, dry_run: bool) -> None:
         names, [], gateway.auth(*users.build_account_queries(names, []), changes=False)
     )
     for account in accounts:
-        decisions.check_kubernetes_user(account)
+        decisions.check_kubernetes_user_may_become_root(account)
     if not dry_run and (calls := users.plan_ensure_root_user(name, secrets.token_hex(), accounts)):
         gateway.auth(*calls)
 
 
-def _revoke_certificates(stack: Stack, authority: CertificateAuthority, request: ClientCertRequest) -> Reply:
+def _revoke_certificates_and_distribute_crl(
+    stack: Stack, authority: CertificateAuthority, request: ClientCertRequest
+) -> Reply:
     """Revoke the requested client certificates, and send the new revocation list to the members.
 
     The key "Unfinished" in the reply says where the certificates may still work. Repeating the request retries
@@ -267,5 +271,7 @@ def _restart_members_to_disconnect_clients(
     }
     clock = services.clock
     with stack.hold_restart_lock(budget):
-        ControlLoop(handlers, clock, clock.monotonic() + budget).run(rotation.observe, plan_restarts)
+        ControlLoop(handlers, clock, clock.monotonic() + budget).run(
+            rotation.observe_cluster_and_member_trust, plan_restarts
+        )
     return {"Restarted": [*restarted.values()]}

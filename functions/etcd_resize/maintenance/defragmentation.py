@@ -81,14 +81,14 @@ class Defragmentation:
 
         The first call acquires the lock that prevents concurrent restarts.
         """
-        seconds = self._require_seconds_left(step.member)
+        seconds = self._require_time_to_defragment(step.member)
         if not self._has_lock:
             self._lock.enter_context(self.context.stack.hold_restart_lock(seconds))
             self._has_lock = True
         self.context.gateway.drain(step.member, (self._drainable_instances or {})[step.member.id])
 
     def _defragment_member(self, step: Defragment) -> None:
-        seconds = self._require_seconds_left(step.member)
+        seconds = self._require_time_to_defragment(step.member)
         self.context.gateway.defragment(step.member)
         self._longest_seconds = max(self._longest_seconds, seconds - self._seconds_left)
         self._sizes_before[step.member.name] = step.member.health.db_size
@@ -97,8 +97,8 @@ class Defragmentation:
     def _seconds_left(self) -> float:
         return self.context.deadline - self.context.stack.services.clock.monotonic()
 
-    def _require_seconds_left(self, member: Member) -> float:
-        """Return the seconds until the deadline, or raise GaveUp if they are too few to defragment this member.
+    def _require_time_to_defragment(self, member: Member) -> float:
+        """Raise GaveUp if too little time is left to defragment this member, and otherwise return the seconds left.
 
         The slowest defragmentation so far serves as the estimate.
         """

@@ -38,10 +38,10 @@ HANDLED_BY_ANOTHER_RUN = Wait("another", "another health check has just handled 
 def _run_automatic_action_if_safe(
     report: HealthReport, act: Callable[[ClusterView], AutomationStatus], *, alarm: bool
 ) -> AutomationStatus:
-    """Run the automatic member replacement ``act``, and return its status.
+    """Run an automatic repair or replacement of members if that is safe now, and return its status.
 
-    ``act`` is skipped if a recovery is unfinished or no member responds. If AWS refuses a call, the error is
-    returned in the status and is not raised. ``alarm`` says whether such an error fires an alarm.
+    The action ``act`` is skipped if a recovery is unfinished or no member responds. If AWS refuses a call, the
+    error is returned in the status and is not raised. ``alarm`` says whether such an error fires an alarm.
     """
     if report.observed.state.recovery.unfinished:
         return AutomationStatus(
@@ -69,7 +69,7 @@ def heal_dead_member(
     services, prefix = stack.services, stack.prefix
 
     def plan_and_heal(view: ClusterView) -> AutomationStatus:
-        now, previous = services.clock.time(), services.state_store.read_outages(prefix)
+        now, previous = services.clock.time(), services.state_store.read_member_outages(prefix)
         desired_members = tuple(managed.desired for managed in report.observed.state.members)
         current = compute_current_outages(now, view, desired_members, previous)
         healing = HealingState(
@@ -77,7 +77,7 @@ def heal_dead_member(
             view=view,
             managed_members=desired_members,
             instances={
-                desired.instance: services.instances.get_ec2_status(desired.instance)
+                desired.instance: services.instances.get_state_and_scheduled_stop(desired.instance)
                 for desired in desired_members
             },
             outages={outage.instance: outage for outage in current.members},
@@ -95,7 +95,11 @@ def heal_dead_member(
             current = replace(current, members=members)
         # Record the step first, so that it happens only once, even if this function ends now or another invocation
         # is running.
-        if not read_only and current != previous and not services.state_store.write_outages(prefix, current):
+        if (
+            not read_only
+            and current != previous
+            and not services.state_store.write_member_outages(prefix, current)
+        ):
             return AutomationStatus(HANDLED_BY_ANOTHER_RUN)
         if step and not read_only:
             logger.info("%s", plan)
@@ -142,7 +146,7 @@ def _get_etcd_version_for_new_members(stack: Stack, cluster_version: str) -> str
         return ""
     try:
         return choose_etcd_source(
-            stack.get_settings_with_latest_etcd_releases(cluster_version), cluster_version
+            stack.fetch_settings_with_latest_etcd_releases(cluster_version), cluster_version
         ).version
     except InvalidRequest as reason:
         logger.warning("%s", reason)
@@ -165,7 +169,7 @@ def replace_outdated_members_if_due(
     def plan_and_refresh(view: ClusterView) -> AutomationStatus:
         # Read this before the stack's status. Otherwise, an update that begins now would look like one that has
         # failed.
-        last = services.state_store.read_last_refresh(prefix)
+        last = services.state_store.read_last_instance_refresh(prefix)
         now, managed_members = services.clock.time(), report.observed.state.members
         newest = services.images.get_newest_image_id(stack.name, bypass_cache=is_in_refresh_window(now, hour))
         refreshing = RefreshState(
@@ -188,7 +192,7 @@ def replace_outdated_members_if_due(
         if isinstance(step, ReplaceAllMembers) and not read_only:
             # Record the attempt first, so that no image is tried twice, even if this function ends now or another
             # invocation is running.
-            if not services.state_store.write_last_refresh(prefix, build_refresh_record(refreshing)):
+            if not services.state_store.write_last_instance_refresh(prefix, build_refresh_record(refreshing)):
                 return AutomationStatus(HANDLED_BY_ANOTHER_RUN)
             logger.info("%s", plan)
             replacement = build_replacement_parameters(stack, refreshing.stack)
@@ -201,8 +205,8 @@ def replace_outdated_members_if_due(
                     raise
                 # Another update started first, so nothing was attempted. The record must be read again before the
                 # conditional write can reset it.
-                services.state_store.read_last_refresh(prefix)
-                services.state_store.write_last_refresh(prefix, last)
+                services.state_store.read_last_instance_refresh(prefix)
+                services.state_store.write_last_instance_refresh(prefix, last)
                 return AutomationStatus(wait_step)
             return AutomationStatus(step)
         obstacle = find_self_update_problem(refreshing.stack, REFRESH_PARAMETER)

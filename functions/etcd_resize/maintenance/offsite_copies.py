@@ -27,7 +27,7 @@ from etcd_resize.model.records import (
 logger = logging.getLogger(__name__)
 
 
-def get_stack_folder(stack_id: str) -> str:
+def get_offsite_key_prefix(stack_id: str) -> str:
     """Return the stack's key prefix in the bucket for offsite copies: ``<account>/<region>/<stack>/``.
 
     The IAM policies in watch.yaml and template.yaml permit access to no other prefix.
@@ -44,13 +44,16 @@ def copy_parameters_and_authority(stack: Stack, state: State) -> None:
     services, stored = stack.services, stack.stored_settings
     if not stack.settings.copy_bucket:
         return
-    bucket, folder = services.open_copy_bucket(stack.settings.copy_bucket), get_stack_folder(stored.stack_id)
+    bucket, folder = (
+        services.open_copy_bucket(stack.settings.copy_bucket),
+        get_offsite_key_prefix(stored.stack_id),
+    )
     parameters = services.stacks.describe(stored.stack_id).parameters
     defaults = {
         # The default domain would be derived from the name of the new stack.
         "Domain": stack.settings.domain or "off",
         # The default version might be unable to read this data.
-        "EtcdVersion": _get_pinned_etcd_version(stack, state.version),
+        "EtcdVersion": _format_etcd_version_parameter(stack, state.version),
     }
     missing = {name: value for name, value in defaults.items() if not parameters.get(name)}
     document = json.dumps({**parameters, **missing}, indent=1, sort_keys=True)
@@ -59,7 +62,8 @@ def copy_parameters_and_authority(stack: Stack, state: State) -> None:
     # A client certificate may be revoked during the write. Repeat it then, so that the last copy is not outdated.
     while (
         stack.authority
-        and (clients := services.state_store.read_client_registry(stack.prefix)) != written_clients
+        and (clients := services.state_store.read_client_certificate_registry(stack.prefix))
+        != written_clients
     ):
         bucket.write_object(
             f"{folder}{AUTHORITY_EXPORT_FILE}", stack.authority.export_authorities(state.members, clients)
@@ -67,8 +71,8 @@ def copy_parameters_and_authority(stack: Stack, state: State) -> None:
         written_clients = clients
 
 
-def _get_pinned_etcd_version(stack: Stack, cluster_version: str) -> str:
-    """Return the value of the parameter EtcdVersion that selects the etcd that a new member would get now.
+def _format_etcd_version_parameter(stack: Stack, cluster_version: str) -> str:
+    """Return an EtcdVersion parameter value that pins the etcd release that a new member would get now.
 
     The result is empty if members run the etcd of their operating system. For a release that is not in the built-in
     table, the value includes the checksum.
@@ -91,13 +95,14 @@ def copy_snapshot(stack: Stack, snapshot: str) -> None:
     started_at = services.clock.time()
     if not bucket_name:
         return
-    key = f"{get_stack_folder(stack.stored_settings.stack_id)}{SNAPSHOTS_PREFIX}{snapshot.rpartition('/')[2]}"
+    key = f"{get_offsite_key_prefix(stack.stored_settings.stack_id)}{SNAPSHOTS_PREFIX}{snapshot.rpartition('/')[2]}"
     try:
         services.open_copy_bucket(bucket_name).copy_object(snapshot, key)
         status = SnapshotCopyRecord(bucket_name, started_at)
     except (Refused, Retryable) as error:
         logger.warning("%s", error)
         status = replace(
-            services.state_store.read_copy_status(stack.prefix, bucket_name), problem=error.full_message
+            services.state_store.read_offsite_copy_status(stack.prefix, bucket_name),
+            problem=error.full_message,
         )
-    services.state_store.write_copy_status(stack.prefix, status)
+    services.state_store.write_offsite_copy_status(stack.prefix, status)

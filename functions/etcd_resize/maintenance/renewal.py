@@ -46,7 +46,7 @@ def renew_certificates_of_all_stacks(services: Services) -> Attributes:
         try:
             renewed[prefix] = ", ".join(_renew_member_certificates(stack))
             _record_shared_certificate_and_resend_crl(stack)
-            _update_offsite_copy(stack)
+            _copy_parameters_and_ca_offsite(stack)
         except EtcdResizeError as error:
             logger.warning("cannot renew or copy the certificates of %s: %s", prefix, error)
             errors.append(error)
@@ -55,7 +55,7 @@ def renew_certificates_of_all_stacks(services: Services) -> Attributes:
     return renewed
 
 
-def _update_offsite_copy(stack: Stack) -> None:
+def _copy_parameters_and_ca_offsite(stack: Stack) -> None:
     """Copy the stack's parameters and its certificate authority to the offsite bucket.
 
     Nothing is copied while the stack is being created or deleted.
@@ -64,13 +64,13 @@ def _update_offsite_copy(stack: Stack) -> None:
         offsite_copies.copy_parameters_and_authority(stack, state)
 
 
-def try_update_offsite_copy(stack: Stack) -> bool:
+def try_copy_parameters_and_ca_offsite(stack: Stack) -> bool:
     """Copy the stack's parameters, CA and client records to the offsite bucket, and return False on failure.
 
     This does not wait for the hourly run, because the region could be lost before then.
     """
     try:
-        _update_offsite_copy(stack)
+        _copy_parameters_and_ca_offsite(stack)
     except EtcdResizeError as error:
         logger.warning("cannot copy the certificate authorities and the client records yet: %s", error)
         return False
@@ -100,7 +100,7 @@ def _renew_member_certificates(stack: Stack) -> list[str]:
     # If a resize has begun, send nothing, because removed members must not get a new certificate.
     if services.state_store.read_state(prefix)[1] != version:
         return []
-    received = _send_certificates(services, authority.build_crl(), certificates)
+    received = _send_certificates_and_crl(services, authority.build_crl(), certificates)
     return [
         identity.name for identity in received if certificates[identity] != current_certificates[identity]
     ]
@@ -115,8 +115,10 @@ def update_client_registry(
     """
     store = stack.services.state_store
     while True:
-        before = store.read_client_registry(stack.prefix)
-        if (after := change(before)) == before or store.write_client_registry(stack.prefix, after):
+        before = store.read_client_certificate_registry(stack.prefix)
+        if (after := change(before)) == before or store.write_client_certificate_registry(
+            stack.prefix, after
+        ):
             return after
 
 
@@ -161,11 +163,13 @@ def distribute_crl(stack: Stack, authority: CertificateAuthority, *, is_new: boo
     that no member has this list yet, including the members of other stacks.
     """
     services, bucket = stack.services, stack.settings.copy_bucket
-    before = services.state_store.read_client_registry(stack.prefix)
+    before = services.state_store.read_client_certificate_registry(stack.prefix)
     crl = authority.revoke_certificates(before.revoked_serials)
     state = stack.state  # A member that joins later gets the new list with its join command.
     members = {managed.identity.address: managed.identity for managed in state.members}
-    received = _send_certificates(services, crl, _fetch_current_certificates(services, members.values()))
+    received = _send_certificates_and_crl(
+        services, crl, _fetch_current_certificates(services, members.values())
+    )
     try:
         cluster_members = [
             build_member_identity(stack.cluster, member) for member in stack.connect(state).view().members
@@ -178,13 +182,13 @@ def distribute_crl(stack: Stack, authority: CertificateAuthority, *, is_new: boo
     foreign_members = {
         identity.address: identity for identity in cluster_members if identity.address not in members
     }
-    received += _send_certificates(
+    received += _send_certificates_and_crl(
         services, crl, _fetch_current_certificates(services, foreign_members.values())
     )
     members |= foreign_members
     needing_crl = members.keys() if is_new else members.keys() & before.members_missing_crl
     missed = tuple(sorted(needing_crl - {identity.address for identity in received}))
-    uncopied = not try_update_offsite_copy(stack) and before.crl_copy_pending
+    uncopied = not try_copy_parameters_and_ca_offsite(stack) and before.crl_copy_pending
 
     def record_crl_delivery(clients: ClientRegistry) -> ClientRegistry:
         """Return the client registry with the members that still lack the revocation list.
@@ -222,7 +226,7 @@ def revoke_certificates_of_removed_members(stack: Stack, gateway: Gateway, view:
             certificates | authority.read_renewed_serials(managed.identity for managed in removed)
         )
         members = [build_member_identity(stack.cluster, member) for member in view.members]
-        _send_certificates(services, crl, _fetch_current_certificates(services, members))
+        _send_certificates_and_crl(services, crl, _fetch_current_certificates(services, members))
         gateway.publish(CRL_ETCD_KEY, crl)
     except (Refused, Retryable) as reason:
         logger.warning("the revocation list has not reached every member yet: %s", reason)
@@ -261,7 +265,9 @@ def _renew_certificates_if_due(
     return certificates
 
 
-def _send_certificates(services: Services, crl: str, certificates: Mapping[Identity, str]) -> list[Identity]:
+def _send_certificates_and_crl(
+    services: Services, crl: str, certificates: Mapping[Identity, str]
+) -> list[Identity]:
     """Send each member its certificate and the revocation list, and return the members that accepted them."""
     received = []
     for identity, certificate in certificates.items():
@@ -300,9 +306,9 @@ def rotate_certificate_authority(executor: StepExecutor) -> None:
     )
     stabilization = stack.settings.stabilization_seconds
     try:
-        executor.run_loop(
+        executor.run_loop_until_done_or_out_of_time(
             loop,
-            rotation.observe,
+            rotation.observe_cluster_and_member_trust,
             lambda trusts, progress: plan_ca_rotation(*trusts, stabilization, progress),
         )
     except OutOfTime:
@@ -317,7 +323,7 @@ def rotate_certificate_authority(executor: StepExecutor) -> None:
     lock.write_state(
         replace(lock.state, settled=True, authorities=tls.authorities, ca_rotation_pending=False)
     )
-    try_update_offsite_copy(stack)
+    try_copy_parameters_and_ca_offsite(stack)
 
 
 class AuthorityRotation:
@@ -327,7 +333,7 @@ class AuthorityRotation:
         self._proxy, self._cluster = stack.services.proxy, stack.cluster
         self._authority, self._gateway = authority, gateway
 
-    def observe(self) -> tuple[ClusterView, dict[int, MemberTrust]]:
+    def observe_cluster_and_member_trust(self) -> tuple[ClusterView, dict[int, MemberTrust]]:
         """Return the cluster's status, and whether each member has a current certificate and CA bundle.
 
         The second value is a dictionary by member ID. It omits the members whose instances report no certificate.
@@ -347,13 +353,13 @@ class AuthorityRotation:
 
     def send_new_certificate(self, step: RenewCertificate) -> None:
         """Send a member a new certificate, which etcd uses for all new connections."""
-        self._send_certificate(step.member, "")
+        self._send_certificate_crl_and_ca_bundle(step.member, "")
 
     def restart_with_new_authorities(self, step: RestartMember) -> None:
         """Send the new CA bundle to a member's instance, and wait until the instance has restarted etcd."""
-        self._send_certificate(step.member, self._authority.build_vouched_ca_bundle())
+        self._send_certificate_crl_and_ca_bundle(step.member, self._authority.build_signed_ca_bundle())
 
-    def _send_certificate(self, member: Member, authorities: str) -> None:
+    def _send_certificate_crl_and_ca_bundle(self, member: Member, authorities: str) -> None:
         """Send a member its certificate, the revocation list, and the CA bundle ``authorities``, if any.
 
         The certificate is renewed first if that is due.
@@ -376,7 +382,11 @@ def add_dns_names_to_certificates(stack: Stack) -> bool:
     certificates = _renew_certificates_if_due(
         authority, _fetch_current_certificates(stack.services, outdated)
     )
-    updated = _send_certificates(stack.services, authority.build_crl(), certificates) if certificates else []
+    updated = (
+        _send_certificates_and_crl(stack.services, authority.build_crl(), certificates)
+        if certificates
+        else []
+    )
     members = tuple(
         replace(managed, settings=tuple({**managed.launch_settings, "Domain": domain}.items()))
         if managed.identity in updated

@@ -207,10 +207,11 @@ MAX_SNAPSHOT_AGE_INTERVALS = 2
 
 
 def compute_max_snapshot_age(rate: str, hours: int) -> float | None:
-    """Return the maximum age of the newest snapshot in seconds: ``hours``, or if that is 0, two schedule intervals.
+    """Return how many seconds old the newest snapshot may be before it counts as overdue.
 
-    ``rate`` is an EventBridge schedule such as ``rate(1 hour)``. If ``hours`` is 0 and the schedule is ``off`` or a
-    ``cron`` expression, there is no limit, and the result is None.
+    The limit is ``hours``. If that is 0, the limit is two intervals of ``rate``, which is an EventBridge schedule
+    such as ``rate(1 hour)``. If ``hours`` is 0 and the schedule is ``off`` or a ``cron`` expression, there is no
+    limit, and the result is None.
     """
     if hours:
         return hours * 3600.0
@@ -242,7 +243,7 @@ def _compute_offsite_copy_age_ratio(observed: Observations) -> float | None:
 
 
 def _find_snapshot_warnings(observed: Observations) -> Iterable[Problem]:
-    """Yield a warning if the newest snapshot is too old, and one if its copy has failed or is too old."""
+    """Yield warnings if the newest snapshot is too old, or if its offsite copy has failed or is too old."""
     copy_status, hours = observed.copy_status, (observed.max_snapshot_age or 0) / 3600
     if (_compute_snapshot_age_ratio(observed) or 0) > 1:
         summary = "there is no snapshot" if observed.snapshot_at is None else "the newest snapshot is too old"
@@ -315,7 +316,7 @@ def build_report(observed: Observations) -> HealthReport:
         text = f"{leftover.label} is in the cluster, and no stack knows it"
         problems.append(Problem("ghost", text, member=format_hex_id(leftover.id)))
     for missing in missing_members:
-        text = f"{_format_member_location(missing)} should be in the cluster, and is not"
+        text = f"{_format_member_name_address_and_instance(missing)} should be in the cluster, and is not"
         problems.append(Problem("stray", text, member=missing.name))
     problems += filter(None, [observed.problem])
     if not problems and len(own) != size:
@@ -377,7 +378,7 @@ def _find_managed_member(state: State, member: Member) -> ManagedMember | None:
     return next((managed for managed in state.members if managed.identity.address in member.hosts), None)
 
 
-def _format_member_location(member: DesiredMember) -> str:
+def _format_member_name_address_and_instance(member: DesiredMember) -> str:
     """Format a member as "<name> at <address> on <instance ID>"."""
     return f"{member.name} at {member.identity.address} on {member.instance}"
 
@@ -457,7 +458,7 @@ def _find_client_certificate_warnings(
     )
 
 
-def _find_rejected_clients(observed: Observations) -> list[str] | None:
+def _find_clients_with_rejected_certificates(observed: Observations) -> list[str] | None:
     """Return the names of the clients whose certificates etcd rejects, or None if the registry is unreadable."""
     if isinstance(observed.clients, Problem):
         return None
@@ -517,8 +518,8 @@ def _collect_all_warnings(report: HealthReport) -> list[Problem]:
     return [*dict.fromkeys((*report.warnings, *automatic))]
 
 
-def _describe_automatic_steps(report: HealthReport) -> Iterator[Problem]:
-    """Yield a notice for each automatic action on dead or outdated members that is running or waiting.
+def _describe_pending_automatic_actions(report: HealthReport) -> Iterator[Problem]:
+    """Yield a notice for each automatic repair or replacement of members that is running or waiting.
 
     An action that AWS refused is among the warnings instead.
     """
@@ -597,13 +598,13 @@ def serialize_report(report: HealthReport) -> dict[str, Any]:
         "managed": [_serialize_managed_member(managed) for managed in observed.state.members],
         "alarms": list(view.alarms if view else ()),
         "ghosts": [leftover.label for leftover in report.unexpected_members],
-        "strays": [*map(_format_member_location, report.missing_members)],
+        "strays": [*map(_format_member_name_address_and_instance, report.missing_members)],
         "snapshot_age": observed.get_age(observed.snapshot_at),
         "snapshot_used": report.snapshot_age_ratio,
         "copy_age": observed.copy_age,
         "snapshot_checked": to_dict(observed.last_check) if observed.last_check else None,
         "certificate_days": _get_days_until_function_certificate_expires(observed),
-        "rejected_clients": _find_rejected_clients(observed),
+        "rejected_clients": _find_clients_with_rejected_certificates(observed),
         "healing": report.healing.step_text if report.healing else "off",
         "refreshing": report.refreshing.step_text if report.refreshing else "off",
         "recovering": observed.state.recovery.unfinished,
@@ -611,7 +612,7 @@ def serialize_report(report: HealthReport) -> dict[str, Any]:
         "warnings": [*map(str, warnings)],
         "findings": {
             "problems": [*map(to_dict, report.problems)],
-            "warnings": [*map(to_dict, (*warnings, *_describe_automatic_steps(report)))],
+            "warnings": [*map(to_dict, (*warnings, *_describe_pending_automatic_actions(report)))],
         },
     }
 
@@ -702,7 +703,7 @@ def build_metrics(report: HealthReport) -> list[Metric]:
     ]
 
 
-def select_alarm_metrics(metrics: Iterable[Metric]) -> list[Metric]:
+def select_metrics_needed_by_alarms(metrics: Iterable[Metric]) -> list[Metric]:
     """Return the cluster metrics that are beyond an alarm threshold, and the metric that is always sent.
 
     The other metrics are dropped, because CloudWatch charges by the hour for each metric.

@@ -278,7 +278,7 @@ class ClusterView:
         return min(versions, key=_parse_version_numbers, default="")
 
     def find_member_by_url(self, url: str) -> Member | None:
-        """Return the member that runs on the host of ``url``, or None."""
+        """Return the member that runs on the host in ``url``, or None. The scheme and the port are ignored."""
         host = parse_host(url)
         return next((member for member in self.members if host in member.hosts), None)
 
@@ -464,7 +464,7 @@ def build_cluster_view(listed_members: tuple[Member, ...], probes: Mapping[str, 
 def _get_member_health(
     member: Member, probes_by_id: Mapping[int, Probe], probes: Mapping[str, Probe | str]
 ) -> Health:
-    """Return the health from the member's own probe result.
+    """Return a member's health, as reported by the probe of that member.
 
     If the member did not respond, return an unhealthy status that contains the reason.
     """

@@ -13,7 +13,7 @@ class Clock(Protocol):
     """The part of the ``time`` module that this package uses."""
 
     def monotonic(self) -> float:
-        """Return the seconds of a clock that never goes backwards."""
+        """Return the value of a monotonic clock, in seconds."""
 
     def time(self) -> float:
         """Return the current time in seconds since the epoch."""

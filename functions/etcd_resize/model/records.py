@@ -105,7 +105,7 @@ def build_cluster_token(cluster: str, stack_id: str, recoveries: int = 0) -> str
 
 
 def is_nested_stack(parent: str, stack_id: str) -> bool:
-    """Return whether ``stack_id`` has the form of the ARN of a stack that is nested in ``parent``.
+    """Return whether the stack ``stack_id`` is nested in the stack ``parent``, judging by their ARNs.
 
     CloudFormation names a nested stack ``<parent>-<logical ID>-<6 to 13 capital letters and digits>``. The function
     compares only the ARNs, so it also recognizes a nested stack that has been deleted.

@@ -115,7 +115,7 @@ def _decode_dataclass(record_type: Any, data: Any) -> Any:
     values = {}
     for name, key, decode, is_required in _build_field_decoders(record_type):
         if key in data:
-            values[name] = _decode_nested_value(f".{key}", decode, data[key])
+            values[name] = _decode_with_error_location(f".{key}", decode, data[key])
         elif is_required:
             raise _MismatchError(f"lacks the key {key}")
     return record_type(**values)
@@ -169,21 +169,20 @@ def _decode_tuple(decoders: list[_Decoder], value: Any, *, is_variable: bool) ->
     if len(value) != len(decoders):
         raise _MismatchError(f"must have {len(decoders)} items, but has {len(value)}")
     return tuple(
-        _decode_nested_value(f"[{index}]", decoders[index], item) for index, item in enumerate(value)
+        _decode_with_error_location(f"[{index}]", decoders[index], item) for index, item in enumerate(value)
     )
 
 
 def _decode_mapping(decode: _Decoder, value: Any) -> dict[str, Any]:
     """Apply ``decode`` to each value of a JSON object, and return a dictionary with the same keys."""
     _check_type((dict,), value)
-    return {key: _decode_nested_value(f".{key}", decode, item) for key, item in value.items()}
+    return {key: _decode_with_error_location(f".{key}", decode, item) for key, item in value.items()}
 
 
-def _decode_nested_value(location: str, decode: _Decoder, value: Any) -> Any:
-    """Apply ``decode`` to a nested JSON value.
+def _decode_with_error_location(location: str, decode: _Decoder, value: Any) -> Any:
+    """Decode a nested JSON value, and add the value's location to any type error.
 
-    If the value has the wrong type, prepend ``location`` to the error's path, and raise the error again.
-    ``location`` is the value's key or index.
+    ``location`` is the value's key or index. It is prepended to the error's path.
     """
     try:
         return decode(value)

@@ -41,11 +41,11 @@ def refuse_if_unreachable_urls(members: Iterable[Member], unresolved_names: Coll
     for member in members:
         if member.peer_urls and all(map(is_unreachable, member.peer_urls)):
             url = member.peer_urls[0]
-            advice = f"run etcdctl member update {format_hex_id(member.id)} --peer-urls={_format_suggested_url(url)}"
+            advice = f"run etcdctl member update {format_hex_id(member.id)} --peer-urls={_mask_url_host(url)}"
             return Refuse(f"{member.label} advertises the peer URL {url}, {_UNREACHABLE_TEXT}", advice)
         if member.client_urls and all(map(is_unreachable, member.client_urls)):
             url = member.client_urls[0]
-            advice = f"start it with --advertise-client-urls={_format_suggested_url(url)}"
+            advice = f"start it with --advertise-client-urls={_mask_url_host(url)}"
             return Refuse(f"{member.label} advertises the client URL {url}, {_UNREACHABLE_TEXT}", advice)
     return None
 
@@ -67,7 +67,10 @@ def _is_ip_address(host: str) -> bool:
     return True
 
 
-def _format_suggested_url(url: str) -> str:
-    """Replace the host in ``url`` with a placeholder, for a command that an error message suggests."""
+def _mask_url_host(url: str) -> str:
+    """Replace the host in ``url`` with the placeholder ``<its address>``.
+
+    Error messages use the result in the commands that they suggest.
+    """
     parts = urlsplit(url)
     return f"{parts.scheme}://<its address>:{parts.port}"

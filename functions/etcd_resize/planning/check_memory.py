@@ -29,10 +29,11 @@ def compute_etcd_memory_limit(memory_mb: int) -> int:
 
 
 def recommend_lambda_memory(memory_mb: int, keys: int) -> int | None:
-    """Return a Lambda memory size in megabytes that exceeds ``memory_mb`` and should fit ``keys`` etcd keys.
+    """Recommend the next larger Lambda memory size that is sufficient to check a snapshot with ``keys`` keys.
 
-    Return the largest size if no size is sufficient, and None if ``memory_mb`` already is the largest size. Pass 0
-    for ``keys`` if their number is unknown.
+    ``memory_mb`` is the current size. Both that size and the result are in megabytes. Return the largest size if no
+    size is sufficient, and None if ``memory_mb`` already is the largest size. Pass 0 for ``keys`` if their number
+    is unknown.
     """
     larger = [step for step in STEPS_MB if step > memory_mb]
     sufficient = (step for step in larger if compute_etcd_memory_limit(step) >= keys * BYTES_PER_KEY)

@@ -53,11 +53,11 @@ def check_new_client_name(
         )
 
 
-def check_kubernetes_user(account: UserAccount) -> None:
-    """Raise Refused if the etcd user that Kubernetes would log in as has roles, but not the root role.
+def check_kubernetes_user_may_become_root(account: UserAccount) -> None:
+    """Raise Refused if it is unsafe to grant the root role to the etcd user for Kubernetes.
 
-    Kubernetes needs the root role. Granting that role to a restricted user would give root access to anyone who
-    knows that user's password.
+    Kubernetes needs the root role. If the user currently has only other roles, granting the root role would give
+    full access to anyone who knows that user's password.
     """
     if account.roles and ROOT not in account.roles:
         raise Refused(
@@ -88,7 +88,9 @@ def _format_client_add_command(previous: IssuedCertificate) -> str:
     return shlex.join(words)
 
 
-def add_certificate(clients: ClientRegistry, new: IssuedCertificate, now: float) -> ClientRegistry:
+def add_certificate_and_prune_expired(
+    clients: ClientRegistry, new: IssuedCertificate, now: float
+) -> ClientRegistry:
     """Return a copy of the registry with the new certificate added and the expired certificates removed.
 
     The newest certificate of every other application is kept, even if it has expired.
@@ -101,13 +103,15 @@ def add_certificate(clients: ClientRegistry, new: IssuedCertificate, now: float)
 def add_shared_certificate(
     clients: ClientRegistry, bundle: IssuedCertificate, now: float, *, everywhere: bool = False
 ) -> ClientRegistry:
-    """Return a copy of the registry that contains ``bundle``, the certificate that clients share.
+    """Return a copy of the registry that includes the shared client certificate ``bundle``.
+
+    If the certificate is new, expired certificates are pruned as in ``add_certificate_and_prune_expired``.
 
     ``everywhere`` means that the user installs this certificate on all clients. The earlier shared certificates are
     then dropped from the registry, because their expiry no longer matters.
     """
     if all(issued.serial != bundle.serial for issued in clients.certificates):
-        clients = add_certificate(clients, bundle, now)
+        clients = add_certificate_and_prune_expired(clients, bundle, now)
     superseded = [
         issued
         for issued in clients.find_unrevoked_certificates(SHARED_CLIENT_NAME)
@@ -289,7 +293,7 @@ def _build_client_warning(
 def find_crl_delivery_problems(
     clients: ClientRegistry, members: Mapping[str, str], copy_bucket: str, managed: Iterable[ManagedMember]
 ) -> Iterator[Problem]:
-    """Yield a problem for each kind of destination that lacks the latest certificate revocation list.
+    """Yield problems if the latest certificate revocation list has not reached all members or the backup bucket.
 
     One problem lists the affected members. Another problem names ``copy_bucket``, the bucket with the off-site
     copies of the snapshots.
@@ -326,7 +330,7 @@ def find_crl_delivery_problems(
         )
 
 
-def find_locked_out_clients(
+def find_clients_that_auth_would_lock_out(
     clients: ClientRegistry, accounts: Collection[UserAccount], *, has_kubernetes: bool
 ) -> Iterator[Problem]:
     """Yield a problem for each client that etcd would reject once authentication is enabled.

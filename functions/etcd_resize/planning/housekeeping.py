@@ -30,7 +30,7 @@ from etcd_resize.planning.rules import (
     choose_next_leader,
     choose_snapshot_source,
     format_member_labels,
-    plan_disarm_alarm,
+    plan_disarm_nospace_alarm,
     refuse_if_corrupt,
     wait_if_learner_pending,
     wait_if_no_quorum,
@@ -254,7 +254,10 @@ def _find_defragmentation_blocker(view: ClusterView, own_hosts: Collection[str])
 
 
 def _wait_if_drained_member_unhealthy(view: ClusterView, progress: Progress) -> Wait | None:
-    """Return a ``Wait`` step if a member that was restarted to drain its clients is not healthy yet."""
+    """Return a ``Wait`` step if a drained member has not become healthy again, or otherwise None.
+
+    Draining restarts a member, so that its clients move to other members before it is defragmented.
+    """
     wait_step = wait_if_unhealthy(
         [voter for voter in view.voters if voter.id in progress.drained - progress.defragmented]
     )
@@ -276,7 +279,10 @@ def _build_defragmentation_steps(
     quotas: Mapping[str, int],
     draining: Collection[int],
 ) -> tuple[Step, ...]:
-    """Build the steps that defragment the given members, the leader last.
+    """Build the steps that defragment the given members, ending with the leader.
+
+    If no member remains to be defragmented, return the step that disarms the NOSPACE alarm, provided that the alarm
+    is active and all members have enough space.
 
     A member that has already been drained goes first, before new clients connect to it.
 
@@ -293,4 +299,4 @@ def _build_defragmentation_steps(
             if member.id not in progress.drained:
                 steps.append(Drain(member))
         steps.append(Defragment(member))
-    return tuple(steps) or plan_disarm_alarm(view, quotas, disarmed=progress.disarmed)
+    return tuple(steps) or plan_disarm_nospace_alarm(view, quotas, disarmed=progress.disarmed)

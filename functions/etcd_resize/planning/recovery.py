@@ -60,13 +60,16 @@ class SurvivingMembers:
 
 
 def has_quorum_without_unreachable(view: ClusterView, survivors: SurvivingMembers) -> bool:
-    """Return whether the cluster would keep its quorum after the CLI stops the instances that do not respond."""
+    """Return whether the healthy voters on responding instances form a quorum by themselves.
+
+    If they do, the CLI can stop the unreachable instances without breaking the quorum.
+    """
     hosts = {managed.identity.address for managed in survivors.responding_members}
     staying = [member for member in view.voters if member.health.serving and member.hosts & hosts]
     return len(staying) >= compute_quorum_size(len(view.voters))
 
 
-def find_stop_unsupported_error(members: Iterable[ManagedMember], *, has_quorum: bool) -> Refused | None:
+def find_too_old_to_stop_error(members: Iterable[ManagedMember], *, has_quorum: bool) -> Refused | None:
     """Return an error if any member's instance does not support the command to stop etcd, or else None.
 
     The command is missing on instances that a release of etcd-resize before 0.5.0 has launched. ``has_quorum``
@@ -108,7 +111,7 @@ def plan_stop_members(survivors: SurvivingMembers, commanded_instances: frozense
 
 def _find_stop_blockers(survivors: SurvivingMembers, running: Iterable[ManagedMember]) -> Iterable[Step]:
     """Yield a refusal for members that are too old to be stopped, and a wait step for unreachable instances."""
-    if error := find_stop_unsupported_error(running, has_quorum=False):
+    if error := find_too_old_to_stop_error(running, has_quorum=False):
         yield Refuse(error.problem.text, error.problem.remedy)
     if unreachable := [
         managed for managed in running if survivors.get_instance_status(managed).state == UNREACHABLE

@@ -266,9 +266,9 @@ def find_self_update_problem(
 
 
 def _wait_if_health_uncertain(view: ClusterView) -> Wait | None:
-    """Return a wait step if it is impossible to tell which members are dead.
+    """Return a ``Wait`` step if it is impossible to tell which members are down, or otherwise None.
 
-    A member that does not respond to the function may still be reachable for all other members. The function
+    A member that does not respond to the Lambda function may still be reachable for all other members. The function
     therefore requires responses from the leader and from enough of its followers to form a quorum, which proves
     that the cluster needs no other member.
     """
@@ -307,7 +307,7 @@ def _plan_member_replacement(
     return (
         _wait_if_replacement_unsafe(healing.view, desired)
         or _wait_if_outage_too_short(healing, desired, replace_after_seconds)
-        or _wait_if_stack_not_ready(healing, desired)
+        or _wait_if_stack_blocked_or_snapshot_stale(healing, desired)
         or ReplaceMember(desired)
     )
 
@@ -349,8 +349,8 @@ def _wait_if_outage_too_short(
     return Wait("outage", f"{description}, and is replaced after {replace_after_seconds / 60:g}")
 
 
-def _wait_if_stack_not_ready(healing: HealingState, desired: DesiredMember) -> Wait | None:
-    """Return a wait step if the stack cannot update itself, or if no recent snapshot protects the data."""
+def _wait_if_stack_blocked_or_snapshot_stale(healing: HealingState, desired: DesiredMember) -> Wait | None:
+    """Return a ``Wait`` step if the stack cannot update itself, or if the newest snapshot is too old."""
     if reason := find_self_update_problem(healing.stack):
         return Wait("stack", str(reason))
     if healing.snapshot_age_ratio is not None and healing.snapshot_age_ratio > 1:
@@ -394,7 +394,10 @@ class RefreshState:
 
 
 def is_in_refresh_window(now: float, hour: str) -> bool:
-    """Return whether ``now`` is in the given hour of the week in UTC, such as ``Tue-03:00`` or ``Tuesday-3``."""
+    """Return whether ``now`` falls within the weekly one-hour window for replacing outdated members.
+
+    ``hour`` is the start of the window in UTC, such as ``Tue-03:00`` or ``Tuesday-3``.
+    """
     day, number = re.findall(r"[a-z]+|[0-9]+", hour.lower())[:2]
     utc_time = time.gmtime(now)
     return (utc_time.tm_wday, utc_time.tm_hour) == (_WEEKDAYS.index(day[:3]), int(number))
@@ -406,10 +409,13 @@ def is_newer_image(image: str, other_image: str, creation_times: Mapping[str, fl
 
 
 def has_refresh_failed(state: RefreshState) -> bool:
-    """Return whether the last automatic replacement of all members has ended and left outdated members."""
+    """Return whether the last attempt to replace all members automatically has failed.
+
+    An attempt has failed if it has ended, and some of the outdated members still exist.
+    """
     return (
         state.now - state.last_refresh.started_at > _UPDATE_START_TIMEOUT_SECONDS
-        and _has_unreplaced_members(state)
+        and _has_refresh_left_outdated_members(state)
     )
 
 
@@ -420,7 +426,7 @@ def build_refresh_record(state: RefreshState) -> RefreshRecord:
     """
     failed_images = (
         (*state.last_refresh.failed_images, state.last_refresh.image)
-        if _has_unreplaced_members(state)
+        if _has_refresh_left_outdated_members(state)
         else state.last_refresh.failed_images
     )
     return RefreshRecord(
@@ -435,8 +441,9 @@ def build_refresh_record(state: RefreshState) -> RefreshRecord:
 def plan_refresh(state: RefreshState, days: int, hour: str) -> Plan:
     """Plan the replacement of all members if a newer image or a newer etcd patch release is available.
 
-    A newer image counts only once a member's image is more than ``days`` days old. A newer patch release always
-    counts, because it may fix a vulnerability. ``hour`` is the hour of the week in which the refresh starts.
+    A newer image counts only once a member's image is at least ``days`` days old, and not if a successful refresh
+    started within that period. A newer patch release always counts, because it may fix a vulnerability. ``hour`` is
+    the hour of the week in which the refresh starts.
     """
     goal = "replace all members that have an old image or an old patch release of etcd"
     with_old_image = [
@@ -444,7 +451,7 @@ def plan_refresh(state: RefreshState, days: int, hour: str) -> Plan:
     ]
     # Allow one hour of slack, because the last refresh may have started late in its window.
     is_recent = state.now - state.last_refresh.started_at < days * _DAY_SECONDS - _HOUR_SECONDS
-    if with_old_image and (not is_recent or _has_unreplaced_members(state)):
+    if with_old_image and (not is_recent or _has_refresh_left_outdated_members(state)):
         reason = f"the image of {', '.join(with_old_image)} is more than {days} days old"
     elif with_old_etcd := [
         managed.name for managed in state.managed_members if _has_older_patch_release(managed, state.release)
@@ -468,7 +475,7 @@ def _has_older_patch_release(managed: ManagedMember, release: str) -> bool:
     return bool(releases.find_newer_patch_release(managed.launch_settings.get("EtcdVersion", ""), [release]))
 
 
-def _has_unreplaced_members(state: RefreshState) -> bool:
+def _has_refresh_left_outdated_members(state: RefreshState) -> bool:
     """Return whether the last automatic replacement of all members has left any outdated member in place.
 
     The result is false while a stack operation is in progress. It is true if the replacement has been recorded, but
@@ -515,7 +522,7 @@ def _wait_if_operator_needed(state: RefreshState) -> Wait | None:
     ):
         return Wait("stack", str(reason))
     last = state.last_refresh
-    is_new_release = state.release not in {"", last.release} and not _has_unreplaced_members(state)
+    is_new_release = state.release not in {"", last.release} and not _has_refresh_left_outdated_members(state)
     if state.newest_image in last.failed_images or (state.newest_image == last.image and not is_new_release):
         return Wait(
             "tried",
@@ -545,7 +552,10 @@ def _wait_if_minor_upgrade(state: RefreshState) -> Wait | None:
 
 
 def _wait_if_outside_refresh_window(state: RefreshState, reason: str, hour: str) -> Wait | None:
-    """Return a ``Wait`` step unless it is ``hour``, the hour of the week for replacing outdated members."""
+    """Return a ``Wait`` step if the current time is outside the weekly window for replacing outdated members.
+
+    ``hour`` is the start of the window in UTC. ``reason`` explains why the members are outdated.
+    """
     if is_in_refresh_window(state.now, hour):
         return None
     return Wait("hour", f"{reason}: {ALL_MEMBERS_TEXT} are replaced on {hour} UTC")

@@ -49,7 +49,7 @@ from etcd_resize.planning.rules import (
     choose_next_leader,
     choose_snapshot_source,
     format_member_labels,
-    plan_disarm_alarm,
+    plan_disarm_nospace_alarm,
     refuse_if_corrupt,
     refuse_if_over_quota,
     refuse_if_wrong_peer_port,
@@ -147,7 +147,7 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
     ]
     if view is None:
         steps = (
-            _refuse_if_new_instance_failed(observed, new_members, ())
+            _refuse_if_new_instance_failed_or_incompatible(observed, new_members, ())
             or _wait_if_new_instances_not_ready(target, observed, new_members)
             or _plan_bootstrap(target, observed, progress)
         )
@@ -156,15 +156,15 @@ def plan_reconciliation(target: DesiredState, observed: ObservedState, progress:
             _plan_removal_or_refusal_for_duplicate_member(target, view)
             # Disarm NOSPACE after all members with a full database have left, and also before the first member
             # joins, because a restored snapshot may contain the alarm.
-            or plan_disarm_alarm(view, target.quotas, disarmed=progress.disarmed)
+            or plan_disarm_nospace_alarm(view, target.quotas, disarmed=progress.disarmed)
             or (new_members and _find_join_blocker(target, view))
-            or _refuse_if_new_instance_failed(
+            or _refuse_if_new_instance_failed_or_incompatible(
                 observed, new_members, [member.health.version for member in view.voters]
             )
             or _plan_early_join_commands(target, view, observed, progress, new_members)
             or _wait_if_new_instances_not_ready(target, observed, new_members)
             or _plan_join(target, view, observed, progress, new_members)
-            or plan_instance_protection(target, progress)
+            or plan_instance_protection_changes(target, progress)
             or _plan_stabilization(target, view, progress)
             or (
                 *_plan_voter_removals(target, view, progress),
@@ -182,7 +182,7 @@ def _find_cluster_member(view: ClusterView, desired: DesiredMember) -> Member | 
 
 
 def _find_desired_member(entries: Iterable[DesiredMember], member: Member) -> DesiredMember | None:
-    """Return the entry that has the same address as ``member``, or None."""
+    """Return the desired member in ``entries`` that has the same address as ``member``, or None."""
     return next((entry for entry in entries if entry.identity.address in member.hosts), None)
 
 
@@ -235,7 +235,7 @@ def _find_join_blocker(target: DesiredState, view: ClusterView) -> tuple[Step, .
     return (blocker,) if blocker else ()
 
 
-def _refuse_if_new_instance_failed(
+def _refuse_if_new_instance_failed_or_incompatible(
     observed: ObservedState, new_members: Sequence[DesiredMember], voter_versions: Sequence[str]
 ) -> tuple[Step, ...]:
     """Return a ``Refuse`` step if a new instance has failed, or if its etcd is incompatible with the cluster.
@@ -280,10 +280,11 @@ def _plan_early_join_commands(
     progress: Progress,
     new_members: Sequence[DesiredMember],
 ) -> tuple[Step, ...]:
-    """Plan join commands for the first ready instances while the others are still installing etcd.
+    """Plan to send join commands to up to two ready instances while other instances are still installing etcd.
 
-    This gives those instances time to reach the existing members. No command is sent early if a dead member must be
-    removed first, because the removal would invalidate the command.
+    This gives those instances time to reach the existing members. No command is sent early while the cluster has a
+    learner. The same applies if a dead member must be removed first, because the removal would invalidate the
+    command.
     """
     if view.learners or any(
         _is_departing(target, member) and not member.health.serving for member in view.voters
@@ -293,7 +294,7 @@ def _plan_early_join_commands(
     if len(ready) == len(new_members):
         return ()
     commands = (
-        JoinCommand(desired, _build_initial_cluster(target, view, desired), sent_early=True)
+        JoinCommand(desired, _build_initial_cluster_option(target, view, desired), sent_early=True)
         for desired in ready[:2]
     )
     return tuple(command for command in commands if command not in progress.accepted_commands)
@@ -372,7 +373,7 @@ def _plan_add_learner(
             ),
         )
     command, *later_commands = (
-        JoinCommand(new_member, _build_initial_cluster(target, view, new_member))
+        JoinCommand(new_member, _build_initial_cluster_option(target, view, new_member))
         for new_member in new_members[:2]
     )
     unsent_commands = [
@@ -418,10 +419,13 @@ def _plan_promotion(
     if pending_step := _plan_step_for_unready_learner(learner, desired, status, progress):
         has_joined = isinstance(pending_step, Wait) and pending_step.cause in {"data", "not serving"}
         return (*protection, pending_step) if has_joined else (pending_step,)
-    return (*protection, _wait_if_v2_request_may_crash_learner(view, learner, progress) or Promote(learner))
+    return (
+        *protection,
+        _delay_promotion_if_v2_api_may_crash_learner(view, learner, progress) or Promote(learner),
+    )
 
 
-def _wait_if_v2_request_may_crash_learner(
+def _delay_promotion_if_v2_api_may_crash_learner(
     view: ClusterView, learner: Member, progress: Progress
 ) -> Wait | None:
     """Return a ``Wait`` step that briefly delays the promotion of an etcd 3.6 learner in an older cluster.
@@ -496,10 +500,11 @@ def _plan_dead_member_removal(view: ClusterView, progress: Progress, dead: Membe
     return (*snapshot, RemoveMember(dead))
 
 
-def _build_initial_cluster(target: DesiredState, view: ClusterView, new_member: DesiredMember) -> str:
-    """Build etcd's initial cluster, ``name=url,name=url``, from the members that exist when ``new_member`` joins.
+def _build_initial_cluster_option(target: DesiredState, view: ClusterView, new_member: DesiredMember) -> str:
+    """Build the value of etcd's ``--initial-cluster`` option for ``new_member``, as ``name=url,name=url``.
 
-    The result does not depend on how many of the preceding members have already joined.
+    The value lists the members that will exist when ``new_member`` joins. It does not depend on how many of the
+    preceding members have already joined.
 
     Every name must be unique. If two members share a name during a replacement, the older member gets its ID
     appended. A name with characters that the agent does not accept is replaced by the member's ID. This is safe
@@ -533,7 +538,7 @@ def _needs_instance_protection(target: DesiredState, progress: Progress, desired
     return target.protect and desired.instance not in target.protected | progress.protected
 
 
-def plan_instance_protection(target: DesiredState, progress: Progress) -> tuple[Step, ...]:
+def plan_instance_protection_changes(target: DesiredState, progress: Progress) -> tuple[Step, ...]:
     """Plan to enable or disable EC2's stop and termination protection for the desired members' instances.
 
     ``target.protect`` selects the setting. Call this function only after all desired members have become voters.
@@ -551,7 +556,10 @@ def plan_instance_protection(target: DesiredState, progress: Progress) -> tuple[
 
 
 def _plan_stabilization(target: DesiredState, view: ClusterView, progress: Progress) -> tuple[Step, ...]:
-    """Plan to wait after a join or a removal until all members have stayed healthy for the stabilization period.
+    """Plan to wait until the cluster is stable after a member has joined or left.
+
+    The cluster is stable once all members have stayed healthy for the stabilization period. There is no wait after
+    the last removal.
 
     The clients of a removed member all reconnect to the other members at once. If the next member left immediately,
     hundreds of clients could not reconnect in time.
@@ -570,7 +578,7 @@ def _plan_stabilization(target: DesiredState, view: ClusterView, progress: Progr
 
 
 def _wait_if_staying_member_unhealthy(target: DesiredState, staying: Sequence[Member]) -> Wait | None:
-    """Return a wait step if any of the members that stay is unhealthy.
+    """Return a ``Wait`` step if a member that remains in the cluster is unhealthy, except during a rollback.
 
     A rollback does not wait, because an unhealthy member may be the cause of the rollback.
     """

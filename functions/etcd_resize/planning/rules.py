@@ -133,10 +133,13 @@ def has_quota_headroom(size: int, quota: float) -> bool:
     return size < DISARM_QUOTA_FRACTION * quota
 
 
-def plan_disarm_alarm(
+def plan_disarm_nospace_alarm(
     view: ClusterView, quotas: Mapping[str, int], *, disarmed: bool
 ) -> tuple[DisarmAlarm, ...]:
     """Plan to disarm the NOSPACE alarm if every member has enough space again. etcd never does this by itself.
+
+    The result is empty while the CORRUPT alarm is active, or if ``disarmed`` says that the step has already been
+    taken.
 
     ``quotas`` maps each member's address to its quota in bytes. The quotas of members that were added outside this
     stack are unknown, so such members never count as having enough space.
@@ -152,10 +155,10 @@ def plan_disarm_alarm(
 
 
 def refuse_if_wrong_peer_port(members: Iterable[Member], own_hosts: Collection[str]) -> Refuse | None:
-    """Return a refusal if one of the stack's members is registered with a peer port that it does not listen on.
+    """Return a ``Refuse`` step if one of the stack's members is registered in etcd with the wrong peer port.
 
-    A new member would try to fetch the member list from that port, and fail. ``own_hosts`` contains the addresses
-    of the stack's members.
+    The member does not listen on that port, so a new member would fail to fetch the member list from it.
+    ``own_hosts`` contains the addresses of the stack's members.
     """
     for member in members:
         address = next(iter(member.hosts & {*own_hosts}), "")
@@ -349,9 +352,10 @@ def preflight_check(view: ClusterView, change: RequestedChange, unresolved_names
 
 
 def find_restore_uri_of_failed_stack(failed_stacks: Iterable[Mapping[str, str]]) -> str:
-    """Return the snapshot URI in the parameter ``RestoreFrom`` of the newest failed stack that has one.
+    """Return the URI of the snapshot that an earlier, failed stack was supposed to restore.
 
-    Return an empty string if no stack has set the parameter, or if its newest value is ``off``.
+    The URI is the newest value of the parameter ``RestoreFrom``. Return an empty string if no stack has set the
+    parameter, or if its newest value is ``off``.
 
     ``failed_stacks`` contains the parameters of each failed stack, newest first. Stacks without ``RestoreFrom`` are
     skipped, because they were refused on account of an earlier stack.

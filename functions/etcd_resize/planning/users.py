@@ -203,10 +203,10 @@ def find_root_only_key_ranges(existing: Collection[UserAccount]) -> list[tuple[s
 
 
 def get_prefix_and_remaining_range(key: str, end: str) -> tuple[str, tuple[str, str]]:
-    """Return the two-level prefix of an etcd key, and the key range from after that prefix up to ``end``.
+    """Return the first two levels of an etcd key, and the range of keys that follow all keys with that prefix.
 
-    A caller can thus list all prefixes by reading only one key of each. ``key``, ``end`` and the returned range are
-    in base64. The prefix is plain text, such as ``/service/orders/``.
+    A caller can thus list all prefixes by reading only one key of each. The range ends at ``end``. ``key``, ``end``
+    and the returned range are in base64. The prefix is plain text, such as ``/service/orders/``.
 
     If the key has fewer than two levels, the whole key takes the place of the prefix.
     """

@@ -49,7 +49,7 @@ def build_upgrade_error(v2_members: Sequence[str]) -> Refused:
     )
 
 
-def build_v2_warning(v2_members: Sequence[str], version: str, user_config: bytes) -> str:
+def build_v2_api_loss_warning(v2_members: Sequence[str], version: str, user_config: bytes) -> str:
     """Return a warning if existing members serve etcd's v2 API, but new members of ``version`` would not.
 
     ``user_config`` is the part of ``BaseUserData`` that configures etcd. The result is empty if v2 clients are not
@@ -64,7 +64,7 @@ def build_v2_warning(v2_members: Sequence[str], version: str, user_config: bytes
 
 
 def find_v2_crash_error(last_message: str) -> Refused | None:
-    """Return an error if etcd's last log message shows a crash that v2 data has caused, or otherwise None."""
+    """Return an error if etcd's last log message shows that it crashed on v2 data, or otherwise None."""
     if "disallowed custom content in v2store" in last_message:
         return Refused(
             "the cluster has old keys of the v2 API",

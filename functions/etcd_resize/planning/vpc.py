@@ -232,7 +232,10 @@ def _is_resource_of_stack(endpoint: GatewayEndpoint, stack: str) -> bool:
 
 
 def _is_left_by_earlier_stack(endpoint: GatewayEndpoint, stack: str) -> bool:
-    """Return whether an earlier stack of the same name left the endpoint behind, as release 0.4 did."""
+    """Return whether the endpoint was left behind by an earlier stack with the same name as ``stack``.
+
+    Stacks of release 0.4 left their endpoints behind.
+    """
     name = endpoint.tags.get("aws:cloudformation:stack-name")
     return (
         _was_created_by_cloudformation(endpoint)
@@ -249,7 +252,8 @@ def _was_created_by_cloudformation(endpoint: GatewayEndpoint) -> bool:
 def _format_route_tables_tag(tables: Iterable[str]) -> str:
     """Join route table IDs into a tag value.
 
-    IDs that do not fit are left out. In that case, the endpoint is not deleted together with the last stack.
+    IDs that exceed the maximum length of a tag are left out. In that case, the endpoint is not deleted together
+    with the last stack.
     """
     value = ""
     for table in sorted(tables):

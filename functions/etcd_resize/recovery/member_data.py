@@ -15,7 +15,7 @@ from etcd_resize.engine.executor import ControlLoop
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import SNAPSHOT_TIMEOUT_SECONDS
-from etcd_resize.instance.agent import build_resume_command, build_upload_command
+from etcd_resize.instance.agent import build_database_upload_command, build_resume_command
 from etcd_resize.model.membership import DesiredMember
 from etcd_resize.model.plan import Plan, Wait
 from etcd_resize.model.specs import InstanceStatus, UploadResult
@@ -43,7 +43,7 @@ class MemberDataClient:
 
         etcd may be running or stopped.
         """
-        return self._request_upload(member, uuid4().hex, []).revision
+        return self._request_upload_and_wait(member, uuid4().hex, []).revision
 
     def upload_database(self, member: DesiredMember) -> list[str]:
         """Make the member's instance upload its etcd database to S3, and return the URIs of the uploaded parts.
@@ -52,8 +52,8 @@ class MemberDataClient:
         """
         name = uuid4().hex
         logger.info("%s uploads its data", member.identity.name)
-        parts = self.stack.services.restore_folder.presign_upload(self.stack.cluster, name)
-        upload = self._request_upload(member, name, [url for _, url in parts])
+        parts = self.stack.services.restore_folder.presign_database_part_uploads(self.stack.cluster, name)
+        upload = self._request_upload_and_wait(member, name, [url for _, url in parts])
         if not upload.parts:
             raise Refused(f"{member.identity.name} cannot upload its data: {upload.problem}", UPLOAD_REMEDY)
         return [uri for uri, _ in parts[: upload.parts]]
@@ -63,16 +63,19 @@ class MemberDataClient:
 
         The command has no effect on a member that was not stopped in that way.
         """
-        self._send_command_with_retries(member, build_resume_command(self._get_command_pem(member)))
+        self._send_command_with_retries(member, build_resume_command(self._build_command_credentials(member)))
 
-    def _request_upload(self, member: DesiredMember, name: str, urls: list[str]) -> UploadResult:
+    def _request_upload_and_wait(self, member: DesiredMember, name: str, urls: list[str]) -> UploadResult:
         """Tell the member's instance to upload its database to the presigned ``urls``, and wait for the result.
 
         ``name`` identifies the upload in the instance's status. Without URLs, the instance only reports its
         revision.
         """
         self._send_command_with_retries(
-            member, build_upload_command(name, UPLOAD_PART_BYTES, urls, self._get_command_pem(member))
+            member,
+            build_database_upload_command(
+                name, UPLOAD_PART_BYTES, urls, self._build_command_credentials(member)
+            ),
         )
 
         def plan_wait(upload: UploadResult | None, _: object) -> Plan:
@@ -93,11 +96,12 @@ class MemberDataClient:
     def _get_instance_status(self, member: DesiredMember) -> InstanceStatus:
         return self.stack.services.proxy.get_instance_statuses([member.identity])[member.identity]
 
-    def _get_command_pem(self, member: DesiredMember) -> str:
-        """Return the certificate and the CRL that authenticate a command to the member's instance, in PEM.
+    def _build_command_credentials(self, member: DesiredMember) -> str:
+        """Build the PEM text that authenticates a command to the member's instance.
 
-        The result is empty without TLS. The instance's current certificate is reused, because a new one would have
-        to be recorded in the stored state. Raises Refused if the instance does not belong to this stack.
+        The text consists of the instance's certificate and the CRL, and is empty without TLS. The current
+        certificate is reused, because a new one would have to be recorded in the stored state. Raises Refused if
+        the instance does not belong to this stack.
         """
         if not self.stack.authority:
             return ""

@@ -47,7 +47,7 @@ from etcd_resize.model.serialization import from_dict, json_keys, to_dict
 from etcd_resize.model.specs import UNREACHABLE, RestoreSnapshot
 from etcd_resize.planning.recovery import (
     SurvivingMembers,
-    find_stop_unsupported_error,
+    find_too_old_to_stop_error,
     has_quorum_without_unreachable,
     plan_stop_members,
     sort_stopped_members_by_revision,
@@ -129,7 +129,7 @@ class _RecoveryProcedure:
     def __init__(self, services: Services, request: RecoveryRequest, deadline: float) -> None:
         self._services, self._recovery_request, self._deadline = services, request, deadline
         self._stack = Stack(services, request.stack)
-        state = self._stack.check_ready_for_change(is_recovery=True)
+        state = self._stack.reload_state_and_check_ready_for_change(is_recovery=True)
         settings, last_recovery = self._stack.settings, state.recovery
         if (
             last_recovery.unfinished
@@ -156,8 +156,8 @@ class _RecoveryProcedure:
         """The prepared snapshot of a restore, or None for a repair."""
         self._lease_summary: LeaseSummary | None = None
         if request.snapshot:
-            self._requested_snapshot, self._lease_summary = self._restore_sources.prepare_own_snapshot(
-                request.snapshot
+            self._requested_snapshot, self._lease_summary = (
+                self._restore_sources.prepare_snapshot_and_check_same_cluster(request.snapshot)
             )
 
     def preview(self) -> Reply:
@@ -184,7 +184,7 @@ class _RecoveryProcedure:
                     else self._preview_repair_sources(survivors)
                 }
             )
-        self._check_upload_for_restore(state.recovery, survivors, has_quorum=is_working)
+        self._check_final_snapshot_can_be_uploaded(state.recovery, survivors, has_quorum=is_working)
         auth_enabled = (
             self._stack.connect_to_endpoints(state.endpoints).asks_for_users()
             if is_working
@@ -197,16 +197,19 @@ class _RecoveryProcedure:
         )
 
     def _observe_and_check_recoverable(self, state: State) -> tuple[ClusterView | None, SurvivingMembers]:
-        """Return the cluster's status and its instances' statuses, or raise Refused if a recovery is impossible.
+        """Observe the cluster and its instances, and raise Refused if a repair or restore is impossible.
 
-        A recovery is impossible if the members would have to be stopped, but come from a release that cannot stop
-        them. The cluster must also have no members outside this stack. A restore of a working cluster needs
-        administrative access to etcd.
+        Returns the view of the cluster and the statuses of the instances. A recovery is impossible if the members
+        would have to be stopped, but come from a release that cannot stop them. The cluster must also have no
+        members outside this stack. A restore of a working cluster needs administrative access to etcd.
         """
-        view, survivors = self._read_own_cluster_view(state), self._read_instance_statuses(state)
+        view, survivors = (
+            self._read_view_and_check_no_foreign_members(state),
+            self._read_instance_statuses(state),
+        )
         is_working = bool(view and view.has_quorum)
         if (self._requested_snapshot or not is_working) and (
-            obstacle := find_stop_unsupported_error(survivors.responding_members, has_quorum=is_working)
+            obstacle := find_too_old_to_stop_error(survivors.responding_members, has_quorum=is_working)
         ):
             raise obstacle
         if self._requested_snapshot and is_working:
@@ -218,11 +221,11 @@ class _RecoveryProcedure:
     ) -> None:
         """Raise Refused if the recovery needs a member to upload its database, and S3 would deny the upload."""
         if self._requested_snapshot:
-            self._check_upload_for_restore(last_recovery, survivors, has_quorum=has_quorum)
+            self._check_final_snapshot_can_be_uploaded(last_recovery, survivors, has_quorum=has_quorum)
         else:
-            self._check_upload_for_repair(survivors)
+            self._check_repair_source_can_be_uploaded(survivors)
 
-    def _check_upload_for_restore(
+    def _check_final_snapshot_can_be_uploaded(
         self, last_recovery: RecoveryRecord, survivors: SurvivingMembers, *, has_quorum: bool
     ) -> None:
         """Raise Refused if the restore requires a final snapshot, and S3 would deny its upload.
@@ -240,8 +243,11 @@ class _RecoveryProcedure:
         if is_required and can_upload and not is_resumed:
             self._services.restore_folder.check_writable(self._stack.cluster)
 
-    def _check_upload_for_repair(self, survivors: SurvivingMembers) -> None:
-        """Raise Refused if the repair must upload a member's data to revoke its leases, and S3 would deny that."""
+    def _check_repair_source_can_be_uploaded(self, survivors: SurvivingMembers) -> None:
+        """Raise Refused if the repair needs an upload of a member's database, and S3 would deny the upload.
+
+        The upload is needed to revoke the leases in that database.
+        """
         if self._recovery_request.leases == LEASES_KEEP:
             return
         try:
@@ -271,13 +277,13 @@ class _RecoveryProcedure:
                     sources.append(RecoverySource(name, revision=revision))
             except Refused as reason:
                 sources.append(RecoverySource(name, problem=reason.full_message))
-        sources, _, lease_summary = self._restore_sources.choose_newest_source(
+        sources, _, lease_summary = self._restore_sources.choose_and_prepare_newest_source(
             sources, self._get_last_recovery(self._initial_state)
         )
         return sources, lease_summary
 
     def _preview_repair_sources(self, survivors: SurvivingMembers) -> RecoveryPreview:
-        """Compare the data of the members and the snapshots, and return which one a repair would start from.
+        """Compare the data of the members and the snapshots, and report where a repair would start from.
 
         No member is stopped for this comparison. The member with the newest data may upload its database to S3, so
         that its leases can be summarized.
@@ -292,7 +298,7 @@ class _RecoveryProcedure:
             and self._recovery_request.leases != LEASES_KEEP
         ):
             try:
-                _, lease_summary = self._restore_sources.prepare_snapshot_from_parts(
+                _, lease_summary = self._restore_sources.join_snapshot_parts_and_revoke_leases(
                     self._member_data.upload_database(members[first.member])
                 )
                 sources[0] = replace(
@@ -305,7 +311,7 @@ class _RecoveryProcedure:
         )
 
     def _find_members_with_data(self, survivors: SurvivingMembers) -> dict[str, DesiredMember]:
-        """Return the responding members that still have the cluster's data on disk, by name.
+        """Map the name of each responding member that still has the cluster's data on disk to that member.
 
         Members that missed a restore are skipped, because their data is stale.
         """
@@ -384,7 +390,11 @@ class _RecoveryProcedure:
         last_recovery = self._get_last_recovery(lock.state)
         # A restore was interrupted before its bootstrap.
         if last_recovery.paused_instances and not self._requested_snapshot and self._try_undo_recovery():
-            return {"Replace": self._format_members_to_replace(self._read_own_cluster_view(lock.state))}
+            return {
+                "Replace": self._format_members_to_replace(
+                    self._read_view_and_check_no_foreign_members(lock.state)
+                )
+            }
         view, survivors = self._observe_and_check_recoverable(lock.state)
         is_working = bool(view and view.has_quorum)
         if is_working and not self._requested_snapshot and not last_recovery.unfinished:
@@ -393,7 +403,7 @@ class _RecoveryProcedure:
         # The cluster is up, but other members must still join.
         if is_working and (is_resumed or not self._requested_snapshot):
             self._write_state_with_heartbeat(replace(lock.state, cluster_id=view.cluster_id))  # type: ignore[union-attr]
-            return self._join_members(self._find_responding_members())
+            return self._join_members_and_finish_recovery(self._find_responding_members())
         if self._recovery_request.lossless:
             raise Refused("the cluster has just lost its quorum", "run etcd-resize repair again")
         self._check_upload_allowed(last_recovery, survivors, has_quorum=is_working)
@@ -426,7 +436,7 @@ class _RecoveryProcedure:
                     raise reason.with_context("cannot take the last snapshot") from reason
                 logger.warning("there is no last snapshot: %s", reason)
         self._wait_for_patroni_demotion(stopped_at)
-        return self._bootstrap_cluster(survivors)
+        return self._bootstrap_cluster_and_join_members(survivors)
 
     def _wait_for_patroni_demotion(self, stopped_at: float) -> None:
         """Keep etcd down until Patroni has demoted its primaries, if the data contains a Patroni cluster."""
@@ -454,7 +464,7 @@ class _RecoveryProcedure:
             raise Refused("no instance can upload the newest data", "see docs/lost-quorum.md")
         name_prefix = snapshot_names.format_name_prefix(self._services.clock.time(), last=True)
         name = snapshot_names.format_name(name_prefix, statuses[newest].revision, newest)
-        chunks = self._services.restore_folder.stream_joined_parts(
+        chunks = self._services.restore_folder.stream_and_verify_snapshot_parts(
             self._member_data.upload_database(members[newest])
         )
         uri = self._services.snapshots.upload_snapshot(
@@ -470,7 +480,7 @@ class _RecoveryProcedure:
         initial_state, lock = self._initial_state, self._stack.lock
         if initial_state.recovery.unfinished and not initial_state.recovery.paused_instances:
             return False
-        survivors = self._observe_instances()
+        survivors = self._poll_instances_and_write_heartbeat()
         stopped = [
             managed
             for managed in survivors.members
@@ -495,10 +505,10 @@ class _RecoveryProcedure:
         lock.write_state(
             replace(initial_state, lock=lock.state.lock, members=lock.state.members, recovery=recovery)
         )
-        self._wait_for_quorum(len(stopped))
+        self._wait_for_restarted_members(len(stopped))
         return True
 
-    def _wait_for_quorum(self, restarted_count: int) -> None:
+    def _wait_for_restarted_members(self, restarted_count: int) -> None:
         """Wait until the restarted members are healthy, or until a timeout expires.
 
         Without the wait, the command would exit or check the cluster while the members are still starting. This
@@ -512,17 +522,18 @@ class _RecoveryProcedure:
                 return
             clock.sleep(0.5)
 
-    def _bootstrap_cluster(self, survivors: SurvivingMembers) -> Reply:
-        """Bootstrap the cluster on one member, and let the others join.
+    def _bootstrap_cluster_and_join_members(self, survivors: SurvivingMembers) -> Reply:
+        """Bootstrap the cluster on one member, let the others join, and return the reply for the command.
 
-        If that member fails, for example because its disk is full, the next member is tried.
+        If that member fails, for example because its disk is full, the next member is tried. No cluster is started
+        if there is no data to start from, or if no instance is left to start it. The reply then says so.
         """
         failed_members = list[DesiredMember]()
         while True:
             stopped_members = sort_stopped_members_by_revision(survivors)
             snapshot, owner = self._requested_snapshot, None
             if not snapshot:
-                source, snapshot, owner = self._choose_repair_source(survivors, failed_members)
+                source, snapshot, owner = self._choose_and_prepare_repair_source(survivors, failed_members)
                 if not source or (
                     self._recovery_request.min_revision is None
                     and not self._find_members_with_data(survivors)
@@ -539,11 +550,11 @@ class _RecoveryProcedure:
                 if owner
                 else [desired for desired in stopped_members if desired not in failed_members]
             )
-            self._record_bootstrap(survivors, snapshot, candidates[:1])
+            self._record_planned_bootstrap(survivors, snapshot, candidates[:1])
             if not stopped_members:
                 return {"Replace": "all"}
             try:
-                return self._join_members(
+                return self._join_members_and_finish_recovery(
                     (candidates[0], *(other for other in stopped_members if other != candidates[0]))
                 )
             except LockedOut:  # The new cluster is already running.
@@ -555,7 +566,7 @@ class _RecoveryProcedure:
                 logger.warning("%s, so another member bootstraps the cluster", reason)
             survivors = self._stop_all_members()
 
-    def _choose_repair_source(
+    def _choose_and_prepare_repair_source(
         self, survivors: SurvivingMembers, failed_members: Sequence[DesiredMember]
     ) -> tuple[RecoverySource | None, RestoreSnapshot | None, DesiredMember | None]:
         """Choose the member or snapshot with the newest data, from which a repair starts the cluster.
@@ -572,7 +583,7 @@ class _RecoveryProcedure:
             for name, member in members.items()
             if member not in failed_members or name not in survivors.legacy_member_names
         ]
-        sources, snapshot, _ = self._restore_sources.choose_newest_source(
+        sources, snapshot, _ = self._restore_sources.choose_and_prepare_newest_source(
             candidates, self._get_last_recovery(self._initial_state)
         )
         if not sources and failed_members:
@@ -592,14 +603,14 @@ class _RecoveryProcedure:
         if owner in failed_members or not (
             name in {request.keep_data_of, *survivors.legacy_member_names} or request.leases == LEASES_KEEP
         ):
-            snapshot, lease_summary = self._restore_sources.prepare_snapshot_from_parts(
+            snapshot, lease_summary = self._restore_sources.join_snapshot_parts_and_revoke_leases(
                 self._member_data.upload_database(owner)
             )
             if owner in failed_members or lease_summary.revoked:
                 return sources[0], snapshot, None
         return sources[0], None, owner
 
-    def _record_bootstrap(
+    def _record_planned_bootstrap(
         self, survivors: SurvivingMembers, snapshot: RestoreSnapshot | None, first: list[DesiredMember]
     ) -> None:
         """Store in S3 which member bootstraps the recovered cluster, and from which snapshot and revision.
@@ -634,7 +645,7 @@ class _RecoveryProcedure:
             )
         )
 
-    def _join_members(self, desired_members: tuple[DesiredMember, ...]) -> Reply:
+    def _join_members_and_finish_recovery(self, desired_members: tuple[DesiredMember, ...]) -> Reply:
         """Add these members to the recovered cluster, and return the names of the members that need replacing.
 
         If there is no cluster yet, the first member bootstraps it. The recovery is then recorded as finished.
@@ -679,17 +690,17 @@ class _RecoveryProcedure:
 
         def stop_member(step: StopEtcd) -> None:
             self._stopped_instances.add(step.desired.instance)  # Record it even if the response is lost.
-            self._executor.stop_etcd(step)
+            self._executor.send_stop_command_with_new_certificate(step)
             confirmed_instances.add(step.desired.instance)
 
         loop = self._executor.create_loop(None, {StopEtcd: stop_member})
-        return self._executor.run_loop(
+        return self._executor.run_loop_until_done_or_out_of_time(
             loop,
-            self._observe_instances,
+            self._poll_instances_and_write_heartbeat,
             lambda survivors, _: plan_stop_members(survivors, frozenset(confirmed_instances)),
         )
 
-    def _observe_instances(self) -> SurvivingMembers:
+    def _poll_instances_and_write_heartbeat(self) -> SurvivingMembers:
         """Poll the members' instances, and return their statuses.
 
         This also passes the statuses to the executor, and refreshes the recovery's heartbeat in S3 if that is due.
@@ -709,24 +720,29 @@ class _RecoveryProcedure:
         return SurvivingMembers(
             members,
             statuses,
-            {desired.instance: instances.get_ec2_status(desired.instance).state for desired in unreachable},
+            {
+                desired.instance: instances.get_state_and_scheduled_stop(desired.instance).state
+                for desired in unreachable
+            },
         )
 
     def _find_responding_members(self) -> tuple[DesiredMember, ...]:
         """Return the members whose instances respond."""
-        survivors = self._observe_instances()
+        survivors = self._poll_instances_and_write_heartbeat()
         return tuple(
             managed.desired
             for managed in survivors.members
             if survivors.get_instance_status(managed).state != UNREACHABLE
         )
 
-    def _read_own_cluster_view(self, state: State) -> ClusterView | None:
-        """Return the view of the cluster, or None if no member responds or the members belong to different clusters.
+    def _read_view_and_check_no_foreign_members(self, state: State) -> ClusterView | None:
+        """Read the cluster's members and health, and raise Refused if some members are outside this stack.
+
+        Such members would continue as the old cluster after a recovery. The result is None if no member responds,
+        or if the members belong to different clusters.
 
         Raises LockedOut if a working cluster rejects the functions' user. Such a cluster must not be stopped, and a
-        restore could not take its final snapshot. Raises Refused if the cluster has members outside this stack,
-        because they would continue as the old cluster.
+        restore could not take its final snapshot.
         """
         view = self._try_read_cluster_view(state.endpoints)
         if view is None and (
@@ -758,7 +774,10 @@ class _RecoveryProcedure:
         return view
 
     def _get_client_urls_from_snapshot(self) -> list[str]:
-        """Return the client URLs of the members listed in the snapshot to restore, or else in the newest snapshot."""
+        """Return the client URLs of the members that a snapshot lists.
+
+        A restore uses the requested snapshot, and a repair uses the newest one.
+        """
         members = (
             self._requested_snapshot.members
             if self._requested_snapshot

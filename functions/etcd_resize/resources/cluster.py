@@ -42,7 +42,7 @@ CONNECT_RETRY_INTERVAL_SECONDS = 0.5
 logger = logging.getLogger(__name__)
 
 
-def prepare_state_for_deletion(stack: Stack, request: Request) -> None:
+def ensure_state_exists_before_deletion(stack: Stack, request: Request) -> None:
     """Make sure that the stack's bucket has the objects that are needed to delete the cluster.
 
     If the state was deleted from the bucket, it is rebuilt from the members that the event lists.
@@ -71,7 +71,7 @@ def prepare_state_for_deletion(stack: Stack, request: Request) -> None:
     if not state.members or state.deleting:
         return
     try:
-        stack.check_ready_for_snapshot()
+        stack.check_snapshot_prerequisites_exist()
     except Missing:
         for managed in state.members:
             with suppress(Refused):  # The instance may no longer exist.
@@ -79,7 +79,7 @@ def prepare_state_for_deletion(stack: Stack, request: Request) -> None:
         raise
 
 
-def delete_cluster(executor: StepExecutor) -> None:
+def take_final_snapshot_and_unprotect_instances(executor: StepExecutor) -> None:
     """Take a final snapshot, and turn off termination protection so that the instances can be deleted.
 
     Raises Refused if a recovery is unfinished, or if the cluster is healthy but the snapshot fails. A deletion is
@@ -107,7 +107,7 @@ def delete_cluster(executor: StepExecutor) -> None:
 
 
 def _check_not_deleted_by_update(executor: StepExecutor) -> None:
-    """Raise Refused if the cluster is being deleted because the stack was updated with a template that lacks it.
+    """Raise Refused if a stack update is deleting the cluster, because the new template has no cluster.
 
     Such a deletion is a mistake. CloudFormation still deletes the other resources, but EC2 keeps the protected
     instances. The check applies only to the stack that owns the function. A stack that uses the function of another
@@ -175,7 +175,10 @@ def _check_no_stopped_instances(stack: Stack) -> None:
     """
     instances = [managed.instance for managed in stack.state.members if managed.instance]
     try:
-        states = {instance: stack.services.instances.get_ec2_status(instance).state for instance in instances}
+        states = {
+            instance: stack.services.instances.get_state_and_scheduled_stop(instance).state
+            for instance in instances
+        }
     except Forbidden as reason:
         raise reason.with_context("cannot take the last snapshot, and instances may be stopped") from reason
     except Refused as reason:
@@ -188,7 +191,7 @@ def _check_no_stopped_instances(stack: Stack) -> None:
 
 
 def _check_no_foreign_voters(view: ClusterView, executor: StepExecutor) -> None:
-    """Raise Refused if deleting this stack would take the quorum from healthy voters outside the stack.
+    """Raise Refused if healthy voters outside this stack would lose their quorum when the stack is deleted.
 
     CloudFormation deletes the functions even after this refusal, so the final snapshot must be taken first.
     """
@@ -239,9 +242,9 @@ def handle_cluster_resource(services: Services, request: Request, budget: float)
         if stack.settings.endpoints and reconciler.may_have_foreign_members():
             reconciler.resize(HEALTH_TIMEOUT_SECONDS)
         else:
-            delete_cluster(reconciler.executor)
+            take_final_snapshot_and_unprotect_instances(reconciler.executor)
     except Refused:
-        lock.mark_event_ended()
+        lock.record_that_event_failed()
         raise
     return {}
 
@@ -283,7 +286,7 @@ class ClusterReconciler:
         # This must be a rollback. The recovery that stopped the members continues.
         if state.recovery.unfinished:
             logger.warning("the rollback leaves the cluster as it is: its repair or restore has not finished")
-            return self._build_response_attributes()
+            return self._ensure_dns_names_and_build_response()
         shrinks = {*desired_entries} < {str(managed.desired) for managed in state.members}
         # A return to the previous list of members is usually a rollback. The exception is a smaller list, which the
         # user may really want, and which may be refused. If the list contains an instance whose member has left, it
@@ -297,17 +300,17 @@ class ClusterReconciler:
             and not state.external_endpoints
         ):
             self.executor.create_loop(None).apply_steps(
-                resize.plan_instance_protection(self._build_desired_state(0), Progress())
+                resize.plan_instance_protection_changes(self._build_desired_state(0), Progress())
             )
             self._stack.lock.write_state(
                 replace(self._stack.state, settled=True, digest=self._settings_digest)
             )
         else:
-            self._resize_tolerating_failed_rollback(desired_entries)
+            self._resize_ignoring_failure_in_rollback(desired_entries)
         rotate_certificate_authority(self.executor)
-        return self._build_response_attributes()
+        return self._ensure_dns_names_and_build_response()
 
-    def _resize_tolerating_failed_rollback(self, desired_entries: tuple[str, ...]) -> None:
+    def _resize_ignoring_failure_in_rollback(self, desired_entries: tuple[str, ...]) -> None:
         """Resize the cluster, and tolerate a failure if CloudFormation is rolling the stack back.
 
         After such a failure, the cluster stays as it is, and the instances of the leaving members are protected
@@ -384,7 +387,7 @@ class ClusterReconciler:
         gateway = self._stack.connect(self._stack.state, *bootstrap_endpoints)
         loop = self.executor.create_loop(gateway)
         try:
-            observed = self.executor.run_loop(
+            observed = self.executor.run_loop_until_done_or_out_of_time(
                 loop,
                 lambda: self._observe_cluster_and_instances(gateway),
                 lambda observed, progress: resize.plan_reconciliation(
@@ -449,7 +452,7 @@ class ClusterReconciler:
             for number, candidate in enumerate(self._pending_members)
             if number < MAX_PENDING_JOINS or self.executor.statuses[candidate].state != READY
         ]
-        view = self._read_cluster_view(gateway, identities if is_poll_due else ())
+        view = self._read_view_and_verify_cluster_id(gateway, identities if is_poll_due else ())
         members = {
             desired.identity: view and view.find_member_by_url(desired.identity.peer_url)
             for desired in self._desired_members
@@ -472,7 +475,9 @@ class ClusterReconciler:
             self._statuses_polled_at = now
         return ObservedState(view, self.executor.statuses)
 
-    def _read_cluster_view(self, gateway: Gateway, identities: Iterable[Identity]) -> ClusterView | None:
+    def _read_view_and_verify_cluster_id(
+        self, gateway: Gateway, identities: Iterable[Identity]
+    ) -> ClusterView | None:
         """Return the current view of the cluster, or None if the cluster has not started yet.
 
         The instances in ``identities`` are polled in the same request. The cluster ID is stored when it is first
@@ -499,10 +504,10 @@ class ClusterReconciler:
         return view
 
     def _format_console_output_hint(self) -> str:
-        """Return text for an error message that quotes the last EC2 console line of an unreachable instance.
+        """Quote the last line of an unreachable instance's EC2 console, for use in an error message.
 
-        The console is the only place that can show why the instance is silent. The result is empty if there is no
-        such instance or line.
+        The console is the only place that can show why the instance does not respond. The result is empty if there
+        is no such instance or line.
         """
         unreachable_members = [
             desired
@@ -536,13 +541,13 @@ class ClusterReconciler:
 
     # --- The response ---
 
-    def _build_response_attributes(self) -> Attributes:
+    def _ensure_dns_names_and_build_response(self) -> Attributes:
         """Return the attributes for CloudFormation, such as the endpoints and the members with outdated settings.
 
         The attributes come from the last completed reconciliation. This first renews the member certificates that
         lack their DNS names.
         """
-        use_dns_names = self._ensure_dns_names_usable()
+        use_dns_names = self._add_dns_names_and_check_usable()
         state = self._stack.state
         current_settings = {**dict(self._settings.launch_settings), "Release": AGENT_VERSION}
         attributes_to_send = {
@@ -553,7 +558,7 @@ class ClusterReconciler:
             attributes_to_send["Endpoints"] = response.format_dns_endpoints(state, self._settings.domain)
         return attributes_to_send
 
-    def _ensure_dns_names_usable(self) -> bool:
+    def _add_dns_names_and_check_usable(self) -> bool:
         """Add missing DNS names to the members' certificates, and return whether clients can use those names.
 
         Clients can use the names if the domain resolves in the VPC, and every member's certificate has its names.

@@ -9,7 +9,7 @@ from dataclasses import replace
 from etcd_resize.cloudformation import response, user_data_parts
 from etcd_resize.cloudformation.member_spec import build_member_spec
 from etcd_resize.cloudformation.request import MemberProperties, Request, Settings, UserDataPartProperties
-from etcd_resize.engine.etcd_archive import mirror_etcd_archive
+from etcd_resize.engine.etcd_archive import mirror_and_presign_etcd_archive
 from etcd_resize.engine.services import Attributes, Services
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import REPORT_BUG_REMEDY, RETRY_LATER_REMEDY, Missing, Refused
@@ -29,7 +29,7 @@ def handle_member_resource(services: Services, request: Request) -> Attributes:
     """
     properties, previous = request.properties, request.previous_identity
     if isinstance(properties, UserDataPartProperties):
-        return {"UserData": _get_user_data_part(services, properties)}
+        return {"UserData": _read_user_data_overflow_chunk(services, properties)}
     if not isinstance(properties, MemberProperties):
         if previous and (record := services.state_store.read_member_record(previous)):
             services.state_store.overwrite_member_record(previous, replace(record, state="left"))
@@ -37,38 +37,42 @@ def handle_member_resource(services: Services, request: Request) -> Attributes:
     record = services.state_store.read_member_record(properties.identity)
     if record and _should_reuse_stored_response(record, request):
         # Records of release 0.2 lack RootDevice.
-        return _truncate_user_data(request, {"RootDevice": DEFAULT_ROOT_DEVICE, **dict(record.response)})
+        return _truncate_user_data_to_fit_response(
+            request, {"RootDevice": DEFAULT_ROOT_DEVICE, **dict(record.response)}
+        )
     stack = Stack(services, properties.settings_prefix)
     state = stack.state
     is_existing_member = properties.identity in {previous, *(managed.identity for managed in state.members)}
     if request.action == "Update" and is_existing_member and not (record and record.response):
         # Different UserData would restart the instance.
         raise Missing(get_member_record_key(properties.identity))
-    return _truncate_user_data(request, _create_member_record(stack, request, properties))
+    return _truncate_user_data_to_fit_response(
+        request, _build_and_store_launch_attributes(stack, request, properties)
+    )
 
 
-def _get_user_data_capacity(request: Request, attributes: Attributes) -> int:
+def _compute_response_bytes_for_user_data(request: Request, attributes: Attributes) -> int:
     """Return how many bytes of UserData fit into the CloudFormation response beside the other attributes."""
     return response.compute_free_response_bytes(
         request.physical_id, request.stack_id, request.logical_id, {**attributes, "UserData": ""}
     )
 
 
-def _truncate_user_data(request: Request, attributes: Attributes) -> Attributes:
+def _truncate_user_data_to_fit_response(request: Request, attributes: Attributes) -> Attributes:
     """Return the attributes with only as much of the UserData as fits into the response."""
     return {
         **attributes,
-        "UserData": user_data_parts.get_first_part(
-            attributes["UserData"], _get_user_data_capacity(request, attributes)
+        "UserData": user_data_parts.get_first_chunk(
+            attributes["UserData"], _compute_response_bytes_for_user_data(request, attributes)
         ),
     }
 
 
-def _get_user_data_part(services: Services, properties: UserDataPartProperties) -> str:
-    """Return one part of a member's UserData that did not fit into the first CloudFormation response.
+def _read_user_data_overflow_chunk(services: Services, properties: UserDataPartProperties) -> str:
+    """Return one chunk of a member's UserData that did not fit into the first CloudFormation response.
 
-    The part is cut from the member's record in S3. If the first response contained the whole UserData, the part is
-    empty and the record is not read. Raises Missing if the record does not have that UserData.
+    The chunk is cut from the member's record in S3. If the first response contained the whole UserData, the chunk
+    is empty and the record is not read. Raises Missing if the record does not have that UserData.
     """
     if user_data_parts.is_whole_user_data(properties.first_part):
         return ""
@@ -76,7 +80,7 @@ def _get_user_data_part(services: Services, properties: UserDataPartProperties) 
     user_data = dict(record.response).get("UserData", "") if record else ""
     if not user_data.startswith(properties.first_part):
         raise Missing(get_member_record_key(properties.identity))
-    return user_data_parts.get_extra_part(user_data, properties.first_part, properties.number)
+    return user_data_parts.get_continuation_chunk(user_data, properties.first_part, properties.number)
 
 
 def _should_reuse_stored_response(record: MemberRecord, request: Request) -> bool:
@@ -93,7 +97,9 @@ def _should_reuse_stored_response(record: MemberRecord, request: Request) -> boo
     return record.state != "left" or str(request.previous_identity) == request.physical_id
 
 
-def _create_member_record(stack: Stack, request: Request, properties: MemberProperties) -> Attributes:
+def _build_and_store_launch_attributes(
+    stack: Stack, request: Request, properties: MemberProperties
+) -> Attributes:
     """Build the UserData and launch properties of a new member's instance, store them in S3, and return them.
 
     This also copies etcd's release archive into the bucket if the instance needs it. Raises Refused if the member's
@@ -114,7 +120,10 @@ def _create_member_record(stack: Stack, request: Request, properties: MemberProp
     spec = replace(spec, already_validated=True, lenient=stored.lenient, upload_url_prefix=upload_url_prefix)
     if spec.release and not settings.release:
         spec = replace(
-            spec, release=mirror_etcd_archive(services, settings.cluster, spec.release, stored.architecture)
+            spec,
+            release=mirror_and_presign_etcd_archive(
+                services, settings.cluster, spec.release, stored.architecture
+            ),
         )
     if obstacle := releases.find_version_conflict(spec.version, [version] if version else []):
         raise obstacle.with_context(f"{identity.name} cannot {'join' if version else 'start a cluster'}")
@@ -123,10 +132,10 @@ def _create_member_record(stack: Stack, request: Request, properties: MemberProp
         **dict(settings.instance_attributes),
         "VolumeSize": str(max(settings.volume_gib, stored.image_size)),
         "RootDevice": stored.root_device,
-        "HttpTokens": userdata.get_http_tokens_option(settings.dialect),
+        "HttpTokens": userdata.get_imds_http_tokens_option(settings.dialect),
     }
-    attributes["UserData"] = _build_user_data(
-        services, settings, spec, _get_user_data_capacity(request, attributes)
+    attributes["UserData"] = _render_user_data_inline_or_via_s3(
+        services, settings, spec, _compute_response_bytes_for_user_data(request, attributes)
     )
     instance_settings = {
         **dict(settings.launch_settings),
@@ -136,7 +145,7 @@ def _create_member_record(stack: Stack, request: Request, properties: MemberProp
     record = MemberRecord(
         "added", request.request_id, tuple(attributes.items()), tuple(instance_settings.items())
     )
-    if services.state_store.write_member_record(identity, record):
+    if services.state_store.write_member_record_if_unchanged(identity, record):
         return attributes
     # Lambda has run this event twice. Both invocations must return the same attributes, because the further parts
     # of the UserData are cut from the record.
@@ -146,8 +155,10 @@ def _create_member_record(stack: Stack, request: Request, properties: MemberProp
     return dict(existing_record.response)
 
 
-def _build_user_data(services: Services, settings: Settings, spec: MemberSpec, available_bytes: int) -> str:
-    """Render the UserData, and return it in base64.
+def _render_user_data_inline_or_via_s3(
+    services: Services, settings: Settings, spec: MemberSpec, available_bytes: int
+) -> str:
+    """Render the UserData of a member's instance, and return it in base64.
 
     If the document does not fit into the ``available_bytes`` of the response, it is stored in the bucket, and a
     short document that fetches it is returned instead.
@@ -156,7 +167,7 @@ def _build_user_data(services: Services, settings: Settings, spec: MemberSpec, a
     try:
         return userdata.encode(settings.dialect, document, available_bytes)
     except userdata.TooLarge:
-        url = services.snapshots.publish_user_data(spec.identity, document)
+        url = services.snapshots.upload_and_presign_user_data(spec.identity, document)
     fetch_document = userdata.render_fetcher(settings.dialect, url, document)
     with suppress(userdata.TooLarge):
         return userdata.encode(settings.dialect, fetch_document, available_bytes)

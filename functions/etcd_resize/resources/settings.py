@@ -20,10 +20,10 @@ from typing import TypeVar
 from etcd_resize.aws import Forbidden, call_with_retries
 from etcd_resize.cloudformation.member_spec import build_member_spec, choose_etcd_source
 from etcd_resize.cloudformation.request import Request, Settings, parse_stored_settings
-from etcd_resize.cloudformation.validators import parse_replacements
+from etcd_resize.cloudformation.validators import parse_replacement_markers
 from etcd_resize.compatibility import takeover
 from etcd_resize.compatibility.base_user_data import get_legacy_base_user_data
-from etcd_resize.engine.etcd_archive import mirror_etcd_archive
+from etcd_resize.engine.etcd_archive import mirror_and_presign_etcd_archive
 from etcd_resize.engine.executor import ControlLoop
 from etcd_resize.engine.restore_sources import RestoreSources
 from etcd_resize.engine.services import Attributes, Services
@@ -74,7 +74,7 @@ PERMISSION_TIMEOUT_SECONDS, PERMISSION_RETRY_INTERVAL_SECONDS = 20.0, 4.0
 _T = TypeVar("_T")
 
 
-def load_base_user_data_documents(
+def load_current_and_previous_user_data(
     services: Services, uri: str, previous: StoredSettings | None
 ) -> tuple[tuple[str, str], ...]:
     """Return the user's current and previous UserData documents, as pairs of S3 URI and base64 text.
@@ -104,7 +104,8 @@ def _read_base_user_data(services: Services, uri: str) -> bytes:
     At most one byte more than the size limit is read, so that the caller can detect an oversized document.
     """
     return _retry_until_permitted(
-        services, lambda: services.snapshots.read_user_document(uri, base_user_data.MAX_DOCUMENT_BYTES + 1)
+        services,
+        lambda: services.snapshots.read_base_user_data_from_s3(uri, base_user_data.MAX_DOCUMENT_BYTES + 1),
     )
 
 
@@ -133,16 +134,19 @@ MARKER_PARAMETER = "Colour"
 def get_current_replacement_markers(
     services: Services, request: Request, settings: Settings, stored: StoredSettings | None
 ) -> ReplacementMarkers:
-    """Return each member's replacement marker, which is a value whose change replaces the member's instance.
+    """Return each member's replacement marker as it was before this CloudFormation event.
 
-    These are the markers from before this event. They are empty if the template does not use markers. If the bucket
-    does not have the markers, as after an upgrade from release 0.4, they are read from the members' nested stacks.
+    A replacement marker is a value that the template passes to a member, and changing it replaces the member's
+    instance. The result is empty if the template does not use markers. If the bucket does not have the markers, as
+    after an upgrade from release 0.4, they are read from the members' nested stacks.
     """
     if not settings.replacement_parameters:
         return ReplacementMarkers()
     if stored and stored.markers.current:
         return stored.markers
-    previous_requests = parse_replacements(dict(stored.properties).get("Replacements", "") if stored else "")
+    previous_requests = parse_replacement_markers(
+        dict(stored.properties).get("Replacements", "") if stored else ""
+    )
     return compute_initial_markers(
         previous_requests or settings.replacement_parameters,
         settings.automatic_replacement,
@@ -198,11 +202,14 @@ def build_replacement_marker_attributes(markers: ReplacementMarkers, settings: S
 
 
 def _read_replacement_markers_from_stacks(services: Services, request: Request) -> dict[int, str]:
-    """Read the parameter that triggers a replacement from each member's nested stack, by member number.
+    """Read the replacement marker of each member from the parameters of the member's nested stack.
 
-    Raises Refused if the nested stacks cannot be described.
+    The result is a dictionary by member number. Changing a marker replaces the member's instance. Raises Refused if
+    the nested stacks cannot be described.
     """
-    stacks = services.instances.find_stack_ids(str(dict(request.raw_properties)["ServiceToken"]))
+    stacks = services.instances.find_stack_ids_of_member_instances(
+        str(dict(request.raw_properties)["ServiceToken"])
+    )
     nested = [
         (int(number[1]), _describe_stack_with_retry(services, stack))
         for stack in stacks
@@ -264,7 +271,7 @@ def handle_settings_resource(services: Services, request: Request, budget: float
     if request.action == "Update" and request.previous_physical_id != prefix:
         previous_name = request.previous_physical_id.partition("/")[0]
         raise Refused("ClusterName cannot be changed", f"set it to {previous_name} again")
-    previous, lock = _acquire_settings_lock(services, request)
+    previous, lock = _lock_and_read_stored_settings(services, request)
     current_markers = get_current_replacement_markers(services, request, settings, previous)
     if previous and previous.properties == request.raw_properties:
         # This is a repeated event, or the rollback of an update that was refused here.
@@ -287,12 +294,13 @@ def handle_settings_resource(services: Services, request: Request, budget: float
         )
         _ensure_certificate_authorities(Stack(services, prefix, settings), is_rollback=True)
     else:
-        _check_no_downgrade(settings, previous)
+        _check_no_etcd_resize_downgrade(settings, previous)
         record = StoredSettings(
             request.stack_id, request.raw_properties, previous.properties if previous else ()
         )
         record = replace(
-            record, documents=load_base_user_data_documents(services, settings.base_user_data_uri, previous)
+            record,
+            documents=load_current_and_previous_user_data(services, settings.base_user_data_uri, previous),
         )
         record = replace(
             record,
@@ -336,7 +344,10 @@ def _build_response_attributes(
 
 
 def find_internet_dependency(document: bytes) -> str:
-    """Return the first host or package installation in ``BaseUserData`` that needs the internet, or an empty string."""
+    """Return the first thing in the user's UserData that needs internet access, or an empty string.
+
+    That is either the URL of a host outside the VPC, or an instruction that installs packages.
+    """
     matches = (
         match[1].decode()
         for match in _INTERNET_ACCESS_PATTERN.finditer(_DESCRIPTION_PATTERN.sub(b"", document))
@@ -344,7 +355,9 @@ def find_internet_dependency(document: bytes) -> str:
     return next((text for text in matches if not _VPC_HOST_PATTERN.search(text)), "")
 
 
-def _acquire_settings_lock(services: Services, request: Request) -> tuple[StoredSettings | None, LockRecord]:
+def _lock_and_read_stored_settings(
+    services: Services, request: Request
+) -> tuple[StoredSettings | None, LockRecord]:
     """Acquire the lock on the stack's settings in S3, and return the previous settings and the new lock.
 
     The previous settings are None unless the event is an Update of a stack that has stored settings.
@@ -376,7 +389,7 @@ def _hash_properties(properties: tuple[tuple[str, object], ...]) -> str:
     return hashlib.sha256(json.dumps(properties).encode()).hexdigest()[:16]
 
 
-def _check_no_downgrade(settings: Settings, previous: StoredSettings | None) -> None:
+def _check_no_etcd_resize_downgrade(settings: Settings, previous: StoredSettings | None) -> None:
     """Raise Refused if a newer release of etcd-resize has deployed the stack.
 
     This release may not understand the state that the newer one has stored.
@@ -421,14 +434,17 @@ def _validate_and_prepare_settings(
     record = replace(
         record, root_device=image.root_device, architecture=image.architecture, image_size=image.size
     )
-    _check_restore_from_unchanged(settings, state, dict(record.previous_properties).get("RestoreFrom"))
+    _check_restore_parameter_unchanged(settings, state, dict(record.previous_properties).get("RestoreFrom"))
     if request.action == "Create" and not (dict(record.properties)["RestoreFrom"] or settings.endpoints):
-        _check_no_forgotten_restore(services, request.stack_id)
+        _check_no_earlier_stack_failed_to_restore(services, request.stack_id)
     stack.stored_settings = record
-    _check_credentials(stack)
+    _ensure_ca_and_check_credentials_readable(stack)
     if settings.copy_bucket not in {"", previous_properties.get("SnapshotCopyBucket")}:
-        _check_offsite_bucket(stack, state)
-    version, warnings = "", [stack.authority.build_strict_client_warning() if stack.authority else ""]
+        _check_offsite_bucket_by_writing_copies(stack, state)
+    version, warnings = (
+        "",
+        [stack.authority.build_strict_tls_verification_warning() if stack.authority else ""],
+    )
     warnings.append(str(find_volume_size_warning(settings.volume_gib, image) or ""))
     if state.restarts_on_new_instances:
         version = state.version
@@ -442,7 +458,7 @@ def _validate_and_prepare_settings(
             stack, state, budget, becomes_standalone=becomes_standalone, changes_members=changes_members
         )
         if legacy_records and (
-            obstacle := takeover.find_legacy_upgrade_error(
+            obstacle := takeover.find_foreign_member_blocking_upgrade(
                 settings.cluster, request.stack_id, legacy_records, view
             )
         ):
@@ -455,7 +471,7 @@ def _validate_and_prepare_settings(
         settings.cluster, f"{settings.cluster}-7", "255.255.255.255", settings.tls_settings is not None
     )
     record = replace(
-        record, published_releases=_find_published_etcd_checksums(services, settings, record, version)
+        record, published_releases=_discover_and_mirror_new_etcd_releases(services, settings, record, version)
     )
     stack.settings = with_published_etcd_releases(settings, record.published_releases)
     # Release 0.2 accepted the document, but did not store it.
@@ -463,11 +479,14 @@ def _validate_and_prepare_settings(
         build_member_spec(stack.settings, stack.authority, longest_identity, "", version),
         already_validated=bool(legacy_records),
     )
-    _check_base_user_data(stack, spec, version)
-    services.proxy.check_urls_reachable(_iter_etcd_download_urls(services, settings, spec, image))
+    _check_user_data_has_no_new_problems(stack, spec, version)
+    services.proxy.check_urls_reachable(_mirror_etcd_and_iter_download_urls(services, settings, spec, image))
     if settings.restore_from and not state.cluster_id:
         restore_sources = RestoreSources(services, settings, spec.version, settings.restore_leases)
-        record = replace(record, restore_snapshot=restore_sources.prepare_snapshot(settings.restore_from)[0])
+        record = replace(
+            record,
+            restore_snapshot=restore_sources.validate_snapshot_and_revoke_leases(settings.restore_from)[0],
+        )
     if legacy_records:
         takeover.write_migrated_state(services, request.prefix, state, state_version)
         record = replace(record, legacy_user_data=dict(record.properties)["BaseUserData"])
@@ -507,8 +526,8 @@ def _check_upgrade_keeps_v2_api(
         return ""
     if serving_members and loses_v2_api:
         raise v2_api.build_upgrade_error(serving_members)
-    return v2_api.build_v2_warning(
-        serving_members, new_version, userdata.extract_configuration_text(settings.base_user_data)
+    return v2_api.build_v2_api_loss_warning(
+        serving_members, new_version, userdata.decode_user_data_and_strip_comments(settings.base_user_data)
     )
 
 
@@ -518,14 +537,17 @@ def _replaces_all_members(record: StoredSettings, size: int) -> bool:
     return bool(markers) and all(new != old for new, old in markers)
 
 
-def _find_published_etcd_checksums(
+def _discover_and_mirror_new_etcd_releases(
     services: Services, settings: Settings, record: StoredSettings, version: str
 ) -> ArchiveChecksums:
-    """Return the checksums of the etcd releases that new members can get beyond the built-in list.
+    """Look up etcd releases that are newer than the built-in list, and return their checksums.
 
-    ``version`` is the etcd version of the cluster. New releases are looked up in two cases: all members are
-    replaced, or the cluster runs a release that is newer than all known ones. The archive of the chosen release is
-    copied into the bucket. A release that cannot be downloaded is ignored, so that the update does not fail.
+    ``version`` is the etcd version of the cluster. The lookup happens only if the stack does not pin its etcd, and
+    either all members are replaced or the cluster runs a release that is newer than all known ones. The result
+    always includes the checksums that ``record`` already has.
+
+    The archive of the release that new members will get is copied into the bucket. A release that cannot be
+    downloaded is ignored, so that the update does not fail.
     """
     known = {**record.published_releases, **releases.ARCHIVE_CHECKSUMS}
     is_behind = version not in known and not releases.find_newer_patch_release(version, known)
@@ -536,14 +558,14 @@ def _find_published_etcd_checksums(
     try:
         etcd = choose_etcd_source(with_published_etcd_releases(settings, published), version)
         if etcd.version in published and etcd.release:
-            mirror_etcd_archive(services, settings.cluster, etcd.release, record.architecture)
+            mirror_and_presign_etcd_archive(services, settings.cluster, etcd.release, record.architecture)
     except (InvalidRequest, Refused) as reason:
         logger.warning("%s", reason)
         return record.published_releases
     return published
 
 
-def _check_base_user_data(stack: Stack, spec: MemberSpec, version: str) -> None:
+def _check_user_data_has_no_new_problems(stack: Stack, spec: MemberSpec, version: str) -> None:
     """Raise InvalidRequest if the user's UserData has mistakes that it did not have before this update.
 
     Mistakes that were already there are logged and are not raised.
@@ -577,7 +599,7 @@ def _find_previous_user_data_problems(stack: Stack, member: Identity, version: s
     return ()
 
 
-def _check_credentials(stack: Stack) -> None:
+def _ensure_ca_and_check_credentials_readable(stack: Stack) -> None:
     """Raise Refused if the etcd user's password or the CA certificate cannot be read.
 
     A missing certificate authority is created first.
@@ -601,8 +623,8 @@ def _ensure_certificate_authorities(stack: Stack, *, is_rollback: bool = False) 
     if stack.authority and not stack.settings.endpoints:
         try:
             store, inherited = stack.services.state_store, stack.authority.read_inherited_clients()
-            if inherited and not store.read_client_registry(stack.prefix).certificates:
-                store.write_client_registry(stack.prefix, inherited)
+            if inherited and not store.read_client_certificate_registry(stack.prefix).certificates:
+                store.write_client_certificate_registry(stack.prefix, inherited)
             stack.authority.ensure_authorities()
         except Refused as reason:
             if not is_rollback:
@@ -610,7 +632,7 @@ def _ensure_certificate_authorities(stack: Stack, *, is_rollback: bool = False) 
             logger.warning("%s", reason)
 
 
-def _iter_etcd_download_urls(
+def _mirror_etcd_and_iter_download_urls(
     services: Services, settings: Settings, spec: MemberSpec, image: ImageDescription
 ) -> Iterator[str]:
     """Yield the URL from which new instances download etcd, so that the caller can test its reachability.
@@ -618,9 +640,15 @@ def _iter_etcd_download_urls(
     Nothing is yielded if the URL is unknown or cannot be tested. Unless the user has configured another source,
     this copies etcd's archive into the bucket, and yields its presigned URL.
     """
-    user_data = settings.base_user_data + b"\n" + userdata.extract_configuration_text(settings.base_user_data)
+    user_data = (
+        settings.base_user_data
+        + b"\n"
+        + userdata.decode_user_data_and_strip_comments(settings.base_user_data)
+    )
     if spec.release and not settings.release:
-        yield mirror_etcd_archive(services, settings.cluster, spec.release, image.architecture).url
+        yield mirror_and_presign_etcd_archive(
+            services, settings.cluster, spec.release, image.architecture
+        ).url
     elif settings.public_addresses or _PROXY_PATTERN.search(user_data):
         # The proxy function has no public address and no HTTP proxy, so it cannot test the URL.
         return
@@ -653,7 +681,9 @@ def _check_tls_unchanged(settings: Settings, state: State, adopted_location: str
         raise Refused("Tls cannot be changed", f"set Tls={current} again, or create a new cluster")
 
 
-def _check_restore_from_unchanged(settings: Settings, state: State, previous_snapshot: str | None) -> None:
+def _check_restore_parameter_unchanged(
+    settings: Settings, state: State, previous_snapshot: str | None
+) -> None:
     """Raise Refused if the parameter RestoreFrom names a new snapshot although the cluster already exists.
 
     An existing cluster keeps its data, so the snapshot would not be restored. ``previous_snapshot`` is the previous
@@ -666,7 +696,7 @@ def _check_restore_from_unchanged(settings: Settings, state: State, previous_sna
         )
 
 
-def _check_offsite_bucket(stack: Stack, state: State) -> None:
+def _check_offsite_bucket_by_writing_copies(stack: Stack, state: State) -> None:
     """Raise Refused if the bucket for offsite snapshot copies is not durable or not writable.
 
     The test writes the stack's parameters and its certificate authority to the bucket. Call this only when
@@ -676,7 +706,7 @@ def _check_offsite_bucket(stack: Stack, state: State) -> None:
         stack.services.open_copy_bucket(stack.settings.copy_bucket),
         stack.stored_settings.stack_id.split(":")[4],
     )
-    _retry_until_permitted(stack.services, lambda: bucket.check_durability(account))
+    _retry_until_permitted(stack.services, lambda: bucket.check_is_offsite_with_object_lock(account))
     _retry_until_permitted(stack.services, lambda: offsite_copies.copy_parameters_and_authority(stack, state))
 
 
@@ -730,7 +760,7 @@ def _run_preflight_check(
         raise Refused.from_problem(reason.problem) from reason
 
 
-def _check_no_forgotten_restore(services: Services, stack_id: str) -> None:
+def _check_no_earlier_stack_failed_to_restore(services: Services, stack_id: str) -> None:
     """Raise Refused if an earlier stack with this name failed before it had restored its snapshot.
 
     This protects a new stack without ``RestoreFrom``, whose cluster would be empty. If the earlier stacks cannot be
@@ -738,7 +768,7 @@ def _check_no_forgotten_restore(services: Services, stack_id: str) -> None:
     """
     name = parse_stack_name(stack_id)
     try:
-        snapshot = find_restore_uri_of_failed_stack(services.stacks.list_failed_creations(name))
+        snapshot = find_restore_uri_of_failed_stack(services.stacks.list_parameters_of_failed_stacks(name))
     except Refused as reason:
         logger.warning("cannot determine whether an earlier stack failed to restore a snapshot: %s", reason)
         return

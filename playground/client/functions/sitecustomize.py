@@ -54,9 +54,10 @@ class CompiledModuleFinder(MetaPathFinder):
     def find_spec(
         self, name: str, _path: Sequence[str] | None, _target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return the import spec of the host's build of a compiled module that cannot be loaded from a Lambda layer.
+        """Redirect the import of a compiled module to the host's build if the Lambda layer's build is incompatible.
 
-        Return None for all other modules, so that Python imports them as usual.
+        Return the import spec of the host's build. Return None for all other modules, so that Python imports them
+        as usual.
         """
         if name not in self._incompatible_modules:
             return None
@@ -84,9 +85,10 @@ class ArchiveChecksumPatcher(MetaPathFinder):
     def find_spec(
         self, name: str, path: Sequence[str] | None, _target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """Return an import spec that adds the playground's archive checksum to `etcd_resize.etcd.releases`.
+        """Intercept the import of `etcd_resize.etcd.releases`, so that it accepts the playground's etcd archive.
 
-        Return None for all other modules, so that Python imports them as usual.
+        Return an import spec whose loader replaces the checksum of that etcd version. Return None for all other
+        modules, so that Python imports them as usual.
         """
         spec = PathFinder.find_spec(name, path) if name == "etcd_resize.etcd.releases" else None
         if spec is None or not isinstance(spec.loader, SourceFileLoader):

@@ -83,10 +83,11 @@ def consume_rule(name: str, line: str) -> None:
 
 
 def trigger_injection_point(name: str) -> None:
-    """Kill or pause this Lambda function if a fault injection rule asks for that at the named point in the code.
+    """Kill or pause this Lambda function if a test has requested that for the injection point ``name``.
 
-    Only the first matching rule of the control file `points` is applied, and that rule is then removed. The point
-    is also appended to the file `reached`, which is all that a `note` rule does.
+    The requests are the rules in the control file `points`. Only the first matching rule is applied, and that rule
+    is then removed. If a rule matches, the point is also appended to the file `reached`, which is all that a `note`
+    rule does.
     """
     for line in read_control_file("points"):
         rule_point, _, action = line.partition(" ")
@@ -163,9 +164,10 @@ def install_skewed_clock(module: ModuleType) -> None:
 
 
 def add_injection_points_to_proxy_client(module: ModuleType) -> None:
-    """Add fault injection points before each etcd membership change, and around each delivery of a certificate.
+    """Let a test kill or pause the Lambda function at an etcd membership change or a certificate delivery.
 
-    At the point before a membership change, the Lambda function has already checked that it holds the lock.
+    There is an injection point before each membership change, at which the function has already checked that it
+    holds the lock. There are also injection points before and after each delivery of a certificate.
     """
     for method, name in (("add_learner", "add"), ("promote", "promote"), ("remove", "remove")):
         add_injection_point_before(module.Gateway, method, name)
@@ -178,14 +180,14 @@ def add_injection_points_to_proxy_client(module: ModuleType) -> None:
 
 
 def add_injection_points_to_cluster_resource(module: ModuleType) -> None:
-    """Add fault injection points before and after the Lambda function records a completed reconciliation."""
+    """Let a test kill or pause the Lambda function just before or after it records a completed reconciliation."""
     add_injection_points_around(module.ClusterReconciler, "_record_reconciliation", lambda *_: "accept")
 
 
 def add_injection_points_to_bucket(module: ModuleType) -> None:
     """Add fault injection points before and after the cluster's settings or a member's record are written to S3."""
     add_injection_points_around(module.Bucket, "write_settings", lambda *_: "settings")
-    add_injection_points_around(module.Bucket, "write_member_record", lambda *_: "userdata")
+    add_injection_points_around(module.Bucket, "write_member_record_if_unchanged", lambda *_: "userdata")
 
 
 def patch_certificate_lifetime(module: ModuleType) -> None:
@@ -211,7 +213,7 @@ def patch_certificate_lifetime(module: ModuleType) -> None:
     module._sign_certificate = sign_with_lifetime  # type: ignore[attr-defined]  # noqa: SLF001
 
 
-def patch_response_sender(module: ModuleType) -> None:
+def patch_sender_to_drop_or_duplicate_responses(module: ModuleType) -> None:
     """Patch the response module so that a test can drop or duplicate responses to CloudFormation.
 
     Also add fault injection points before and after a response is sent. Both changes affect only the resource
@@ -236,7 +238,7 @@ def patch_response_sender(module: ModuleType) -> None:
     )
 
 
-def patch_provider_handler(module: ModuleType) -> None:
+def patch_handler_to_record_events_and_completion(module: ModuleType) -> None:
     """Wrap the Lambda handler so that tests can record its events and detect when it has finished.
 
     Each event is appended to the control file `events` if that file exists. The injection point `over` is triggered
@@ -270,7 +272,7 @@ class SkewedClock:
         return time.time() + sum(map(float, read_control_file("clock")))
 
 
-def patch_aws_calls(module: ModuleType) -> None:
+def patch_botocore_to_fail_or_delay_requests(module: ModuleType) -> None:
     """Patch botocore so that a test can deny, time out or delay AWS requests with rules in the control file `calls`."""
     session = module.URLLib3Session
     original = session.send
@@ -325,10 +327,10 @@ PATCHES_BY_MODULE: dict[str, Callable[[ModuleType], None]] = {
     "etcd_resize.engine.services": install_skewed_clock,
     "etcd_resize.etcd.proxy_client": add_injection_points_to_proxy_client,
     "etcd_resize.aws.bucket": add_injection_points_to_bucket,
-    "etcd_resize.cloudformation.response": patch_response_sender,
+    "etcd_resize.cloudformation.response": patch_sender_to_drop_or_duplicate_responses,
     "etcd_resize.certificates.pki": patch_certificate_lifetime,
-    "etcd_resize.handlers.provider": patch_provider_handler,
-    "botocore.httpsession": patch_aws_calls,
+    "etcd_resize.handlers.provider": patch_handler_to_record_events_and_completion,
+    "botocore.httpsession": patch_botocore_to_fail_or_delay_requests,
 }
 
 
@@ -338,7 +340,7 @@ class PatchingFinder(importlib.abc.MetaPathFinder):
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> importlib.machinery.ModuleSpec | None:
-        """Return the module's normal spec with a loader that applies the patch, or None if there is no patch."""
+        """Return an import spec that patches the module after loading it, or None if the module needs no patch."""
         patch = PATCHES_BY_MODULE.get(fullname)
         spec = importlib.machinery.PathFinder.find_spec(fullname, path, target) if patch else None
         if patch is None or spec is None or spec.loader is None:

@@ -45,7 +45,9 @@ def build_failing_aws_calls_scenario(
     return run
 
 
-def build_denied_state_scenario(size: int, point: str) -> Callable[[FaultWorld, ResponseMailbox], None]:
+def build_state_file_access_denied_scenario(
+    size: int, point: str
+) -> Callable[[FaultWorld, ResponseMailbox], None]:
     """Return a test scenario in which S3 starts to deny access to ``state.json`` when a resize reaches ``point``.
 
     The update must roll back. Access is restored once the Lambda function has reported the failure, because the
@@ -64,7 +66,7 @@ def build_denied_state_scenario(size: int, point: str) -> Callable[[FaultWorld, 
     return run
 
 
-def delete_stack_with_denied_snapshot(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_deletion_fails_if_snapshot_is_denied(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that a stack's deletion fails and its instances keep running if S3 rejects the final etcd snapshot.
 
     The scenario then saves a snapshot by hand and forces the deletion, as docs/operations.md describes.
@@ -213,21 +215,21 @@ FAULTS = (
         "refused before etcd is touched",
         1,
         2,
-        build_denied_state_scenario(2, "before-turn"),
+        build_state_file_access_denied_scenario(2, "before-turn"),
     ),
     _build_aws_failure_fault(
         "S3 refuses the state after the add",
         "rolled back: the learner is removed",
         1,
         2,
-        build_denied_state_scenario(2, "after-add"),
+        build_state_file_access_denied_scenario(2, "after-add"),
     ),
     _build_aws_failure_fault(
         "S3 refuses the state after a removal",
         "rolled back: the member is back",
         2,
         1,
-        build_denied_state_scenario(1, "after-remove"),
+        build_state_file_access_denied_scenario(1, "after-remove"),
     ),
     _build_aws_failure_fault(
         "S3 refuses the snapshot",
@@ -245,7 +247,7 @@ FAULTS = (
         "the instances keep serving, a manual snapshot has every key, and then the stack can be deleted",
         2,
         0,
-        delete_stack_with_denied_snapshot,
+        check_deletion_fails_if_snapshot_is_denied,
         outage=True,
         ends_deleted=True,
     ),

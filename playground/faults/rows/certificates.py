@@ -18,7 +18,7 @@ On a busy host, one renewal takes ten seconds.
 RENEWAL_COUNT = 10
 
 
-def renew_certificates_repeatedly(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_repeated_renewals_keep_members_running(world: FaultWorld, _: ResponseMailbox) -> None:
     """Renew short-lived certificates at least ten times, and check that no member restarts or becomes unhealthy.
 
     The renewals continue for longer than the lifetime of one certificate.
@@ -31,10 +31,10 @@ def renew_certificates_repeatedly(world: FaultWorld, _: ResponseMailbox) -> None
         world.expect(world.has_healthy_voters(world.size), "a member is not healthy after a renewal")
         expiry_times.add(_read_earliest_certificate_expiry(world))
     world.expect([machine.pid for machine in world.machines] == process_ids, "an etcd was restarted")
-    _restore_normal_certificate_lifetime(world)
+    _renew_certificates_with_normal_lifetime(world)
 
 
-def expire_certificate_while_off(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_renewal_after_certificate_expires_offline(world: FaultWorld, _: ResponseMailbox) -> None:
     """Keep an instance off until its certificate has expired, and check that a renewal makes it healthy again.
 
     The other members get new certificates in the meantime.
@@ -50,10 +50,10 @@ def expire_certificate_while_off(world: FaultWorld, _: ResponseMailbox) -> None:
     world.expect(
         not world.has_healthy_voters(3), "a member with an expired certificate was accepted by its peers"
     )
-    _restore_normal_certificate_lifetime(world)
+    _renew_certificates_with_normal_lifetime(world)
 
 
-def kill_function_during_renewal(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_renewal_resumes_after_lambda_is_killed(world: FaultWorld, _: ResponseMailbox) -> None:
     """Kill the Lambda function during a certificate renewal, and check that the next renewal reaches all members.
 
     The function is killed once before and once after it delivers a new certificate to the first member.
@@ -64,13 +64,13 @@ def kill_function_during_renewal(world: FaultWorld, _: ResponseMailbox) -> None:
         world.write_control_file("points", f"{point} kill")
         world.renew_certificates()
         world.wait_for_injection_point(point)
-        _restore_normal_certificate_lifetime(world)
+        _renew_certificates_with_normal_lifetime(world)
     world.expect(
         _read_earliest_certificate_expiry(world) >= before, "a member still has a short-lived certificate"
     )
 
 
-def kill_function_during_ca_rotation(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_ca_rotation_survives_killed_lambda(world: FaultWorld, _: ResponseMailbox) -> None:
     """Kill the Lambda function during an update that adds a second CA, and check that the update still completes.
 
     The function is killed after the first member has restarted to trust the new CA.
@@ -81,7 +81,7 @@ def kill_function_during_ca_rotation(world: FaultWorld, _: ResponseMailbox) -> N
     world.expect("after-restart" in world.read_control_file("reached"), "no member has restarted")
 
 
-def _restore_normal_certificate_lifetime(world: FaultWorld) -> None:
+def _renew_certificates_with_normal_lifetime(world: FaultWorld) -> None:
     """Renew the certificates with their normal lifetime of three years, and wait until all members are healthy."""
     world.remove_control_files("lives")
     world.renew_certificates()
@@ -105,24 +105,24 @@ FAULTS = (
         "are renewed ten times",
         f"each is valid for {LIFETIME_SECONDS} s",
         "no member restarts or becomes unhealthy",
-        renew_certificates_repeatedly,
+        check_repeated_renewals_keep_members_running,
     ),
     _build_certificate_fault(
         "expire while an instance is off",
         "the instance's certificate has expired when it starts again",
         "the next renewal brings it back",
-        expire_certificate_while_off,
+        check_renewal_after_certificate_expires_offline,
     ),
     _build_certificate_fault(
         "get another authority from a function that dies",
         "after the first restart",
         "the next run restarts the rest",
-        kill_function_during_ca_rotation,
+        check_ca_rotation_survives_killed_lambda,
     ),
     _build_certificate_fault(
         "are renewed by a function that dies",
         "before and after the first instance",
         "the next run renews the rest",
-        kill_function_during_renewal,
+        check_renewal_resumes_after_lambda_is_killed,
     ),
 )

@@ -15,7 +15,7 @@ SMALLEST_INSTANCE_PARAMETERS = {"InstanceType": "t4g.nano"}
 LARGE_VALUE, WRITE_COUNT = "-" * 200_000, 2000
 
 
-def delete_state_during_resize(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_rollback_after_state_file_is_deleted(world: FaultWorld, _: ResponseMailbox) -> None:
     """Delete the stack's ``state.json`` from S3 during a resize, and check that no member is added or removed.
 
     The rollback must fail at first. It must succeed after the scenario has undeleted the object and continued the
@@ -34,17 +34,17 @@ def delete_state_during_resize(world: FaultWorld, _: ResponseMailbox) -> None:
     world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
 
 
-def write_large_values_during_resize(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_resize_completes_under_large_writes(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that a member can join a cluster of t4g.nano instances while a client writes large values."""
     world.resize(2, **SMALLEST_INSTANCE_PARAMETERS, **world.build_replacement_parameters(1, 2))
     with world.resize_in_background(3), world.connect() as client:
         member = client.observe_cluster().voters[0]
         for _number in range(WRITE_COUNT):
-            client.measure_write(member, "/large", LARGE_VALUE)
+            client.measure_write_latency(member, "/large", LARGE_VALUE)
     world.expect_stack_status(UPDATE_COMPLETE)
 
 
-def enable_auth_during_resize(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_resize_survives_enabling_auth(world: FaultWorld, _: ResponseMailbox) -> None:
     """Enable etcd's authentication during a resize, and check that the Lambda function logs in and finishes.
 
     Writes fail meanwhile, because the clients of a fault run do not log in.
@@ -88,21 +88,21 @@ FAULTS = (
         "state.json is deleted before the new member joins",
         "no member is changed, and the rollback succeeds when the object is back",
         3,
-        delete_state_during_resize,
+        check_rollback_after_state_file_is_deleted,
     ),
     _build_combined_fault(
         "clients write large values",
         "2,000 values of 200 KB on the smallest instances",
         "the update completes",
         2,
-        write_large_values_during_resize,
+        check_resize_completes_under_large_writes,
     ),
     _build_combined_fault(
         "etcd's users are enabled",
         "before the new member joins",
         "the update completes, because the function logs in",
         2,
-        enable_auth_during_resize,
+        check_resize_survives_enabling_auth,
         outage=True,
     ),
 )

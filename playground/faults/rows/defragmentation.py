@@ -24,13 +24,13 @@ def check_defragmentation_waits_for_stable_cluster(world: FaultWorld, _: Respons
     with world.pause_resize_at("before-add", 3):
         world.expect(_run_auto_defragment(world) == NOTHING_DEFRAGMENTED, "defragmented during a resize")
     world.expect_stack_status("UPDATE_COMPLETE")
-    follower = next(number for number in (1, 2, 3) if number != world.get_leader_number())
+    follower = next(number for number in (1, 2, 3) if number != world.wait_for_leader_number())
     world.kill(follower)
     wait_until(lambda: not world.has_healthy_voters(3), "a member is down")
     world.expect(_run_auto_defragment(world) == NOTHING_DEFRAGMENTED, "defragmented while a member was down")
     world.restart(follower)
     world.wait_for_healthy_voters(3)
-    leader = f"{world.stack}-{world.get_leader_number()}"
+    leader = f"{world.stack}-{world.wait_for_leader_number()}"
     defragmented = [text.partition(" ")[0] for text in _run_auto_defragment(world).split("; ")]
     world.expect(
         len(defragmented) > 1 and defragmented[-1] == leader,
@@ -40,7 +40,7 @@ def check_defragmentation_waits_for_stable_cluster(world: FaultWorld, _: Respons
 
 
 def _fragment_database(world: FaultWorld) -> None:
-    """Write and delete enough data to make a defragmentation due."""
+    """Fragment etcd's database by writing and deleting large values, so that it needs defragmentation."""
     with gateway.create_client(world.endpoints[0], world.client_bundle(), timeout=10) as client:
         for number in range(MIN_FREE_BYTES // len(LARGE_VALUE) + 10):
             client.put(f"/holes/{number}", LARGE_VALUE)

@@ -42,15 +42,15 @@ def build_lost_response_scenario(resize: Resize) -> Callable[[FaultWorld, Respon
     def run(world: FaultWorld, _: ResponseMailbox) -> None:
         resize.make_leaving_member_leader(world)
         world.write_control_file("answers", "lose")
-        with world.resize_in_background(resize.size, **resize.build_parameters(world)):
+        with world.resize_in_background(resize.size, **resize.build_replacement_parameters(world)):
             wait_until(lambda: not world.read_control_file("answers"), "a response was lost")
             world.time_out_custom_resource_event()
-        resize.expect_outcome(world, UPDATE_ROLLBACK_COMPLETE)
+        resize.expect_status_and_healthy_voters(world, UPDATE_ROLLBACK_COMPLETE)
 
     return run
 
 
-def duplicate_responses(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_resize_survives_duplicate_responses(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that the cluster can grow and shrink while CloudFormation gets each response for ``Cluster`` twice."""
     for size in (2, 1):
         world.write_control_file("answers", *["twice"] * 12)
@@ -58,59 +58,69 @@ def duplicate_responses(world: FaultWorld, _: ResponseMailbox) -> None:
         world.expect_stack_status("UPDATE_COMPLETE")
 
 
-def build_concurrent_events_scenario(resize: Resize) -> Callable[[FaultWorld, ResponseMailbox], None]:
+def build_duplicate_invocations_scenario(resize: Resize) -> Callable[[FaultWorld, ResponseMailbox], None]:
     """Return a scenario in which Lambda runs two concurrent invocations for every event."""
 
     def run(world: FaultWorld, _: ResponseMailbox) -> None:
         resize.make_leaving_member_leader(world)
         world.write_control_file("copies", "once more")
-        world.deploy(resize.size, **resize.build_parameters(world))
-        resize.expect_outcome(world, UPDATE_COMPLETE)
+        world.deploy(resize.size, **resize.build_replacement_parameters(world))
+        resize.expect_status_and_healthy_voters(world, UPDATE_COMPLETE)
 
     return run
 
 
-def replay_past_events(world: FaultWorld, mailbox: ResponseMailbox) -> None:
+def check_replayed_events_change_no_members(world: FaultWorld, mailbox: ResponseMailbox) -> None:
     """Grow and shrink the cluster, resend the custom resource events, and check that the members do not change.
 
     The last replayed event is the outdated one that lists two members.
     """
     grow_events = _resize_and_record_events(world, 2)
-    before = _read_members(world)
+    before = _read_member_ids_names_and_learner_flags(world)
     for event in grow_events:
         world.replay_custom_resource_event(event)
     creation = next(event for event in grow_events if event["ResourceType"] == MEMBER_RESOURCE_TYPE)
     first, second = (world.send_custom_resource_event(mailbox, creation).get("Data", {}) for _ in range(2))
     world.expect(first and first == second, "the same Create got two different responses")
-    world.expect(_read_members(world) == before, "a repeated event of a grow has changed the members")
+    world.expect(
+        _read_member_ids_names_and_learner_flags(world) == before,
+        "a repeated event of a grow has changed the members",
+    )
     shrink_events = _resize_and_record_events(world, 1)
-    after_shrink = _read_members(world)
+    after_shrink = _read_member_ids_names_and_learner_flags(world)
     for event in (
         *shrink_events,
         *(event for event in grow_events if event["ResourceType"] == CLUSTER_RESOURCE_TYPE),
     ):
         world.replay_custom_resource_event(event)
-    world.expect(_read_members(world) == after_shrink, "a repeated event has changed the members")
+    world.expect(
+        _read_member_ids_names_and_learner_flags(world) == after_shrink,
+        "a repeated event has changed the members",
+    )
 
 
-def delete_nonexistent_resources(world: FaultWorld, mailbox: ResponseMailbox) -> None:
+def check_deleting_unknown_resources_is_harmless(world: FaultWorld, mailbox: ResponseMailbox) -> None:
     """Send Delete events for a member and a cluster that never existed, and check that no member is removed."""
-    before = _read_members(world)
+    before = _read_member_ids_names_and_learner_flags(world)
     for event in _build_delete_events(_resize_and_record_events(world, 2), cluster="nobody", stack=""):
         _send_delete_and_check_response(world, mailbox, event)
     world.deploy(1)
     world.expect(
-        _read_members(world) == before, "a Delete for a nonexistent resource has changed the members"
+        _read_member_ids_names_and_learner_flags(world) == before,
+        "a Delete for a nonexistent resource has changed the members",
     )
 
 
-def send_events_from_another_stack(world: FaultWorld, mailbox: ResponseMailbox) -> None:
+def check_other_stack_cannot_change_members(world: FaultWorld, mailbox: ResponseMailbox) -> None:
     """Check that custom resource events with another stack's ID cannot delete or take over this stack's members."""
     events = _resize_and_record_events(world, 2)
-    before = _read_members(world)
+    before = _read_member_ids_names_and_learner_flags(world)
     for event in _build_delete_events(events, cluster=world.stack, stack=OTHER_STACK_ID):
         _send_delete_and_check_response(world, mailbox, event)
-    world.expect(_read_members(world) == before, "another stack's Delete has changed the members")
+    world.expect(
+        _read_member_ids_names_and_learner_flags(world) == before,
+        "another stack's Delete has changed the members",
+    )
     cluster_event = next(event for event in events if event["ResourceType"] == CLUSTER_RESOURCE_TYPE)
     response = world.send_custom_resource_event(
         mailbox, {**cluster_event, "StackId": OTHER_STACK_ID, "RequestId": str(uuid.uuid4())}
@@ -118,7 +128,10 @@ def send_events_from_another_stack(world: FaultWorld, mailbox: ResponseMailbox) 
     world.expect(
         response.get("Status") == "FAILED", f"another stack was given this stack's cluster: {response}"
     )
-    world.expect(_read_members(world) == before, "another stack's Create has changed the members")
+    world.expect(
+        _read_member_ids_names_and_learner_flags(world) == before,
+        "another stack's Create has changed the members",
+    )
 
 
 def _send_delete_and_check_response(world: FaultWorld, mailbox: ResponseMailbox, event: Event) -> None:
@@ -170,7 +183,7 @@ def _build_delete_events(events: list[Event], *, cluster: str, stack: str) -> li
     return deletions[::-1]
 
 
-def _read_members(world: FaultWorld) -> list[tuple[int, str, bool]]:
+def _read_member_ids_names_and_learner_flags(world: FaultWorld) -> list[tuple[int, str, bool]]:
     """Return the ID, the name and the learner flag of each etcd member, sorted by ID."""
     return sorted((member.id, member.name, member.is_learner) for member in world.read_cluster_view().members)
 
@@ -194,7 +207,12 @@ FAULTS = (
         for resize in (GROW, SHRINK, REPLACE)
     ),
     _build_event_delivery_fault(
-        "answers twice", "every response is sent twice", "both updates complete", 1, 2, duplicate_responses
+        "answers twice",
+        "every response is sent twice",
+        "both updates complete",
+        1,
+        2,
+        check_resize_survives_duplicate_responses,
     ),
     *(
         _build_event_delivery_fault(
@@ -203,7 +221,7 @@ FAULTS = (
             OUTCOME_DESCRIPTIONS[UPDATE_COMPLETE],
             resize.initial_size,
             resize.choose_follow_up_size(UPDATE_COMPLETE),
-            build_concurrent_events_scenario(resize),
+            build_duplicate_invocations_scenario(resize),
         )
         for resize in (GROW, SHRINK, REPLACE)
     ),
@@ -213,7 +231,7 @@ FAULTS = (
         "the same responses or none, and the membership does not change",
         1,
         2,
-        replay_past_events,
+        check_replayed_events_change_no_members,
     ),
     _build_event_delivery_fault(
         "Delete for what never was",
@@ -221,7 +239,7 @@ FAULTS = (
         "nothing changes",
         1,
         2,
-        delete_nonexistent_resources,
+        check_deleting_unknown_resources_is_harmless,
     ),
     _build_event_delivery_fault(
         "events of another stack",
@@ -229,6 +247,6 @@ FAULTS = (
         "nothing changes, and the other stack's member list is refused",
         1,
         1,
-        send_events_from_another_stack,
+        check_other_stack_cannot_change_members,
     ),
 )

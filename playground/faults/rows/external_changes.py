@@ -19,7 +19,7 @@ FOREIGN_PEER_URL = "http://127.0.0.254:2380"
 FOREIGN_LEARNER_SECONDS = 3.0
 
 
-def add_foreign_learner(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_foreign_learner_causes_rollback(world: FaultWorld, _: ResponseMailbox) -> None:
     """Add a learner from another client just before the Lambda function adds one, and expect a rollback.
 
     The function must leave the other client's learner in place. The scenario removes that learner at the end.
@@ -36,7 +36,7 @@ def add_foreign_learner(world: FaultWorld, _: ResponseMailbox) -> None:
     _remove_member(world, FOREIGN_PEER_URL)
 
 
-def add_temporary_foreign_learner(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_resize_survives_temporary_foreign_learner(world: FaultWorld, _: ResponseMailbox) -> None:
     """Add a learner from another client for a few seconds during a resize, and check that the resize completes.
 
     The learner is added just before the Lambda function adds its own learner.
@@ -51,14 +51,14 @@ def add_temporary_foreign_learner(world: FaultWorld, _: ResponseMailbox) -> None
     world.expect_stack_status("UPDATE_COMPLETE")
 
 
-def remove_learner_before_promotion(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_resize_survives_external_learner_removal(world: FaultWorld, _: ResponseMailbox) -> None:
     """Remove the new learner just before the Lambda function promotes it, and check that the resize completes."""
     with world.pause_resize_at("before-promote", 2):
         _remove_member(world, _get_peer_url(world, 2))
     world.expect_stack_status("UPDATE_COMPLETE")
 
 
-def promote_learner_early(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_resize_survives_external_promotion(world: FaultWorld, _: ResponseMailbox) -> None:
     """Promote the new learner just before the Lambda function would, and check that the resize completes."""
     with world.pause_resize_at("before-promote", 2), world.connect() as etcd:
         member = etcd.observe_cluster().find_member_by_name(f"{world.stack}-2")
@@ -67,14 +67,14 @@ def promote_learner_early(world: FaultWorld, _: ResponseMailbox) -> None:
     world.expect_stack_status("UPDATE_COMPLETE")
 
 
-def remove_leaving_member_early(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_shrink_survives_external_member_removal(world: FaultWorld, _: ResponseMailbox) -> None:
     """Remove a member just before the Lambda function would remove it, and check that the resize completes."""
     with world.pause_resize_at("before-remove", 1):
         _remove_member(world, _get_peer_url(world, 2))
     world.expect_stack_status("UPDATE_COMPLETE")
 
 
-def return_leadership_to_leaving_member(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_shrink_when_leaving_member_leads_again(world: FaultWorld, _: ResponseMailbox) -> None:
     """Make a member the leader again just before its removal, and check that the resize completes."""
     world.make_leader(2)
     with world.pause_resize_at("before-remove", 1):
@@ -82,14 +82,14 @@ def return_leadership_to_leaving_member(world: FaultWorld, _: ResponseMailbox) -
     world.expect_stack_status("UPDATE_COMPLETE")
 
 
-def move_leadership_during_join(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_join_survives_leader_change(world: FaultWorld, _: ResponseMailbox) -> None:
     """Move the leadership to another member while a new member joins, and check that the resize completes."""
     with world.pause_resize_at("after-add", 3):
         world.make_leader(2)
     world.expect_stack_status("UPDATE_COMPLETE")
 
 
-def enable_auth_before_join(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_auth_without_credentials_causes_rollback(world: FaultWorld, _: ResponseMailbox) -> None:
     """Enable etcd's authentication just before the Lambda function adds a learner, and expect a rollback.
 
     The function has no etcd credentials in this scenario. Authentication is disabled again at the end.
@@ -104,7 +104,7 @@ def enable_auth_before_join(world: FaultWorld, _: ResponseMailbox) -> None:
     world.run_etcdctl("user", "delete", "root")
 
 
-def resize_with_stale_nospace_alarm(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_resize_clears_stale_nospace_alarm(world: FaultWorld, _: ResponseMailbox) -> None:
     """Raise etcd's NOSPACE alarm although the database has room, and check that a resize clears the alarm."""
     with gateway.create_client(world.endpoints[0], world.client_bundle(), timeout=5) as client:
         alarm = {"memberID": world.get_member(1).id, "alarm": etcdrpc.NOSPACE}
@@ -144,47 +144,64 @@ FAULTS = (
         "refused; the other client's learner is left alone",
         1,
         2,
-        add_foreign_learner,
+        check_foreign_learner_causes_rollback,
     ),
     _build_external_change_fault(
         "somebody adds a learner and takes it away",
         "the update completes",
         1,
         1,
-        add_temporary_foreign_learner,
+        check_resize_survives_temporary_foreign_learner,
     ),
     _build_external_change_fault(
         "somebody removes our learner",
         "it is added once more, and the update completes",
         1,
         1,
-        remove_learner_before_promotion,
+        check_resize_survives_external_learner_removal,
     ),
     _build_external_change_fault(
-        "somebody promotes our learner", "the update completes", 1, 1, promote_learner_early
+        "somebody promotes our learner",
+        "the update completes",
+        1,
+        1,
+        check_resize_survives_external_promotion,
     ),
     _build_external_change_fault(
-        "somebody removes the member that leaves", "the update completes", 2, 2, remove_leaving_member_early
+        "somebody removes the member that leaves",
+        "the update completes",
+        2,
+        2,
+        check_shrink_survives_external_member_removal,
     ),
     _build_external_change_fault(
         "somebody moves the leadership back",
         "the update completes",
         2,
         2,
-        return_leadership_to_leaving_member,
+        check_shrink_when_leaving_member_leads_again,
     ),
     _build_external_change_fault(
-        "somebody moves the leadership in a grow", "the update completes", 2, 2, move_leadership_during_join
+        "somebody moves the leadership in a grow",
+        "the update completes",
+        2,
+        2,
+        check_join_survives_leader_change,
     ),
     _build_external_change_fault(
-        "somebody enables auth", "refused, nothing is left behind", 1, 2, enable_auth_before_join, outage=True
+        "somebody enables auth",
+        "refused, nothing is left behind",
+        1,
+        2,
+        check_auth_without_credentials_causes_rollback,
+        outage=True,
     ),
     _build_external_change_fault(
         "somebody leaves the alarm NOSPACE on",
         "it is turned off, and the update completes",
         1,
         1,
-        resize_with_stale_nospace_alarm,
+        check_resize_clears_stale_nospace_alarm,
         outage=True,
     ),
 )

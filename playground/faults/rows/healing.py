@@ -26,7 +26,7 @@ SCHEDULE_TIMEOUT_SECONDS = 70.0
 """How long to wait for the scheduled health report, which runs every minute."""
 
 
-def heal_terminated_instance(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_healing_replaces_terminated_instance(world: FaultWorld, _: ResponseMailbox) -> None:
     """Terminate an instance, and check that the scheduled health check replaces its member without an operator."""
     with _enable_healing(world):
         terminated_instance = _terminate_member_instance(world, 2)
@@ -35,10 +35,10 @@ def heal_terminated_instance(world: FaultWorld, _: ResponseMailbox) -> None:
             "the instance is replaced",
             SCHEDULE_TIMEOUT_SECONDS + 60,
         )
-        _expect_completed_update(world)
+        _wait_for_successful_update_and_healthy_members(world)
 
 
-def heal_hanging_instance(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_hung_instance_is_rebooted_then_replaced(world: FaultWorld, _: ResponseMailbox) -> None:
     """Freeze an instance, and check that automatic healing reboots it first and replaces it when etcd stays down."""
     with _enable_healing(world):
         hanging = world.get_machine(2).instance
@@ -53,10 +53,10 @@ def heal_hanging_instance(world: FaultWorld, _: ResponseMailbox) -> None:
         )
         _trigger_automatic_replacement(world)
         world.write_control_file("machines")
-        _expect_completed_update(world)
+        _wait_for_successful_update_and_healthy_members(world)
 
 
-def revive_member_during_healing(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_member_revived_during_healing_is_replaced(world: FaultWorld, _: ResponseMailbox) -> None:
     """Revive a dead member just before automatic healing removes it, and check that the member is still replaced."""
     with _enable_healing(world):
         machine = world.get_machine(2)
@@ -70,11 +70,11 @@ def revive_member_during_healing(world: FaultWorld, _: ResponseMailbox) -> None:
         world.playground.client("ec2").reboot_instances(InstanceIds=[machine.instance])
         wait_until(lambda: _is_member_healthy(world, machine), "the member serves again")
         world.write_control_file("go-on")
-        _expect_completed_update(world)
+        _wait_for_successful_update_and_healthy_members(world)
         world.expect(_is_instance_replaced(world, 2, machine.instance), "the member was not replaced")
 
 
-def heal_isolated_member(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_healing_replaces_isolated_member(world: FaultWorld, _: ResponseMailbox) -> None:
     """Cut a running member off from the network, and check that automatic healing replaces that member."""
     with _enable_healing(world):
         machine = world.get_machine(2)
@@ -82,11 +82,11 @@ def heal_isolated_member(world: FaultWorld, _: ResponseMailbox) -> None:
             _wait_until_reported_unhealthy(world)
             _trigger_automatic_replacement(world)
             world.wait_for_stack_operation()
-        _expect_completed_update(world)
+        _wait_for_successful_update_and_healthy_members(world)
         world.expect(_is_instance_replaced(world, 2, machine.instance), "the member was not replaced")
 
 
-def heal_with_concurrent_reports(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_concurrent_health_checks_heal_only_once(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that the stack is updated only once when several concurrent health checks detect a terminated instance."""
     with _enable_healing(world):
         _terminate_member_instance(world, 2)
@@ -100,10 +100,10 @@ def heal_with_concurrent_reports(world: FaultWorld, _: ResponseMailbox) -> None:
             sum(response.startswith("replace") for response in responses) <= 1,
             f"updated more than once: {responses}",
         )
-        _expect_completed_update(world)
+        _wait_for_successful_update_and_healthy_members(world)
 
 
-def deploy_during_healing(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_deployment_is_rejected_during_healing(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that CloudFormation rejects a user's update until the stack has finished replacing a member."""
     with _enable_healing(world):
         terminated_instance = _terminate_member_instance(world, 2)
@@ -114,7 +114,7 @@ def deploy_during_healing(world: FaultWorld, _: ResponseMailbox) -> None:
             world.expect("IN_PROGRESS" in str(error), str(error))
         else:
             world.expect(condition=False, message="two updates ran at the same time")
-        _expect_completed_update(world)
+        _wait_for_successful_update_and_healthy_members(world)
         world.expect(_is_instance_replaced(world, 2, terminated_instance), "the member was not replaced")
         world.deploy(4)
         world.expect_stack_status(UPDATE_COMPLETE)
@@ -194,7 +194,7 @@ def check_failed_healing_is_not_retried(world: FaultWorld, _: ResponseMailbox) -
         world.wait_for_healthy_voters(3)
 
 
-def announce_instance_retirement(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_retiring_instance_is_replaced(world: FaultWorld, _: ResponseMailbox) -> None:
     """Schedule the retirement of an instance, and check that its healthy member is replaced."""
     with _enable_healing(world):
         old_instance = world.get_machine(1).instance
@@ -208,10 +208,10 @@ def announce_instance_retirement(world: FaultWorld, _: ResponseMailbox) -> None:
             ),
             "the instance is replaced",
         )
-        _expect_completed_update(world)
+        _wait_for_successful_update_and_healthy_members(world)
 
 
-def redeploy_parameters_after_healing(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_redeploy_after_healing_replaces_no_member(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that redeploying the original stack parameters after an automatic replacement replaces no member.
 
     A deployment pipeline would do this, because it does not know about the automatic update.
@@ -220,7 +220,7 @@ def redeploy_parameters_after_healing(world: FaultWorld, _: ResponseMailbox) -> 
         original_parameters = world.playground.get_stack_parameters(world.stack)
         _terminate_member_instance(world, 2)
         _trigger_automatic_replacement(world)
-        _expect_completed_update(world)
+        _wait_for_successful_update_and_healthy_members(world)
         fingerprints = world.fingerprint_machines()
         world.deploy(world.size, **original_parameters)
         world.expect_stack_status(UPDATE_COMPLETE)
@@ -233,7 +233,7 @@ def _enable_healing(world: FaultWorld) -> Iterator[None]:
 
     First give the stack a service role. After the block, remove all fault injection rules and disable the feature.
     """
-    world.attach_service_role(HealAfterMinutes=str(HEAL_AFTER_MINUTES))
+    world.update_stack_with_new_service_role(HealAfterMinutes=str(HEAL_AFTER_MINUTES))
     world.expect_stack_status(UPDATE_COMPLETE)
     yield
     world.reset_control_files()
@@ -304,7 +304,7 @@ def _is_instance_replaced(world: FaultWorld, number: int, old_instance: str) -> 
     return any(machine.name == name and machine.instance != old_instance for machine in world.machines)
 
 
-def _expect_completed_update(world: FaultWorld) -> None:
+def _wait_for_successful_update_and_healthy_members(world: FaultWorld) -> None:
     """Wait for the update to end, check that it succeeded, and wait until all members are healthy."""
     world.wait_for_stack_operation()
     world.expect_stack_status(UPDATE_COMPLETE)
@@ -333,28 +333,28 @@ FAULTS = (
         "EC2 terminates it, and only the schedule runs",
         "the member is replaced",
         3,
-        heal_terminated_instance,
+        check_healing_replaces_terminated_instance,
     ),
     _build_healing_fault(
         "an instance hangs for good",
         "it is paused, and its etcd does not start again",
         "restarted once, then replaced",
         3,
-        heal_hanging_instance,
+        check_hung_instance_is_rebooted_then_replaced,
     ),
     _build_healing_fault(
         "a dead member comes back",
         "the member serves again when the update is about to remove it",
         "the member is replaced",
         3,
-        revive_member_during_healing,
+        check_member_revived_during_healing_is_replaced,
     ),
     _build_healing_fault(
         "a member is cut off",
         "its address is unreachable, but its etcd runs",
         "the member is replaced",
         3,
-        heal_isolated_member,
+        check_healing_replaces_isolated_member,
         skip=get_isolation_skip_reason,
     ),
     _build_healing_fault(
@@ -362,21 +362,21 @@ FAULTS = (
         "an instance is gone, and the function runs four times at the same time",
         "the stack is updated once",
         3,
-        heal_with_concurrent_reports,
+        check_concurrent_health_checks_heal_only_once,
     ),
     _build_healing_fault(
         "somebody deploys, too",
         "an update begins while the stack replaces a member",
         "CloudFormation refuses it until the member is replaced",
         3,
-        deploy_during_healing,
+        check_deployment_is_rejected_during_healing,
     ),
     _build_healing_fault(
         "old parameters are deployed later",
         "a member was replaced, and a pipeline deploys all parameters from before",
         "no member is replaced again",
         3,
-        redeploy_parameters_after_healing,
+        check_redeploy_after_healing_replaces_no_member,
     ),
     _build_healing_fault(
         "the quorum is lost",
@@ -405,6 +405,6 @@ FAULTS = (
         "EC2 shows the event instance-retirement",
         "the member is replaced while it serves",
         3,
-        announce_instance_retirement,
+        check_retiring_instance_is_replaced,
     ),
 )

@@ -27,7 +27,7 @@ SCHEDULE_TIMEOUT_SECONDS = 70.0
 REPLACEMENT_TIMEOUT_SECONDS = 120.0
 
 
-def get_current_refresh_hour() -> str:
+def choose_current_hour_as_refresh_window() -> str:
     """Return the current UTC weekday and hour, such as "Monday-14:00", for the stack parameter RefreshHour.
 
     If less than two minutes of the hour remain, wait for the next hour first.
@@ -41,24 +41,24 @@ def check_scheduled_image_refresh(world: FaultWorld, _: ResponseMailbox) -> None
 
     The leadership must move exactly once.
     """
-    with _enable_image_refresh(world):
+    with _deploy_old_image_and_enable_refresh(world):
         started_at = time.time()
-        _publish_image(world, NEWER_IMAGE)
+        _write_image_id_to_ssm(world, NEWER_IMAGE)
         wait_until(
             lambda: _get_machine_images(world) == {NEWER_IMAGE},
             "all instances have the newer image",
             SCHEDULE_TIMEOUT_SECONDS + REPLACEMENT_TIMEOUT_SECONDS,
         )
-        _expect_completed_update(world)
+        _wait_for_successful_update_and_healthy_members(world)
         leaders = (view.leader.id for at, view, _ in world.observations if at > started_at and view.leader)
         leader_sequence = [leader for leader, _ in groupby(leaders)]
         world.expect(len(leader_sequence) == 2, f"the leadership moved {len(leader_sequence) - 1} times")  # noqa: PLR2004
 
 
-def refresh_with_concurrent_reports(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_concurrent_health_checks_refresh_only_once(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that the stack is updated only once when several concurrent health checks detect a newer AMI."""
-    with _enable_image_refresh(world):
-        _publish_image(world, NEWER_IMAGE)
+    with _deploy_old_image_and_enable_refresh(world):
+        _write_image_id_to_ssm(world, NEWER_IMAGE)
         with ThreadPoolExecutor(CONCURRENT_REPORTS) as threads:
             responses = list(
                 threads.map(
@@ -69,15 +69,15 @@ def refresh_with_concurrent_reports(world: FaultWorld, _: ResponseMailbox) -> No
             sum(response.startswith("replace") for response in responses) <= 1,
             f"updated more than once: {responses}",
         )
-        _expect_completed_update(world)
+        _wait_for_successful_update_and_healthy_members(world)
         world.expect(_get_machine_images(world) == {NEWER_IMAGE}, "an instance still has the old image")
 
 
-def refresh_with_member_down(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_refresh_waits_while_member_is_down(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that the automatic move to a newer AMI does not start until a stopped member is healthy again."""
-    with _enable_image_refresh(world):
+    with _deploy_old_image_and_enable_refresh(world):
         world.kill(2)
-        _publish_image(world, NEWER_IMAGE)
+        _write_image_id_to_ssm(world, NEWER_IMAGE)
         for _poll in range(3):
             world.expect(
                 "must be healthy before" in _invoke_health_check_for_refresh_status(world),
@@ -92,17 +92,17 @@ def refresh_with_member_down(world: FaultWorld, _: ResponseMailbox) -> None:
             "all instances have the newer image",
             REPLACEMENT_TIMEOUT_SECONDS,
         )
-        _expect_completed_update(world)
+        _wait_for_successful_update_and_healthy_members(world)
 
 
-def refresh_to_unbootable_image(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_unbootable_image_rolls_back_without_retry(world: FaultWorld, _: ResponseMailbox) -> None:
     """Publish an AMI that does not boot, and check that the automatic update to that AMI rolls back.
 
     The stack must not try again until an operator's update has succeeded and another AMI has been published.
     """
-    with _enable_image_refresh(world):
+    with _deploy_old_image_and_enable_refresh(world):
         world.write_control_file("never-boot")
-        _publish_image(world, NEWER_IMAGE)
+        _write_image_id_to_ssm(world, NEWER_IMAGE)
         wait_until(
             lambda: (
                 _invoke_health_check_for_refresh_status(world).startswith("replace")
@@ -118,7 +118,7 @@ def refresh_to_unbootable_image(world: FaultWorld, _: ResponseMailbox) -> None:
             f"the function did not wait: {_invoke_health_check_for_refresh_status(world)}",
         )
         world.remove_control_files("never-boot")
-        world.deploy(3, SnapshotRetentionDays="15", RefreshHour=get_current_refresh_hour())
+        world.deploy(3, SnapshotRetentionDays="15", RefreshHour=choose_current_hour_as_refresh_window())
         world.expect_stack_status(UPDATE_COMPLETE)
         for _poll in range(3):
             response = _invoke_health_check_for_refresh_status(world)
@@ -126,37 +126,37 @@ def refresh_to_unbootable_image(world: FaultWorld, _: ResponseMailbox) -> None:
                 f"get the image {NEWER_IMAGE} before" in response, f"the image was tried again: {response}"
             )
         world.expect(_get_machine_images(world) == {OLD_IMAGE}, "a member was replaced")
-        _publish_image(world, NEWEST_IMAGE)
+        _write_image_id_to_ssm(world, NEWEST_IMAGE)
         _invoke_health_check_for_refresh_status(world)
         wait_until(
             lambda: _get_machine_images(world) == {NEWEST_IMAGE},
             "all instances have the newest image",
             REPLACEMENT_TIMEOUT_SECONDS,
         )
-        _expect_completed_update(world)
+        _wait_for_successful_update_and_healthy_members(world)
 
 
 @contextlib.contextmanager
-def _enable_image_refresh(world: FaultWorld) -> Iterator[None]:
+def _deploy_old_image_and_enable_refresh(world: FaultWorld) -> Iterator[None]:
     """Enable the automatic replacement of members with outdated AMIs while the ``with`` block runs.
 
     First give the stack a service role, and replace all members with instances of ``OLD_IMAGE``. After the block,
     remove all fault injection rules and disable the feature.
     """
-    _publish_image(world, OLD_IMAGE)
-    role = world.playground.create_service_role(f"{world.stack}-deployer")
+    _write_image_id_to_ssm(world, OLD_IMAGE)
+    role = world.playground.create_admin_role_for_cloudformation(f"{world.stack}-deployer")
     parameters = {"ImageId": f"/{world.stack}/image", "Members": "green"}
     world.playground.start_stack_update(world.stack, parameters, RoleARN=role)
     world.wait_for_stack_operation()
     world.expect_stack_status(UPDATE_COMPLETE)
-    world.deploy(world.size, RefreshDays="1", RefreshHour=get_current_refresh_hour())
+    world.deploy(world.size, RefreshDays="1", RefreshHour=choose_current_hour_as_refresh_window())
     world.expect_stack_status(UPDATE_COMPLETE)
     yield
     world.reset_control_files()
     world.deploy(world.size, RefreshDays="0")
 
 
-def _publish_image(world: FaultWorld, image: str) -> None:
+def _write_image_id_to_ssm(world: FaultWorld, image: str) -> None:
     """Write an AMI ID to the SSM parameter from which the stack reads its image."""
     world.playground.client("ssm").put_parameter(
         Name=f"/{world.stack}/image", Value=image, Type="String", DataType="aws:ec2:image", Overwrite=True
@@ -175,7 +175,7 @@ def _get_machine_images(world: FaultWorld) -> set[str]:
     return {machine.image for machine in world.machines}
 
 
-def _expect_completed_update(world: FaultWorld) -> None:
+def _wait_for_successful_update_and_healthy_members(world: FaultWorld) -> None:
     """Wait for the update to end, check that it succeeded, and wait until all members are healthy."""
     world.wait_for_stack_operation()
     world.expect_stack_status(UPDATE_COMPLETE)
@@ -197,18 +197,18 @@ FAULTS = (
         "and several reports come at once",
         "SSM names another image, and the function runs four times at the same time",
         "the stack is updated once",
-        refresh_with_concurrent_reports,
+        check_concurrent_health_checks_refresh_only_once,
     ),
     _build_image_refresh_fault(
         "and a member is down",
         "its instance has no power when SSM names another image",
         "nothing is changed until it is healthy",
-        refresh_with_member_down,
+        check_refresh_waits_while_member_is_down,
     ),
     _build_image_refresh_fault(
         "and the newer one does not boot",
         "SSM names another image, and no instance boots",
         "rolled back, and not retried until there is another image",
-        refresh_to_unbootable_image,
+        check_unbootable_image_rolls_back_without_retry,
     ),
 )

@@ -48,7 +48,7 @@ POINTS_AFTER_REMOVAL = {"after-remove", "before-unprotect", "before-accept", "be
 """The points at which a member has already been removed. The rollback adds it back as a new member."""
 
 
-def kill_function_at_point(
+def kill_lambda_during_resize_and_check_outcome(
     world: FaultWorld, _: ResponseMailbox, *, resize: Resize, point: str, retried: bool
 ) -> None:
     """Kill the Lambda function when a resize reaches the injection point ``point``, and check the outcome.
@@ -60,14 +60,14 @@ def kill_function_at_point(
     world.write_control_file("points", f"{point} kill")
     if not retried:
         world.remove_control_files("retries")
-    with world.resize_in_background(resize.size, **resize.build_parameters(world)):
+    with world.resize_in_background(resize.size, **resize.build_replacement_parameters(world)):
         world.wait_for_injection_point(point)
         if not retried:
             world.time_out_custom_resource_event()
-    resize.expect_outcome(world, UPDATE_COMPLETE if retried else UPDATE_ROLLBACK_COMPLETE)
+    resize.expect_status_and_healthy_voters(world, UPDATE_COMPLETE if retried else UPDATE_ROLLBACK_COMPLETE)
 
 
-def kill_function_in_update_and_rollback(
+def check_lambda_killed_in_update_and_rollback(
     world: FaultWorld, _: ResponseMailbox, *, resize: Resize, point: str, rollback_point: str
 ) -> None:
     """Kill the Lambda function in an update and again in its rollback, and check that the rollback completes.
@@ -77,16 +77,18 @@ def kill_function_in_update_and_rollback(
     resize.make_leaving_member_leader(world)
     world.write_control_file("points", f"{point} kill")
     world.remove_control_files("retries")
-    with world.resize_in_background(resize.size, **resize.build_parameters(world)):
+    with world.resize_in_background(resize.size, **resize.build_replacement_parameters(world)):
         world.wait_for_injection_point(point)
         world.write_control_file("points", f"{rollback_point} kill")
         world.write_control_file("retries", *RETRY_DELAYS_SECONDS)
         world.write_control_file("time-out")
         world.wait_for_injection_point(rollback_point)
-    resize.expect_outcome(world, UPDATE_ROLLBACK_COMPLETE)
+    resize.expect_status_and_healthy_voters(world, UPDATE_ROLLBACK_COMPLETE)
 
 
-def cancel_update_at_point(world: FaultWorld, _: ResponseMailbox, *, resize: Resize, point: str) -> None:
+def check_cancelled_resize_rolls_back(
+    world: FaultWorld, _: ResponseMailbox, *, resize: Resize, point: str
+) -> None:
     """Cancel a resize while the Lambda function is paused at ``point``, and check that the stack rolls back.
 
     The paused function resumes after the rollback has finished. The cluster must then have its original size. At
@@ -95,7 +97,7 @@ def cancel_update_at_point(world: FaultWorld, _: ResponseMailbox, *, resize: Res
     """
     resize.make_leaving_member_leader(world)
     original_ids = read_member_ids(world)
-    world.cancel_resize_at(point, resize.size, **resize.build_parameters(world))
+    world.cancel_resize_at(point, resize.size, **resize.build_replacement_parameters(world))
     world.expect_stack_status(UPDATE_ROLLBACK_COMPLETE)
     if point == "at-remove":
         # Nothing can stop the function between its last check and the change, so the next resize repairs this.
@@ -118,7 +120,7 @@ def _build_function_kill_fault(resize: Resize, point: str, *, retried: bool) -> 
         after=OUTCOME_DESCRIPTIONS[expected_status],
         size=resize.initial_size,
         next_size=resize.choose_follow_up_size(expected_status),
-        run=partial(kill_function_at_point, resize=resize, point=point, retried=retried),
+        run=partial(kill_lambda_during_resize_and_check_outcome, resize=resize, point=point, retried=retried),
         pauses=True,
     )
 
@@ -132,7 +134,10 @@ def _build_rollback_kill_fault(resize: Resize, point: str, rollback_point: str) 
         size=resize.initial_size,
         next_size=resize.choose_follow_up_size(UPDATE_ROLLBACK_COMPLETE),
         run=partial(
-            kill_function_in_update_and_rollback, resize=resize, point=point, rollback_point=rollback_point
+            check_lambda_killed_in_update_and_rollback,
+            resize=resize,
+            point=point,
+            rollback_point=rollback_point,
         ),
         pauses=True,
     )
@@ -148,7 +153,7 @@ def _build_update_cancellation_fault(resize: Resize, point: str) -> Fault:
         else "the old function removes one more member, and the next resize repairs it",
         size=resize.initial_size,
         next_size=resize.choose_follow_up_size(UPDATE_ROLLBACK_COMPLETE),
-        run=partial(cancel_update_at_point, resize=resize, point=point),
+        run=partial(check_cancelled_resize_rolls_back, resize=resize, point=point),
         pauses=True,
     )
 

@@ -21,7 +21,7 @@ THROTTLED_INVOCATIONS = 25
 """How many consecutive invocations Lambda throttles. This takes a few seconds."""
 
 
-def fail_proxy_invocations(
+def check_resize_survives_failed_proxy_invocations(
     world: FaultWorld, _: ResponseMailbox, *, resize: Resize, point: str, control_file: str, times: int
 ) -> None:
     """Check that a resize completes although ``times`` invocations of the etcd proxy Lambda function fail.
@@ -33,7 +33,7 @@ def fail_proxy_invocations(
     with world.pause_resize_at(point, resize.size):
         proxy_line = f"{world.stack}-etcd-inside\n"
         (world.playground.control_dir / control_file).write_text(proxy_line * times, encoding="utf-8")
-    resize.expect_outcome(world, UPDATE_COMPLETE)
+    resize.expect_status_and_healthy_voters(world, UPDATE_COMPLETE)
     world.expect(len(read_member_ids(world)) == resize.size, "a membership change was applied twice")
 
 
@@ -49,7 +49,11 @@ def _build_proxy_invocation_fault(resize: Resize, point: str, control_file: str,
         size=resize.initial_size,
         next_size=resize.choose_follow_up_size(UPDATE_COMPLETE),
         run=partial(
-            fail_proxy_invocations, resize=resize, point=point, control_file=control_file, times=times
+            check_resize_survives_failed_proxy_invocations,
+            resize=resize,
+            point=point,
+            control_file=control_file,
+            times=times,
         ),
         pauses=True,
     )

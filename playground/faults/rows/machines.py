@@ -44,7 +44,7 @@ def build_broken_instance_scenario(
     return run
 
 
-def resize_with_skewed_machine_clock(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_resize_survives_skewed_machine_clock(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that a member with a wrong clock can join the cluster, become the leader, and be removed again.
 
     The scenario runs twice, with the clock an hour ahead and an hour behind.
@@ -69,7 +69,7 @@ def _read_member_clock(world: FaultWorld, number: int) -> float:
         return parsedate_to_datetime(response.headers["Date"]).timestamp()
 
 
-def resize_with_skewed_function_clock(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_resize_survives_skewed_lambda_clock(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that resizes succeed while the Lambda function's clock is an hour ahead or an hour behind."""
     for size, seconds in ((2, "3600"), (1, "-3600"), (2, "0"), (1, "3600")):
         world.write_control_file("clock", seconds)
@@ -164,7 +164,7 @@ FAULTS = (
         "every resize works",
         1,
         2,
-        resize_with_skewed_machine_clock,
+        check_resize_survives_skewed_machine_clock,
         skip=clock.get_unsupported_reason,
     ),
     Fault(
@@ -174,6 +174,6 @@ FAULTS = (
         "every resize works",
         1,
         2,
-        resize_with_skewed_function_clock,
+        check_resize_survives_skewed_lambda_clock,
     ),
 )

@@ -35,17 +35,17 @@ leaves."""
 
 
 def build_machine_selector(member_number: int) -> VictimSelector:
-    """Return a callback that selects the machine of the member with this number as the machine to break."""
+    """Return a callback that tells a scenario to break the machine of the member with this number."""
     return lambda world, _: world.get_machine(member_number)
 
 
 def select_leaving_machine(_: FaultWorld, leaving_machine: Machine) -> Machine:
-    """Select the machine of the member that the resize removes as the machine to break."""
+    """Return the machine of the member that is leaving the cluster, so that the scenario breaks that machine."""
     return leaving_machine
 
 
 def select_replacement_machine(world: FaultWorld, leaving_machine: Machine) -> Machine:
-    """Select the new machine that replaces ``leaving_machine`` as the machine to break."""
+    """Return the new machine that replaces ``leaving_machine``, so that the scenario breaks the new machine."""
     return next(
         machine
         for machine in world.machines
@@ -74,9 +74,9 @@ def build_machine_failure_scenario(
         world.make_leader(leader_number or leaving_number or 1)
         leaving_machine = world.get_machine(leaving_number or 1)
         with contextlib.ExitStack() as cleanup:
-            with world.pause_resize_at(point, resize.size, **resize.build_parameters(world)):
+            with world.pause_resize_at(point, resize.size, **resize.build_replacement_parameters(world)):
                 machine = select_victim(world, leaving_machine)
-                repair = _break_machine(world, machine, failure)
+                repair = _break_machine_and_return_repair_callback(world, machine, failure)
                 if recovers:
                     world.write_control_file("go-on")
                     time.sleep(DOWNTIME_SECONDS)
@@ -95,7 +95,9 @@ def build_machine_failure_scenario(
     return run
 
 
-def _break_machine(world: FaultWorld, machine: Machine, failure: str) -> Callable[[], object]:
+def _break_machine_and_return_repair_callback(
+    world: FaultWorld, machine: Machine, failure: str
+) -> Callable[[], object]:
     """Kill, pause or isolate a machine, and return a function that repairs it."""
     if failure == "dies":
         world.power_off(machine)
@@ -114,7 +116,7 @@ def _instance_exists(world: FaultWorld, machine: Machine) -> bool:
     return any(candidate.instance == machine.instance for candidate in world.machines)
 
 
-def build_dead_members_scenario(
+def build_resize_with_dead_members_scenario(
     dead: tuple[int, ...], size: int, expected_status: str, error_message: str = "", *, restart: bool = True
 ) -> Callable[[FaultWorld, ResponseMailbox], None]:
     """Return a test scenario that kills the members with the numbers in ``dead``, and then resizes the cluster.
@@ -136,7 +138,7 @@ def build_dead_members_scenario(
     return run
 
 
-def restart_member_without_data(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_wiped_member_stays_down_and_is_replaceable(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that etcd does not start on a member that has lost its data, and that the member can be replaced.
 
     The scenario powers off all three machines, moves the first member's data away, and restarts that member before
@@ -570,14 +572,14 @@ FAULTS = (
         UPDATE_COMPLETE,
         3,
         3,
-        build_dead_members_scenario((3,), 2, UPDATE_COMPLETE, restart=False),
+        build_resize_with_dead_members_scenario((3,), 2, UPDATE_COMPLETE, restart=False),
     ),
     _build_member_death_fault(
         "two of five are dead, and are the ones that leave",
         OUTCOME_DESCRIPTIONS[UPDATE_COMPLETE],
         5,
         4,
-        build_dead_members_scenario((4, 5), 3, UPDATE_COMPLETE, restart=False),
+        build_resize_with_dead_members_scenario((4, 5), 3, UPDATE_COMPLETE, restart=False),
     ),
     # The cluster loses its quorum.
     _build_member_death_fault(
@@ -585,7 +587,7 @@ FAULTS = (
         "refused with an error message; it works when the quorum is back",
         GROW.size,
         3,
-        build_dead_members_scenario(
+        build_resize_with_dead_members_scenario(
             (2,), 3, UPDATE_ROLLBACK_COMPLETE, "the cluster has no quorum: 1 of 2 voting members answer"
         ),
         outage=True,
@@ -595,7 +597,7 @@ FAULTS = (
         "refused, nothing is deleted; it works when the quorum is back",
         SHRINK.initial_size,
         1,
-        build_dead_members_scenario(
+        build_resize_with_dead_members_scenario(
             (1,), 1, UPDATE_ROLLBACK_COMPLETE, "the cluster has no quorum: 1 of 2 voting members answer"
         ),
         outage=True,
@@ -621,7 +623,7 @@ FAULTS = (
         "it starts no other cluster, and is replaced when the others are back",
         3,
         2,
-        restart_member_without_data,
+        check_wiped_member_stays_down_and_is_replaceable,
         outage=True,
     ),
     _build_member_death_fault(

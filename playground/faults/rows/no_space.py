@@ -17,7 +17,9 @@ LARGE_VALUE = "-" * 10**6
 """A value that stays below etcd's request limit of 1.5 MiB."""
 
 
-def increase_quota_of_full_cluster(world: FaultWorld, _: ResponseMailbox, *, kill_point: str = "") -> None:
+def check_larger_quota_clears_nospace_alarm(
+    world: FaultWorld, _: ResponseMailbox, *, kill_point: str = ""
+) -> None:
     """Fill etcd until it raises the NOSPACE alarm, and check that new members with a larger quota clear the alarm.
 
     If ``kill_point`` is given, the Lambda function is killed once at that injection point. Otherwise, the scenario
@@ -25,7 +27,7 @@ def increase_quota_of_full_cluster(world: FaultWorld, _: ResponseMailbox, *, kil
     """
     size, numbers = world.size, range(1, world.size + 1)
     world.resize(size, QuotaBackendBytes=SMALL_QUOTA_BYTES, **world.build_replacement_parameters(*numbers))
-    _fill_database(world)
+    _fill_database_until_nospace_alarm(world)
     if kill_point:
         world.write_control_file("points", f"{kill_point} kill")
     else:
@@ -44,14 +46,14 @@ def increase_quota_of_full_cluster(world: FaultWorld, _: ResponseMailbox, *, kil
     )
 
 
-def _fill_database(world: FaultWorld) -> None:
+def _fill_database_until_nospace_alarm(world: FaultWorld) -> None:
     """Write until etcd raises the NOSPACE alarm."""
     with world.connect() as client:
         for number in range(2 * int(SMALL_QUOTA_BYTES) // len(LARGE_VALUE)):
             with suppress(EtcdResizeError):
                 if (view := client.observe_cluster()).alarms:
                     break
-                client.measure_write(view.voters[0], f"/full/{number}", LARGE_VALUE)
+                client.measure_write_latency(view.voters[0], f"/full/{number}", LARGE_VALUE)
         wait_until(lambda: client.observe_cluster().alarms, f"{world.stack} is full")
 
 
@@ -63,7 +65,7 @@ def _build_full_database_fault(name: str, kill_point: str = "") -> Fault:
         after="the update completes, and etcd takes writes again",
         size=2,
         next_size=1,
-        run=partial(increase_quota_of_full_cluster, kill_point=kill_point),
+        run=partial(check_larger_quota_clears_nospace_alarm, kill_point=kill_point),
         outage=True,
         pauses=bool(kill_point),
         alone=True,

@@ -22,8 +22,8 @@ class Resize:
     size: int
     replaced: int = 0
 
-    def build_parameters(self, world: FaultWorld) -> dict[str, str]:
-        """Return the stack parameters that this resize changes in addition to ClusterSize."""
+    def build_replacement_parameters(self, world: FaultWorld) -> dict[str, str]:
+        """Return the stack parameter that triggers this resize's member replacement, or nothing if there is none."""
         return world.build_replacement_parameters(self.replaced) if self.replaced else {}
 
     def make_leaving_member_leader(self, world: FaultWorld) -> None:
@@ -44,7 +44,7 @@ class Resize:
             return self.size - 1
         return self.initial_size if status == UPDATE_COMPLETE else self.size
 
-    def expect_outcome(self, world: FaultWorld, expected_status: str) -> None:
+    def expect_status_and_healthy_voters(self, world: FaultWorld, expected_status: str) -> None:
         """Check that the stack has the expected status, and wait for the matching number of healthy voters."""
         world.expect_stack_status(expected_status)
         world.wait_for_healthy_voters(self.size if expected_status == UPDATE_COMPLETE else self.initial_size)

@@ -10,14 +10,14 @@ from playground.faults.mailbox import ResponseMailbox
 from playground.faults.world import FaultWorld
 
 
-def restore_with_denied_s3_calls(
+def check_denied_restore_keeps_original_cluster(
     world: FaultWorld, _: ResponseMailbox, *, denied_path: str, error_message: str
 ) -> None:
     """Attempt a snapshot restore while S3 denies the requests that contain ``denied_path``.
 
     The restore must be refused with ``error_message``, and the original members must be healthy afterwards.
     """
-    members = world.describe_members_by_id()
+    members = world.read_peer_urls_by_member_id()
     snapshot = world.playground.invoke_function(
         world.stack, "Watch/ClusterMaintenance", {"action": "snapshot"}
     )["Snapshot"]
@@ -26,7 +26,7 @@ def restore_with_denied_s3_calls(
     response = world.playground.invoke_function(world.stack, "Provider", {RECOVERY_EVENT_KEY: request})
     world.expect(error_message in response.get("Refused", ""), f"the restore ended with {response}")
     world.wait_for_healthy_voters(len(members))
-    world.expect(world.describe_members_by_id() == members, "the cluster has other members")
+    world.expect(world.read_peer_urls_by_member_id() == members, "the cluster has other members")
 
 
 FAULTS = (
@@ -38,7 +38,7 @@ FAULTS = (
         3,
         2,
         partial(
-            restore_with_denied_s3_calls,
+            check_denied_restore_keeps_original_cluster,
             denied_path="/snapshots/last-",
             error_message="cannot take the last snapshot",
         ),
@@ -51,6 +51,10 @@ FAULTS = (
         "the restore is refused before a member stops",
         2,
         1,
-        partial(restore_with_denied_s3_calls, denied_path="/snapshots/2", error_message="cannot read"),
+        partial(
+            check_denied_restore_keeps_original_cluster,
+            denied_path="/snapshots/2",
+            error_message="cannot read",
+        ),
     ),
 )

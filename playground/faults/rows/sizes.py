@@ -11,14 +11,14 @@ from playground.faults.world import FaultWorld
 MAX_CLUSTER_SIZE = 7
 
 
-def grow_to_seven_members(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_one_update_grows_to_seven_members(world: FaultWorld, _: ResponseMailbox) -> None:
     """Check that one stack update grows the cluster from one member to seven."""
     world.deploy(MAX_CLUSTER_SIZE)
     world.expect_stack_status("UPDATE_COMPLETE")
     world.wait_for_healthy_voters(MAX_CLUSTER_SIZE)
 
 
-def grow_with_failing_sixth_instance(world: FaultWorld, _: ResponseMailbox) -> None:
+def check_growth_rolls_back_if_sixth_instance_fails(world: FaultWorld, _: ResponseMailbox) -> None:
     """Make the sixth of seven instances fail to install etcd, and check that no member joins."""
     world.write_control_file("install-fails", f"{world.stack}-6 no space left on device")
     world.deploy(MAX_CLUSTER_SIZE)
@@ -27,8 +27,8 @@ def grow_with_failing_sixth_instance(world: FaultWorld, _: ResponseMailbox) -> N
     world.expect_unchanged_membership()
 
 
-def join_two_stacks_concurrently(world: FaultWorld, _: ResponseMailbox) -> None:
-    """Let two other stacks join this stack's cluster at the same time, and then leave it at the same time.
+def check_two_stacks_join_and_leave_concurrently(world: FaultWorld, _: ResponseMailbox) -> None:
+    """Check that two other stacks can join this stack's cluster concurrently, and then leave it concurrently.
 
     The cluster does not use TLS, because another stack cannot read its certificate authority.
     """
@@ -69,7 +69,7 @@ FAULTS = (
         "both complete",
         1,
         1,
-        grow_to_seven_members,
+        check_one_update_grows_to_seven_members,
     ),
     Fault(
         "one to seven, and the sixth cannot install etcd",
@@ -78,7 +78,7 @@ FAULTS = (
         "rolled back with the instance's error message, etcd is not touched",
         1,
         2,
-        grow_with_failing_sixth_instance,
+        check_growth_rolls_back_if_sixth_instance_fails,
     ),
     Fault(
         "two stacks join one cluster at the same time",
@@ -87,7 +87,7 @@ FAULTS = (
         "both creations and both deletions complete",
         1,
         2,
-        join_two_stacks_concurrently,
+        check_two_stacks_join_and_leave_concurrently,
         tls="off",
     ),
 )

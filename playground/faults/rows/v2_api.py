@@ -17,7 +17,7 @@ WRITE_COUNT = 250
 """More writes than etcd's snapshot count, so that the log no longer contains the v2 request after a restart."""
 
 
-def upgrade_with_v2_key(
+def check_upgrade_rolls_back_if_v2_key_exists(
     world: FaultWorld, _: ResponseMailbox, *, serves_v2: bool, error_message: str
 ) -> None:
     """Write a key through etcd's v2 API, and check that an upgrade to etcd 3.6 rolls back.
@@ -32,7 +32,7 @@ def upgrade_with_v2_key(
         with world.connect() as client:
             (member,) = client.observe_cluster().voters
             for number in range(WRITE_COUNT):
-                client.measure_write(member, "/newer", str(number))
+                client.measure_write_latency(member, "/newer", str(number))
         _restart_member_with_environment(world, "")
     original_ids = read_member_ids(world)
     world.deploy(
@@ -77,7 +77,7 @@ def _get_missing_etcd_skip_reason() -> str:
 def _build_v2_upgrade_fault(
     name: str, expected_outcome: str, error_message: str, *, serves_v2: bool
 ) -> Fault:
-    run = partial(upgrade_with_v2_key, serves_v2=serves_v2, error_message=error_message)
+    run = partial(check_upgrade_rolls_back_if_v2_key_exists, serves_v2=serves_v2, error_message=error_message)
     return Fault(
         name,
         "v2",

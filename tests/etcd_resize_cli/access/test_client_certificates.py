@@ -41,7 +41,7 @@ def events(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
 @pytest.mark.usefixtures("events")
 def test_renewal_preserves_file_mode_of_private_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        client_certificates.Application, "find_key_conflict", lambda *_: ""
+        client_certificates.Application, "describe_private_key_conflict", lambda *_: ""
     )  # test_private_keys.py has real keys.
     key = tmp_path / "files/client-key.pem"
     key.parent.mkdir()

@@ -40,7 +40,9 @@ def test_repair_creates_the_parameter_with_its_last_value_and_its_tag() -> None:
     inventory = resource_inventory.take_inventory(account, stack)
     (problem,) = inventory.list_problems(stack.status)
     assert ("/my/image" in problem.text, problem.command) == (True, REPAIR_COMMAND)
-    assert cluster_repair.recreate_image_parameter(account, stack, inventory, needs_confirmation=False)
+    assert cluster_repair.confirm_and_recreate_image_parameter(
+        account, stack, inventory, needs_confirmation=False
+    )
     account.client().put_parameter.assert_called_once_with(
         Name="/my/image", Type="String", Value=IMAGE, Tags=[{"Key": "etcd-resize", "Value": "image"}]
     )
@@ -55,7 +57,9 @@ def test_user_chooses_another_parameter_if_it_cannot_be_created(name: str, value
     inventory = resource_inventory.take_inventory(account, stack)
     (problem,) = inventory.list_problems(stack.status)
     assert ("replace --all ImageId=" in problem.remedy, problem.command) == (True, "")
-    assert not cluster_repair.recreate_image_parameter(account, stack, inventory, needs_confirmation=False)
+    assert not cluster_repair.confirm_and_recreate_image_parameter(
+        account, stack, inventory, needs_confirmation=False
+    )
     assert not inventory.damages, "those would stop the repair of a lost quorum"
 
 
@@ -68,7 +72,7 @@ def test_parameter_that_cannot_be_read_is_not_deleted() -> None:
 def test_repair_goes_on_without_the_permission_to_create_the_parameter() -> None:
     account, stack = make_stack()
     account.client().put_parameter.side_effect = DENIED
-    assert not cluster_repair.recreate_image_parameter(
+    assert not cluster_repair.confirm_and_recreate_image_parameter(
         account, stack, resource_inventory.take_inventory(account, stack), needs_confirmation=False
     )
 
@@ -93,5 +97,5 @@ def test_repair_waits_for_the_replacement_that_the_parameter_has_held_up(
     monkeypatch.setattr(cluster_repair, "invoke_function", Mock())
     monkeypatch.setattr(cluster_repair, "StackWatcher", lambda *_: watcher)
     monkeypatch.setattr(cluster_repair, "get_stack", lambda *_: replace(stack, status=status))
-    cluster_repair.trigger_automatic_replacement(account, stack, Console())
+    cluster_repair.trigger_dead_member_replacement_and_wait(account, stack, Console())
     assert watcher.wait_for_completion.call_count == waits

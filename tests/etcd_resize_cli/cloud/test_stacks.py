@@ -40,4 +40,4 @@ def test_failed_rollback_recommends_repair() -> None:
 def test_connect_says_why_a_stack_has_no_endpoints(status: str, reason: str) -> None:
     stack = stacks.Stack("etcd", "arn:stack", status, {"ClusterSize": "3"}, {})
     with pytest.raises(CommandError, match=reason):
-        connection.prepare_etcdctl_environment(Account("", ""), stack)
+        connection.download_certificates_and_build_etcdctl_exports(Account("", ""), stack)

@@ -9,7 +9,7 @@ import pytest
 
 from etcd_resize_cli.cloud import networks, stack_failures, stacks
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.deployment.failure_report import describe_retained_bucket
+from etcd_resize_cli.deployment.failure_report import suggest_deleting_leftover_bucket
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import state_repair
@@ -49,7 +49,7 @@ def test_a_failure_is_found_among_events_without_a_resource() -> None:
 
 def test_a_bucket_that_was_never_created_is_not_reported_as_left() -> None:
     skipped = {**EVENT, "ResourceType": "AWS::S3::Bucket", "ResourceStatus": "DELETE_SKIPPED"}
-    assert not describe_retained_bucket(build_account({"StackEvents": [skipped]}), STACK.id)
+    assert not suggest_deleting_leftover_bucket(build_account({"StackEvents": [skipped]}), STACK.id)
 
 
 def test_a_pending_instance_is_listed_before_its_volume_is_attached() -> None:
@@ -82,4 +82,4 @@ def test_a_repair_says_that_ec2_has_forgotten_an_instance_or_an_image() -> None:
     ):
         stored._describe_instance("i-1")
     with pytest.raises(CommandError, match="EC2 no longer shows the image ami-1"):
-        stored._rebuild_settings()
+        stored._rebuild_and_write_settings()

@@ -252,7 +252,7 @@ def test_restore_reports_completion_except_in_dry_run(
     monkeypatch.setattr(
         commands, "Recovery", lambda *_, **__: SimpleNamespace(restore_snapshot=lambda *_, **__: "")
     )
-    monkeypatch.setattr(commands, "_repair_stack", lambda *_: None)
+    monkeypatch.setattr(commands, "_repair_stack_and_replace_lost_members", lambda *_: None)
     arguments = build_parser().parse_args(["restore", "s3://bucket/last.db", *options])
     commands.restore(cast("Account", FakeCloudFormation("UPDATE_COMPLETE")), "etcd", arguments)
     assert ("has the data of the snapshot" in capsys.readouterr().out) == (not options)

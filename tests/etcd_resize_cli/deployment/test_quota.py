@@ -104,7 +104,9 @@ def uploads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """Let the commands find no stack, and record their uploads."""
     recorded: list[object] = []
     monkeypatch.setattr(
-        service_roles, "apply_service_role", lambda changer, requested=None: (changer, requested)
+        service_roles,
+        "choose_service_role_and_prepare_stack",
+        lambda changer, requested=None: (changer, requested),
     )
     for module, name in (
         (change_sets, "find_stack"),
@@ -113,8 +115,8 @@ def uploads(monkeypatch: pytest.MonkeyPatch) -> list[object]:
         (preflight, "find_stack"),
     ):
         monkeypatch.setattr(module, name, lambda *_: None)
-    monkeypatch.setattr(commands.release_files, "get_release_folder", lambda: None)
-    monkeypatch.setattr(commands.lease_preview, "print_lease_preview", lambda *_: None)
+    monkeypatch.setattr(commands.release_files, "get_or_build_release_folder", lambda: None)
+    monkeypatch.setattr(commands.lease_preview, "download_snapshot_and_print_lease_preview", lambda *_: None)
     monkeypatch.setattr(commands.uploads, "upload_release", lambda *arguments: recorded.append(arguments))
     return recorded
 
@@ -126,7 +128,9 @@ def stack(monkeypatch: pytest.MonkeyPatch) -> Stack:
     outputs = {"ReplaceOne": replace_one, "ReplaceAll": "Members=green", "EtcdVersion": "3.6.1"}
     found = Stack("etcd", "arn:etcd", "UPDATE_COMPLETE", EXISTING, outputs)
     monkeypatch.setattr(
-        service_roles, "apply_service_role", lambda changer, requested=None: (changer, requested)
+        service_roles,
+        "choose_service_role_and_prepare_stack",
+        lambda changer, requested=None: (changer, requested),
     )
     monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: found)
     monkeypatch.setattr(commands, "_require_healthy_voters", lambda *_: None)
@@ -316,7 +320,7 @@ def test_a_repair_or_a_restore_replaces_lost_members_whatever_the_quota_says(
 ) -> None:
     monkeypatch.setattr(commands.resource_inventory, "take_inventory", lambda *_: SimpleNamespace(missing=()))
     with pytest.raises(ChangeSetRequested):
-        commands._repair_stack(cast("Account", FakeAccount(0)), stack, "etcd-2")
+        commands._repair_stack_and_replace_lost_members(cast("Account", FakeAccount(0)), stack, "etcd-2")
     assert "Warning: replacing etcd-2 needs 2 more vCPUs" in capsys.readouterr().out
 
 

@@ -143,14 +143,16 @@ def _set_up_changer(
 
 def test_deploy_gives_an_existing_stack_the_boundary_first(monkeypatch: pytest.MonkeyPatch) -> None:
     changer = _set_up_changer(monkeypatch, FakeAccount(ROLE), _build_stack())
-    ready, parameters = service_roles.apply_service_role(changer, {"HealAfterMinutes": "10"})
+    ready, parameters = service_roles.choose_service_role_and_prepare_stack(
+        changer, {"HealAfterMinutes": "10"}
+    )
     assert (ready.role, parameters) == (ROLE.arn, {"HealAfterMinutes": "10"})
     assert changer.calls[1:] == [("", {"PermissionsBoundary": BOUNDARY_ARN})]
 
 
 def test_resize_leaves_a_stack_without_a_role_as_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
     changer = _set_up_changer(monkeypatch, FakeAccount(ROLE), _build_stack())
-    ready, _ = service_roles.apply_service_role(changer)
+    ready, _ = service_roles.choose_service_role_and_prepare_stack(changer)
     assert ready.role == ""
     (message,) = changer.calls
     assert "The next etcd-resize deploy gives it the role" in str(message)
@@ -161,9 +163,11 @@ def test_older_role_is_updated_first(monkeypatch: pytest.MonkeyPatch) -> None:
     old = replace(ROLE, revision=0)
     for stack in (None, _build_stack(ROLE.arn, BOUNDARY_ARN)):
         with pytest.raises(CommandError, match="run etcd-resize role"):
-            service_roles.apply_service_role(_set_up_changer(monkeypatch, FakeAccount(old), stack), {})
+            service_roles.choose_service_role_and_prepare_stack(
+                _set_up_changer(monkeypatch, FakeAccount(old), stack), {}
+            )
     assert (
-        service_roles.apply_service_role(
+        service_roles.choose_service_role_and_prepare_stack(
             _set_up_changer(monkeypatch, FakeAccount(old), _build_stack(CUSTOM_ROLE_ARN)), {}
         )[0].role
         == ""
@@ -175,14 +179,14 @@ def test_denied_role_lookup_is_not_reported_as_missing_role(
 ) -> None:
     account = FakeAccount(ROLE, denied=True)
     changer = _set_up_changer(monkeypatch, account, None)
-    assert service_roles.apply_service_role(changer, {})[0].role == ""
+    assert service_roles.choose_service_role_and_prepare_stack(changer, {})[0].role == ""
     assert "Not authorized: iam:GetRole" in str(changer.calls)
     assert (
-        service_roles.apply_service_role(_set_up_changer(monkeypatch, account, None, CUSTOM_ROLE_ARN), {})[
-            0
-        ].role
+        service_roles.choose_service_role_and_prepare_stack(
+            _set_up_changer(monkeypatch, account, None, CUSTOM_ROLE_ARN), {}
+        )[0].role
         == CUSTOM_ROLE_ARN
     )
     changer_with_role = _set_up_changer(monkeypatch, account, _build_stack(CUSTOM_ROLE_ARN))
-    assert service_roles.apply_service_role(changer_with_role, {})[0].role == ""
+    assert service_roles.choose_service_role_and_prepare_stack(changer_with_role, {})[0].role == ""
     assert changer_with_role.calls == [], "the stack has a role"

@@ -16,7 +16,7 @@ from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.compatibility.upload_permission import check_last_snapshot_upload_allowed
+from etcd_resize_cli.compatibility.upload_permission import require_pre_restore_snapshot_upload_permission
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.service_roles import OUTDATED_ROLE_PROBLEM, find_outdated_role_problem
@@ -84,7 +84,7 @@ def test_what_cannot_be_read_is_neither_reported_nor_an_obstacle(call: str) -> N
     account = make_account(17, RELEASE_0_6)
     getattr(account.client(), call).side_effect = ClientError({"Error": {"Code": "AccessDenied"}}, call)
     assert find_outdated_role_problem(account, make_stack()) is None
-    check_last_snapshot_upload_allowed(account, make_stack())
+    require_pre_restore_snapshot_upload_permission(account, make_stack())
 
 
 def test_status_names_the_command_that_updates_the_role() -> None:
@@ -102,7 +102,9 @@ def make_recovery(
     """Return a recovery whose function reports this preview, its output, and the step that stops instances."""
     output, stop = io.StringIO(), Mock()
     monkeypatch.setattr(
-        Recovery, "_invoke_recovery", lambda *_, **__: to_dict({"Outlook": preview, "Replace": "etcd-3"})
+        Recovery,
+        "_invoke_recovery_until_finished",
+        lambda *_, **__: to_dict({"Outlook": preview, "Replace": "etcd-3"}),
     )
     monkeypatch.setattr(Recovery, "_describe_snapshot", lambda _, uri: uri)
     monkeypatch.setattr(Recovery, "_copy_snapshot_for_restore", lambda _, uri: uri)
@@ -159,6 +161,13 @@ def test_resize_needs_only_the_role_of_the_release_that_the_stack_keeps(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(service_roles, "find_stack", lambda *_: make_stack())
-    assert service_roles.apply_service_role(StackChanger(make_account(17, {}), "etcd", Console()))[1] == {}
+    assert (
+        service_roles.choose_service_role_and_prepare_stack(
+            StackChanger(make_account(17, {}), "etcd", Console())
+        )[1]
+        == {}
+    )
     with pytest.raises(CommandError, match="run etcd-resize role"):
-        service_roles.apply_service_role(StackChanger(make_account(17, RELEASE_0_6), "etcd", Console()))
+        service_roles.choose_service_role_and_prepare_stack(
+            StackChanger(make_account(17, RELEASE_0_6), "etcd", Console())
+        )

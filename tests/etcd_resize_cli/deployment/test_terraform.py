@@ -94,4 +94,6 @@ def test_configuration_is_refused_if_its_first_apply_would_fail(
     monkeypatch.setattr(terraform, "require_cluster_stack", lambda *_: None)
     monkeypatch.setattr(service_roles, "find_service_role", lambda _: role)
     with pytest.raises(CommandError, match=remedy):
-        terraform.generate_terraform_configuration(cast("Account", SimpleNamespace()), "etcd", vpc, print)
+        terraform.upload_release_and_generate_terraform_config(
+            cast("Account", SimpleNamespace()), "etcd", vpc, print
+        )

@@ -31,9 +31,9 @@ def simulate_status_after_command(
     Return the text that the second ``status`` prints instead of the next command, or an empty string if it
     recommends the command as usual.
     """
-    assert not CommandHistory(folder).describe_failed_attempt(problems_before)
+    assert not CommandHistory(folder).record_problems_and_describe_failed_fix(problems_before)
     CommandHistory(folder).record_run(command_line.split(), error)
-    return CommandHistory(folder).describe_failed_attempt(problems_after)
+    return CommandHistory(folder).record_problems_and_describe_failed_fix(problems_after)
 
 
 @pytest.mark.parametrize("typed", ["repair", "--stack c2 repair --yes", "repair --region=eu-west-1"])
@@ -41,7 +41,9 @@ def test_ineffective_command_is_not_recommended_again(typed: str, tmp_path: Path
     assert simulate_status_after_command(tmp_path, NO_QUORUM, typed, NO_QUORUM).startswith(
         "etcd-resize repair was run at "
     )
-    assert CommandHistory(tmp_path).describe_failed_attempt(NO_QUORUM), "also by the next status"
+    assert CommandHistory(tmp_path).record_problems_and_describe_failed_fix(NO_QUORUM), (
+        "also by the next status"
+    )
 
 
 @pytest.mark.parametrize(
@@ -67,20 +69,20 @@ def test_failure_of_first_chained_command_is_reported(tmp_path: Path) -> None:
 
 def test_recurring_problem_is_treated_as_new(tmp_path: Path) -> None:
     assert not simulate_status_after_command(tmp_path, NO_QUORUM, "repair", [])
-    assert not CommandHistory(tmp_path).describe_failed_attempt(NO_QUORUM)
+    assert not CommandHistory(tmp_path).record_problems_and_describe_failed_fix(NO_QUORUM)
 
 
 def test_recorded_command_expires_after_an_hour(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert simulate_status_after_command(tmp_path, NO_QUORUM, "repair", NO_QUORUM)
     later = time.time() + HISTORY_RETENTION_SECONDS
     monkeypatch.setattr(time, "time", lambda: later)
-    assert not CommandHistory(tmp_path).describe_failed_attempt(NO_QUORUM)
+    assert not CommandHistory(tmp_path).record_problems_and_describe_failed_fix(NO_QUORUM)
 
 
 @pytest.mark.parametrize("content", ["", "[1]", "7", "[[], 1]", '[[], [["etcd-resize repair", []]]]'])
 def test_corrupt_or_unwritable_history_file_is_ignored(content: str, tmp_path: Path) -> None:
     (tmp_path / "attempts.json").write_text(content)
-    assert not CommandHistory(tmp_path).describe_failed_attempt(NO_QUORUM)
+    assert not CommandHistory(tmp_path).record_problems_and_describe_failed_fix(NO_QUORUM)
     assert not simulate_status_after_command(
         tmp_path / "attempts.json" / "no folder", NO_QUORUM, "repair", NO_QUORUM
     )
@@ -97,4 +99,4 @@ def test_command_records_its_error_without_an_earlier_status(
     assert main(["--region", "eu-west-1", "--stack", "c2", "repair"]) == 1
     assert "the instance does not start" in CommandHistory(
         tmp_path / "etcd-resize/eu-west-1/c2"
-    ).describe_failed_attempt(NO_QUORUM)
+    ).record_problems_and_describe_failed_fix(NO_QUORUM)

@@ -65,7 +65,7 @@ def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_restart_replaces_user_data_and_restores_protection() -> None:
     ec2 = FakeEc2(stop=["OperationNotPermitted"], start=["IncorrectInstanceState"])
-    members.restart_instance(cast("Account", ec2), "i-1", b"new")
+    members.stop_and_start_instance(cast("Account", ec2), "i-1", b"new")
     assert (ec2.state, ec2.protected, ec2.user_data) == ("running", True, b"new")
 
 
@@ -73,7 +73,7 @@ def test_restart_replaces_user_data_and_restores_protection() -> None:
 def test_failed_restart_leaves_instance_running_and_protected(refuses: dict[str, list[str]]) -> None:
     ec2 = FakeEc2(**refuses)
     with pytest.raises(ClientError):
-        members.restart_instance(cast("Account", ec2), "i-1")
+        members.stop_and_start_instance(cast("Account", ec2), "i-1")
     assert (ec2.state, ec2.protected) == ("running", True)
 
 

@@ -33,22 +33,26 @@ def build_health_report(
 def test_headline_states_cluster_health() -> None:
     unreachable = HEALTHY_MEMBER | {"name": "etcd-2", "healthy": False, "leader": False, "version": ""}
     assert (
-        summary.format_headline(
+        summary.format_health_headline(
             "etcd", build_health_report("healthy", HEALTHY_MEMBER, HEALTHY_MEMBER, HEALTHY_MEMBER)
         )
         == "etcd is fine: 3 of 3 members are healthy."
     )
     shared_cluster_report = build_health_report("healthy", *5 * [HEALTHY_MEMBER])
     assert (
-        summary.format_headline("etcd", shared_cluster_report) == "etcd is fine: 5 of 5 members are healthy."
+        summary.format_health_headline("etcd", shared_cluster_report)
+        == "etcd is fine: 5 of 5 members are healthy."
     )
-    assert summary.format_headline(
+    assert summary.format_health_headline(
         "etcd", build_health_report("degraded", HEALTHY_MEMBER, HEALTHY_MEMBER, unreachable)
     ).startswith("etcd works, but")
-    assert summary.format_headline(
+    assert summary.format_health_headline(
         "etcd", build_health_report("unavailable", HEALTHY_MEMBER, unreachable, unreachable)
     ).startswith("etcd does not work")
-    assert summary.format_headline("etcd", {"text": ["it cannot be read"]}) == "etcd has no health report."
+    assert (
+        summary.format_health_headline("etcd", {"text": ["it cannot be read"]})
+        == "etcd has no health report."
+    )
 
 
 def test_joining_or_leaving_members_are_no_problem_during_stack_update() -> None:
@@ -59,7 +63,7 @@ def test_joining_or_leaving_members_are_no_problem_during_stack_update() -> None
             "wanted": 1,
         }
     )
-    assert summary.format_headline("etcd", changing) == "etcd is fine: 2 of 2 members are healthy."
+    assert summary.format_health_headline("etcd", changing) == "etcd is fine: 2 of 2 members are healthy."
     assert diagnose_problems(Situation(changing, status="UPDATE_IN_PROGRESS")) == []
     dead_member_problems = (*joining_problems, "etcd-3 (8e4a9d1c2c6f1b7d): cannot be reached")
     changing = summary.drop_transient_problems(
@@ -90,7 +94,7 @@ def test_joining_member_is_no_problem_and_is_named_after_its_instance() -> None:
     changing = summary.drop_transient_problems(
         build_health_report("degraded", HEALTHY_MEMBER, joining, problems=(unstarted,))
     )
-    assert summary.format_headline("etcd", changing) == "etcd is fine: 1 of 2 members are healthy."
+    assert summary.format_health_headline("etcd", changing) == "etcd is fine: 1 of 2 members are healthy."
     instances = [
         MemberInstance("etcd-1", "10.0.0.5", "i-1", "running"),
         MemberInstance("etcd-2", "10.0.0.6", "i-2", "running"),
@@ -110,26 +114,27 @@ def test_status_lists_members_with_outdated_settings(outputs: dict[str, str]) ->
 
 
 def test_deletion_that_the_function_would_refuse_is_refused_before_confirmation() -> None:
-    assert "etcd-resize repair" in summary.find_last_snapshot_obstacle(
+    assert "etcd-resize repair" in summary.find_reason_final_snapshot_would_fail(
         {**build_health_report("degraded"), "recovering": True}, []
     )
-    assert "etcd-resize restart etcd-2" in summary.find_last_snapshot_obstacle(
+    assert "etcd-resize restart etcd-2" in summary.find_reason_final_snapshot_would_fail(
         build_health_report("unavailable"), ["etcd-2"]
     )
-    assert not summary.find_last_snapshot_obstacle(build_health_report("degraded"), ["etcd-2"])
-    assert not summary.find_last_snapshot_obstacle(build_health_report("unavailable"), [])
+    assert not summary.find_reason_final_snapshot_would_fail(build_health_report("degraded"), ["etcd-2"])
+    assert not summary.find_reason_final_snapshot_would_fail(build_health_report("unavailable"), [])
 
 
 def test_deleting_unavailable_cluster_warns_that_no_final_snapshot_is_taken() -> None:
     """The instances may only be stopped, and still have the data."""
-    assert summary.describe_bucket_after_deletion(
+    assert summary.describe_whether_deletion_takes_snapshot(
         build_health_report("degraded")
-    ) == summary.describe_bucket_after_deletion({})
-    assert summary.describe_bucket_after_deletion({}).startswith(
+    ) == summary.describe_whether_deletion_takes_snapshot({})
+    assert summary.describe_whether_deletion_takes_snapshot({}).startswith(
         "stays, and gets a last snapshot. No client is stopped"
     )
-    assert "no last snapshot, because the cluster does not answer" in summary.describe_bucket_after_deletion(
-        build_health_report("unavailable")
+    assert (
+        "no last snapshot, because the cluster does not answer"
+        in summary.describe_whether_deletion_takes_snapshot(build_health_report("unavailable"))
     )
 
 
@@ -226,6 +231,6 @@ def test_even_size_warns_that_fault_tolerance_does_not_improve(after: int, warne
     ],
 )
 def test_stack_status_is_described_in_a_sentence(status: str, sentence: str) -> None:
-    change = summary.format_stack_status(status)
+    change = summary.describe_running_or_failed_stack_operation(status)
     assert sentence in change
     assert bool(change) == bool(sentence)

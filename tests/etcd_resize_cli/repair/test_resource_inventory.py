@@ -161,7 +161,10 @@ def test_rollback_skips_only_failed_resources_that_cannot_be_rolled_back() -> No
 def test_deletion_is_not_retried_if_the_cluster_remains_without_its_functions(
     left: tuple[StackResource, ...], *, refused: bool
 ) -> None:
-    assert bool(last_snapshot.find_missing_resource_obstacle(Inventory(left), "DELETE_FAILED")) == refused
+    assert (
+        bool(last_snapshot.describe_missing_resources_blocking_deletion(Inventory(left), "DELETE_FAILED"))
+        == refused
+    )
 
 
 def test_leftover_instance_is_terminated_before_its_stack_is_deleted(

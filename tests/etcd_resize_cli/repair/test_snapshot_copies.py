@@ -70,7 +70,9 @@ class FakeS3Account:
 
 def resolve_restore_parameters(cloud: FakeS3Account, url: str, *overrides: str) -> list[str]:
     """Return the ``NAME=VALUE`` parameters with which a new stack is restored from this S3 URL."""
-    return snapshot_copies.build_restore_parameters(cast("Account", cloud), url, overrides, lambda _: None)
+    return snapshot_copies.find_snapshot_and_build_new_stack_parameters(
+        cast("Account", cloud), url, overrides, lambda _: None
+    )
 
 
 @pytest.mark.parametrize("address", ["s3://copies", "s3://copies/", f"s3://copies/{FOLDER}"])
@@ -87,7 +89,7 @@ def test_newest_copy_is_restored_with_region_independent_parameters(address: str
 
 def test_omitted_parameters_are_reported() -> None:
     messages: list[str] = []
-    snapshot_copies.build_restore_parameters(
+    snapshot_copies.find_snapshot_and_build_new_stack_parameters(
         cast("Account", FakeS3Account(COPIED_OBJECTS)), "s3://copies", (), messages.append
     )
     omitted = "VpcId, SnapshotCopyBucket, AlarmTopicArn, OfALaterRelease"

@@ -114,7 +114,7 @@ def test_rebuilt_settings_omit_the_defaults_that_the_function_omits() -> None:
     stored_state._stack = Mock(id=events.STACK_ID, get_output=lambda _: "3.6.17")
     stored_state._account.client("ec2").describe_images.return_value = {"Images": [image]}
     stored_state._download_base_user_data.return_value = ()
-    StoredState._rebuild_settings(stored_state)
+    StoredState._rebuild_and_write_settings(stored_state)
     written = dict(stored_state._write_json.call_args.args[1]["properties"])
     assert "RestoreLeases" in stored_state._settings_properties.keys() - written.keys()
 
@@ -223,7 +223,7 @@ def test_delete_prints_restore_command_for_newest_snapshot(
     monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: stack)
     monkeypatch.setattr(last_snapshot, "fetch_health_report", lambda *_: {"state": "healthy", "members": []})
     monkeypatch.setattr(commands.members, "list_snapshots", lambda *_: snapshots)
-    monkeypatch.setattr(commands.service_roles, "get_deletion_role_option", lambda *_: {})
+    monkeypatch.setattr(commands.service_roles, "choose_role_argument_for_stack_deletion", lambda *_: {})
     watcher = SimpleNamespace(wait_for_completion=lambda: "DELETE_COMPLETE")
     monkeypatch.setattr(commands, "StackWatcher", lambda *_: watcher)
     account = SimpleNamespace(client=lambda _: SimpleNamespace(delete_stack=lambda **_: None))

@@ -209,7 +209,7 @@ def test_with_tls_the_certificate_names_the_user(secured: AuthCluster) -> None:
             resizer.defragment(member)
         secured.run_etcdctl("user", "grant-role", "etcd-resize", "root")
         gateway.defragment(member)
-        assert gateway.measure_write(member, "key", "value") > 0
+        assert gateway.measure_write_latency(member, "key", "value") > 0
         assert len(b"".join(gateway.stream_snapshot(member))) > 1000
 
 

@@ -16,9 +16,9 @@ from etcd_resize.etcd.client import create_client
 from etcd_resize.instance.agent import (
     REVISION_BUMP,
     AgentClient,
+    build_database_upload_command,
     build_join_command,
     build_resume_command,
-    build_upload_command,
 )
 from etcd_resize.model.recovery_preview import LeaseSummary, PrefixLeaseCount
 from etcd_resize.model.specs import UploadResult
@@ -59,7 +59,7 @@ def upload_database(
     member: RecoveryMember, name: str, urls: list[str], part_bytes: int = 10**9
 ) -> UploadResult:
     """Command the member to upload its database, and return the result that it reports."""
-    member.send_command(build_upload_command(name, part_bytes, urls))
+    member.send_command(build_database_upload_command(name, part_bytes, urls))
     return member.wait_for_status(
         lambda status: bool(status.upload and status.upload.name == name), "it has sent"
     ).upload
@@ -174,7 +174,9 @@ def test_member_uploads_in_parts_only_to_its_bucket_and_resumes_unchanged(
     assert (failed.parts, bool(failed.problem), "secret" in failed.problem) == (0, True, False)
     for url in (f"{bucket[:-1]}0/other", f"{bucket}../other"):
         with pytest.raises(Retryable, match="the data is sent only to the stack's bucket"):
-            AgentClient().send_command(member.identity, build_upload_command("other", size, [urls[0], url]))
+            AgentClient().send_command(
+                member.identity, build_database_upload_command("other", size, [urls[0], url])
+            )
 
     member.send_command(build_resume_command())
     member.wait_until_healthy()

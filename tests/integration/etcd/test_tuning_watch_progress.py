@@ -9,7 +9,7 @@ from queue import SimpleQueue
 import pytest
 
 from etcd_resize.etcd.client import create_client
-from etcd_resize.etcd.tuning import build_client_load_settings
+from etcd_resize.etcd.tuning import build_settings_for_many_clients
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
 from playground.host import tools
@@ -29,7 +29,7 @@ def test_each_etcd_reports_progress_within_seconds(addresses: list[str], tmp_pat
             addresses, [*known, (tools.DEFAULT_ETCD_VERSION, "")], strict=False
         ):
             member = Identity("etcd", "m", address)
-            spec = MemberSpec(member, "t", settings=build_client_load_settings(configured_version, b""))
+            spec = MemberSpec(member, "t", settings=build_settings_for_many_clients(configured_version, b""))
             etcd = EtcdProcess(
                 require_etcd(version),
                 tmp_path / address,

@@ -67,7 +67,7 @@ def test_restored_snapshot_has_the_members_keys_and_is_readable_without_a_user(
     with closing(EtcdClient([url], None, USER)) as gateway:
         source = gateway.observe_cluster().members[0]
         revision = gateway.read_revision(source)
-        gateway.measure_write(source, "later", "x")
+        gateway.measure_write_latency(source, "later", "x")
         written = gateway.summarize_keyspace(source, revision)
         # The alarm does not invalidate the snapshot.
         gateway._get_member_client(source).create_alarm(source.id)
@@ -81,16 +81,16 @@ def test_restored_snapshot_has_the_members_keys_and_is_readable_without_a_user(
     with snapshot_check.run_etcd_on_snapshot(
         snapshot, programs, Limits(begin + RESTORE_TIMEOUT_SECONDS, 512)
     ) as copy:
-        assert copy.read_keyspace_summary(revision) == written
-        assert copy.read_keyspace_summary(0).keys == len(KEYS)
-        assert copy.read_keyspace_summary(revision + 100).revision == revision + 1
+        assert copy.read_key_count_and_hash(revision) == written
+        assert copy.read_key_count_and_hash(0).keys == len(KEYS)
+        assert copy.read_key_count_and_hash(revision + 100).revision == revision + 1
 
 
 def test_a_restore_adds_no_key_to_the_prefixes(programs: Path, addresses: list[str], tmp_path: Path) -> None:
     snapshot = tmp_path / "snapshot.db"
     with closing(EtcdClient([f"http://{addresses[0]}:2379"])) as gateway:
         (member,) = gateway.observe_cluster().members
-        gateway.measure_write(member, "/app/key", "value")
+        gateway.measure_write_latency(member, "/app/key", "value")
         snapshot.write_bytes(b"".join(gateway.stream_snapshot(member)))
     options = [f"--data-dir={tmp_path}/restored", "--bump-revision=1000", "--mark-compacted"]
     subprocess.run([programs / "etcdutl", "snapshot", "restore", snapshot, *options], check=True)
@@ -145,7 +145,7 @@ def test_snapshot_beyond_the_limits_names_the_parameter_and_is_not_called_bad(
         with snapshot_check.run_etcd_on_snapshot(
             snapshot, programs, Limits(time.monotonic() + seconds, memory_mb)
         ) as etcd:
-            return etcd.read_keyspace_summary(0).keys
+            return etcd.read_key_count_and_hash(0).keys
 
     advice = "run etcd-resize deploy SnapshotCheckMemory=1024"
     with pytest.raises(Refused, match=f"may be intact, but .* ran out of memory with 270 MB: {advice}"):

@@ -48,7 +48,7 @@ def test_user_script_that_runs_a_second_etcd_is_reported(net: Network, tmp_path:
         instance.machine.start()
         assert "still runs the command etcd, which is a second etcd" in instance.wait_for_outcome()
     finally:
-        instance.machine.remove()
+        instance.machine.kill_and_detach_from_network()
 
 
 @pytest.mark.long
@@ -80,7 +80,7 @@ def test_image_of_a_member_does_not_start_a_duplicate_member(net: Network, tmp_p
 
         def start(host: int, prepare: Callable[[Path], None], user_data: bytes = b"") -> SingleMemberInstance:
             instance = SingleMemberInstance(tmp_path / str(host), b"", net, host, prepare=prepare)
-            cleanup.callback(instance.machine.remove)
+            cleanup.callback(instance.machine.kill_and_detach_from_network)
             # The image contains the UserData of the first instance, so replace it.
             instance.machine.set_user_data(user_data or (instance.machine.folder / "user-data").read_bytes())
             instance.machine.start()

@@ -215,7 +215,7 @@ def list_expected_files(spec: MemberSpec) -> set[str]:
     guarded = instance_files.build_agent_files_with_etcd_wrapper(
         spec, "etcd-member.service", spec.build_etcd_environment(ignition.DATA_DIR), "", ""
     )
-    units = instance_files.render_agent_units(spec, ["true"])
+    units = instance_files.render_agent_and_etcd_install_units(spec, ["true"])
     return {
         *(path.lstrip("/") for path in (*guarded, f"{INSTANCE_CONFIG_DIR}/container.sh", PROFILE_PATH)),
         *(f"etc/systemd/system/{name}" for name in units),

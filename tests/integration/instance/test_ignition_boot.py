@@ -172,4 +172,4 @@ def test_instance_joins_despite_reboots_and_rejoins_after_its_removal(
             system(machine, cluster.spec)
             join_scenario.check_member_lifecycle(cluster, machine, ETCD_UNIT, ignition.DATA_DIR)
         finally:
-            machine.remove()
+            machine.kill_and_detach_from_network()

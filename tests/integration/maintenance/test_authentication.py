@@ -70,7 +70,7 @@ class ManagedCluster:
             "certificate": function_bundle.certificate,
             "key": function_bundle.key,
         }
-        bucket.write_document("etcd", "pki/function", json.dumps(credentials).encode())
+        bucket.write_encrypted_pki_object("etcd", "pki/function", json.dumps(credentials).encode())
         return replace(
             create_services_with_fake_aws(bucket, FakeInstances()), secrets=FakeSecrets({"secret": PASSWORD})
         )

@@ -43,7 +43,7 @@ def test_full_database_accepts_writes_after_the_documented_commands(
             fill_database(gateway, member)
         assert gateway.observe_cluster().alarms == (f"NOSPACE on {member.label}",)
         run_script("\n".join(NO_SPACE_COMMANDS), etcd.parent, identity.client_url)
-        gateway.measure_write(member, HEALTH_KEY, "small")
+        gateway.measure_write_latency(member, HEALTH_KEY, "small")
         after = gateway.observe_cluster()
         assert after.alarms == ()
         assert after.members[0].health.db_size < QUOTA_BYTES
@@ -54,7 +54,7 @@ def test_full_database_accepts_writes_after_the_documented_commands(
 
 def fill_database(gateway: EtcdClient, member: Member) -> None:
     for _ in range(50):
-        gateway.measure_write(member, HEALTH_KEY, LARGE_VALUE)
+        gateway.measure_write_latency(member, HEALTH_KEY, LARGE_VALUE)
 
 
 def run_script(script: str, programs: Path, endpoints: str) -> None:
@@ -74,7 +74,7 @@ def test_defragmentation_shrinks_every_database_and_handles_the_leader_last(
     gateway = EtcdClient(cluster.endpoints)
     leader = make_leader(gateway, "m1")
     for _ in range(16):
-        gateway.measure_write(leader, HEALTH_KEY, LARGE_VALUE)
+        gateway.measure_write_latency(leader, HEALTH_KEY, LARGE_VALUE)
     compact = [line for line in NO_SPACE_COMMANDS if "defrag" not in line and "disarm" not in line]
     run_script("\n".join(compact), etcd.parent, leader.client_urls[0])
     before = read_database_sizes(gateway)

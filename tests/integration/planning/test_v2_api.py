@@ -55,7 +55,7 @@ def used(tmp_path: Path, addresses: list[str]) -> Iterator[StartClusterWithV2Key
             (member,) = gateway.observe_cluster().voters
             assert gateway.is_serving_v2_api(member)
             for number in range(30):
-                gateway.measure_write(member, "key", str(number))
+                gateway.measure_write_latency(member, "key", str(number))
         serving.kill()
         start(*settings)
         return [identity.client_url]

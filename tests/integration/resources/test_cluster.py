@@ -68,7 +68,7 @@ def test_the_last_snapshot_comes_from_another_member_if_its_source_dies(
     stack.delete()
     assert [name.rpartition("-")[2] for name in stack.bucket.snapshots] == sources[-1:]
     assert sources[-1] != sources[0]
-    assert stack.list_protected_members() == []
+    assert stack.list_termination_protected_members() == []
 
 
 def test_stack_with_a_dead_cluster_can_be_deleted(
@@ -79,4 +79,4 @@ def test_stack_with_a_dead_cluster_can_be_deleted(
     for number in (1, 2, 3):
         stack.kill(number)
     stack.delete()
-    assert stack.list_protected_members() == []
+    assert stack.list_termination_protected_members() == []

@@ -173,7 +173,7 @@ class NamespacedStack(ProcessStack):
             "writes are acknowledged",
             30,
         )
-        assert self.list_protected_members() == [
+        assert self.list_termination_protected_members() == [
             f"etcd-{number}" for number in range(1, len(self.member_entries) + 1)
         ]
 

@@ -32,7 +32,7 @@ def stack(each_etcd: Path, tmp_path: Path, addresses: list[str]) -> Iterator[Pro
 def put_key(stack: ProcessStack, key: str, value: str) -> None:
     gateway = EtcdClient(stack.endpoints)
     try:
-        gateway.measure_write(gateway.observe_cluster().voters[0], key, value)
+        gateway.measure_write_latency(gateway.observe_cluster().voters[0], key, value)
     finally:
         gateway.close()
 

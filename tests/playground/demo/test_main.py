@@ -13,7 +13,7 @@ from playground.client.account import PlaygroundError
 from playground.client.commands import handle_interrupt_signal
 from playground.client.local import Playground
 from playground.demo.__main__ import Options, choose_upgrade_versions, main, parse_arguments
-from playground.demo.steps import DEFAULT_SIZES, find_upgrade_path, plan_demo_steps
+from playground.demo.steps import DEFAULT_SIZES, find_longest_upgrade_path, plan_demo_steps
 from playground.host import tools
 from playground.machines import images
 from tests.support.etcd import require_etcd
@@ -99,7 +99,7 @@ def test_upgrade_replaces_all_members_for_each_version_at_the_final_size() -> No
     ],
 )
 def test_the_longest_upgrade_that_skips_no_version_is_chosen(available: str, path: str) -> None:
-    assert " ".join(find_upgrade_path(available.split())) == path
+    assert " ".join(find_longest_upgrade_path(available.split())) == path
 
 
 def test_an_upgrade_prints_its_path_or_why_there_is_none(tmp_path: Path) -> None:
@@ -121,7 +121,7 @@ def test_a_process_machine_without_an_archive_runs_the_etcd_of_its_image(tmp_pat
         for debian in images.DEBIAN_RELEASES
         for image in debian.image_ids
     }
-    assert Playground(tmp_path)._prepare_image_sources() == expected
+    assert Playground(tmp_path)._prepare_etcd_or_rootfs_for_each_ami() == expected
 
 
 def test_main_returns_the_exit_status_of_the_run() -> None:

@@ -16,7 +16,11 @@ from etcd_resize.model.membership import ClusterView, Health, Member
 from playground.client.account import DeploymentResult
 from playground.demo import page, report
 from playground.demo.steps import Step, build_resize_step
-from playground.demo.timeline import build_member_bars, get_roles_by_label, label_members_by_address
+from playground.demo.timeline import (
+    build_member_role_bars,
+    get_healthy_member_roles_by_label,
+    label_members_by_address,
+)
 from playground.load.writer import WriteStatistics
 
 SVG_NAMESPACE = "{http://www.w3.org/2000/svg}"
@@ -87,7 +91,7 @@ ONE_MEMBER_CLUSTER, TWO_MEMBER_CLUSTER = (
 def test_each_problem_of_a_step_is_one_sentence(
     step: Step, deployment: DeploymentResult, view: ClusterView, figures: WriteStatistics, problem: str
 ) -> None:
-    problems = [*report.find_step_problems(step, deployment, view, figures)]
+    problems = [*report.find_first_step_problem(step, deployment, view, figures)]
     assert len(problems) == bool(problem)
     assert problem in "".join(problems)
 
@@ -137,7 +141,7 @@ RESULT: dict[str, Any] = {
     "writes": {**report.serialize_statistics(WRITE_STATISTICS), "lost": 0, "errors": {}},
     "plain_client": {"acked": 300, "failed": 2},
     "events": EVENTS,
-    "members": build_member_bars(ROLE_HISTORY, EVENTS, 41.0),
+    "members": build_member_role_bars(ROLE_HISTORY, EVENTS, 41.0),
     "latency": [[3.0, 2.0], [3.25, 30.0], [11.0, 2500.0], [30.0, 3.0]],
 }
 
@@ -166,7 +170,7 @@ def test_booting_span_ends_when_the_member_is_healthy_or_the_instance_stops() ->
     assert bars == [
         *(("booting", 10.5, 14.0), ("learner", 14.0, 14.5), ("voter", 14.5, 25.0), ("leader", 25.0, 30.5)),
     ]
-    assert [(bar["role"], bar["end"]) for bar in build_member_bars([], EVENTS, 41.0)] == [
+    assert [(bar["role"], bar["end"]) for bar in build_member_role_bars([], EVENTS, 41.0)] == [
         ("booting", 41.0),
         ("booting", 31.0),
     ]
@@ -182,9 +186,9 @@ def test_a_replaced_member_and_its_successor_have_different_labels() -> None:
     ]
     labels = label_members_by_address(views)
     assert labels == {"10.0.0.1": "etcd-1", "10.0.0.2": "etcd-1 (2)", "10.0.0.3": "etcd-1"}
-    assert get_roles_by_label(views[1], labels) == {"etcd-1": "leader", "etcd-1 (2)": "voter"}
+    assert get_healthy_member_roles_by_label(views[1], labels) == {"etcd-1": "leader", "etcd-1 (2)": "voter"}
     dead = build_member(1, "etcd-1", Health(serving=False))
-    assert get_roles_by_label(build_cluster_view(dead, new), labels) == {"etcd-1 (2)": "voter"}
+    assert get_healthy_member_roles_by_label(build_cluster_view(dead, new), labels) == {"etcd-1 (2)": "voter"}
     records = [
         build_machine_event(990.0, "start", 9),
         build_machine_event(1010.0, "start", 2, "etcd-1"),

@@ -37,8 +37,8 @@ class DemoHarness:
         return self.demo.run()
 
     def wait_for_writes(self) -> None:
-        expected = self.demo.capture_frame().writes.acked + 50
-        wait_until(lambda: self.demo.capture_frame().writes.acked >= expected, "50 more writes")
+        expected = self.demo.capture_display_state().writes.acked + 50
+        wait_until(lambda: self.demo.capture_display_state().writes.acked >= expected, "50 more writes")
 
     def set_after_deploy_action(self, action: Callable[[], object]) -> None:
         """Call ``action`` at the end of each deployment, after clients have written."""
@@ -85,7 +85,7 @@ def test_run_in_which_the_leader_leaves_succeeds_and_is_reported(run: DemoHarnes
     assert result["etcd"].startswith("3.")
 
     report.write_report_files(
-        result, tmp_path / "demo/result.json", render_dashboard(run.demo.capture_frame())
+        result, tmp_path / "demo/result.json", render_dashboard(run.demo.capture_display_state())
     )
     assert json.loads((tmp_path / "demo/result.json").read_text()) == result
     text = (tmp_path / "demo/summary.txt").read_text()
@@ -136,7 +136,7 @@ def test_a_lost_key_is_reported(run: DemoHarness, addresses: list[str]) -> None:
 def test_a_dead_cluster_is_reported(run: DemoHarness) -> None:
     def kill() -> None:
         run.cloud.kill_member("etcd-1")
-        wait_until(lambda: run.demo.capture_frame().writes.failed > 0, "a failed write")
+        wait_until(lambda: run.demo.capture_display_state().writes.failed > 0, "a failed write")
 
     run.set_after_deploy_action(kill)
     problems = "\n".join(

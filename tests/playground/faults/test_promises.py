@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 
 from playground.faults import promises
-from playground.faults.promises import PROMISES, render_results_section, select_fault_names
+from playground.faults.promises import PROMISES, render_results_section, select_fault_names_for_promise
 from playground.faults.registry import FAULTS
 
 
 def test_every_fault_tests_one_promise_and_every_promise_is_tested() -> None:
     names = [fault.name for fault in FAULTS]
-    promised = [name for promise in PROMISES for name in select_fault_names(promise, names)]
+    promised = [name for promise in PROMISES for name in select_fault_names_for_promise(promise, names)]
     assert sorted(promised) == sorted(names)
-    assert all(select_fault_names(promise, names) for promise in PROMISES)
+    assert all(select_fault_names_for_promise(promise, names) for promise in PROMISES)
 
 
 def test_table_totals_are_the_sums_of_the_rows() -> None:

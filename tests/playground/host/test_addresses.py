@@ -28,9 +28,9 @@ def test_address_range_is_free_again_after_its_claim_is_released() -> None:
 
 
 def test_member_that_outlived_its_playground_is_detected() -> None:
-    assert not addresses.has_running_members(COMMAND_NETWORK)
+    assert not addresses.is_etcd_listening_in_range(COMMAND_NETWORK)
     with socket.create_server((f"{COMMAND_NETWORK}.1.11", addresses.RESERVATION_PORT)):
-        assert addresses.has_running_members(COMMAND_NETWORK)
+        assert addresses.is_etcd_listening_in_range(COMMAND_NETWORK)
 
 
 @pytest.mark.parametrize("typed", ["", "a", "-1", "65536", "4566.0"])

@@ -34,7 +34,7 @@ def test_follow_yields_new_records_until_stopped(tmp_path: Path) -> None:
 
 def test_secret_is_masked_in_every_field(tmp_path: Path) -> None:
     journal = Journal(tmp_path / "journal.jsonl")
-    journal.register_secrets(['a "quoted" one', ""])
+    journal.register_secrets_to_mask(['a "quoted" one', ""])
     journal.write(
         "event", properties={"Password": 'a "quoted" one', "User": "root"}, reason='not a "quoted" one!'
     )

@@ -11,9 +11,9 @@ from playground.load.bulk import (
     KEYS_PER_PAGE,
     KEYS_PER_TRANSACTION,
     BulkWriter,
+    compute_count_size_and_checksum,
     read_all_keys,
     split_into_batches,
-    summarize_key_values,
 )
 from playground.load.connections import Connections, NoResponseError
 from playground.load.writer import KeySequence, find_lost_writes
@@ -35,9 +35,9 @@ PAIRS = [(b"a", b"1"), (b"ab", b"2")]
     ],
 )
 def test_contents_are_equal_only_if_all_keys_and_values_are_equal(other: list[tuple[bytes, bytes]]) -> None:
-    assert summarize_key_values(PAIRS) == summarize_key_values(iter(PAIRS))
-    assert summarize_key_values(PAIRS) != summarize_key_values(other)
-    assert summarize_key_values(PAIRS).sha256 != summarize_key_values(other).sha256
+    assert compute_count_size_and_checksum(PAIRS) == compute_count_size_and_checksum(iter(PAIRS))
+    assert compute_count_size_and_checksum(PAIRS) != compute_count_size_and_checksum(other)
+    assert compute_count_size_and_checksum(PAIRS).sha256 != compute_count_size_and_checksum(other).sha256
 
 
 def test_batches_contain_every_key_number_exactly_once() -> None:
@@ -59,8 +59,8 @@ def test_loaded_keys_are_read_in_pages_without_excluded_ones(
     load.write_keys(connections, ["http://127.0.0.1:1", *urls], numbers)
     assert load.written == len(numbers)
     connections.put(urls[0], b"/other", b"of someone else", 5)
-    read = summarize_key_values(read_all_keys(connections, urls, exclude=[b"/other"]))
-    assert read == summarize_key_values(
+    read = compute_count_size_and_checksum(read_all_keys(connections, urls, exclude=[b"/other"]))
+    assert read == compute_count_size_and_checksum(
         (keys.build_key(number), keys.build_value(number)) for number in numbers
     )
     assert find_lost_writes(connections, urls, keys, numbers) == []

@@ -71,7 +71,7 @@ def test_statistics_since_a_mark_include_the_gap_that_spans_the_mark() -> None:
     ledger = WriteLedger()
     ledger.record_success(0, 0.0, 1.0, retried=True)
     ledger.record_failed_write(KEYS.build_key(1), "nobody")
-    mark = ledger.get_position()
+    mark = ledger.get_write_counts()
     ledger.record_success(2, 3.0, 3.5, retried=False)
     ledger.record_success(3, 3.6, 3.7, retried=False)
     figures = ledger.compute_statistics(mark)

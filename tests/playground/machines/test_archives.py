@@ -25,7 +25,7 @@ def test_archive_has_official_layout_and_version_parameter_has_its_checksum(
             (f"{top}/etcd", 0o755),
             (f"{top}/etcdctl", 0o755),
         ]
-    parameter = archives.format_version_parameter(tmp_path / "etcd", "3.4.45")
+    parameter = archives.format_version_with_archive_checksum(tmp_path / "etcd", "3.4.45")
     assert parameter == f"3.4.45#sha256={hashlib.sha256(packed.read_bytes()).hexdigest()}"
     other_binary = tmp_path / "checkout/etcd"
     other_binary.parent.mkdir()
@@ -41,6 +41,6 @@ def test_resolver_and_hosts_files_are_written_even_if_rootfs_has_no_hosts_file(
     tmp_path: Path,
 ) -> None:
     (tmp_path / "etc").mkdir()
-    containers.configure_dns("10.77.0.2", tmp_path)
+    containers.write_resolv_conf_and_hosts("10.77.0.2", tmp_path)
     assert (tmp_path / "etc/resolv.conf").read_text() == "nameserver 10.77.0.2\n"
     assert "127.0.0.1\tlocalhost" in (tmp_path / "etc/hosts").read_text().splitlines()

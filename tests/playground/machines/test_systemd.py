@@ -150,16 +150,14 @@ def test_restart_of_exited_etcd_does_not_kill_the_new_process(
     launch = LaunchSpec(
         "i-1", addresses[0], "ami-1", render_default_single_member_user_data(addresses[0]), "lonely"
     )
-    machine, write_run_request = (
-        ProcessMachine(tmp_path / "i-1", launch, find_etcd=lambda _: etcd, ca_certificate=tmp_path),
-        machines.write_run_request,
-    )
+    machine = ProcessMachine(tmp_path / "i-1", launch, find_etcd=lambda _: etcd, ca_certificate=tmp_path)
+    original_write = machines.write_desired_power_state
 
     def wait_for(state: str) -> None:
         wait_until(lambda: machine._state.active_state == state, f"etcd is {state}", TIMEOUT_SECONDS)
 
-    def write_run_request_slowly(folder: Path, *, running: bool) -> None:
-        write_run_request(folder, running=running)
+    def write_power_state_slowly(folder: Path, *, running: bool) -> None:
+        original_write(folder, running=running)
         wait_for("active")
         monkeypatch.setattr(machines, "send_signal", lambda _, number: signals.append(number))
 
@@ -171,5 +169,5 @@ def test_restart_of_exited_etcd_does_not_kill_the_new_process(
         wait_for("active")
         os.kill(machine._state.pid, signal.SIGTERM)
         wait_for("inactive")
-        monkeypatch.setattr(machines, "write_run_request", write_run_request_slowly)
+        monkeypatch.setattr(machines, "write_desired_power_state", write_power_state_slowly)
         assert (machine.run("systemctl", "restart", "etcd")[0], signals) == (0, [])

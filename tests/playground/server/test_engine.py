@@ -717,7 +717,7 @@ def test_change_without_service_role_fails_when_the_callers_session_expires(clou
         "expired"
     )
     assert cloud.delete("expired") == "DELETE_COMPLETE"
-    role = cloud.playground.create_service_role("renewed")
+    role = cloud.playground.create_admin_role_for_cloudformation("renewed")
     _create_expiring_client(cloud, 2).create_stack(
         StackName="expired", TemplateBody=template, Parameters=parameters, RoleARN=role
     )
@@ -727,7 +727,10 @@ def test_change_without_service_role_fails_when_the_callers_session_expires(clou
 
 def test_a_service_role_without_a_permission_makes_the_resource_fail(cloud: StackClient) -> None:
     template = "Resources:\n  Log: {Type: AWS::Logs::LogGroup, Properties: {LogGroupName: /lacking}}\n"
-    iam, role = cloud.playground.client("iam"), cloud.playground.create_service_role("lacking")
+    iam, role = (
+        cloud.playground.client("iam"),
+        cloud.playground.create_admin_role_for_cloudformation("lacking"),
+    )
     denied = {"Effect": "Deny", "Action": "logs:PutRetentionPolicy", "Resource": "*"}
     policy = json.dumps({"Version": "2012-10-17", "Statement": [denied]})
     iam.put_role_policy(RoleName="lacking", PolicyName="less", PolicyDocument=policy)
@@ -811,7 +814,7 @@ def _fails_without_permission(
 ) -> bool:
     """Return whether creating or deleting the stack fails if its service role is denied this action."""
     name = action.rpartition(":")[2]
-    role = cloud.playground.create_service_role(name)
+    role = cloud.playground.create_admin_role_for_cloudformation(name)
     denied = {"Effect": "Deny", "Action": action, "Resource": resource, "Condition": condition or {}}
     policy = json.dumps({"Version": "2012-10-17", "Statement": [denied]})
     iam = cloud.playground.client("iam")

@@ -14,7 +14,7 @@ import pytest
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.machines.machines import Reachability
-from playground.machines.process_machine import get_download_error
+from playground.machines.process_machine import simulate_download_error_if_unreachable
 from tests.playground.stack_client import SINGLE_MEMBER_TEMPLATE, StackClient
 
 pytestmark = pytest.mark.stack
@@ -150,4 +150,9 @@ def test_a_machine_says_why_it_cannot_install_etcd(cloud: StackClient) -> None:
     ],
 )
 def test_an_archive_comes_from_s3_or_through_a_nat_gateway(host: str, ways: Reachability, said: str) -> None:
-    assert get_download_error(["sh", "prepare", "install", f"https://{host}/e.tar.gz?signed"], ways) == said
+    assert (
+        simulate_download_error_if_unreachable(
+            ["sh", "prepare", "install", f"https://{host}/e.tar.gz?signed"], ways
+        )
+        == said
+    )

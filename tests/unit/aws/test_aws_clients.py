@@ -204,14 +204,14 @@ def test_state_of_other_release_is_read_despite_missing_or_unknown_fields(
 
 def test_deleted_object_differs_from_missing_one(bucket: Bucket, s3: Stubber) -> None:
     s3.add_client_error("get_object", "NoSuchKey")
-    assert bucket.read_document("etcd", "pki/revoked") is None
+    assert bucket.read_pki_object("etcd", "pki/revoked") is None
     marked = {"HTTPHeaders": {"x-amz-delete-marker": "true"}}
     s3.add_client_error("get_object", "NoSuchKey", response_meta=marked)
     with pytest.raises(Missing, match=r"^the bucket has no etcd/pki/revoked: run etcd-resize repair"):
-        bucket.read_document("etcd", "pki/revoked")
+        bucket.read_pki_object("etcd", "pki/revoked")
 
 
-@pytest.mark.parametrize("read", [Bucket.read_last_refresh, Bucket.read_snapshot_check])
+@pytest.mark.parametrize("read", [Bucket.read_last_instance_refresh, Bucket.read_snapshot_check_result])
 def test_deleted_result_raises_missing_instead_of_reading_as_empty(
     bucket: Bucket, s3: Stubber, read: Callable[[Bucket, str], object]
 ) -> None:
@@ -229,40 +229,40 @@ def test_state_deleted_during_write_raises_missing(bucket: Bucket, s3: Stubber) 
 
 def test_outages_are_empty_at_first_and_survive_round_trip(bucket: Bucket, s3: Stubber) -> None:
     s3.add_client_error("get_object", "NoSuchKey")
-    assert bucket.read_outages(STATE_PREFIX) == Outages()
+    assert bucket.read_member_outages(STATE_PREFIX) == Outages()
     outages = Outages((Outage("i-1", 1000.5), Outage("i-2", 2000.0, restart_attempted=True)), 2060.0)
     sent = expect_put_object(s3, f"{STATE_PREFIX}/outages.json", IfNoneMatch="*")
-    assert bucket.write_outages(STATE_PREFIX, outages)
+    assert bucket.write_member_outages(STATE_PREFIX, outages)
     s3.add_response("get_object", {"Body": build_body(sent["body"]), "ETag": '"1"'})
-    assert bucket.read_outages(STATE_PREFIX) == outages
+    assert bucket.read_member_outages(STATE_PREFIX) == outages
     s3.add_client_error("put_object", "PreconditionFailed")
     s3.add_response("get_object", {"Body": build_body(sent["body"]), "ETag": '"2"'})
-    assert not bucket.write_outages(STATE_PREFIX, replace(outages, observed_at=2120.0))
+    assert not bucket.write_member_outages(STATE_PREFIX, replace(outages, observed_at=2120.0))
 
 
 def test_refresh_record_survives_round_trip(bucket: Bucket, s3: Stubber) -> None:
     s3.add_client_error("get_object", "NoSuchKey")
-    assert bucket.read_last_refresh(STATE_PREFIX) == RefreshRecord()
+    assert bucket.read_last_instance_refresh(STATE_PREFIX) == RefreshRecord()
     tried = RefreshRecord("ami-1", 1000.5, ("i-1", "i-2"))
     sent = expect_put_object(s3, f"{STATE_PREFIX}/refresh.json", IfNoneMatch="*")
-    assert bucket.write_last_refresh(STATE_PREFIX, tried)
+    assert bucket.write_last_instance_refresh(STATE_PREFIX, tried)
     s3.add_response("get_object", {"Body": build_body(sent["body"]), "ETag": '"1"'})
-    assert bucket.read_last_refresh(STATE_PREFIX) == tried
+    assert bucket.read_last_instance_refresh(STATE_PREFIX) == tried
     s3.add_client_error("put_object", "PreconditionFailed")
     s3.add_response("get_object", {"Body": build_body(sent["body"]), "ETag": '"2"'})
-    assert not bucket.write_last_refresh(STATE_PREFIX, replace(tried, started_at=2000.0))
+    assert not bucket.write_last_instance_refresh(STATE_PREFIX, replace(tried, started_at=2000.0))
 
 
 def test_s3_write_with_lost_response_counts_as_written(bucket: Bucket, s3: Stubber) -> None:
     """boto3 retries the write, and S3 rejects the retry because the first write changed the version."""
     s3.add_client_error("get_object", "NoSuchKey")
-    assert bucket.read_last_refresh(STATE_PREFIX) == RefreshRecord()
+    assert bucket.read_last_instance_refresh(STATE_PREFIX) == RefreshRecord()
     tried = RefreshRecord("ami-1", 1000.5, ("i-1", "i-2"))
     sent = expect_put_object(s3, f"{STATE_PREFIX}/refresh.json", IfNoneMatch="*")
-    assert bucket.write_last_refresh(STATE_PREFIX, tried)
+    assert bucket.write_last_instance_refresh(STATE_PREFIX, tried)
     s3.add_client_error("put_object", "PreconditionFailed")
     s3.add_response("get_object", {"Body": build_body(sent["body"]), "ETag": '"1"'})
-    assert bucket.write_last_refresh(STATE_PREFIX, tried)
+    assert bucket.write_last_instance_refresh(STATE_PREFIX, tried)
 
 
 def test_stored_state_of_release_0_2_is_read(bucket: Bucket, s3: Stubber) -> None:
@@ -357,7 +357,10 @@ def test_member_stacks_are_found_by_instance_tags(instances: Instances, ec2: Stu
     ]
     where = {"Filters": [{"Name": "tag:etcd-resize:provider", "Values": ["arn"]}]}
     ec2.add_response("describe_instances", {"Reservations": events}, where)
-    assert instances.find_stack_ids("arn") == {build_nested_stack_id(1), build_nested_stack_id(2)}
+    assert instances.find_stack_ids_of_member_instances("arn") == {
+        build_nested_stack_id(1),
+        build_nested_stack_id(2),
+    }
 
 
 @pytest.mark.parametrize(
@@ -504,15 +507,15 @@ def test_instance_condition_reports_state_and_scheduled_retirement(
 ) -> None:
     request = {"InstanceIds": [DESIRED_MEMBER.instance], "IncludeAllInstances": True}
     ec2.add_response("describe_instance_status", {"InstanceStatuses": statuses}, request)
-    assert instances.get_ec2_status(DESIRED_MEMBER.instance) == condition
+    assert instances.get_state_and_scheduled_stop(DESIRED_MEMBER.instance) == condition
 
 
 def test_instance_unknown_to_ec2_counts_as_terminated(instances: Instances, ec2: Stubber) -> None:
     ec2.add_client_error("describe_instance_status", "InvalidInstanceID.NotFound")
-    assert instances.get_ec2_status(DESIRED_MEMBER.instance) == Ec2Status(TERMINATED)
+    assert instances.get_state_and_scheduled_stop(DESIRED_MEMBER.instance) == Ec2Status(TERMINATED)
     ec2.add_client_error("describe_instance_status", "UnauthorizedOperation", "no")
     with pytest.raises(Refused, match=r"cannot look up the instance i-.*: UnauthorizedOperation: no"):
-        instances.get_ec2_status(DESIRED_MEMBER.instance)
+        instances.get_state_and_scheduled_stop(DESIRED_MEMBER.instance)
 
 
 def test_an_instance_is_started_and_restarted(instances: Instances, ec2: Stubber) -> None:

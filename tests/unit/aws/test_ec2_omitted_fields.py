@@ -33,7 +33,7 @@ def test_a_retirement_without_a_date_is_still_announced() -> None:
     instances._ec2 = Mock()
     status = {"InstanceState": {"Name": "running"}, "Events": [{"Code": "instance-retirement"}]}
     instances._ec2.describe_instance_status.return_value = {"InstanceStatuses": [status]}
-    assert instances.get_ec2_status("i-1").scheduled_stop_date == "an unspecified date"
+    assert instances.get_state_and_scheduled_stop("i-1").scheduled_stop_date == "an unspecified date"
 
 
 def test_an_image_without_a_root_device_is_refused() -> None:

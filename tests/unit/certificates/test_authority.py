@@ -180,7 +180,7 @@ def test_concurrent_revocations_are_both_kept(monkeypatch: pytest.MonkeyPatch) -
     key_store, clock = FakeBucket(), FakeClock(now=1_795_000_000.0)
     first, second = (CertificateAuthority(key_store, clock, "etcd", TlsSettings("")) for _ in range(2))
     first.ensure_authorities()
-    end, replace, concurrent = clock.now + 1000, key_store.replace_document, []
+    end, replace, concurrent = clock.now + 1000, key_store.replace_pki_object_if_unchanged, []
 
     def replace_after_concurrent_revocation(cluster: str, name: str, document: bytes) -> bool:
         monkeypatch.undo()
@@ -189,7 +189,7 @@ def test_concurrent_revocations_are_both_kept(monkeypatch: pytest.MonkeyPatch) -
         key_store.key_store_read = before  # each event has read the list itself
         return replace(cluster, name, document)
 
-    monkeypatch.setattr(key_store, "replace_document", replace_after_concurrent_revocation)
+    monkeypatch.setattr(key_store, "replace_pki_object_if_unchanged", replace_after_concurrent_revocation)
     number, serials = parse_crl(first.revoke_certificates({"a": end}))
     assert serials == {"a", "b"}
     assert [number > before for before, _ in concurrent] == [True]
@@ -243,9 +243,7 @@ def test_a_stack_that_has_joined_keeps_the_authority_of_the_cluster() -> None:
     )
     world.create_cluster(1)
     objects_before = dict(world.bucket.key_store)
-    with pytest.raises(
-        Refused, match=r"CA at theirs/authority: set ExistingTlsBucketKey and Existing"
-    ):
+    with pytest.raises(Refused, match=r"CA at theirs/authority: set ExistingTlsBucketKey and Existing"):
         world.send_settings_event(ExistingTlsBucketKey="", ExistingEndpoints="")
     assert world.bucket.key_store == objects_before
 

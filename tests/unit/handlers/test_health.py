@@ -20,7 +20,7 @@ from etcd_resize.maintenance.report import (
     build_metrics,
     compute_max_snapshot_age,
     format_report_lines,
-    select_alarm_metrics,
+    select_metrics_needed_by_alarms,
     serialize_report,
 )
 from etcd_resize.model.membership import HEALTH_KEY, Health, User, format_hex_id
@@ -32,7 +32,7 @@ from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import costs
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.findings import Situation, choose_next_command, diagnose_problems
-from etcd_resize_cli.diagnosis.summary import format_headline
+from etcd_resize_cli.diagnosis.summary import format_health_headline
 from etcd_resize_cli.repair import resource_inventory
 from tests.support.events import STATE_PREFIX
 from tests.support.failure_scenarios import MonitoredStack, format_problems
@@ -392,7 +392,7 @@ def test_only_leader_metric_and_alarming_metrics_are_sent(
     def collect_sent_metrics(limit: float | None = None) -> dict[str, float]:
         return {
             metric.name: metric.value
-            for metric in select_alarm_metrics(build_metrics(world.build_health_report(limit)))
+            for metric in select_metrics_needed_by_alarms(build_metrics(world.build_health_report(limit)))
         }
 
     assert collect_sent_metrics() == {"HasLeader": 1}
@@ -470,7 +470,7 @@ def test_rejected_etcd_user_is_reported_as_access_problem(world: MonitoredStack)
     )
     assert world.collect_cluster_metrics()["HasLeader"] == 0  # The leader is unknown, so the alarm fires.
     assert (
-        format_headline("etcd", serialize_report(report))
+        format_health_headline("etcd", serialize_report(report))
         == "etcd works, but its functions have no access to etcd."
     )
 
@@ -509,12 +509,12 @@ def test_status_command_changes_nothing(
     written = dict(world.etcd.written)
     with monkeypatch.context() as forbidden:
         for name in (
-            "write_outages",
-            "write_last_refresh",
+            "write_member_outages",
+            "write_last_instance_refresh",
             "write_settings",
             "write_state",
-            "write_document",
-            "replace_document",
+            "write_encrypted_pki_object",
+            "replace_pki_object_if_unchanged",
         ):
             forbidden.delattr(FakeBucket, name)
         capsys.readouterr()

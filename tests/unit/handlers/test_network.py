@@ -168,9 +168,15 @@ def test_hosted_zone_is_deleted_only_after_member_records_are_removed(
     monkeypatch.setattr(network, "HostedZone", Zone)
     monkeypatch.setattr("time.sleep", lambda _: None)
     properties = {"ResourceProperties": {"HostedZoneId": "Znew"}, "PhysicalResourceId": "Zold"}
-    assert network.handle_hosted_zone_resource({"RequestType": "Update", **properties}).physical_id == "Znew"
+    assert (
+        network.handle_zone_deletion_guard_resource({"RequestType": "Update", **properties}).physical_id
+        == "Znew"
+    )
     assert checked == []
-    assert network.handle_hosted_zone_resource({"RequestType": "Delete", **properties}).physical_id == "Zold"
+    assert (
+        network.handle_zone_deletion_guard_resource({"RequestType": "Delete", **properties}).physical_id
+        == "Zold"
+    )
     assert (names, checked) == ([], ["Zold"])
 
 
@@ -185,7 +191,7 @@ def test_unreadable_hosted_zone_does_not_block_stack_deletion(
     monkeypatch.setattr(network.HostedZone, "check_empty", refuse)
     monkeypatch.setattr(network, "RETRY_TIMEOUT_SECONDS", 0.0)
     event = {"RequestType": "Delete", "ResourceProperties": {}, "PhysicalResourceId": "Z1"}
-    assert network.handle_hosted_zone_resource(event).physical_id == "Z1"
+    assert network.handle_zone_deletion_guard_resource(event).physical_id == "Z1"
 
 
 def test_domain_used_only_by_another_cluster_is_refused(

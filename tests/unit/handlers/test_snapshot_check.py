@@ -12,12 +12,12 @@ from etcd_resize.errors import Missing, Refused
 from etcd_resize.etcd import releases
 from etcd_resize.handlers import snapshot_check
 from etcd_resize.handlers.health import check_cluster_health
-from etcd_resize.handlers.snapshot_check import check_newest_snapshot
+from etcd_resize.handlers.snapshot_check import verify_newest_snapshot_and_store_result
 from etcd_resize.maintenance.report import (
     MAX_CHECK_AGE_HOURS,
     HealthReport,
     build_metrics,
-    select_alarm_metrics,
+    select_metrics_needed_by_alarms,
 )
 from etcd_resize.model.records import KeyspaceSummary, SnapshotCheckResult, StoredSnapshot
 from etcd_resize.model.specs import EtcdVersion
@@ -105,7 +105,9 @@ def test_single_member_with_large_database_is_not_paused_for_comparison() -> Non
 def test_a_cluster_without_a_snapshot_has_nothing_to_check() -> None:
     world = FakeStack()
     world.create_cluster(1)
-    assert check_newest_snapshot(world.stack(), 60.0, 512) == {"Nothing": "there is no snapshot yet"}
+    assert verify_newest_snapshot_and_store_result(world.stack(), 60.0, 512) == {
+        "Nothing": "there is no snapshot yet"
+    }
     assert world.bucket.checks == {}
 
 
@@ -116,7 +118,7 @@ def test_snapshot_problem_is_stored_and_raised() -> None:
         "s3://b/etcd/snapshots/1.db", 10**18, "3.6.17", MEMBER_CONTENTS
     )
     with pytest.raises(Refused, match=r"^s3://b/etcd/snapshots/1.db: it has 1000000000000000000 bytes, and"):
-        check_newest_snapshot(world.stack(), 60.0, 512)
+        verify_newest_snapshot_and_store_result(world.stack(), 60.0, 512)
     assert world.bucket.checks[STATE_PREFIX].problem.startswith("it has 1000000000000000000 bytes")
 
 
@@ -132,10 +134,10 @@ def test_lower_revision_is_reported_before_last_good_snapshot_expires(
     world.bucket.snapshots += [before, good]
     world.bucket.stored["etcd"] = StoredSnapshot(good, 1, "3.6.17", MEMBER_CONTENTS)
     monkeypatch.setattr(snapshot_check, "_test_restore_and_count_keys", lambda *_: 7)
-    assert check_newest_snapshot(world.stack(), 60.0, 512)["Keys"] == "7"
+    assert verify_newest_snapshot_and_store_result(world.stack(), 60.0, 512)["Keys"] == "7"
     world.bucket.snapshots.append(empty)
     with pytest.raises(Refused, match=rf"the cluster has lost data that {good} still has"):
-        check_newest_snapshot(world.stack(), 60.0, 512)
+        verify_newest_snapshot_and_store_result(world.stack(), 60.0, 512)
     assert "still has: move that snapshot" in world.bucket.checks[STATE_PREFIX].problem
 
 
@@ -159,7 +161,7 @@ def test_report_warns_about_failed_or_overdue_check() -> None:
         return report
 
     def collect_sent_metrics() -> set[str]:
-        return {metric.name for metric in select_alarm_metrics(build_metrics(report()))}
+        return {metric.name for metric in select_metrics_needed_by_alarms(build_metrics(report()))}
 
     world.clock.now = world.bucket.states[STATE_PREFIX][0].lock.started_at + MAX_CHECK_AGE_SECONDS
     assert format_problems(report().warnings) == ()
@@ -198,10 +200,10 @@ def test_summing_up_prefixes_stops_before_lambda_kills_the_function(
     seconds: int, memory_mb: int, resource: str
 ) -> None:
     ample = snapshot_check.Limits(time.monotonic() + 60, 10240)
-    assert list(snapshot_check.iterate_within_limits("abc", ample)) == ["a", "b", "c"]
+    assert list(snapshot_check.iterate_with_time_and_memory_checks("abc", ample)) == ["a", "b", "c"]
     limits = snapshot_check.Limits(time.monotonic() + seconds, memory_mb)
     with pytest.raises(Refused, match=f"ran out of {resource} with {memory_mb} MB"):
-        list(snapshot_check.iterate_within_limits("abc", limits))
+        list(snapshot_check.iterate_with_time_and_memory_checks("abc", limits))
 
 
 @pytest.mark.parametrize(
@@ -229,7 +231,7 @@ def test_report_advises_more_memory_until_it_has_been_raised(
     world.bucket.stored["etcd"] = StoredSnapshot("s3://b/etcd/snapshots/1.db", 1, "3.6.17", MEMBER_CONTENTS)
     monkeypatch.setattr(snapshot_check, "_test_restore_and_count_keys", Mock(side_effect=error))
     with pytest.raises(Refused):
-        check_newest_snapshot(world.stack(), 60.0, 512)
+        verify_newest_snapshot_and_store_result(world.stack(), 60.0, 512)
     report = check_cluster_health(
         world.stack(), max_check_age=MAX_CHECK_AGE_SECONDS, check_memory_mb=memory_mb
     )

@@ -495,7 +495,7 @@ def test_new_authorities_need_voucher_from_trusted_authority_and_restart_etcd(
     own, none = fetch_status().certificate, pki.build_crl(member, {}, NOW)
 
     def build_rotation_command(by: pki.CaKeyPair, authorities: str, called: str = "") -> str:
-        voucher = pki.issue_ca_voucher(by, called or authorities, NOW).replace("CERTIFICATE", "VOUCHER")
+        voucher = pki.sign_ca_bundle(by, called or authorities, NOW).replace("CERTIFICATE", "VOUCHER")
         return own + none + authorities.replace("CERTIFICATE", "AUTHORITY") + voucher
 
     pair = member.certificate + new.certificate

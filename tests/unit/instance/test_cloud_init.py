@@ -25,7 +25,7 @@ from hypothesis import strategies as st
 from etcd_resize.errors import MAX_REASON_LENGTH, InvalidRequest, shorten_message
 from etcd_resize.instance.cloud_init import render, render_fetcher
 from etcd_resize.instance.on_instance import read_program
-from etcd_resize.instance.userdata import extract_configuration_text
+from etcd_resize.instance.userdata import decode_user_data_and_strip_comments
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec, ReleaseArchive
 from tests.support.events import DEFAULT_TUNING_VARIABLES
@@ -272,7 +272,7 @@ def test_a_script_may_name_the_stack_s_units() -> None:
 
 def test_comment_about_etcd_is_not_treated_as_setting() -> None:
     assert (
-        extract_configuration_text(b"#cloud-config\n# etcd-server\npackages: [jq]\n")
+        decode_user_data_and_strip_comments(b"#cloud-config\n# etcd-server\npackages: [jq]\n")
         == b"#cloud-config\npackages: [jq]\n"
     )
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from etcd_resize.errors import InvalidRequest
 from etcd_resize.instance import userdata
-from etcd_resize.instance.instance_files import CONFLICTING_VARIABLES, render_member_drop_in
+from etcd_resize.instance.instance_files import CONFLICTING_VARIABLES, render_etcd_environment_drop_in
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import MemberSpec
 
@@ -90,11 +90,13 @@ TEXT = st.text(st.characters(codec="utf-8", exclude_characters="\0"))
 @example(value='\n\r\x85\u2028"%')
 def test_value_cannot_inject_line_into_drop_in(value: str) -> None:
     # systemd treats both characters as line endings.
-    lines = re.split("[\n\r]", render_member_drop_in({"ETCD_X": value}))
+    lines = re.split("[\n\r]", render_etcd_environment_drop_in({"ETCD_X": value}))
     assert len(lines) == 13
     assert re.fullmatch(r'Environment="ETCD_X=(?:[^"\\]|\\.)*"', lines[7])
 
 
 def test_drop_in_unsets_forbidden_variables() -> None:
-    assert f"\nUnsetEnvironment={' '.join(CONFLICTING_VARIABLES)} " in render_member_drop_in({"ETCD_X": "y"})
+    assert f"\nUnsetEnvironment={' '.join(CONFLICTING_VARIABLES)} " in render_etcd_environment_drop_in(
+        {"ETCD_X": "y"}
+    )
     assert set(CONFLICTING_VARIABLES).isdisjoint(SPEC.build_etcd_environment())

@@ -15,13 +15,13 @@ from etcd_resize.errors import Missing, Refused, Retryable
 from etcd_resize.handlers.health import check_cluster_health
 from etcd_resize.maintenance import client_certificates
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
-from etcd_resize.maintenance.report import build_metrics, select_alarm_metrics, serialize_report
+from etcd_resize.maintenance.report import build_metrics, select_metrics_needed_by_alarms, serialize_report
 from etcd_resize.model.client_registry import ClientRegistry, IssuedCertificate
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning import clients
 from etcd_resize.planning.users import UserAccount
-from etcd_resize_cli.diagnosis.summary import format_headline
+from etcd_resize_cli.diagnosis.summary import format_health_headline
 from tests.support.events import STATE_PREFIX
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_stack import FakeStack
@@ -58,7 +58,9 @@ def collect_warnings(world: FakeStack) -> dict[str, str]:
 def is_expiry_alarm_firing(world: FakeStack) -> bool:
     report = check_cluster_health(world.stack())
     assert report
-    return "CertificateDays" in {metric.name for metric in select_alarm_metrics(build_metrics(report))}
+    return "CertificateDays" in {
+        metric.name for metric in select_metrics_needed_by_alarms(build_metrics(report))
+    }
 
 
 @contextmanager
@@ -150,9 +152,9 @@ def test_concurrent_commands_leave_registry_consistent(
         assert "Refused" not in invoke_action(world, *second)
         return False
 
-    monkeypatch.setattr(world.bucket, "write_client_registry", write_after_concurrent_command)
+    monkeypatch.setattr(world.bucket, "write_client_certificate_registry", write_after_concurrent_command)
     invoke_action(world, *first)
-    stored = world.bucket.read_client_registry(STATE_PREFIX)
+    stored = world.bucket.read_client_certificate_registry(STATE_PREFIX)
     assert {
         issued.name: len(stored.find_unrevoked_certificates(issued.name))
         for issued in stored.newest_certificates
@@ -243,7 +245,7 @@ def test_restore_in_another_region_keeps_clients_and_revocations() -> None:
     assert [find_rejecting_members(restored, serial) for serial in serials] == [["etcd-1"], []]
     assert invoke_action(restored, "revoke", "billing")["Revoked"] == 1
     restored.send_settings_event(ClusterSize="2")
-    assert restored.bucket.read_client_registry(STATE_PREFIX).newest_certificates == []
+    assert restored.bucket.read_client_certificate_registry(STATE_PREFIX).newest_certificates == []
 
 
 def test_the_hourly_copy_does_not_overwrite_a_revocation(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -390,7 +392,7 @@ def test_clients_with_the_same_problem_share_one_warning_and_the_headline_counts
     report = check_cluster_health(world.stack())
     assert report
     assert (
-        format_headline("etcd", serialize_report(report))
+        format_health_headline("etcd", serialize_report(report))
         == "etcd works, but 2 clients cannot connect: 1 of 1 members are healthy."
     )
 
@@ -420,7 +422,7 @@ def test_only_a_member_without_a_recorded_release_is_said_to_need_a_replacement(
     old = [replace(member, settings=()) for member in world.stack().state.members]
     names = {member.identity.address: member.name for member in old}
     (problem,) = clients.find_crl_delivery_problems(
-        world.bucket.read_client_registry(STATE_PREFIX), names, "", old
+        world.bucket.read_client_certificate_registry(STATE_PREFIX), names, "", old
     )
     assert "and replace etcd-2, which" in problem.remedy
 
@@ -436,7 +438,7 @@ def test_the_advice_after_a_revocation_keeps_the_kind_of_certificate_and_its_sec
 def test_kubernetes_is_not_told_to_use_the_name_of_an_ordinary_client() -> None:
     stored = ClientRegistry((IssuedCertificate("k8s", "1", 1.0, (1,)),))
     accounts = [UserAccount(name, (name,)) for name in ("k8s", "k8s-2")]
-    (problem,) = clients.find_locked_out_clients(stored, accounts, has_kubernetes=True)
+    (problem,) = clients.find_clients_that_auth_would_lock_out(stored, accounts, has_kubernetes=True)
     assert problem.remedy.endswith("client add k8s-3 --kubernetes")
     with pytest.raises(Refused, match="not for Kubernetes: choose another name"):
         clients.check_new_client_name(stored, "k8s", (), kubernetes=True)
@@ -448,7 +450,7 @@ def test_deleted_registry_is_reported_instead_of_treated_as_empty(monkeypatch: p
     def raise_missing(prefix: str) -> ClientRegistry:
         raise Missing(f"{prefix}/clients.json")
 
-    monkeypatch.setattr(world.bucket, "read_client_registry", raise_missing)
+    monkeypatch.setattr(world.bucket, "read_client_certificate_registry", raise_missing)
     assert collect_warnings(world) == {f"the bucket has no {STATE_PREFIX}/clients.json": "etcd-resize repair"}
     assert "run etcd-resize repair" in invoke_action(world, "add", "orders")["Refused"]
 
@@ -470,5 +472,5 @@ def test_clients_without_suitable_etcd_user_are_reported_as_locked_out(
         tuple(IssuedCertificate(name, name, 1.0, (1,), kubernetes) for name, kubernetes in issued.items())
     )
     users = [UserAccount(name, (role,)) for name, role in accounts.items()]
-    problems = clients.find_locked_out_clients(stored, users, has_kubernetes=has_kubernetes)
+    problems = clients.find_clients_that_auth_would_lock_out(stored, users, has_kubernetes=has_kubernetes)
     assert [problem.text.split()[0] for problem in problems] == named

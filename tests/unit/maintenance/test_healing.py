@@ -67,7 +67,7 @@ class HealingCluster:
         return healing
 
     def read_outages(self) -> tuple[Outage, ...]:
-        return self.world.bucket.read_outages(STATE_PREFIX).members
+        return self.world.bucket.read_member_outages(STATE_PREFIX).members
 
 
 @pytest.fixture

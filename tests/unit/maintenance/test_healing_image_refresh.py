@@ -14,7 +14,7 @@ from etcd_resize.maintenance.report import (
     AutomationStatus,
     build_metrics,
     format_report_lines,
-    select_alarm_metrics,
+    select_metrics_needed_by_alarms,
     serialize_report,
 )
 from etcd_resize.model.membership import Member
@@ -239,7 +239,7 @@ def test_no_refresh_if_attempt_cannot_be_recorded(
     def refuse(*_: object) -> None:
         raise Refused("cannot write refresh.json in the bucket b: AccessDenied", remedy="")
 
-    monkeypatch.setattr(fleet.world.bucket, "write_last_refresh", refuse)
+    monkeypatch.setattr(fleet.world.bucket, "write_last_instance_refresh", refuse)
     assert "AccessDenied" in fleet.run_refresh_check(hours=1).step_text
     assert fleet.stacks.updates == []
 
@@ -250,7 +250,7 @@ def test_no_refresh_if_attempt_record_was_deleted(
     def raise_missing(_: str) -> None:
         raise Missing("etcd/stacks/etcd/refresh.json")
 
-    monkeypatch.setattr(fleet.world.bucket, "read_last_refresh", raise_missing)
+    monkeypatch.setattr(fleet.world.bucket, "read_last_instance_refresh", raise_missing)
     (warning,) = format_problems(fleet.run_refresh_check(hours=1).warnings)
     assert warning.startswith("the bucket has no etcd/stacks/etcd/refresh.json: run etcd-resize repair")
     assert fleet.stacks.updates == []
@@ -416,7 +416,9 @@ def test_failed_refresh_fires_alarm(fleet: OutdatedCluster) -> None:
     report = check_cluster_health(fleet.world.stack())
     assert report
     for failed in (False, True):
-        sent = select_alarm_metrics(build_metrics(replace(report, refreshing=AutomationStatus(alarm=failed))))
+        sent = select_metrics_needed_by_alarms(
+            build_metrics(replace(report, refreshing=AutomationStatus(alarm=failed)))
+        )
         assert ("RefreshFailed" in {metric.name for metric in sent}) is failed
 
 

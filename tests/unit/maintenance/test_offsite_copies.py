@@ -155,33 +155,33 @@ def stub_bucket_region(s3: Stubber, region: str) -> None:
 def test_copy_bucket_without_object_lock_retention_is_refused(bucket: CopyBucket, s3: Stubber) -> None:
     s3.add_client_error("get_object_lock_configuration", "ObjectLockConfigurationNotFoundError")
     with pytest.raises(Refused, match="copies has no Object Lock with a default retention"):
-        bucket.check_durability("1")
+        bucket.check_is_offsite_with_object_lock("1")
     stub_object_lock(s3)
     with pytest.raises(Refused, match="copies has no Object Lock with a default retention"):
-        bucket.check_durability("1")
+        bucket.check_is_offsite_with_object_lock("1")
     s3.add_client_error("get_object_lock_configuration", "NoSuchBucket", "It does not exist")
     with pytest.raises(Refused, match="cannot use SnapshotCopyBucket copies: NoSuchBucket"):
-        bucket.check_durability("1")
+        bucket.check_is_offsite_with_object_lock("1")
     s3.add_client_error("get_object_lock_configuration", "AccessDenied")
     with pytest.raises(Retryable, match="AccessDenied"):
-        bucket.check_durability("1")
+        bucket.check_is_offsite_with_object_lock("1")
 
 
 def test_a_bucket_in_the_same_region_must_be_of_another_account(bucket: CopyBucket, s3: Stubber) -> None:
     stub_object_lock(s3, **DEFAULT_RETENTION)
     stub_bucket_region(s3, "us-east-1")
-    bucket.check_durability("1")
+    bucket.check_is_offsite_with_object_lock("1")
     stub_object_lock(s3, **DEFAULT_RETENTION)
     stub_bucket_region(s3, "eu-west-1")
     s3.add_client_error(
         "get_object_lock_configuration", "AccessDenied"
     )  # The request fails its condition that account 1 owns the bucket.
-    bucket.check_durability("1")
+    bucket.check_is_offsite_with_object_lock("1")
     stub_object_lock(s3, **DEFAULT_RETENTION)
     stub_bucket_region(s3, "eu-west-1")
     stub_object_lock(s3, **DEFAULT_RETENTION)
     with pytest.raises(Refused, match="in the region and the account of the stack"):
-        bucket.check_durability("1")
+        bucket.check_is_offsite_with_object_lock("1")
 
 
 def test_a_large_snapshot_is_copied_in_parts_with_its_metadata(

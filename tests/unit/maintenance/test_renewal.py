@@ -201,15 +201,15 @@ def test_resize_during_renewal_knows_all_certificates(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = TlsCluster()
-    before, replaced = world.read_certificates(), world.bucket.replace_document
+    before, replaced = world.read_certificates(), world.bucket.replace_pki_object_if_unchanged
 
     def replace_after_resize(cluster: str, name: str, document: bytes) -> bool:
         monkeypatch.undo()
         world.send_cluster_event(world.stack_members[:2], "shrink")
-        world.bucket.read_document(cluster, name)
+        world.bucket.read_pki_object(cluster, name)
         return replaced(cluster, name, document)
 
-    monkeypatch.setattr(world.bucket, "replace_document", replace_after_resize)
+    monkeypatch.setattr(world.bucket, "replace_pki_object_if_unchanged", replace_after_resize)
     world.advance_and_renew(YEAR_SECONDS)
     assert world.read_certificates() == before
 

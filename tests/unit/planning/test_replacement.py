@@ -9,7 +9,7 @@ from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
-from etcd_resize.cloudformation.validators import parse_replacements
+from etcd_resize.cloudformation.validators import parse_replacement_markers
 from etcd_resize.errors import Overtaken, Refused
 from etcd_resize.maintenance.healing import build_replacement_parameters
 from etcd_resize.model.records import (
@@ -84,12 +84,12 @@ class UpdateStateMachine(RuleBasedStateMachine):
 
         The file may also contain an ``AutomaticReplacement``, because a user exported all parameters of the stack.
         """
-        before = parse_replacements(self.deployed["Replacements"])
+        before = parse_replacement_markers(self.deployed["Replacements"])
         properties = {
             "Replacements": format_replacements(self.members, self.single),
             "AutomaticReplacement": self.automatic[-age:][0],
         }
-        markers = parse_replacements(properties["Replacements"])
+        markers = parse_replacement_markers(properties["Replacements"])
         replaced = {number for number in MEMBER_NUMBERS if before[number - 1] != markers[number - 1]}
         self._update({**properties, "ClusterSize": size}, replaced, end)
 
@@ -243,10 +243,10 @@ def test_outputs_name_the_values_that_replace_one_member_and_all(
     size: int, members: list[str], advice: str
 ) -> None:
     single = ["blue", "green", *BLUE[2:]]
-    markers = parse_replacements(format_replacements(members, single))
+    markers = parse_replacement_markers(format_replacements(members, single))
     assert format_replace_all_output(markers, size) == advice
     before = ReplacementMarkers(tuple(BLUE), markers)
-    advised = parse_replacements(" ".join([advice.removeprefix("Members="), *single]))
+    advised = parse_replacement_markers(" ".join([advice.removeprefix("Members="), *single]))
     assert compute_next_markers(before, advised, AutomaticReplacement()).current[:size] == tuple(GREEN[:size])
     steps = format_replace_one_output(markers, size).split()
     assert steps == ["Replace1=green", "Replace2=blue", "Replace3=green", "Replace4=green"][:size]

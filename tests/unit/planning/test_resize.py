@@ -28,7 +28,7 @@ from etcd_resize.planning.resize import (
     DesiredState,
     ObservedState,
     plan_final_snapshot,
-    plan_instance_protection,
+    plan_instance_protection_changes,
     plan_reconciliation,
 )
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, Progress
@@ -614,9 +614,9 @@ def test_no_instance_is_unprotected_without_quorum() -> None:
 
 def test_protection_setting_applies_to_all_remaining_members() -> None:
     on = build_goal(1, 2, added=2, protect=True, protected=frozenset({"i-1"}))
-    assert list(map(str, plan_instance_protection(on, NO_PROGRESS))) == ["protect the instance i-2"]
+    assert list(map(str, plan_instance_protection_changes(on, NO_PROGRESS))) == ["protect the instance i-2"]
     off = replace(on, protect=False)
-    assert list(map(str, plan_instance_protection(off, NO_PROGRESS))) == [
+    assert list(map(str, plan_instance_protection_changes(off, NO_PROGRESS))) == [
         "lift the protection of the instance i-1"
     ]
 

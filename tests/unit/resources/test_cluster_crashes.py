@@ -18,10 +18,10 @@ MUTATING_CALLS = {
     method.__name__
     for method in (
         StateStore.write_state,
-        StateStore.write_client_registry,
+        StateStore.write_client_certificate_registry,
         SnapshotStore.upload_etcd_archive,
-        KeyStore.write_document,
-        KeyStore.replace_document,
+        KeyStore.write_encrypted_pki_object,
+        KeyStore.replace_pki_object_if_unchanged,
         Instances.protect,
         Instances.unprotect,
         ProxyClient.send_command,

@@ -10,7 +10,7 @@ import pytest
 
 from etcd_resize.cloudformation.request import MEMBER_RESOURCE_TYPE
 from etcd_resize.errors import Missing, Refused
-from etcd_resize.etcd.tuning import CLIENT_SETTINGS, build_client_load_settings
+from etcd_resize.etcd.tuning import CLIENT_SETTINGS, build_settings_for_many_clients
 from etcd_resize.model.membership import Identity
 from tests.support import events
 from tests.support.events import build_event, build_member_properties
@@ -88,7 +88,7 @@ def test_watch_progress_interval_matches_kubeadm(dialect: str, version: str, old
 @pytest.mark.parametrize("version", ["", "3.4.23", "3.6.17", "3.7.4"])
 def test_progress_interval_of_the_user_wins_by_either_name(version: str, own: bytes) -> None:
     """etcd 3.6 does not start if the option is set under both names."""
-    assert dict(build_client_load_settings(version, own)) == CLIENT_SETTINGS
+    assert dict(build_settings_for_many_clients(version, own)) == CLIENT_SETTINGS
 
 
 def test_retried_event_gets_same_response() -> None:

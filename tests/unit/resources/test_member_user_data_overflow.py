@@ -141,7 +141,7 @@ def test_each_response_fits_with_longest_names_and_4_kb_token(
     dialect: str, token: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = create_stack(dialect, BASE_DOCUMENT_BUILDERS[dialect](8192))
-    monkeypatch.setattr(world.bucket, "publish_user_data", lambda *_: build_long_url(token))
+    monkeypatch.setattr(world.bucket, "upload_and_presign_user_data", lambda *_: build_long_url(token))
     longest = Identity("etcd", "m" * 63, "255.255.255.255")
     parts = request_user_data_parts(world, longest)
     assert build_long_url(token) in decode_response_user_data({"UserData": "".join(parts)}).decode()
@@ -160,11 +160,11 @@ def test_concurrent_attempts_of_one_event_return_same_url(monkeypatch: pytest.Mo
     sent = build_event("Create", MEMBER_RESOURCE_TYPE, build_member_properties(NEW_MEMBER))
 
     def store_during_concurrent_attempt(*_: object) -> str:
-        monkeypatch.setattr(world.bucket, "publish_user_data", lambda *_: build_long_url(4096))
+        monkeypatch.setattr(world.bucket, "upload_and_presign_user_data", lambda *_: build_long_url(4096))
         inner.append(world.dispatch_event(sent))
         return build_long_url(4000)
 
-    monkeypatch.setattr(world.bucket, "publish_user_data", store_during_concurrent_attempt)
+    monkeypatch.setattr(world.bucket, "upload_and_presign_user_data", store_during_concurrent_attempt)
     assert [world.dispatch_event(sent)] == inner
 
 
@@ -199,7 +199,7 @@ def test_bucket_error_has_readable_message(monkeypatch: pytest.MonkeyPatch) -> N
             f"cannot store {identity} ({len(document)} bytes) in the bucket: AccessDenied", remedy=""
         )
 
-    monkeypatch.setattr(world.bucket, "publish_user_data", refuse)
+    monkeypatch.setattr(world.bucket, "upload_and_presign_user_data", refuse)
     with pytest.raises(Refused, match="cannot store etcd/etcd-9"):
         world.send_member_event(NEW_MEMBER)
     assert world.bucket.members == {}
@@ -207,7 +207,7 @@ def test_bucket_error_has_readable_message(monkeypatch: pytest.MonkeyPatch) -> N
 
 def test_user_data_too_large_for_bucket_link_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     world = create_stack("cloud-init", BASE_DOCUMENT_BUILDERS["cloud-init"](8192))
-    monkeypatch.setattr(world.bucket, "publish_user_data", lambda *_: build_long_url(10_000))
+    monkeypatch.setattr(world.bucket, "upload_and_presign_user_data", lambda *_: build_long_url(10_000))
     with pytest.raises(Refused, match=r"link to the UserData of etcd/etcd-9@10\.0\.0\.9 is too long"):
         world.send_member_event(NEW_MEMBER)
     assert world.bucket.members == {}

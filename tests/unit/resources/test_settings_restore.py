@@ -108,7 +108,7 @@ def inspect_snapshot_bytes(data: bytes, region: str = "eu-west-1") -> RestoreSna
     bucket = RestoreFolder("journal")
     bucket.__dict__["_s3"] = FakeS3Client(data, region)
     bucket.describe_snapshot(SNAPSHOT_URI)
-    return bucket.prepare_snapshot("etcd", [SNAPSHOT_URI], "auto", summarize=True)[0]
+    return bucket.join_snapshot_parts_and_revoke_leases("etcd", [SNAPSHOT_URI], "auto", summarize=True)[0]
 
 
 VALID_SNAPSHOT = build_snapshot()

@@ -71,11 +71,11 @@ def test_access_denied_is_retried_while_permission_propagates() -> None:
     class InitiallyDeniedBucket(FakeBucket):
         refusals = 2
 
-        def read_user_document(self, uri: str, max_bytes: int) -> bytes:
+        def read_base_user_data_from_s3(self, uri: str, max_bytes: int) -> bytes:
             self.refusals -= 1
             if self.refusals >= 0:
                 raise Retryable(f"cannot read {uri}: AccessDenied")
-            return super().read_user_document(uri, max_bytes)
+            return super().read_base_user_data_from_s3(uri, max_bytes)
 
     world = FakeStack(
         settings={"BaseUserData": DOCUMENT_URI},
@@ -93,7 +93,7 @@ def test_document_is_read_only_up_to_size_limit() -> None:
     with Stubber(bucket._s3) as s3:
         body = StreamingBody(io.BytesIO(LONG_DOCUMENT), len(LONG_DOCUMENT))
         s3.add_response("get_object", {"Body": body}, {"Bucket": "shop-files", "Key": "machines.yaml"})
-        assert bucket.read_user_document(DOCUMENT_URI, 13) == b"#cloud-config"
+        assert bucket.read_base_user_data_from_s3(DOCUMENT_URI, 13) == b"#cloud-config"
         s3.add_client_error("get_object", "AccessDenied")
         with pytest.raises(Retryable, match="check BaseUserData, and the policy of that bucket"):
-            bucket.read_user_document(DOCUMENT_URI, 13)
+            bucket.read_base_user_data_from_s3(DOCUMENT_URI, 13)
