@@ -23,7 +23,7 @@ RELEASE_WITHOUT_UPLOAD_CHECK = "0.6.0"
 """The only release whose functions write there without testing the permission first."""
 
 
-def require_pre_restore_snapshot_upload_permission(account: Account, stack: Stack) -> None:
+def check_release_0_6_boundary_allows_upload(account: Account, stack: Stack) -> None:
     """Raise CommandError if a stack of release 0.6 lacks the permission to upload a snapshot before a restore.
 
     An old permissions boundary denies the Lambda functions uploads to the S3 prefix ``restore/``. The functions of

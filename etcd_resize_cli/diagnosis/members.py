@@ -142,7 +142,7 @@ def list_instances(
 
 
 def list_owned_instance_ids(account: Account, stack: Stack, nested: str = "") -> list[str]:
-    """Return the IDs of the instances that CloudFormation created for the stack's members.
+    """Return the IDs of the instances that CloudFormation created for the stack's members, except terminated ones.
 
     With ``nested``, return only the instances of the nested stack of that name. The tag ``etcd-resize:provider``
     cannot identify the instances, because another stack may use the same Lambda functions, and therefore the same

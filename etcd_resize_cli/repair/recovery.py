@@ -24,7 +24,7 @@ from etcd_resize.model.specs import UNREACHABLE
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
 from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, invoke_function
-from etcd_resize_cli.compatibility.upload_permission import require_pre_restore_snapshot_upload_permission
+from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.diagnosis import members
 from etcd_resize_cli.diagnosis.findings import MemberInstance
@@ -158,7 +158,7 @@ class Recovery:
         preview = self._parse_preview(check_response)
         if preview and preview.has_quorum and not preview.legacy_members:
             # A member must upload the last snapshot.
-            require_pre_restore_snapshot_upload_permission(self._account, self._stack)
+            check_release_0_6_boundary_allows_upload(self._account, self._stack)
         lines = [
             f"{self._stack.name} goes back to this snapshot, and does not answer for about a minute:",
             description,

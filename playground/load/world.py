@@ -254,7 +254,7 @@ class World:
             member.name or member.peer_urls[0] for member in self.read_cluster_view(endpoints).members
         )
 
-    def read_peer_urls_by_member_id(self) -> dict[str, str]:
+    def describe_members_by_id(self) -> dict[str, str]:
         """Map each member ID to the member's peer URL, followed by the word "learner" for a learner."""
         return {
             f"{member.id:x}": f"{member.peer_urls[0]}{' learner' if member.is_learner else ''}"

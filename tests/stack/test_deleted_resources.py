@@ -56,7 +56,7 @@ def test_deleted_resources_are_recreated_and_block_deletion_until_then(
     desk, functions = DocShell(world, tmp_path), playground.client("lambda")
     world.resize(1)
     run_etcdctl(desk, "put kept yes")
-    before, physical_ids = world.read_peer_urls_by_member_id(), get_physical_ids(playground, "tidied")
+    before, physical_ids = world.describe_members_by_id(), get_physical_ids(playground, "tidied")
     watch = get_physical_ids(playground, physical_ids["Watch"])
     names = [f"tidied-etcd-{name}" for name in ("resize", "inside", "net", "health", "upkeep", "check")]
     for name in names:
@@ -90,7 +90,7 @@ def test_deleted_resources_are_recreated_and_block_deletion_until_then(
     assert get_physical_ids(playground, physical_ids["Watch"]).keys() == watch.keys()
     assert len(logs.describe_metric_filters(logGroupName=physical_ids["ProviderLog"])["metricFilters"]) == 1
     assert "events.amazonaws.com" in functions.get_policy(FunctionName=names[0])["Policy"]
-    assert (world.read_peer_urls_by_member_id(), "yes" in run_etcdctl(desk, "get kept")) == (before, True)
+    assert (world.describe_members_by_id(), "yes" in run_etcdctl(desk, "get kept")) == (before, True)
 
     variables = functions.get_function_configuration(FunctionName=names[1])["Environment"]["Variables"]
     functions.update_function_configuration(
@@ -139,7 +139,7 @@ def test_interrupted_repair_with_a_role_restores_key_dns_layers_policy_and_endpo
     )
     desk.deploy(["etcd-resize role", deploy])
     run_etcdctl(desk, "put kept yes")
-    before, physical_ids = world.read_peer_urls_by_member_id(), get_physical_ids(playground, "swept")
+    before, physical_ids = world.describe_members_by_id(), get_physical_ids(playground, "swept")
     watch, records = (
         get_physical_ids(playground, physical_ids["Watch"]),
         list_member_records(playground, physical_ids["HostedZone"]),
@@ -192,7 +192,7 @@ def test_interrupted_repair_with_a_role_restores_key_dns_layers_policy_and_endpo
     assert list_member_records(playground, after["HostedZone"]) == records
     assert (playground.describe_stack("swept") or {})["RoleARN"].endswith("role/etcd-resize")
     desk.run_commands(["etcd-resize snapshot"])
-    assert (world.read_peer_urls_by_member_id(), "yes" in run_etcdctl(desk, "get kept")) == (before, True)
+    assert (world.describe_members_by_id(), "yes" in run_etcdctl(desk, "get kept")) == (before, True)
     world.delete()
     if not had_role:
         desk.run_commands(["etcd-resize role --delete"])

@@ -208,7 +208,7 @@ def test_refused_commands_change_nothing(playground: Playground, new_world: NewW
         objects = (f"refuses/stacks/refuses/{name}.json" for name in ("state", "settings"))
         return [json.load(s3.get_object(Bucket=bucket, Key=key)["Body"]) for key in objects]
 
-    before, members = read_stored_state(), world.read_peer_urls_by_member_id()
+    before, members = read_stored_state(), world.describe_members_by_id()
     for command, message in {
         f"restore s3://{bucket}/damaged.db": "not a snapshot of etcd",
         f"restore s3://{bucket}/none.db": "cannot read",
@@ -234,6 +234,6 @@ def test_refused_commands_change_nothing(playground: Playground, new_world: NewW
         curl.chmod(0o755)
     printed = desk.run_commands([f"! etcd-resize restore {snapshot} --yes"])
     assert "the cluster is unchanged: cannot take the last snapshot" in printed
-    assert (world.read_peer_urls_by_member_id(), read_test_keys(world)) == (members, {b"kept"})
+    assert (world.describe_members_by_id(), read_test_keys(world)) == (members, {b"kept"})
     assert "is fine: 2 of 2" in desk.run_commands(["etcd-resize status"])
     world.resize(3)

@@ -151,7 +151,7 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
         world.resize(2, **healed)  # This uses the old release's template and function.
         machines, members = (
             {**world.fingerprint_machines(), **extra_stack.fingerprint_machines()},
-            world.read_peer_urls_by_member_id(),
+            world.describe_members_by_id(),
         )
         # Deploy the value from before healing. Since 0.5, healing does not change Replace1, so the old value would
         # request a replacement.
@@ -160,7 +160,7 @@ def test_update_keeps_the_cluster_its_settings_snapshots_and_extra_member(
         assert updated.ok, updated.reason
         assert (
             {**world.fingerprint_machines(), **extra_stack.fingerprint_machines()},
-            world.read_peer_urls_by_member_id(),
+            world.describe_members_by_id(),
         ) == (machines, members)
         check = playground.client("lambda").get_function_configuration(
             FunctionName=f"{stack_name}-etcd-check"
@@ -216,7 +216,8 @@ def test_restore_with_older_instances_works_or_is_refused_without_changes(
         # Before 0.6, an instance does not accept a revocation list from the function.
         desk.run_commands(["etcd-resize client add orders", "etcd-resize client revoke orders"])
         assert try_credentials_on_each_member(read_issued_credentials(desk, "orders"), world) == [False]
-    if release.number < "0.5":
+    # An instance of release 0.2 has no agent. The restore stops it, and starts the snapshot on a new instance.
+    if FIRST_RELEASE < release.number < "0.5":
         printed = desk.run_commands([f"! {restore}"], answers=f"{world.stack}\n")
         assert ("run etcd-resize replace --all" in printed, "Type the name" in printed) == (True, False)
         desk.run_commands(["etcd-resize replace --all"])

@@ -39,7 +39,7 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
     """The first member is replaced too, and all old members leave in the same update."""
     world = new_world(playground, "rolled")
     world.resize(2)
-    before, machines = world.read_peer_urls_by_member_id(), world.fingerprint_machines()
+    before, machines = world.describe_members_by_id(), world.fingerprint_machines()
     newer = {images.TRIXIE.get_ssm_parameter_name(): "ami-0fedcba9876543210"}
     with world.inject_fault("images.json", json.dumps(newer)):
         prometheus = playground.client("ec2").create_security_group(
@@ -70,7 +70,7 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
     assert sorted(events[joined + 1 :]) == ["Delete Member1", "Delete Member2", "stop 1", "stop 2"]
     world.wait_for_healthy_voters(3)
     assert world.list_member_names() == ["rolled-1", "rolled-2", "rolled-3"]
-    assert not before.keys() & world.read_peer_urls_by_member_id().keys()
+    assert not before.keys() & world.describe_members_by_id().keys()
     assert [machine.protected for machine in world.machines] == [True, True, True]
     outputs = world.playground.get_outputs(world.stack)
     assert resolve_endpoint_addresses(playground, "rolled") == {machine.address for machine in world.machines}
@@ -94,7 +94,7 @@ def test_new_settings_apply_only_when_members_are_replaced_even_while_growing(
         )
         desk.deploy(REPLACE_BY_PARAMETER_COMMANDS)
     assert world.list_member_names() == ["rolled-1", "rolled-2", "rolled-3"]
-    assert dead.address not in "".join(world.read_peer_urls_by_member_id().values())
+    assert dead.address not in "".join(world.describe_members_by_id().values())
     assert {first.instance, dead.instance, last.instance} & {
         machine.instance for machine in world.machines
     } == {last.instance}

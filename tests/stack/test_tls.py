@@ -199,7 +199,7 @@ def assert_a_forged_event_gets_no_certificate(world: World) -> None:
             self.wfile.write(f"ready 3.6.17\netcd: \n{get_instance_public_key()}".encode())
             received.extend(self.rfile.read())
 
-    before = world.read_peer_urls_by_member_id()
+    before = world.describe_members_by_id()
     with ThreadingTCPServer((FORGED_ADDRESS, AGENT_PORT), Listener) as listener:
         Thread(target=listener.serve_forever, daemon=True).start()
         playground.client("lambda").invoke(FunctionName=provider, Payload=json.dumps(event))
@@ -207,7 +207,7 @@ def assert_a_forged_event_gets_no_certificate(world: World) -> None:
     output = json.loads(s3.get_object(**response_object)["Body"].read())
     assert (output["Status"], bytes(received)) == ("FAILED", b"")
     assert "but EC2 shows another address for that instance" in output["Reason"]
-    assert world.read_peer_urls_by_member_id() == before
+    assert world.describe_members_by_id() == before
 
 
 def read_bundle(folder: Path) -> Credentials:

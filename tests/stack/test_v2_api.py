@@ -79,12 +79,12 @@ def test_upgrade_is_refused_while_v2_is_served_or_v2_keys_are_not_skipped(
 
     replaced = desk.deploy([f"etcd-resize replace --all BaseUserData={encode_user_document()}"])
     assert "Warning: new members do not serve the v2 API, unlike legacy-1" in replaced
-    members = world.read_peer_urls_by_member_id()
+    members = world.describe_members_by_id()
     with world.write_in_background_and_verify():
         assert f"set {SKIP_CHECK_SETTING} in BaseUserData" in desk.run_commands(
             [f"etcd-resize upgrade {new} || true"]
         )
-    assert (world.status, world.read_peer_urls_by_member_id()) == ("UPDATE_ROLLBACK_COMPLETE", members)
+    assert (world.status, world.describe_members_by_id()) == ("UPDATE_ROLLBACK_COMPLETE", members)
 
     (desk.folder / "user-data.yaml").write_text(build_user_document(SKIP_CHECK_SETTING))
     with world.write_in_background_and_verify():

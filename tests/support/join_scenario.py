@@ -21,7 +21,7 @@ from etcd_resize.instance.agent import (
     OWN_DATA_SOURCE,
     REVISION_BUMP,
     AgentClient,
-    build_drain_command,
+    build_graceful_shutdown_command,
     build_join_command,
     build_stop_command,
 )
@@ -167,7 +167,7 @@ class HostCluster:
 
     def drain(self) -> None:
         """Tell the new member to send its clients to the other member."""
-        self.send_command(build_drain_command(self.issuer.issue_client_credentials().certificate))
+        self.send_command(build_graceful_shutdown_command(self.issuer.issue_client_credentials().certificate))
 
     def _has_two_healthy_voters(self, client: EtcdClient) -> bool:
         view = try_read_view(client)
@@ -228,7 +228,7 @@ def check_member_lifecycle(cluster: HostCluster, machine: Container, unit: str, 
     )
     for certificate in ("", *(stranger.certificate for stranger in strangers)):
         with pytest.raises(Retryable, match="refused: the certificate is not that of the functions"):
-            AgentClient().send_command(cluster.identity, build_drain_command(certificate))
+            AgentClient().send_command(cluster.identity, build_graceful_shutdown_command(certificate))
     cluster.drain()  # Simulate a function that dies before the removal.
     machine.run_until_success(
         "sh", "-c", f"systemctl show --property=MainPID --value {unit} | grep -vx -e 0 -e {main_pid}"

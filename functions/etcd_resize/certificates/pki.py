@@ -371,7 +371,7 @@ def _load_signing_material(
 
 
 def _build_key_usage(*, is_ca: bool) -> x509.KeyUsage:
-    """Build the key usage extension: signing certificates and CRLs for a CA, or otherwise signing TLS handshakes."""
+    """Build the key usage extension. A CA may sign certificates and CRLs, and any other key may sign TLS handshakes."""
     return x509.KeyUsage(
         digital_signature=not is_ca,
         content_commitment=False,

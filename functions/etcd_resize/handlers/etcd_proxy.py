@@ -274,7 +274,8 @@ class EtcdProxy:
         credentials = event["access"]["credentials"]
         try:
             self.agent_client.send_command(
-                identity, agent.build_drain_command(credentials["certificate"] if credentials else "")
+                identity,
+                agent.build_graceful_shutdown_command(credentials["certificate"] if credentials else ""),
             )
         except Retryable as reason:
             logger.warning(

@@ -210,7 +210,7 @@ def handler(event: object, context: Any) -> Attributes | None:
 @helper.create
 @helper.update
 @helper.delete
-def handle_resource_event(event: dict[str, Any], context: Any) -> str:
+def handle_crhelper_callback(event: dict[str, Any], context: Any) -> str:
     """Handle one custom resource event for crhelper, and return the physical resource ID.
 
     The text of a raised exception becomes the reason of a FAILED response.

@@ -175,7 +175,7 @@ def build_resume_command(pem: str = "") -> str:
     return f"{RESUME_COMMAND}\n{pem}"
 
 
-def build_drain_command(certificate: str = "") -> str:
+def build_graceful_shutdown_command(certificate: str = "") -> str:
     """Build the command that shuts etcd down gracefully, so that its clients move to other members.
 
     With TLS, ``certificate`` is the functions' certificate. The instance restarts etcd unless the member has been

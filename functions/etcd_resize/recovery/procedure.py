@@ -523,7 +523,7 @@ class _RecoveryProcedure:
             clock.sleep(0.5)
 
     def _bootstrap_cluster_and_join_members(self, survivors: SurvivingMembers) -> Reply:
-        """Bootstrap the cluster on one member, let the others join, and return the reply for the command.
+        """Bootstrap the cluster on one member, let the others join, and return the outcome for ``etcd-resize``.
 
         If that member fails, for example because its disk is full, the next member is tried. No cluster is started
         if there is no data to start from, or if no instance is left to start it. The reply then says so.

@@ -429,7 +429,7 @@ def _validate_and_prepare_settings(
         if previous_properties.get("ExistingEndpoints")
         else "",
     )
-    _check_volume_size(settings, state, record)
+    _check_volume_fits_database_quota(settings, state, record)
     image = services.instances.describe_image(settings.image_id)
     record = replace(
         record, root_device=image.root_device, architecture=image.architecture, image_size=image.size
@@ -710,7 +710,7 @@ def _check_offsite_bucket_by_writing_copies(stack: Stack, state: State) -> None:
     _retry_until_permitted(stack.services, lambda: offsite_copies.copy_parameters_and_authority(stack, state))
 
 
-def _check_volume_size(settings: Settings, state: State, record: StoredSettings) -> None:
+def _check_volume_fits_database_quota(settings: Settings, state: State, record: StoredSettings) -> None:
     """Raise Refused if the EBS volume is too small for etcd's database quota.
 
     An existing cluster may keep a volume that is too small until an update changes the volume or the quota.

@@ -17,7 +17,7 @@ def check_denied_restore_keeps_original_cluster(
 
     The restore must be refused with ``error_message``, and the original members must be healthy afterwards.
     """
-    members = world.read_peer_urls_by_member_id()
+    members = world.describe_members_by_id()
     snapshot = world.playground.invoke_function(
         world.stack, "Watch/ClusterMaintenance", {"action": "snapshot"}
     )["Snapshot"]
@@ -26,7 +26,7 @@ def check_denied_restore_keeps_original_cluster(
     response = world.playground.invoke_function(world.stack, "Provider", {RECOVERY_EVENT_KEY: request})
     world.expect(error_message in response.get("Refused", ""), f"the restore ended with {response}")
     world.wait_for_healthy_voters(len(members))
-    world.expect(world.read_peer_urls_by_member_id() == members, "the cluster has other members")
+    world.expect(world.describe_members_by_id() == members, "the cluster has other members")
 
 
 FAULTS = (

@@ -66,7 +66,7 @@ def _restart_member_with_environment(world: FaultWorld, variables: str) -> None:
 
 
 def _get_missing_etcd_skip_reason() -> str:
-    """Return a reason to skip the scenario if either etcd version is not installed, and otherwise an empty string."""
+    """Return why the scenario is skipped if etcd ``OLD_VERSION`` or ``NEW_VERSION`` is missing, or an empty string."""
     return (
         ""
         if {OLD_VERSION, NEW_VERSION} <= tools.find_installed_etcds().keys()

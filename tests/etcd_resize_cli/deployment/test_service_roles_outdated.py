@@ -16,7 +16,7 @@ from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
 from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli.cloud.stacks import Stack
-from etcd_resize_cli.compatibility.upload_permission import require_pre_restore_snapshot_upload_permission
+from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
 from etcd_resize_cli.deployment import service_roles
 from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.service_roles import OUTDATED_ROLE_PROBLEM, find_outdated_role_problem
@@ -84,7 +84,7 @@ def test_what_cannot_be_read_is_neither_reported_nor_an_obstacle(call: str) -> N
     account = make_account(17, RELEASE_0_6)
     getattr(account.client(), call).side_effect = ClientError({"Error": {"Code": "AccessDenied"}}, call)
     assert find_outdated_role_problem(account, make_stack()) is None
-    require_pre_restore_snapshot_upload_permission(account, make_stack())
+    check_release_0_6_boundary_allows_upload(account, make_stack())
 
 
 def test_status_names_the_command_that_updates_the_role() -> None:
