@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
+import shlex
 import subprocess
+import sys
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
@@ -224,3 +226,47 @@ def test_restore_with_older_instances_works_or_is_refused_without_changes(
     printed = desk.run_commands([restore], answers=f"{world.stack}\n").partition("Type the name")[0]
     assert ("is taken while clients still write" in printed) == (release.number == "0.5.0")
     assert read_test_keys(world) == {b"kept"}
+
+
+def exercise_command(shell: DocShell, world: World, command: str, client: str, size: int) -> None:
+    """Check, resize and restore a stack, and issue a certificate, with this command in place of ``etcd-resize``."""
+
+    def run(arguments: str) -> str:
+        return shell.run_commands(
+            [f"{command} --stack {world.stack} {arguments}"], answers=f"{world.stack}\n"
+        )
+
+    snapshot = re.findall(r"s3://\S+\.db", run("snapshot"))[-1]
+    with create_client(world.endpoints[0], world.client_bundle(), timeout=10) as etcd:
+        etcd.put("k/after the snapshot", "a")
+    run(f"restore {snapshot}")
+    assert read_test_keys(world) == {b"kept"}
+    run(f"client add {client}")
+    run(f"resize {size}")
+    assert try_credentials_on_each_member(read_issued_credentials(shell, client), world) == [True] * size
+    assert f"{size} of {size} members are healthy" in run("status")
+
+
+@pytest.mark.parametrize(
+    "release",
+    [pytest.param(LATEST_RELEASE, marks=pytest.mark.ci)],
+    indirect=True,
+    ids=files.get_archive_version,
+)
+def test_this_command_works_on_the_last_release_and_its_command_works_on_this_one(
+    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
+) -> None:
+    playground, world = release.playground, new_world(release.playground, "mixed")
+    parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "1"}
+    assert playground.deploy(world.stack, parameters, template=release.template).ok
+    with create_client(world.endpoints[0], world.client_bundle(), timeout=10) as etcd:
+        etcd.put("kept", "a")
+    shell = DocShell(world, tmp_path)
+    exercise_command(shell, world, "etcd-resize", "orders", 2)
+
+    assert playground.deploy(world.stack, {"ClusterSize": "2"}).ok
+    start = "import sys; from etcd_resize_cli.__main__ import main; sys.exit(main())"
+    released_command = shlex.join(
+        ["env", f"PYTHONPATH={release.folder}:{release.folder}/functions", sys.executable, "-P", "-c", start]
+    )
+    exercise_command(shell, world, released_command, "billing", 1)
