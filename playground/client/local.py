@@ -445,7 +445,7 @@ class Playground(Account):
         """Return the machines in this region, sorted by address."""
         return [
             machine
-            for machine in machines.read_machines(self.directory / "machines")
+            for machine in machines.read(self.directory / "machines")
             if get_region_of_address(machine.address) == self.region
         ]
 

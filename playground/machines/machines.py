@@ -1,7 +1,7 @@
 """Manage the machines that boot etcd from a UserData. Each machine keeps its state in a folder.
 
 The local CloudFormation starts and stops machines through `MachineManager`. Any other process can read their state
-with `read_machines`, and inject faults with `kill`, `pause`, `resume`, `restart`, `disconnect_network` and
+with `read`, and inject faults with `kill`, `pause`, `resume`, `restart`, `disconnect_network` and
 `reconnect_network`. These functions identify a machine by its process ID and start time, so they never signal an
 unrelated process that reuses the ID.
 
@@ -124,7 +124,7 @@ class BootableMachine(Protocol):
 # ---- reading the state and injecting faults, from any process ----
 
 
-def read_machines(root: Path) -> list[Machine]:
+def read(root: Path) -> list[Machine]:
     """Read the state of all machines in a folder, and return them sorted by address.
 
     Terminated machines are omitted.
@@ -193,7 +193,7 @@ def kill_all(root: Path) -> list[Machine]:
 
     This includes machines that another process has started.
     """
-    running_machines = [machine for machine in read_machines(root) if machine.pid is not None]
+    running_machines = [machine for machine in read(root) if machine.pid is not None]
     for machine in running_machines:
         write_desired_power_state(machine.folder, running=False)
         send_signal(machine, signal.SIGKILL)

@@ -71,7 +71,7 @@ class ProcessStack(FakeCloudFormation):
     def get_machine(self, number: int) -> Machine:
         """Return the current state of a member's machine, to pass to functions such as ``machines.kill``."""
         address = get_entry_address(self.member_entries[number - 1])
-        return next(machine for machine in machines.read_machines(self.folder) if machine.address == address)
+        return next(machine for machine in machines.read(self.folder) if machine.address == address)
 
     @property
     def endpoints(self) -> list[str]:

@@ -43,7 +43,7 @@ def test_removed_leader_hands_over_the_leadership_and_exits(stack: ProcessStack)
     wait_until(
         lambda: any(
             machine.instance == third.instance and machine.state == "exited"
-            for machine in machines.read_machines(stack.folder)
+            for machine in machines.read(stack.folder)
         ),
         "the etcd of etcd-3 ends",
     )

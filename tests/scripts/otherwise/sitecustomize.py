@@ -7,6 +7,6 @@ import sys
 if "playground.server" in sys.orig_argv:
     from playground.server import ec2
 
-    ec2._make_volumes = lambda *_: None
+    ec2._apply_block_device_mappings = lambda *_: None
 else:  # In a Lambda function, this file shadows the playground's sitecustomize.py, so run that one.
     runpy.run_path(os.environ["PYTHONPATH"].split(os.pathsep)[-1] + "/sitecustomize.py")
