@@ -582,14 +582,21 @@ def patch_describe_stacks_for_ssm_parameters() -> None:
     describe = actions["DescribeStacks"]
 
     def describe_with_ssm_names(query: Record) -> Any:
-        for stack in parts.stacks.values():
+        # A long test run leaves hundreds of deleted stacks. DescribeStacks returns one only if its ID is requested.
+        requested = query.get("StackName", ())
+        stacks = [
+            stack
+            for stack in parts.stacks.values()
+            if stack.get("StackStatus") != "DELETE_COMPLETE" or stack["StackId"] in requested
+        ]
+        for stack in stacks:
             resolved = stack.get("_resolved_params", {})
             for parameter in stack.get("Parameters", []):
                 parameter["ParameterValue"] = resolved.get(parameter["ParameterKey"], {}).get(
                     "SsmName", parameter["ParameterValue"]
                 )
         status, headers, body = describe(query)
-        for stack in parts.stacks.values():
+        for stack in stacks:
             body = _add_resolved_ssm_values_to_response(body, stack)
         return status, headers, body
 
