@@ -249,7 +249,7 @@ def exercise_command(shell: DocShell, world: World, command: str, client: str, s
 
 @pytest.mark.parametrize(
     "release",
-    [pytest.param(LATEST_RELEASE, marks=pytest.mark.ci)],
+    [pytest.param(LATEST_RELEASE, marks=pytest.mark.long)],
     indirect=True,
     ids=files.get_archive_version,
 )
