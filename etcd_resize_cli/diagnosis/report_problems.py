@@ -7,6 +7,7 @@ from typing import Any
 
 from etcd_resize.errors import Problem
 from etcd_resize.model.serialization import from_dict
+from etcd_resize.planning.links import PeerLinks
 from etcd_resize_cli.compatibility.legacy_report import parse_legacy_problems
 
 
@@ -15,3 +16,11 @@ def parse_report_problems(report: Mapping[str, Any], *sections: str) -> list[Pro
     if "findings" not in report:
         return parse_legacy_problems(report, *sections)
     return [from_dict(Problem, value) for section in sections for value in report["findings"][section]]
+
+
+def parse_peer_links(report: Mapping[str, Any]) -> PeerLinks | None:
+    """Return the connections between the members, or None if the health report does not have them.
+
+    They are missing if no member responds, and in the reports of release 0.6 and older.
+    """
+    return from_dict(PeerLinks, report["links"]) if report.get("links") else None

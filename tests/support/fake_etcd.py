@@ -7,13 +7,15 @@ same.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
+from typing import Any
 
 from etcd_resize.errors import LockedOut, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient, diagnose_auth_error
+from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     ClusterView,
     Credentials,
@@ -23,6 +25,7 @@ from etcd_resize.model.membership import (
     build_client_url,
     build_peer_url,
     compute_quorum_size,
+    format_hex_id,
     is_tls,
 )
 from etcd_resize.model.records import KeyspaceSummary
@@ -85,6 +88,11 @@ class FakeCluster:
     """How many seconds a snapshot takes."""
     failing_snapshots: int = 0
     """How many of the next snapshots fail halfway."""
+    broken_links: set[tuple[int, int]] = field(default_factory=set)
+    """The pairs of member IDs in which the first member reports no connection to the second."""
+    metrics: dict[int, dict[str, Any]] = field(default_factory=dict)
+    """The fields of ``MemberMetrics`` that differ from the defaults, by member ID."""
+    downgrade_target: str = ""
     elects_at: float = 0.0
     """The time before which there is no leader, even if all members are up."""
 
@@ -141,7 +149,12 @@ class FakeCluster:
             size, in_use = self.sizes.get(member.id, (self.size, self.size))
             version = self.versions.get(member.id, SERVING.version)
             return _replace_cached(
-                SERVING, version=version, leader=self.leader, db_size=size, db_in_use=in_use
+                SERVING,
+                version=version,
+                leader=self.leader,
+                db_size=size,
+                db_in_use=in_use,
+                downgrade_target=self.downgrade_target,
             )
         return _replace_cached(DOWN, reachable=member.started and member.id not in self.down)
 
@@ -307,6 +320,24 @@ class FakeGateway:
 
     def is_serving_v2_api(self, member: Member) -> bool:
         return self.cluster.serves_v2 and self.cluster.is_serving(member)
+
+    def fetch_metrics(self, urls: Iterable[str]) -> dict[str, MemberMetrics]:
+        cluster = self.cluster
+        running = [member for member in cluster.members if member.started and member.id not in cluster.down]
+        return {
+            url: MemberMetrics(
+                format_hex_id(member.id),
+                tuple(
+                    format_hex_id(peer.id)
+                    for peer in running
+                    if peer != member and (member.id, peer.id) not in cluster.broken_links
+                ),
+                **cluster.metrics.get(member.id, {}),
+            )
+            for url in urls
+            for member in running
+            if url in member.client_urls and member.id not in cluster.hidden
+        }
 
     def exclude_removed_members_from_probes(self, removed: Mapping[str, int]) -> Mapping[str, int]:
         return removed

@@ -27,6 +27,7 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 from etcd_resize import membership_pb2 as wire
 from etcd_resize.errors import REPAIR_COMMAND, LockedOut, Problem, Refused, Retryable
 from etcd_resize.etcd.snapshot_file import verify_stream
+from etcd_resize.model.member_metrics import MemberMetrics, parse_member_metrics
 from etcd_resize.model.membership import (
     CORRUPT_ALARM,
     NOSPACE_ALARM,
@@ -331,6 +332,8 @@ WAKE_INTERVAL_SECONDS = 1.0
 TOKEN_PROPAGATION_SECONDS = 0.2
 """How long to wait before retrying with a new token. A member rejects the token until it has applied the login that
 another member handled."""
+MAX_PAGE_BYTES = 4 * 1024**2
+"""The most that is read of a member's HTTP response. The page of metrics has about 160 KB."""
 DUMMY_USER = User("nobody", "-")
 """A user that does not exist. etcd can reject its login only while the cluster has a quorum."""
 
@@ -752,7 +755,23 @@ class EtcdClient:
 
         The check lists the members, which needs no login and adds nothing to etcd's Raft log.
         """
-        url = self._get_member_url(member)
+        return self._fetch_http_page(self._get_member_url(member), "/v2/members") is not None
+
+    def fetch_metrics(self, urls: Iterable[str]) -> dict[str, MemberMetrics]:
+        """Read the metrics at these client URLs in parallel, and return them by URL.
+
+        A URL whose metrics cannot be read is left out. etcd serves its metrics without a login and without a quorum.
+        """
+        url_list = list(urls)
+        pages = self._pool.map(lambda url: self._fetch_http_page(url, "/metrics"), url_list)
+        return {
+            url: metrics
+            for url, page in zip(url_list, pages, strict=True)
+            if page and (metrics := parse_member_metrics(page))
+        }
+
+    def _fetch_http_page(self, url: str, path: str) -> str | None:
+        """Return the page that a member serves at its client URL, or None if the request does not succeed."""
         host = urlsplit(url).netloc
         connection = (
             HTTPSConnection(
@@ -762,9 +781,11 @@ class EtcdClient:
             else HTTPConnection(host, timeout=PROBE_TIMEOUT_SECONDS)
         )
         with closing(connection), suppress(OSError, HTTPException):
-            connection.request("GET", "/v2/members")
-            return connection.getresponse().status == HTTPStatus.OK
-        return False
+            connection.request("GET", path)
+            response = connection.getresponse()
+            if response.status == HTTPStatus.OK:
+                return response.read(MAX_PAGE_BYTES).decode(errors="replace")
+        return None
 
     def close(self) -> None:
         """Close all connections."""

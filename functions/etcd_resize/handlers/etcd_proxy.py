@@ -26,6 +26,7 @@ from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance import agent
 from etcd_resize.instance.agent import AgentClient
 from etcd_resize.model import snapshot_names
+from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     ClusterExamination,
     ClusterView,
@@ -40,6 +41,7 @@ from etcd_resize.model.plan import Clock
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning import v2_api
+from etcd_resize.planning.links import build_peer_links
 from etcd_resize.planning.rules import can_drain_member
 
 SnapshotUploader = Callable[..., str]
@@ -71,15 +73,17 @@ def stream_snapshot_to_bucket(
 
 SLOW_READ_THRESHOLD_SECONDS = 0.05
 """After a read that took longer than this, a second read shows whether a volume is slow."""
+PEER_RECONNECT_SECONDS = 1.0
+"""How long members may take to connect to each other. etcd dials a missing peer ten times a second."""
 
 
 def read_cluster_status_and_test_voters(
-    etcd: EtcdClient, cluster_id: int, key: str, value: str
+    etcd: EtcdClient, clock: Clock, cluster_id: int, key: str, value: str
 ) -> ClusterExamination:
     """Read the status of the etcd cluster, and test each serving voter by writing ``key`` through it.
 
-    The result also says whether etcd lets the Lambda functions administer the cluster. Nothing is written if
-    ``key`` is empty. No voter is tested if the cluster has an ID other than ``cluster_id``.
+    The result also has the members' metrics, and says whether etcd lets the Lambda functions administer the cluster.
+    Nothing is written if ``key`` is empty. No voter is tested if the cluster has an ID other than ``cluster_id``.
     """
     view = etcd.observe_cluster()
     if _get_slowest_read_seconds(view) > SLOW_READ_THRESHOLD_SECONDS:
@@ -89,12 +93,30 @@ def read_cluster_status_and_test_voters(
     if view.cluster_id != cluster_id:
         return ClusterExamination(view)
     serving_voters = (member for member in view.voters if member.health.serving and member.client_urls)
-    voter_tests = tuple(
-        _probe_voter_write_certificate_and_v2_api(etcd, member, key, value) for member in serving_voters
-    )
-    return ClusterExamination(
-        view, voter_tests, _find_etcd_permission_problem(etcd) if view.has_quorum else ""
-    )
+    with ThreadPoolExecutor(1, thread_name_prefix="metrics") as pool:
+        metrics = pool.submit(_fetch_metrics_and_confirm_broken_links, etcd, clock, view)
+        voter_tests = tuple(
+            _probe_voter_write_certificate_and_v2_api(etcd, member, key, value) for member in serving_voters
+        )
+        permission_problem = _find_etcd_permission_problem(etcd) if view.has_quorum else ""
+        return ClusterExamination(view, voter_tests, permission_problem, metrics.result())
+
+
+def _fetch_metrics_and_confirm_broken_links(
+    etcd: EtcdClient, clock: Clock, view: ClusterView
+) -> tuple[MemberMetrics, ...]:
+    """Read the metrics of the members that respond.
+
+    If they show a broken link, they are read again a moment later, because a member that has just started may still
+    be connecting to its peers.
+    """
+    # A member's other client URLs are DNS names, which may lead to a different member.
+    urls = [url for member in view.members if member.health.reachable for url in member.client_urls[:1]]
+    metrics = tuple(etcd.fetch_metrics(urls).values())
+    if build_peer_links(ClusterExamination(view, metrics=metrics)).broken:
+        clock.sleep(PEER_RECONNECT_SECONDS)
+        metrics = tuple(etcd.fetch_metrics(urls).values())
+    return metrics
 
 
 def _get_slowest_read_seconds(view: ClusterView) -> float:
@@ -238,7 +260,7 @@ class EtcdProxy:
         if action == "look":
             return self._read_view_and_statuses(etcd, arguments["identities"])
         if action == "examine":
-            return read_cluster_status_and_test_voters(etcd, **arguments)
+            return read_cluster_status_and_test_voters(etcd, self.clock, **arguments)
         view = self._last_view
         if (
             view is None

@@ -43,6 +43,7 @@ from etcd_resize.maintenance.report import (
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.membership import HEALTH_KEY, Identity, format_hex_id
 from etcd_resize.model.records import SnapshotCheckResult
+from etcd_resize.planning.links import build_peer_links
 
 
 def check_cluster_health(
@@ -209,7 +210,9 @@ def _test_members_and_add_results(gateway: Gateway, observed: Observations, key:
         return replace(observed, problem=Problem("foreign", difference))
     voter_tests = {voter_test.member_id: voter_test for voter_test in result.voter_checks}
     login_problem = Problem("login", result.permission_error) if result.permission_error else None
-    return replace(observed, view=view, voter_tests=voter_tests, problem=login_problem)
+    return replace(
+        observed, view=view, voter_tests=voter_tests, links=build_peer_links(result), problem=login_problem
+    )
 
 
 READ_ONLY_ACTION = "look"
@@ -279,7 +282,7 @@ def _log_report(report: HealthReport, stack: str, request_id: str) -> None:
     # event.
     logger.append_keys(stack=stack, cluster=report.observed.cluster, request=request_id)
     data = serialize_report(report)
-    del data["managed"], data["elected"], data["newer_version"], data["findings"]
+    del data["managed"], data["elected"], data["newer_version"], data["findings"], data["links"]
     for member in data.pop("members"):
         log = logger.info if member["healthy"] else logger.warning
         log("member", extra={"member": member["name"] or member["id"], "seen": member})

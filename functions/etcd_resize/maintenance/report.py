@@ -33,6 +33,7 @@ from etcd_resize.model.serialization import to_dict
 from etcd_resize.model.specs import AGENT_VERSION, ETCD_DEFAULTS
 from etcd_resize.planning import clients
 from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
+from etcd_resize.planning.links import PeerLinks
 from etcd_resize.planning.replacement import is_newer_image
 from etcd_resize.planning.rules import format_member_labels
 
@@ -60,6 +61,8 @@ class Observations:
     """Whether etcd rejects the functions' user. The cluster then has a quorum, although there is no ``view``."""
     voter_tests: Mapping[int, VoterCheck] = field(default_factory=dict)
     """The test results of the voters that respond, by member ID."""
+    links: PeerLinks | None = None
+    """The connections between the members, or None if they are unknown."""
     snapshot_at: float | None = None
     """When the newest snapshot was stored; None without a snapshot."""
     snapshot: str = ""
@@ -596,6 +599,7 @@ def serialize_report(report: HealthReport) -> dict[str, Any]:
         "members": [_serialize_member_report(member) for member in report.members],
         "elected": _find_elected_leader_id(view) if view else "",
         "managed": [_serialize_managed_member(managed) for managed in observed.state.members],
+        "links": to_dict(observed.links) if observed.links else None,
         "alarms": list(view.alarms if view else ()),
         "ghosts": [leftover.label for leftover in report.unexpected_members],
         "strays": [*map(_format_member_name_address_and_instance, report.missing_members)],

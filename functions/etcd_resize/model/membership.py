@@ -10,6 +10,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, ProblemKind, Refused, Retryable
+from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.serialization import json_keys
 
 PEER_PORT = 2380
@@ -193,6 +194,8 @@ class Health:
     """The number of bytes of ``db_size`` that hold data."""
     read_seconds: float = 0.0
     """The duration of the linearizable read, or 0 if there was none."""
+    downgrade_target: str = ""
+    """The version that ``etcdctl downgrade enable`` has set, or empty if the member reports no downgrade."""
 
 
 @dataclass(frozen=True)
@@ -277,6 +280,12 @@ class ClusterView:
         versions = [member.health.version for member in self.members if member.health.version]
         return min(versions, key=_parse_version_numbers, default="")
 
+    @property
+    def downgrade_target(self) -> str:
+        """Return the version to which a downgrade is enabled, or an empty string if no healthy member reports one."""
+        targets = (member.health.downgrade_target for member in self.members if member.health.serving)
+        return next(filter(None, targets), "")
+
     def find_member_by_url(self, url: str) -> Member | None:
         """Return the member that runs on the host in ``url``, or None. The scheme and the port are ignored."""
         host = parse_host(url)
@@ -318,6 +327,8 @@ class ClusterExamination:
     voter_checks: tuple[VoterCheck, ...] = ()
     permission_error: str = ""
     """The reason why the functions are not permitted to take snapshots or change members, or empty if they are."""
+    metrics: tuple[MemberMetrics, ...] = ()
+    """The metrics of the members from which they could be read."""
 
     @property
     def v2_member_names(self) -> list[str]:
@@ -364,6 +375,7 @@ def build_probe(status: Any, raw_members: Iterable[Any], problem: str, read_seco
             db_in_use=status.dbSizeInUse,
             read_seconds=0.0 if problem else read_seconds,
             problem=problem or ("" if serving else "it knows no leader"),
+            downgrade_target=status.downgradeInfo.targetVersion if status.downgradeInfo.enabled else "",
         ),
         members=tuple(map(_parse_member, raw_members)),
         errors=tuple(status.errors),

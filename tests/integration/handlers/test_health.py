@@ -33,6 +33,9 @@ def test_report_shows_three_healthy_members_and_then_the_dead_one(
         assert member.write_seconds
         assert 0 < member.member.health.db_in_use <= member.member.health.db_size
         assert 0 <= member.lag < 10
+    links = healthy_report.observed.links
+    assert links
+    assert (len(links.responding), links.unmeasured, links.broken) == (3, (), ())
     assert _list_keys(cluster.endpoints[0], etcd) == [HEALTH_KEY]
     follower = next(member.member.name for member in healthy_report.members if not member.is_leader)
     cluster.get_member(follower).kill()

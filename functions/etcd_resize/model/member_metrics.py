@@ -1,0 +1,82 @@
+"""Parse the figures that the diagnosis needs from the page ``/metrics`` of a member.
+
+All metrics that this module reads exist in every supported version of etcd.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+SLOW_FSYNC_SECONDS = 0.256
+"""An fsync that takes longer than this is slow. A healthy volume needs a few milliseconds.
+
+The value must be the upper bound of a bucket in etcd's histogram.
+"""
+_NUMBER = r"([0-9]+(?:\.[0-9]+)?(?:e[+-][0-9]+)?)"
+_FSYNC_HISTOGRAM = "etcd_disk_wal_fsync_duration_seconds"
+
+
+@dataclass(frozen=True)
+class MemberMetrics:
+    """The figures that one etcd process reports. Counters begin when it starts, and None means unknown."""
+
+    member_id: str
+    """The ID of the member, in hexadecimal like all IDs in this class."""
+    connected_peers: tuple[str, ...] = ()
+    """The IDs of the members to which this member has a working connection."""
+    disconnects: Mapping[str, int] = field(default_factory=dict)
+    """How often the connection to each peer was lost, by the peer's ID."""
+    started_at: float | None = None
+    """When the process started, in seconds since the epoch."""
+    open_files: int | None = None
+    max_open_files: int | None = None
+    leader_changes: int | None = None
+    fsyncs: int | None = None
+    """How often the write-ahead log was flushed to the volume."""
+    slow_fsyncs: int | None = None
+    """How many of the ``fsyncs`` took longer than ``SLOW_FSYNC_SECONDS``."""
+
+
+def parse_member_metrics(page: str) -> MemberMetrics | None:
+    """Parse a page in Prometheus's text format. Return None if the page does not come from an etcd member.
+
+    The page has over a thousand lines, so this function searches for the few that it needs.
+    """
+    identity = re.search(r'\netcd_server_id\{server_id="([0-9a-f]+)"\}', page)
+    if identity is None:
+        return None
+    fsyncs = _find_count(page, f"{_FSYNC_HISTOGRAM}_count")
+    fast_fsyncs = _find_count(page, f'{_FSYNC_HISTOGRAM}_bucket{{le="{SLOW_FSYNC_SECONDS}"}}')
+    # etcd creates the series for a peer when it first connects, so a peer without a series is not connected.
+    active_peers = _find_counts_by_peer(page, "etcd_network_active_peers")
+    return MemberMetrics(
+        member_id=identity[1],
+        connected_peers=tuple(peer for peer, is_active in active_peers.items() if is_active),
+        disconnects=_find_counts_by_peer(page, "etcd_network_disconnected_peers_total"),
+        started_at=_find_value(page, "process_start_time_seconds"),
+        open_files=_find_count(page, "process_open_fds"),
+        max_open_files=_find_count(page, "process_max_fds"),
+        leader_changes=_find_count(page, "etcd_server_leader_changes_seen_total"),
+        fsyncs=fsyncs,
+        slow_fsyncs=None if fsyncs is None or fast_fsyncs is None else fsyncs - fast_fsyncs,
+    )
+
+
+def _find_value(page: str, series: str) -> float | None:
+    """Return the value of a series, or None if the page does not have it."""
+    match = re.search(rf"\n{re.escape(series)} {_NUMBER}\n", page)
+    return float(match[1]) if match else None
+
+
+def _find_count(page: str, series: str) -> int | None:
+    """Return the value of a series as an integer, or None if the page does not have it."""
+    value = _find_value(page, series)
+    return None if value is None else int(value)
+
+
+def _find_counts_by_peer(page: str, metric: str) -> dict[str, int]:
+    """Return the values of a metric that has one series for each peer, by the peer's ID."""
+    pattern = rf'\n{metric}\{{Local="[0-9a-f]+",Remote="([0-9a-f]+)"\}} {_NUMBER}'
+    return {peer: int(float(value)) for peer, value in re.findall(pattern, page)}

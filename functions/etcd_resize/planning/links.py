@@ -1,0 +1,118 @@
+"""Work out which members can reach each other, and whether their links allow a quorum. This module does no I/O.
+
+The evidence is each member's own list of connected peers. A link counts as broken only if both members respond,
+because a member that is down says nothing about the network.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import permutations
+
+from etcd_resize.model.member_metrics import MemberMetrics
+from etcd_resize.model.membership import PEER_PORT, ClusterExamination, compute_quorum_size, format_hex_id
+
+NETWORK_REMEDY = (
+    f"allow TCP port {PEER_PORT} between the members in their security group, in the network ACLs of their subnets,"
+    " and in any firewall on the instances"
+)
+
+
+@dataclass(frozen=True)
+class PeerLinks:
+    """The connections between the voting members of a cluster. All members are given by their hexadecimal IDs."""
+
+    voters: tuple[str, ...]
+    responding: tuple[str, ...]
+    """The voters whose etcd responds at its client port, with or without a quorum."""
+    unmeasured: tuple[str, ...] = ()
+    """The responding voters whose metrics could not be read. Their own view of their links is unknown."""
+    broken: tuple[tuple[str, str], ...] = ()
+    """The pairs ``(member, peer)`` of responding voters in which the member reports no connection to the peer."""
+    names: Mapping[str, str] = field(default_factory=dict)
+    """The name of each voter."""
+
+    def is_link_broken(self, first: str, second: str) -> bool:
+        """Return whether either of two members reports that it has no connection to the other."""
+        return (first, second) in self.broken or (second, first) in self.broken
+
+    def can_form_quorum(self, without: Collection[str] = ()) -> bool:
+        """Return whether some voter could lead a majority, even if the members in ``without`` were down.
+
+        Raft needs links only between the leader and its followers. An unknown link is assumed to work.
+        """
+        available = [member for member in self.responding if member not in without]
+        return any(
+            sum(not self.is_link_broken(leader, member) for member in available)
+            >= compute_quorum_size(len(self.voters))
+            for leader in available
+        )
+
+    def is_partitioned(self) -> bool:
+        """Return whether a majority of the voters responds, but their broken links do not allow a quorum."""
+        return len(self.responding) >= compute_quorum_size(len(self.voters)) and not self.can_form_quorum()
+
+    def find_isolated_members(self) -> list[str]:
+        """Return the responding voters whose links to all other responding voters are broken."""
+        return [
+            member
+            for member in self.responding
+            if len(self.responding) > 1
+            and all(self.is_link_broken(member, peer) for peer in self.responding if peer != member)
+        ]
+
+    def describe_broken_links(self) -> str:
+        """Return a text such as "etcd-1 and etcd-2 cannot reach each other", or an empty string if all links work."""
+        if not self.broken:
+            return ""
+        members = sorted(self.responding, key=lambda member: self.names.get(member, member))
+        remaining = set(self.broken)
+        if remaining == set(permutations(members, 2)):
+            return f"{self._join_names(members)} cannot reach each other"
+        clauses = []
+        # Begin with the member that has the most broken links, so that one clause covers all of them.
+        for member in sorted(members, key=lambda member: -sum(member in link for link in self.broken)):
+            name = self.names.get(member, member)
+            mutual = [peer for peer in members if {(member, peer), (peer, member)} <= remaining]
+            inbound = [peer for peer in members if (peer, member) in remaining and peer not in mutual]
+            if len(mutual) == 1:
+                clauses.append(f"{self._join_names([member, *mutual])} cannot reach each other")
+            elif mutual:
+                clauses.append(f"{name} is cut off from {self._join_names(mutual)}")
+            if inbound:
+                clauses.append(f"{self._join_names(inbound)} cannot connect to {name}")
+            remaining -= {(member, peer) for peer in mutual} | {(peer, member) for peer in members}
+        return "; ".join(clauses)
+
+    def _join_names(self, members: Sequence[str]) -> str:
+        *others, last = (self.names.get(member, member) for member in members)
+        return f"{', '.join(others)} and {last}" if others else last
+
+
+def build_peer_links(examination: ClusterExamination) -> PeerLinks:
+    """Build the links between the voters of an examined cluster."""
+    voters = examination.view.voters
+    return build_links_from_metrics(
+        {format_hex_id(member.id): member.name or member.peer_urls[0] for member in voters},
+        [format_hex_id(member.id) for member in voters if member.health.reachable],
+        examination.metrics,
+    )
+
+
+def build_links_from_metrics(
+    names: Mapping[str, str], responding: Sequence[str], metrics: Iterable[MemberMetrics]
+) -> PeerLinks:
+    """Build the links between voters from their metrics. ``names`` maps the ID of every voter to its name."""
+    connected_peers = {figures.member_id: figures.connected_peers for figures in metrics}
+    return PeerLinks(
+        voters=tuple(names),
+        responding=tuple(responding),
+        unmeasured=tuple(member for member in responding if member not in connected_peers),
+        broken=tuple(
+            (member, peer)
+            for member, peer in permutations(responding, 2)
+            if member in connected_peers and peer not in connected_peers[member]
+        ),
+        names=dict(names),
+    )
