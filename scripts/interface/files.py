@@ -40,8 +40,9 @@ def get_archive_version(archive: Path) -> str:
 def read_archive_files(archive: Path) -> dict[str, str]:
     """Return the text of each file in a release archive, by path."""
     with tarfile.open(archive) as tar:
-        contents = {entry.name: tar.extractfile(entry) for entry in tar if entry.isfile()}
-        return {path: content.read().decode() for path, content in contents.items() if content}
+        # Read each file as soon as it is listed, because seeking backwards decompresses the archive again.
+        contents = ((entry.name, tar.extractfile(entry)) for entry in tar if entry.isfile())
+        return {path: content.read().decode() for path, content in contents if content}
 
 
 def read_checkout_files() -> dict[str, str]:

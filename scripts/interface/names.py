@@ -10,6 +10,7 @@ import json
 import re
 import tomllib
 from collections.abc import Iterator, Mapping
+from functools import cache
 from typing import Any, TypeAlias
 
 from scripts.interface.files import FileContents, load_template
@@ -148,8 +149,8 @@ def _extract_metric_health_and_s3_data_entries(files: FileContents) -> Interface
     modules = {path: text for path, text in files.items() if re.fullmatch(r"functions/.*\.py", path)}
     source = "\n".join(modules.values())
     records = _find_class_bodies(source)
-    lines = [f"metric functions {name}" for name in re.findall(r'\bMetric\(\s*"(\w+)"', source)]
-    lines += [f"object bucket {name}" for name in re.findall(r'\bf"\{\w+\}/(\w+(?:/|\.json))', source)]
+    lines = [f"metric functions {name}" for name in _find_in_files(r'\bMetric\(\s*"(\w+)"', modules)]
+    lines += [f"object bucket {name}" for name in _find_in_files(r'\bf"\{\w+\}/(\w+(?:/|\.json))', modules)]
     for path, text in modules.items():
         if re.search(r"\ndef (serialize_report|as_data)\(", text):
             lines += [f"health functions {key}" for key in re.findall(r'(?m)^ {8}"(\w+)": ', text)]
@@ -159,6 +160,17 @@ def _extract_metric_health_and_s3_data_entries(files: FileContents) -> Interface
                     f"{PROMISED_RECORD_NAMES.get(record, record)} ", record, records
                 )
     return ((line, NO_CONDITIONS) for line in lines)
+
+
+def _find_in_files(pattern: str, files: FileContents) -> list[str]:
+    """Return the text of the pattern's only group for each match in these files."""
+    return [match for text in files.values() for match in _find_in_text(pattern, text)]
+
+
+@cache
+def _find_in_text(pattern: str, text: str) -> tuple[str, ...]:
+    """Return all matches in a text. The result is cached, because most files are the same in two versions."""
+    return tuple(re.findall(pattern, text))
 
 
 def _find_class_bodies(source: str) -> dict[str, str]:
@@ -202,9 +214,9 @@ def _extract_make_script_cli_and_sam_entries(files: FileContents) -> InterfaceNa
     lines += [f"make variable {name}" for name in re.findall(r"\b[A-Z_]+\b", makefile)]
     lines += [f"script file {path}" for path in files if path.startswith("scripts/")]
     for program, folder in COMMAND_SOURCE_FOLDERS.items():
-        source = "\n".join(text for path, text in files.items() if path.startswith(folder))
-        options = re.findall(
-            r"(?:\.add_parser|\bcommand|\.add_argument(?=\(\s*\"--))\(\s*\"([\w-]+)\"", source
+        sources = {path: text for path, text in files.items() if path.startswith(folder)}
+        options = _find_in_files(
+            r"(?:\.add_parser|\bcommand|\.add_argument(?=\(\s*\"--))\(\s*\"([\w-]+)\"", sources
         )
         lines += [f"option {program} {option}" for option in options]
     for command, options in tomllib.loads(files["samconfig.toml"])["default"].items():
