@@ -17,6 +17,8 @@ from tests.support.git_origin import NO_GIT_CONFIG_ENVIRONMENT, OriginRepository
 CONFIG = tomllib.loads((ROOT / "samconfig.toml").read_text(encoding="utf-8"))
 BUILT_TEMPLATE_PATH = CONFIG["default"]["deploy"]["parameters"]["template_file"]
 SOURCE_PATH = "functions/etcd_resize/entry.py"
+UNRELATED_FOLDERS = ("bench", "docs", "etcd_resize_cli", "playground", "tests")
+"""The folders that neither the build nor the script reads. Copying and committing them would only take time."""
 
 
 def simulate_sam_build(checkout: Path) -> None:
@@ -47,7 +49,7 @@ def run_in_checkout(checkout: Path, *command: str) -> str:
     ],
 )
 def test_only_changed_build_inputs_discard_the_build(tmp_path: Path, change: str, stale: bool) -> None:  # noqa: FBT001
-    checkout = OriginRepository(tmp_path / "checkout").folder
+    checkout = OriginRepository(tmp_path / "checkout", UNRELATED_FOLDERS).folder
     simulate_sam_build(checkout)
     message = run_in_checkout(checkout, "sh", "-ec", f"{change}; scripts/stale_build.sh")
     assert (checkout / BUILT_TEMPLATE_PATH).exists() != stale
@@ -56,7 +58,7 @@ def test_only_changed_build_inputs_discard_the_build(tmp_path: Path, change: str
 
 @pytest.mark.parametrize("pull", ["--ff-only", "--rebase"])
 def test_git_pull_discards_the_build_and_user_hooks_are_preserved(tmp_path: Path, pull: str) -> None:
-    origin, clone = OriginRepository(tmp_path / "origin"), tmp_path / "clone"
+    origin, clone = OriginRepository(tmp_path / "origin", UNRELATED_FOLDERS), tmp_path / "clone"
     origin.clone(clone)
     user_hook = clone / ".git/hooks/post-checkout"
     user_hook.write_text("the user's", encoding="utf-8")

@@ -22,6 +22,7 @@ from etcd_resize.model.records import SnapshotCheckResult
 from etcd_resize.model.specs import InstanceStatus
 from tests.support.events import STATE_PREFIX
 from tests.support.fake_stack import FakeStack
+from tests.support.speedups import speed_up_fake_stacks
 
 SECONDS_PER_DAY = 86400
 
@@ -213,6 +214,7 @@ FAILURE_SCENARIOS: Mapping[str, tuple[Callable[[MonitoredStack], object], str]] 
 
 
 @cache
+@speed_up_fake_stacks()
 def build_scenario_report(scenario: str) -> dict[str, Any]:
     """Return the health function's response after a scenario, with healing enabled."""
     world = MonitoredStack(settings={"Tls": "on"} if scenario in {"users", "client", "uninformed"} else {})

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+from collections.abc import Collection
 from pathlib import Path
 
 from playground.host.tools import ROOT
@@ -19,9 +20,10 @@ NO_GIT_CONFIG_ENVIRONMENT = {"GIT_CONFIG_GLOBAL": os.devnull, "GIT_CONFIG_NOSYST
 class OriginRepository:
     """A new git repository with a copy of the checkout in ``folder``, which must not exist yet."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, exclude: Collection[str] = ()) -> None:
+        """Copy the checkout without the files and folders whose names are in ``exclude``, and commit the copy."""
         self.folder = folder
-        shutil.copytree(ROOT, folder, ignore=shutil.ignore_patterns(".*", "__pycache__", "build"))
+        shutil.copytree(ROOT, folder, ignore=shutil.ignore_patterns(".*", "__pycache__", "build", *exclude))
         shutil.copy(ROOT / ".gitignore", folder)
         self._run_git("init", "--quiet")
         self.commit()

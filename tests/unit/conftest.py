@@ -1,41 +1,13 @@
-"""Speed up the unit tests without changing their results.
+"""Speed up the unit tests without changing their results."""
 
-The fake clock advances only while the code sleeps, so a longer poll interval means fewer polls of the cluster. The
-UserData of an instance depends only on its settings, so it is rendered once and cached for all tests. Fakes respond
-immediately, so they need no threads.
-"""
-
-from collections.abc import Callable, Iterator
-from concurrent.futures import Executor, Future
-from functools import lru_cache
-from typing import Any
-from unittest.mock import patch
+from collections.abc import Iterator
 
 import pytest
 
-from etcd_resize.instance import userdata
-
-_cached_render = lru_cache(1000)(userdata.render)
-
-
-class SynchronousExecutor(Executor):
-    """An executor that runs each task immediately in the calling thread."""
-
-    def __init__(self, *_: object, **named: object) -> None:
-        pass
-
-    def submit(self, work: Callable[..., Any], /, *arguments: Any, **named: Any) -> Future[Any]:
-        future = Future[Any]()
-        future.set_result(work(*arguments, **named))
-        return future
+from tests.support.speedups import speed_up_fake_stacks
 
 
 @pytest.fixture(autouse=True, scope="module")
 def _speed_up_tests() -> Iterator[None]:
-    """Lengthen the poll interval, cache the rendered UserData, and run the proxy function without threads."""
-    with (
-        patch("etcd_resize.engine.executor.POLL_INTERVAL_SECONDS", 2.0),
-        patch("etcd_resize.instance.userdata.render", _cached_render),
-        patch("etcd_resize.handlers.etcd_proxy.ThreadPoolExecutor", SynchronousExecutor),
-    ):
+    with speed_up_fake_stacks():
         yield

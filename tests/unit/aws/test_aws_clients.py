@@ -158,7 +158,7 @@ def aws_responses(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[tuple[int, s
     monkeypatch.setattr("botocore.endpoint.time", SimpleNamespace(sleep=lambda _: None))
     with ThreadingHTTPServer(("127.0.0.1", 0), _FakeAwsHandler) as server:
         server.codes = []  # type: ignore[attr-defined]
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01}, daemon=True).start()
         for service in ("S3", "EC2"):
             monkeypatch.setenv(f"AWS_ENDPOINT_URL_{service}", f"http://127.0.0.1:{server.server_port}")
         yield server.codes  # type: ignore[attr-defined]

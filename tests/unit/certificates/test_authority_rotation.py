@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from dataclasses import replace
+from functools import cache
 from typing import Any
 
 import pytest
@@ -22,6 +23,7 @@ from tests.unit.resources.test_cluster_crashes import CrashableStack, CrashInjec
 ROTATION_STEPS = ("1", "1,2", "2,1", "2")
 
 
+@cache
 def is_signed_by(certificate: str, authorities: str) -> bool:
     """Return whether one of the authorities signed the certificate. Both arguments are PEM text."""
     parsed = x509.load_pem_x509_certificate(certificate.encode())

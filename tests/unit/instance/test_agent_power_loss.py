@@ -13,7 +13,7 @@ from etcd_resize.instance.agent import OWN_DATA_SOURCE, build_join_command
 
 INITIAL_CLUSTER = "etcd-1=http://127.0.0.1:2380"
 POWER_LOSS_STUB = """#!/bin/sh
-/bin/{name} "$@"
+{program} "$@"
 echo >>steps
 [ $(wc -l <steps) != {step} ] || kill -KILL 0
 """
@@ -35,7 +35,9 @@ class FakeInstance:
         (top / "data/member/wal").mkdir(parents=True)
         (top / "data/member/snap").mkdir()
         (top / "data/member/snap/db").write_text("old\n")
-        stubs = {name: POWER_LOSS_STUB.format(name=name, step=cut) for name in ("rm", "mv", "sync")}
+        # The real sync would wait for the files of all other tests, and a kill loses no cached data anyway.
+        programs = {"rm": "/bin/rm", "mv": "/bin/mv", "sync": "true"}
+        stubs = {name: POWER_LOSS_STUB.format(program=programs[name], step=cut) for name in programs}
         for name, text in {**stubs, "systemctl": "#!/bin/sh\n", "etcdutl": ETCDUTL_STUB}.items():
             (top / "bin" / name).write_text(text)
             (top / "bin" / name).chmod(0o755)
