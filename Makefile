@@ -160,9 +160,10 @@ costs: .venv/stamp ## generate docs/costs.md: the cost of running a cluster
 
 # ---- tests and checks ----
 
-# Most tests wait for etcd or for sam, so two run in parallel. A test is skipped if something that it needs is
-# unavailable, such as an etcd version or root for container machines. The summary lists the skipped tests.
-TEST = @$(PY) -m pytest -rfEs --numprocesses 2 --no-loadscope-reorder
+# The tests run in WORKERS parallel processes. A test is skipped if something that it needs is unavailable, such as an
+# etcd version or root for container machines. The summary lists the skipped tests.
+WORKERS := 2
+TEST = @$(PY) -m pytest -rfEs --numprocesses $(WORKERS) --no-loadscope-reorder
 
 .PHONY: test
 test: tools ## run the tests that need neither root nor validators, with real etcd and real sam
@@ -194,7 +195,7 @@ test-long: tools ## run the remaining tests before a release, with more Hypothes
 
 .PHONY: test-unit
 test-unit: .venv/stamp ## run the tests that need no etcd, no sam and no network
-	@$(PY) -m pytest -rfEs -m "not integration and not stack and not artifact"
+	$(TEST) -m "not integration and not stack and not artifact and not ci and not long"
 
 .PHONY: test-stack
 test-stack: tools ## run the tests that deploy stacks; MACHINES=container boots Debian for all of them

@@ -25,6 +25,7 @@ UNTESTED_COMMANDS = {
     "make lock": "its result depends on the package index",
     "make proto": "it needs packages that nothing else does",
     "make test-long": "a release runs it",
+    "make test-unit": "it runs a part of make test",
     "skopeo inspect": "it queries a container registry, which the tests cannot reach",
 }
 """The prefix of each command that no test runs, with the reason."""
