@@ -12,7 +12,7 @@ from etcd_resize.model.serialization import json_keys
 LEASES_AUTO, LEASES_KEEP, LEASES_REVOKE = "auto", "keep", "revoke"
 LEASE_POLICIES = LEASES_AUTO, LEASES_KEEP, LEASES_REVOKE
 """The policies for the leases in restored data. ``auto`` revokes the leases whose TTL is at most
-``MAX_LOCK_TTL_SECONDS``."""
+``MAX_LOCK_TTL_SECONDS``, and all of Patroni's. ``keep`` leaves the data unchanged."""
 MAX_LOCK_TTL_SECONDS = 300
 """The longest TTL of a lease that is treated as a lock.
 
@@ -41,10 +41,27 @@ class LeaseSummary:
     prefixes: tuple[PrefixLeaseCount, ...] = ()
     """The counts for each prefix, starting with the prefix that has the most leases."""
     patroni_prefixes: tuple[str, ...] = ()
-    """The key prefix of each Patroni cluster."""
+    """The key prefix of each Patroni cluster in the restored or in the live data."""
     last_report_time: float = 0.0
     """The time of the last health report in the data, in seconds since the epoch, or 0 if there is none. The data
     contains all earlier writes."""
+    paused_prefixes: tuple[str, ...] = ()
+    """The Patroni clusters that are paused in the restored data. The others need the order of docs/patroni.md."""
+    previously_paused_prefixes: tuple[str, ...] = ()
+    """Those of the paused Patroni clusters that the user had already paused."""
+    is_patroni_list_complete: bool = False
+    """Whether both the restored and the live data were searched for Patroni clusters."""
+    demotion_seconds: float = 0.0
+    """How long the primaries of the Patroni clusters that are not paused need to restart read-only."""
+    auth_enabled: bool | None = None
+    """Whether authentication is enabled in the data, or None if the functions of release 0.6 sent the summary."""
+    password_users: tuple[str, ...] = ()
+    """The users that can log in with a password, if authentication is enabled."""
+
+    @property
+    def changes_data(self) -> bool:
+        """Return whether the recovery edits the data, so that a member cannot start from its own copy."""
+        return bool(self.revoked or self.paused_prefixes)
 
 
 @json_keys(complete_until="until")

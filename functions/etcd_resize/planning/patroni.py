@@ -1,0 +1,158 @@
+"""Recognize Patroni's keys, and plan how a recovery changes them. This module does no I/O.
+
+A recovery takes etcd back in time, but not PostgreSQL. Patroni would then follow an outdated leader lock, or hold a
+leader race while the rightful primary restarts, and an outdated replica would take over. A paused Patroni promotes
+no replica, and gives the lock only to a node that already runs as the primary. A recovery therefore pauses every
+Patroni cluster in the data before etcd serves it. See https://patroni.readthedocs.io/en/latest/pause.html.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from etcd_resize.model.patroni import PatroniCluster
+from etcd_resize.model.recovery_preview import LeaseSummary
+
+MARKER_KEY_NAMES = "initialize", "config"
+"""Every Patroni cluster has both of these keys under its prefix, without a lease."""
+DEFAULT_DEMOTION_SECONDS = 45.0
+"""How long a primary with Patroni's default timeouts needs to notice that etcd is down, and to restart read-only."""
+MAX_DEMOTION_SECONDS = 120.0
+"""The longest wait for a demotion, so that the timeouts of one Patroni cluster do not set the outage for all."""
+_DEFAULT_TIMEOUTS = {"loop_wait": 10, "retry_timeout": 10}
+"""Patroni's default timeouts in seconds. A primary begins its demotion at the latest after their sum."""
+_ELECTION_KEY_NAMES = "leader", "sync", "failover", "failsafe"
+"""The keys that tell Patroni which node is, or may become, the primary. The next leader writes them again."""
+_TIMELINE_KEY_NAMES = "history", "status", "optime/leader"
+"""The keys with positions in PostgreSQL's WAL, which are wrong for a database with another system identifier."""
+_MARKER_SUFFIXES = tuple(f"/{name}".encode() for name in MARKER_KEY_NAMES)
+_STATE_SUFFIXES = tuple(f"/{name}".encode() for name in (*_ELECTION_KEY_NAMES, *_TIMELINE_KEY_NAMES))
+KEY_SUFFIXES = _MARKER_SUFFIXES + _STATE_SUFFIXES
+"""The endings of all keys that ``plan_pause`` may change."""
+
+
+@dataclass(frozen=True)
+class PausePlan:
+    """The changes that pause Patroni clusters, and remove their outdated state."""
+
+    deletions: frozenset[bytes] = frozenset()
+    """The keys to delete if they exist."""
+    puts: Mapping[bytes, bytes] = field(default_factory=dict)
+
+
+def is_patroni_marker_key(key: bytes) -> bool:
+    """Return whether ``find_patroni_clusters`` needs this key."""
+    return key.endswith(_MARKER_SUFFIXES)
+
+
+def find_patroni_clusters(values: Mapping[bytes, bytes]) -> tuple[PatroniCluster, ...]:
+    """Return the Patroni clusters that these keys and values describe, sorted by prefix.
+
+    Any prefix with both marker keys counts. Use ``can_pause`` to check that the values are Patroni's, too.
+    """
+    clusters = []
+    for key in sorted(values):
+        prefix, slash, name = key.rpartition(b"/")
+        if slash and name == b"initialize" and (config := values.get(prefix + b"/config")) is not None:
+            clusters.append(PatroniCluster(_decode(prefix + slash), _decode(values[key]), _decode(config)))
+    return tuple(clusters)
+
+
+def merge_clusters(
+    restored: Iterable[PatroniCluster], live: Iterable[PatroniCluster]
+) -> tuple[PatroniCluster, ...]:
+    """Return the Patroni clusters of both the restored and the live data, sorted by prefix.
+
+    The live keys win unless they are invalid, because they describe PostgreSQL as it is now. An outdated system
+    identifier would make Patroni exit, and an outdated ``standby_cluster`` would demote the primary.
+    """
+    clusters = {cluster.prefix: cluster for cluster in restored}
+    for cluster in live:
+        if can_pause(cluster) or cluster.prefix not in clusters:
+            clusters[cluster.prefix] = cluster
+    return tuple(clusters[prefix] for prefix in sorted(clusters))
+
+
+def can_pause(cluster: PatroniCluster) -> bool:
+    """Return whether the keys hold what Patroni writes, so that changing them cannot harm another application."""
+    return cluster.system_id.isdecimal() and _parse_config(cluster) is not None
+
+
+def is_paused(cluster: PatroniCluster) -> bool:
+    """Return whether the cluster's configuration has it paused."""
+    return bool((_parse_config(cluster) or {}).get("pause"))
+
+
+def select_patroni_leases(
+    clusters: Iterable[PatroniCluster], lease_by_key: Mapping[bytes, int]
+) -> frozenset[int]:
+    """Return the leases that hold the leader locks and the member keys of these clusters, whatever their TTL."""
+    prefixes = {encode_key(cluster.prefix) for cluster in clusters}
+    return frozenset(
+        lease
+        for key, lease in lease_by_key.items()
+        if (key.endswith(b"/leader") and key.removesuffix(b"leader") in prefixes)
+        or key.rpartition(b"members/")[0] in prefixes
+    )
+
+
+def plan_pause(clusters: Iterable[PatroniCluster], restored: Iterable[PatroniCluster]) -> PausePlan:
+    """Plan the changes that pause ``clusters``, for each of which ``can_pause`` must be true.
+
+    ``restored`` holds the clusters as the restored data has them. A cluster that is missing there gets its marker
+    keys, because its nodes would otherwise hold a leader race as soon as etcd is back.
+    """
+    restored_system_ids = {cluster.prefix: cluster.system_id for cluster in restored}
+    deletions, puts = set[bytes](), dict[bytes, bytes]()
+    for cluster in clusters:
+        names = [*_ELECTION_KEY_NAMES]
+        if restored_system_ids.get(cluster.prefix) != cluster.system_id:
+            names += _TIMELINE_KEY_NAMES
+            puts[encode_key(f"{cluster.prefix}initialize")] = cluster.system_id.encode()
+        deletions.update(encode_key(cluster.prefix + name) for name in names)
+        config = {**(_parse_config(cluster) or {}), "pause": True}
+        puts[encode_key(f"{cluster.prefix}config")] = json.dumps(config, separators=(",", ":")).encode()
+    return PausePlan(frozenset(deletions), puts)
+
+
+def estimate_demotion_seconds(cluster: PatroniCluster) -> float:
+    """Estimate how long the cluster's primary needs to restart read-only after etcd has stopped."""
+    config, seconds = _parse_config(cluster) or {}, DEFAULT_DEMOTION_SECONDS
+    for name, default in _DEFAULT_TIMEOUTS.items():
+        if str(config.get(name)).isdecimal():  # Patroni accepts a number in a string, too.
+            seconds += max(0, float(config[name]) - default)
+    return min(seconds, MAX_DEMOTION_SECONDS)
+
+
+def get_demotion_wait(summary: LeaseSummary | None) -> float:
+    """Return for how many seconds etcd must stay down, for the sake of Patroni clusters that are not paused.
+
+    If etcd came back while a primary restarts, an outdated replica would see no rival, and would take over. Data that
+    was not read may have Patroni clusters. ``summary`` is None for such data.
+    """
+    if summary is None:
+        return DEFAULT_DEMOTION_SECONDS
+    return max(
+        summary.demotion_seconds, 0.0 if summary.is_patroni_list_complete else DEFAULT_DEMOTION_SECONDS
+    )
+
+
+def encode_key(text: str) -> bytes:
+    """Convert the text of a ``PatroniCluster`` back to the bytes that etcd stores."""
+    return text.encode(errors="surrogateescape")
+
+
+def _decode(content: bytes) -> str:
+    return content.decode(errors="surrogateescape")
+
+
+def _parse_config(cluster: PatroniCluster) -> dict[str, Any] | None:
+    """Deserialize the dynamic configuration, or return None if it is not a JSON object."""
+    try:
+        config = json.loads(cluster.config)
+    except (ValueError, RecursionError):
+        return None
+    return config if isinstance(config, dict) else None
