@@ -38,7 +38,7 @@ Release 0.5 and earlier:
 
 - ``cloudformation.request`` does not store ``RestoreLeases`` while it has its default value.
 - ``etcd.proxy_client`` omits the argument ``drain``, and ``handlers.etcd_proxy`` also returns each error as text.
-- ``engine.executor`` does not drain old instances, and ``recovery.procedure`` does not ask them for their data.
+- ``engine.executor`` does not drain old instances, and ``recovery.preparation`` does not ask them for their data.
 - ``maintenance.report`` also lists the problems as sentences, and ``model.plan`` keeps the format of the logged plan,
   because the old command parses both.
 

@@ -515,13 +515,8 @@ class StepExecutor:
         """
         state = self.stack.state
         # The instance has moved its discarded data aside.
-        if step.identity.address in state.recovery.stale_addresses:
-            discarded = tuple(
-                address for address in state.recovery.stale_addresses if address != step.identity.address
-            )
-            self.stack.lock.write_state(
-                replace(state, recovery=replace(state.recovery, stale_addresses=discarded))
-            )
+        if (recovery := state.recovery.with_rejoined_member(step.identity.address)) != state.recovery:
+            self.stack.lock.write_state(replace(state, recovery=recovery))
         gateway.add_learner(step.identity.peer_url)
         try:
             self.stack.lock.check_held()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
@@ -114,24 +114,26 @@ class RestoreSources:
         return replace(snapshot, passwords=()), lease_summary
 
     def choose_and_prepare_newest_source(
-        self, members: Iterable[RecoverySource], last_recovery: RecoveryRecord
+        self,
+        members: Iterable[RecoverySource],
+        last_recovery: RecoveryRecord,
+        failed_uris: Collection[str] = (),
     ) -> tuple[list[RecoverySource], RestoreSnapshot | None, LeaseSummary | None]:
         """Choose the data from which a repair restarts the cluster: the newest usable member or snapshot.
 
-        If a snapshot is chosen, it is also validated, and the leases to revoke are removed from it.
+        If a snapshot is chosen, it is also validated, and the leases to revoke are removed from it. The snapshots
+        in ``failed_uris`` are skipped.
 
         Returns three values: all sources with the chosen one first, the prepared snapshot, and its lease summary.
         The last two are None if a member has the newest data. The list is empty if there is no data at all.
 
         Raises Refused if the only sources are snapshots that cannot be restored.
         """
+        uris = self.services.snapshots.list_snapshot_uris(self.settings.cluster)
         snapshots = [
-            *map(
-                self._describe_snapshot_as_source,
-                select_candidate_snapshots(
-                    self.services.snapshots.list_snapshot_uris(self.settings.cluster), last_recovery
-                ),
-            )
+            self._describe_snapshot_as_source(uri)
+            for uri in select_candidate_snapshots(uris, last_recovery)
+            if uri not in failed_uris
         ]
         dated_members = (
             replace(

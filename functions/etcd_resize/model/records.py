@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Any, Final, Literal
 
 from etcd_resize.model.membership import DesiredMember, Identity
 from etcd_resize.model.serialization import json_keys
@@ -200,6 +200,25 @@ RENEW_CERTIFICATES_EVENT = {"renew": True}
 RECOVERY_EVENT_KEY = "recover"
 """The key of the event with which ``etcd-resize`` requests a recovery."""
 
+RecoveryPhase = Literal[
+    "", "idle", "stopping", "stopped", "bootstrapping", "joining", "resuming", "replacing"
+]
+"""The phases of a repair or restore. ``docs/design.md`` has their diagram."""
+IDLE: Final = "idle"
+"""No recovery is in progress."""
+STOPPING: Final = "stopping"
+"""The members are being told to stop etcd."""
+STOPPED: Final = "stopped"
+"""No member runs, and the data for the new cluster is being chosen and prepared."""
+BOOTSTRAPPING: Final = "bootstrapping"
+"""One member may have received the command to start the new cluster."""
+JOINING: Final = "joining"
+"""The new cluster has answered, and the other members are joining it."""
+RESUMING: Final = "resuming"
+"""The recovery is being undone: the members are starting again as the old cluster."""
+REPLACING: Final = "replacing"
+"""No instance is left to start the new cluster. The next stack update starts it on new instances."""
+
 
 @json_keys(
     snapshot="restoration",
@@ -239,6 +258,35 @@ class RecoveryRecord:
     paused_instances: tuple[str, ...] = ()
     """The instances whose etcd a restore has stopped in a working cluster, as long as they can still resume with
     their old data."""
+    abandoned_addresses: tuple[str, ...] = ()
+    """The addresses of members whose instances were down during the recovery, and that have not rejoined since. If
+    such an instance starts, its etcd continues as a member of the old cluster."""
+    phase: RecoveryPhase = ""
+    """The current phase. It is empty before the first recovery, and after release 0.6 or older has written the state.
+    Those releases read ``unfinished`` and ``paused_instances`` instead, so both are always written, too."""
+
+    def with_rejoined_member(self, address: str) -> RecoveryRecord:
+        """Return a copy of the record in which the member at ``address`` no longer counts as stale or abandoned."""
+        return replace(
+            self,
+            stale_addresses=tuple(other for other in self.stale_addresses if other != address),
+            abandoned_addresses=tuple(other for other in self.abandoned_addresses if other != address),
+        )
+
+
+@dataclass(frozen=True)
+class RecoveryCheckpoint:
+    """The parts of the stored state that a recovery overwrites. They are kept until the new cluster has answered."""
+
+    cluster_id: int = 0
+    bootstrap_member: str = ""
+    settled: bool = False
+    recovery: RecoveryRecord = RecoveryRecord()
+    """The record of the previous recovery, which says which snapshots and members have discarded data."""
+    stopped_instances: tuple[str, ...] = ()
+    """The instances that may have received the command to stop etcd. An undo starts them again."""
+    can_resume: bool = False
+    """Whether the old cluster may start again. This is false once a new cluster may have served clients."""
 
 
 @json_keys(
@@ -282,6 +330,8 @@ class State:
     ca_rotation_pending: bool = False
     """Whether a rotation from ``authorities`` to other CAs has started, but not finished."""
     recovery: RecoveryRecord = RecoveryRecord()
+    checkpoint: RecoveryCheckpoint | None = None
+    """The state from before the current recovery, or None if no recovery has stopped the members."""
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -326,6 +376,15 @@ class State:
         Return an empty string if no reconciliation has succeeded yet.
         """
         return dict(self.response).get("Version", "")
+
+    def with_cluster_id(self, cluster_id: int) -> State:
+        """Return a copy of the state which records that the cluster with this ID has answered.
+
+        If a recovery was waiting for its new cluster, it moves on to its next phase, and its checkpoint is dropped.
+        """
+        phase: RecoveryPhase = JOINING if self.recovery.unfinished else IDLE
+        recovery = replace(self.recovery, phase=phase) if self.recovery.phase else self.recovery
+        return replace(self, cluster_id=cluster_id, recovery=recovery, checkpoint=None)
 
     def with_member(self, member: ManagedMember) -> State:
         """Return a copy of the state with ``member`` added. An entry with the same identity is replaced."""

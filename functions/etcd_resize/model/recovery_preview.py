@@ -79,6 +79,13 @@ class RecoverySource:
     the time is unknown."""
     problem: str = ""
     """The reason why the snapshot cannot be restored, or why the member's data cannot be read."""
+    is_damaged: bool = False
+    """Whether ``problem`` is known to lie in the data itself. After any other problem, the data may be intact."""
+
+    @property
+    def label(self) -> str:
+        """Return the name of the source for use in a message."""
+        return f"the member {self.member}" if self.member else f"the snapshot {self.uri}"
 
 
 @json_keys(lease_summary="survey", legacy_members="older")
@@ -93,3 +100,6 @@ class RecoveryPreview:
     """The members whose instances are too old to upload their data, or to resume after their etcd was stopped."""
     sources: tuple[RecoverySource, ...] = ()
     """For a repair, the source that it will use, followed by the other candidates."""
+    unusable_members: tuple[RecoverySource, ...] | None = None
+    """For a repair, the members that may have data which the repair cannot use, each with the reason. It is None if
+    the functions are of release 0.6, which does not report them."""

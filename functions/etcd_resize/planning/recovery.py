@@ -16,6 +16,7 @@ from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS
 
 STOPPED_INSTANCE_STATES = frozenset({"stopped", "shutting-down", "terminated"})
 """The EC2 states in which an instance's etcd cannot be running."""
+TERMINATED_INSTANCE_STATES = frozenset({"shutting-down", "terminated"})
 ETCD_STOP_TIMEOUT_SECONDS = 300.0
 """How long etcd may take to flush its data to disk and exit."""
 FIRST_RELEASE_WITH_STOP = (0, 5, 0)
@@ -31,7 +32,7 @@ class SurvivingMembers:
     members: tuple[ManagedMember, ...]
     statuses: Mapping[Identity, InstanceStatus]
     ec2_states: Mapping[str, str]
-    """The EC2 state of each instance that does not respond, by instance ID."""
+    """The EC2 state of each instance whose agent does not report ``READY``, by instance ID."""
 
     def get_instance_status(self, managed: ManagedMember) -> InstanceStatus:
         """Return the status that the member's instance has reported."""
@@ -40,6 +41,10 @@ class SurvivingMembers:
     def is_instance_stopped(self, managed: ManagedMember) -> bool:
         """Return whether the member's instance is stopped or terminated."""
         return self.ec2_states.get(managed.instance) in STOPPED_INSTANCE_STATES
+
+    def is_instance_terminated(self, managed: ManagedMember) -> bool:
+        """Return whether EC2 reports the member's instance as terminated, so that its data no longer exists."""
+        return self.ec2_states.get(managed.instance) in TERMINATED_INSTANCE_STATES
 
     @property
     def responding_members(self) -> list[ManagedMember]:
@@ -67,6 +72,21 @@ def has_quorum_without_unreachable(view: ClusterView, survivors: SurvivingMember
     hosts = {managed.identity.address for managed in survivors.responding_members}
     staying = [member for member in view.voters if member.health.serving and member.hosts & hosts]
     return len(staying) >= compute_quorum_size(len(view.voters))
+
+
+def find_running_members(view: ClusterView | None, survivors: SurvivingMembers) -> list[ManagedMember]:
+    """Return the members whose agent or whose etcd responds.
+
+    The instances of release 0.2 have no agent, so only their etcd shows that they are running.
+    """
+    hosts = {
+        host for member in (view.members if view else ()) if member.health.reachable for host in member.hosts
+    }
+    return [
+        managed
+        for managed in survivors.members
+        if managed in survivors.responding_members or managed.identity.address in hosts
+    ]
 
 
 def find_too_old_to_stop_error(members: Iterable[ManagedMember], *, has_quorum: bool) -> Refused | None:

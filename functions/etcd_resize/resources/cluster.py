@@ -494,7 +494,7 @@ class ClusterReconciler:
             return None
         self.executor.statuses |= statuses
         if not state.cluster_id:
-            self._stack.lock.write_state(replace(state, cluster_id=view.cluster_id))
+            self._stack.lock.write_state(state.with_cluster_id(view.cluster_id))
         elif state.cluster_id != view.cluster_id:
             raise Refused(
                 f"the endpoints belong to the cluster {format_hex_id(view.cluster_id)}, but {self._stack.cluster} is"

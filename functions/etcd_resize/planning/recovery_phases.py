@@ -1,0 +1,464 @@
+"""Decide the next step of a repair or restore from its stored phase and from what was observed.
+
+The phases follow each other like this, and ``docs/design.md`` has the full diagram::
+
+    idle -> stopping -> stopped -> bootstrapping -> joining -> idle
+
+The point of no return is the moment at which a member may have started the new cluster. Before it, a recovery can be
+undone through the phase ``resuming``. The ``enter_*`` functions are the only ones that compute the stored state of a
+new phase, except for ``State.with_cluster_id``. This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from etcd_resize.errors import REPAIR_COMMAND
+from etcd_resize.instance.agent import REVISION_BUMP
+from etcd_resize.model.membership import ClusterView, DesiredMember
+from etcd_resize.model.plan import Refuse, Step
+from etcd_resize.model.records import (
+    BOOTSTRAPPING,
+    IDLE,
+    JOINING,
+    REPLACING,
+    RESUMING,
+    STOPPED,
+    STOPPING,
+    ManagedMember,
+    RecoveryCheckpoint,
+    RecoveryRecord,
+    State,
+)
+from etcd_resize.model.recovery_preview import LeaseSummary, RecoverySource
+from etcd_resize.model.recovery_request import RecoveryRequest
+from etcd_resize.model.specs import UNREACHABLE, RestoreSnapshot
+from etcd_resize.planning.recovery import SurvivingMembers, sort_stopped_members_by_revision
+from etcd_resize.planning.recovery_sources import (
+    find_intact_majority_error,
+    find_members_with_data,
+    get_last_effective_recovery,
+)
+
+
+@dataclass(frozen=True)
+class Observation:
+    """What the function has last seen of the cluster and of its instances."""
+
+    view: ClusterView | None
+    """The view of the cluster, or None if no member responds or the members were stopped."""
+    survivors: SurvivingMembers
+
+    @property
+    def has_quorum(self) -> bool:
+        """Return whether a cluster with a quorum has answered."""
+        return bool(self.view and self.view.has_quorum)
+
+
+@dataclass(frozen=True)
+class PreparedData:
+    """The data from which the new cluster starts. If there is no data at all, all fields are None."""
+
+    source: RecoverySource | None = None
+    """The member or snapshot that a repair has chosen, or None for a restore."""
+    snapshot: RestoreSnapshot | None = None
+    """The file that any member can restore. At most one of ``snapshot`` and ``owner`` is set."""
+    owner: DesiredMember | None = None
+    """The member that starts from the data on its own disk."""
+    lease_summary: LeaseSummary | None = None
+    """The summary of the leases in the data, or None if the data was not read."""
+
+
+@dataclass(frozen=True)
+class RecoveryProgress:
+    """What the current invocation of the function knows and has done. A later invocation starts without it."""
+
+    requested_snapshot: RestoreSnapshot | None = None
+    """The prepared snapshot of a restore, or None for a repair."""
+    has_begun: bool = False
+    """Whether this invocation has taken charge of stopping the members. Until then, even a stored phase ``stopped`` is
+    not trusted, because an instance may have started since it was stored."""
+    needs_final_snapshot: bool = False
+    data: PreparedData | None = None
+    failed_members: tuple[DesiredMember, ...] = ()
+    """The members that have failed to start the new cluster."""
+
+
+# --- Steps ---
+
+
+@dataclass(frozen=True)
+class ReportLostMembers(Step):
+    """End the request, because the cluster works. The reply names the members that must be replaced."""
+
+    text = "find the members that must be replaced"
+
+
+@dataclass(frozen=True)
+class BeginRecovery(Step):
+    """Store the checkpoint, and enter the phase ``stopping``."""
+
+    needs_final_snapshot: bool
+    """Whether the members' data must be saved once they have stopped."""
+    text = "record that the members will be stopped"
+
+
+@dataclass(frozen=True)
+class StopMembers(Step):
+    """Stop the etcd of every member, and enter the phase ``stopped``."""
+
+    text = "stop all members"
+
+
+@dataclass(frozen=True)
+class TakeFinalSnapshot(Step):
+    """Save the newest data of the stopped members, before a restore replaces it."""
+
+    text = "save the newest data in a last snapshot"
+
+
+@dataclass(frozen=True)
+class PrepareData(Step):
+    """Choose the data for the new cluster, and revoke its leases."""
+
+    text = "prepare the data of the new cluster"
+
+
+@dataclass(frozen=True)
+class ReportNoData(Step):
+    """End the request, because no member has data. The command may restore ``snapshot_uri``, unless that is empty."""
+
+    snapshot_uri: str
+    text = "report that no member has its data"
+
+
+@dataclass(frozen=True)
+class AwaitNewInstances(Step):
+    """Enter the phase ``replacing``, and end the request. The command then replaces all members."""
+
+    text = "leave the start of the cluster to new instances"
+
+
+@dataclass(frozen=True)
+class ChooseBootstrapMember(Step):
+    """Enter the phase ``bootstrapping``, which permits this member alone to start the new cluster."""
+
+    member: DesiredMember
+    text = "start the new cluster on {member.name}"
+
+
+@dataclass(frozen=True)
+class AdoptRunningCluster(Step):
+    """Enter the phase ``joining``, because an interrupted recovery has left a working cluster."""
+
+    cluster_id: int
+    text = "continue with the cluster that is already running"
+
+
+@dataclass(frozen=True)
+class JoinMembers(Step):
+    """Add these members to the new cluster, and end the recovery. If there is no cluster yet, the first starts it."""
+
+    members: tuple[DesiredMember, ...]
+    text = "bring the members into the new cluster"
+
+
+@dataclass(frozen=True)
+class ResumeOldCluster(Step):
+    """Undo the recovery: start the stopped members again, and restore the checkpoint."""
+
+    text = "start the members again with the data that they have"
+
+
+# --- Decisions ---
+
+
+def decide_next_step(
+    state: State, observation: Observation, request: RecoveryRequest, progress: RecoveryProgress
+) -> Step:
+    """Return the next step of a repair or restore."""
+    phase, survivors = state.recovery.phase, observation.survivors
+    if not progress.has_begun:
+        return _decide_first_step(state, observation, request, progress)
+    if phase == STOPPING:
+        return StopMembers()
+    if phase == STOPPED:
+        return _decide_step_after_stop(state, survivors, request, progress)
+    if phase == BOOTSTRAPPING:
+        stopped = sort_stopped_members_by_revision(survivors)
+        return JoinMembers(tuple(sorted(stopped, key=lambda member: str(member) != state.bootstrap_member)))
+    if phase == JOINING:
+        return JoinMembers(
+            tuple(managed.desired for managed in survivors.members if _can_join(managed, observation))
+        )
+    raise AssertionError(f"a recovery that has begun cannot be in the phase {phase}")
+
+
+def _can_join(managed: ManagedMember, observation: Observation) -> bool:
+    """Return whether a member can take a join command, or is already in the cluster and must stay there."""
+    view = observation.view
+    member = view.find_member_by_url(managed.identity.peer_url) if view else None
+    return managed in observation.survivors.responding_members or bool(member and member.health.serving)
+
+
+def _decide_first_step(
+    state: State, observation: Observation, request: RecoveryRequest, progress: RecoveryProgress
+) -> Step:
+    """Decide whether to leave the cluster alone, to undo or finish an interrupted recovery, or to stop the members."""
+    recovery, snapshot, view = state.recovery, progress.requested_snapshot, observation.view
+    is_working = is_current_cluster_working(state, observation)
+    is_same_restore = bool(snapshot) and recovery.unfinished and recovery.snapshot == snapshot
+    if not snapshot and should_resume_old_cluster(state, observation):
+        return ResumeOldCluster()
+    if view and is_working and (is_same_restore or not snapshot):
+        return AdoptRunningCluster(view.cluster_id) if recovery.unfinished else ReportLostMembers()
+    if request.lossless:
+        return Refuse("the cluster has just lost its quorum", f"run {REPAIR_COMMAND} again")
+    if not (snapshot or recovery.unfinished) and (
+        error := find_intact_majority_error(view, observation.survivors, request.give_up)
+    ):
+        return Refuse(error.problem.text, error.problem.remedy)
+    return BeginRecovery(needs_final_snapshot=bool(snapshot) and not is_same_restore)
+
+
+def _decide_step_after_stop(
+    state: State, survivors: SurvivingMembers, request: RecoveryRequest, progress: RecoveryProgress
+) -> Step:
+    """Decide how to get from stopped members to a member that starts the new cluster."""
+    data = progress.data
+    if progress.needs_final_snapshot:
+        return TakeFinalSnapshot()
+    if data is None:
+        return PrepareData()
+    if not (data.snapshot or data.owner):
+        return ReportNoData("")
+    # The user of a command of release 0.5 has not been asked about a snapshot yet.
+    if data.source and request.min_revision is None and not find_members_with_data(state, survivors):
+        return ReportNoData(data.source.uri)
+    if data.owner:
+        return ChooseBootstrapMember(data.owner)
+    candidates = find_bootstrap_candidates(survivors, progress)
+    return ChooseBootstrapMember(candidates[0]) if candidates else AwaitNewInstances()
+
+
+def find_bootstrap_candidates(survivors: SurvivingMembers, progress: RecoveryProgress) -> list[DesiredMember]:
+    """Return the stopped members that have not failed to start the new cluster, with the newest data first."""
+    return [
+        member
+        for member in sort_stopped_members_by_revision(survivors)
+        if member not in progress.failed_members
+    ]
+
+
+def is_current_cluster_working(state: State, observation: Observation) -> bool:
+    """Return whether the cluster that the stored state describes has a quorum.
+
+    Past the point of no return, a quorum of the old cluster does not count. Its members must be stopped again.
+    """
+    view, checkpoint = observation.view, state.checkpoint
+    if not (view and view.has_quorum):
+        return False
+    if not state.recovery.unfinished:
+        return True
+    if state.cluster_id:
+        return view.cluster_id == state.cluster_id
+    return not (checkpoint and checkpoint.cluster_id == view.cluster_id)
+
+
+def can_undo(state: State, survivors: SurvivingMembers) -> bool:
+    """Return whether the old cluster can start again without any risk of a second cluster.
+
+    Instances of release 0.5 cannot resume once their etcd has been stopped.
+    """
+    return (
+        state.checkpoint is not None
+        and _is_before_point_of_no_return(state, survivors)
+        and not any(
+            managed.name in survivors.legacy_member_names
+            for managed in find_members_to_resume(state, survivors)
+        )
+    )
+
+
+def _is_before_point_of_no_return(state: State, survivors: SurvivingMembers) -> bool:
+    """Return whether it is certain that no member has started a new cluster.
+
+    In the phase ``bootstrapping``, only the agent of the chosen member can prove that, by reporting that its etcd is
+    still stopped. A member that has started reports this again only after another stop command, and ``enter_stopping``
+    stores the result of this function before such a command is sent. A stopped or silent instance proves nothing.
+    """
+    if not (state.checkpoint and state.checkpoint.can_resume):
+        return False
+    return state.recovery.phase != BOOTSTRAPPING or any(
+        str(managed.desired) == state.bootstrap_member and survivors.get_instance_status(managed).stopped
+        for managed in survivors.members
+    )
+
+
+def should_resume_old_cluster(state: State, observation: Observation) -> bool:
+    """Return whether a repair should undo an interrupted recovery, because the old cluster had or has a quorum."""
+    checkpoint, view = state.checkpoint, observation.view
+    has_old_quorum = bool(
+        view and checkpoint and view.has_quorum and view.cluster_id == checkpoint.cluster_id
+    )
+    return can_undo(state, observation.survivors) and bool(state.recovery.paused_instances or has_old_quorum)
+
+
+def find_members_to_resume(state: State, survivors: SurvivingMembers) -> list[ManagedMember]:
+    """Return the members that an undo must start again. Silent members come last, so that they delay no other."""
+    stopped_instances = state.checkpoint.stopped_instances if state.checkpoint else ()
+    members = [
+        managed
+        for managed in survivors.members
+        if managed.instance in stopped_instances and not survivors.is_instance_stopped(managed)
+    ]
+    return sorted(members, key=lambda managed: survivors.get_instance_status(managed).state == UNREACHABLE)
+
+
+# --- Transitions of the stored state ---
+
+
+def enter_stopping(state: State, observation: Observation, run_id: str) -> State:
+    """Return the state that must be stored before any member is told to stop.
+
+    A recovery that is interrupted and begins again keeps its first checkpoint.
+    """
+    recovery, survivors = state.recovery, observation.survivors
+    if state.checkpoint:
+        checkpoint = replace(state.checkpoint, can_resume=_is_before_point_of_no_return(state, survivors))
+    else:
+        checkpoint = RecoveryCheckpoint(
+            state.cluster_id,
+            state.bootstrap_member,
+            state.settled,
+            get_last_effective_recovery(state),
+            can_resume=not recovery.unfinished,
+        )
+    paused_instances = set(recovery.paused_instances)
+    if checkpoint.can_resume and observation.has_quorum and not survivors.legacy_member_names:
+        paused_instances |= {
+            managed.instance
+            for managed in survivors.responding_members
+            if not survivors.get_instance_status(managed).stopped
+        }
+    recovery = replace(
+        recovery,
+        phase=STOPPING,
+        snapshot=None,  # No member has started from this snapshot yet, even if the last recovery used the same one.
+        run_id=run_id,
+        unfinished=True,
+        paused_instances=tuple(sorted(paused_instances)),
+    )
+    return replace(state, recovery=recovery, checkpoint=checkpoint, settled=False)
+
+
+def record_stop_command(state: State, instance: str) -> State:
+    """Return the state that must be stored before this instance is told to stop, because the response may be lost."""
+    if not state.checkpoint:
+        return state
+    stopped_instances = tuple(sorted({*state.checkpoint.stopped_instances, instance}))
+    return replace(state, checkpoint=replace(state.checkpoint, stopped_instances=stopped_instances))
+
+
+def enter_stopped(state: State) -> State:
+    """Return the state for a recovery that has seen all members stopped."""
+    return replace(state, recovery=replace(state.recovery, phase=STOPPED))
+
+
+def enter_bootstrapping(
+    state: State, survivors: SurvivingMembers, data: PreparedData, member: DesiredMember, now: float
+) -> State:
+    """Return the state that must be stored before ``member`` is told to start the new cluster.
+
+    The state names that member, so that two members never start a cluster each.
+    """
+    recovery = _build_new_cluster_record(state, survivors, data, now).with_rejoined_member(
+        member.identity.address
+    )
+    return replace(
+        state,
+        cluster_id=0,
+        bootstrap_member=str(member),
+        recovery=replace(recovery, phase=BOOTSTRAPPING, unfinished=True),
+        settled=False,
+    )
+
+
+def enter_replacing(state: State, survivors: SurvivingMembers, data: PreparedData, now: float) -> State:
+    """Return the state with which the next stack update starts the new cluster on new instances."""
+    recovery = replace(_build_new_cluster_record(state, survivors, data, now), phase=REPLACING)
+    return replace(
+        state, cluster_id=0, bootstrap_member="", recovery=recovery, checkpoint=None, settled=False
+    )
+
+
+def _build_new_cluster_record(
+    state: State, survivors: SurvivingMembers, data: PreparedData, now: float
+) -> RecoveryRecord:
+    """Build the record that says from which data and at which revision the new cluster starts."""
+    snapshot = data.snapshot
+    source_revision = survivors.statuses[data.owner.identity].revision if data.owner else 0
+    source_revision = snapshot.revision if snapshot else source_revision
+    revisions = (status.revision for status in survivors.statuses.values())
+    revision = max(*revisions, state.recovery.revision, source_revision) + REVISION_BUMP
+    is_restore = data.source is None
+    stale_addresses = (
+        state.quotas.keys() if is_restore else get_last_effective_recovery(state).stale_addresses
+    )
+    abandoned_addresses = (
+        managed.identity.address
+        for managed in survivors.members
+        if not survivors.get_instance_status(managed).stopped
+    )
+    return RecoveryRecord(
+        state.recovery.number + 1,
+        snapshot,
+        revision,
+        revision - source_revision,
+        state.recovery.run_id,
+        started_at=now,
+        snapshot_uri=snapshot.uri if snapshot else "",
+        stale_addresses=tuple(sorted(stale_addresses)),
+        abandoned_addresses=tuple(sorted(abandoned_addresses)),
+    )
+
+
+def enter_resuming(state: State) -> State:
+    """Return the state that must be stored before any member of the old cluster starts again.
+
+    It names the old cluster again, so that an interrupted undo is not mistaken for a new cluster that has started.
+    """
+    recovery = replace(
+        _get_checkpoint(state).recovery,
+        phase=RESUMING,
+        snapshot=None,
+        run_id=state.recovery.run_id,
+        unfinished=True,
+        paused_instances=state.recovery.paused_instances,
+    )
+    return replace(restore_checkpoint(state), recovery=recovery, checkpoint=state.checkpoint, settled=False)
+
+
+def restore_checkpoint(state: State) -> State:
+    """Return the state from before the recovery, with the certificates that were issued since."""
+    checkpoint = _get_checkpoint(state)
+    return replace(
+        state,
+        cluster_id=checkpoint.cluster_id,
+        bootstrap_member=checkpoint.bootstrap_member,
+        settled=checkpoint.settled,
+        recovery=checkpoint.recovery,
+        checkpoint=None,
+    )
+
+
+def _get_checkpoint(state: State) -> RecoveryCheckpoint:
+    if not (state.checkpoint and state.checkpoint.can_resume):
+        raise AssertionError("a recovery cannot be undone past its point of no return")
+    return state.checkpoint
+
+
+def enter_idle(state: State) -> State:
+    """Return the state of a recovery that has ended, so that the stack accepts changes again."""
+    recovery = replace(state.recovery, phase=IDLE, unfinished=False, paused_instances=())
+    return replace(state, recovery=recovery, checkpoint=None)

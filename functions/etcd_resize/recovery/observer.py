@@ -1,0 +1,143 @@
+"""Observe a cluster and its instances for a recovery, and refuse a recovery that is impossible.
+
+This module changes nothing.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import LockedOut, Refused, Retryable
+from etcd_resize.model.membership import ClusterView, build_client_url, parse_host
+from etcd_resize.model.records import State
+from etcd_resize.model.specs import READY
+from etcd_resize.planning.recovery import SurvivingMembers, find_running_members, find_too_old_to_stop_error
+from etcd_resize.planning.recovery_phases import Observation
+from etcd_resize.recovery.preparation import DataPreparation
+
+logger = logging.getLogger(__name__)
+
+
+class WorksElsewhere(Refused):
+    """The cluster is working, but without any member of this stack."""
+
+    def __init__(self, reason: str, remedy: str, view: ClusterView) -> None:
+        super().__init__(reason, remedy)
+        self.view = view
+
+
+@dataclass(frozen=True)
+class RecoveryObserver:
+    """Reads the members' health from etcd, and the state of their instances from the agents and from EC2."""
+
+    _stack: Stack
+    _preparation: DataPreparation
+
+    def observe_and_check_recoverable(self, state: State) -> Observation:
+        """Observe the cluster and its instances, and raise Refused if a repair or restore is impossible.
+
+        A recovery is impossible if the members would have to be stopped, but come from a release that cannot stop
+        them. The cluster must also have no members outside this stack. A restore of a working cluster needs
+        administrative access to etcd.
+        """
+        observation = Observation(
+            self._read_view_and_check_no_foreign_members(state), self.read_instance_statuses(state)
+        )
+        is_restore, has_quorum = bool(self._preparation.requested_snapshot), observation.has_quorum
+        running_members = find_running_members(observation.view, observation.survivors)
+        if (is_restore or not has_quorum) and (
+            obstacle := find_too_old_to_stop_error(running_members, has_quorum=has_quorum)
+        ):
+            raise obstacle
+        if is_restore and has_quorum:
+            self._stack.connect_to_endpoints(state.endpoints).authorize()
+        return observation
+
+    def read_instance_statuses(self, state: State) -> SurvivingMembers:
+        """Return the status of each member's instance, and EC2's state of the instances that are not ready."""
+        services = self._stack.services
+        statuses = services.proxy.get_instance_statuses(managed.identity for managed in state.members)
+        ec2_states = {
+            managed.instance: services.instances.get_state_and_scheduled_stop(managed.instance).state
+            for managed in state.members
+            if statuses[managed.identity].state != READY and managed.instance
+        }
+        return SurvivingMembers(state.members, statuses, ec2_states)
+
+    def _read_view_and_check_no_foreign_members(self, state: State) -> ClusterView | None:
+        """Read the cluster's members and health, and raise Refused if some members are outside this stack.
+
+        Such members would continue as the old cluster after a recovery. The result is None if no member responds,
+        or if the members belong to different clusters.
+
+        Raises LockedOut if a working cluster rejects the functions' user. Such a cluster must not be stopped, and a
+        restore could not take its final snapshot.
+        """
+        view = self.try_read_cluster_view(state.endpoints)
+        if view is None and (
+            other_endpoints := [*state.external_endpoints, *self._get_client_urls_from_snapshot()]
+        ):
+            view = self.try_read_cluster_view(other_endpoints)
+            # Another cluster now has these addresses.
+            if view and view.cluster_id != state.cluster_id:
+                view = None
+        foreign_members, has_quorum = [*state.external_endpoints], bool(view and view.has_quorum)
+        if view and has_quorum:
+            foreign_members = [
+                member.label for member in view.members if not member.hosts & state.quotas.keys()
+            ]
+            serving_hosts = {
+                host for member in view.members if member.health.serving for host in member.hosts
+            }
+            if foreign_members and not serving_hosts & state.quotas.keys():
+                raise WorksElsewhere(
+                    f"the cluster has members outside this stack ({', '.join(foreign_members)}),"
+                    " and is working with its newest data",
+                    "run etcd-resize repair",
+                    view,
+                )
+        elif view:
+            hosts = {host for member in view.members for host in member.hosts}
+            foreign_members = [url for url in foreign_members if parse_host(url) in hosts]
+        check_no_foreign_members(foreign_members, has_quorum=has_quorum)
+        return view
+
+    def _get_client_urls_from_snapshot(self) -> list[str]:
+        """Return the client URLs of the members that a snapshot lists.
+
+        A restore uses the requested snapshot, and a repair uses the newest one.
+        """
+        members = (
+            self._preparation.requested_snapshot.members
+            if self._preparation.requested_snapshot
+            else self._preparation.restore_sources.read_newest_snapshot_members()
+        )
+        tls = self._stack.settings.tls_settings is not None
+        return [build_client_url(text.partition("@")[2], tls=tls) for text in members]
+
+    def try_read_cluster_view(self, endpoints: Iterable[str]) -> ClusterView | None:
+        """Return the members and health of the cluster at these endpoints, or None if they cannot be read.
+
+        Raises LockedOut if etcd rejects the login of the Lambda functions.
+        """
+        try:
+            return self._stack.connect_to_endpoints(endpoints).view()
+        except LockedOut:
+            raise
+        except (Refused, Retryable) as reason:
+            logger.info("%s", reason)
+            return None
+
+
+def check_no_foreign_members(foreign_members: Collection[str], *, has_quorum: bool) -> None:
+    """Raise Refused if the cluster has any members that do not belong to this stack."""
+    if foreign_members:
+        remedy = "remove them from the cluster first"
+        if not has_quorum:
+            remedy = (
+                "start them again, or restore the newest snapshot with --stack and the name of a new stack"
+            )
+        raise Refused(f"the cluster has members outside this stack ({', '.join(foreign_members)})", remedy)

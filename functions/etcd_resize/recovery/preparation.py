@@ -1,0 +1,120 @@
+"""Prepare the data of a recovery: read snapshots and databases, revoke leases, and wait for Patroni.
+
+This module changes neither the stored state nor a member's data.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from etcd_resize.engine.restore_sources import RestoreSources
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import Refused
+from etcd_resize.model import snapshot_names
+from etcd_resize.model.membership import ClusterView, DesiredMember
+from etcd_resize.model.records import RecoveryRecord, State
+from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
+from etcd_resize.model.recovery_request import RecoveryRequest
+from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.recovery import SurvivingMembers
+from etcd_resize.planning.recovery_phases import PreparedData
+from etcd_resize.planning.recovery_sources import find_members_with_data
+from etcd_resize.recovery.member_data import MemberDataClient
+
+PATRONI_DEMOTION_SECONDS = 45.0
+"""Within 20 seconds without etcd, Patroni begins to restart its primary as read-only. If etcd came back before that
+restart has finished, an outdated replica would see no rival, and would take over."""
+
+logger = logging.getLogger(__name__)
+
+
+class DataPreparation:
+    """Prepares the data for one recovery request. For a restore, the constructor reads the requested snapshot."""
+
+    def __init__(self, stack: Stack, state: State, request: RecoveryRequest, deadline: float) -> None:
+        self._stack, self._services, self._request, self._deadline = stack, stack.services, request, deadline
+        self.member_data = MemberDataClient(stack, state.stack_id, deadline)
+        self.restore_sources = RestoreSources(
+            stack.services,
+            stack.settings,
+            state.version or stack.stored_settings.version,
+            request.leases,
+            summarize=request.dry_run or bool(request.snapshot),
+        )
+        self.requested_snapshot: RestoreSnapshot | None = None
+        """The prepared snapshot of a restore, or None for a repair."""
+        self.lease_summary: LeaseSummary | None = None
+        """The summary of the leases in ``requested_snapshot``."""
+        if request.snapshot:
+            self.requested_snapshot, self.lease_summary = (
+                self.restore_sources.prepare_snapshot_and_check_same_cluster(request.snapshot)
+            )
+
+    def needs_upload(self, name: str, survivors: SurvivingMembers) -> bool:
+        """Return whether a repair that starts from this member must upload its database to revoke leases."""
+        return self._request.leases != LEASES_KEEP and name not in {
+            self._request.keep_data_of,
+            *survivors.legacy_member_names,
+        }
+
+    def upload_and_revoke_leases(self, member: DesiredMember) -> tuple[RestoreSnapshot, LeaseSummary]:
+        """Make a member upload its database, and return it as a snapshot without the leases to revoke."""
+        return self.restore_sources.join_snapshot_parts_and_revoke_leases(
+            self.member_data.upload_database(member)
+        )
+
+    def check_final_snapshot_can_be_uploaded(
+        self, last_recovery: RecoveryRecord, survivors: SurvivingMembers, *, has_quorum: bool
+    ) -> None:
+        """Raise Refused if the restore requires a final snapshot, and S3 would deny its upload.
+
+        That snapshot is optional if the cluster had already lost its quorum when the restore began. If a working
+        cluster has members that cannot upload, the snapshot comes from etcd instead.
+        """
+        is_resumed = last_recovery.unfinished and last_recovery.snapshot == self.requested_snapshot
+        is_required = (
+            not survivors.legacy_member_names if has_quorum else bool(last_recovery.paused_instances)
+        )
+        can_upload = any(
+            survivors.get_instance_status(managed).upload for managed in survivors.responding_members
+        )
+        if is_required and can_upload and not is_resumed:
+            self._services.restore_folder.check_writable(self._stack.cluster)
+
+    def take_final_snapshot(self, survivors: SurvivingMembers, old_view: ClusterView | None) -> None:
+        """Store the newest data of the stopped members as a final snapshot.
+
+        The member with the highest revision has all acknowledged writes, because a member applies a write before it
+        acknowledges it. Among members with the same revision, the leader is preferred, because it has the most of
+        what has no revision: leases and users.
+        """
+        leader = old_view.leader.name if old_view and old_view.leader else ""
+        members = find_members_with_data(self._stack.state, survivors)
+        statuses = {name: survivors.statuses[member.identity] for name, member in members.items()}
+        newest = max(statuses, key=lambda name: (statuses[name].revision, name == leader), default="")
+        if not newest or newest in survivors.legacy_member_names:
+            raise Refused("no instance can upload the newest data", "see docs/lost-quorum.md")
+        name_prefix = snapshot_names.format_name_prefix(self._services.clock.time(), last=True)
+        name = snapshot_names.format_name(name_prefix, statuses[newest].revision, newest)
+        chunks = self._services.restore_folder.stream_and_verify_snapshot_parts(
+            self.member_data.upload_database(members[newest])
+        )
+        uri = self._services.snapshots.upload_snapshot(
+            self._stack.cluster, name, chunks, statuses[newest].version
+        )
+        logger.info("snapshot from %s: %s", newest, uri)
+
+    def wait_for_patroni_demotion(
+        self, data: PreparedData, stopped_at: float, write_heartbeat: Callable[[], None]
+    ) -> None:
+        """Keep etcd down until Patroni has demoted its primaries, if the data contains a Patroni cluster."""
+        if not (self.requested_snapshot and data.lease_summary and data.lease_summary.patroni_prefixes):
+            return
+        logger.info(
+            "etcd stays down for %.0f s, until Patroni has restarted its primaries", PATRONI_DEMOTION_SECONDS
+        )
+        clock = self._services.clock
+        while clock.monotonic() < min(stopped_at + PATRONI_DEMOTION_SECONDS, self._deadline):
+            clock.sleep(1)
+            write_heartbeat()

@@ -1,0 +1,108 @@
+"""Describe what a repair or restore would do, and raise the errors that can be detected in advance.
+
+This module changes neither the cluster nor the stored state.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Any
+
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import Refused
+from etcd_resize.model.records import State
+from etcd_resize.model.recovery_preview import RecoveryPreview
+from etcd_resize.model.recovery_request import RecoveryRequest
+from etcd_resize.model.serialization import to_dict
+from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.recovery import has_quorum_without_unreachable
+from etcd_resize.planning.recovery_phases import (
+    Observation,
+    is_current_cluster_working,
+    should_resume_old_cluster,
+)
+from etcd_resize.planning.recovery_sources import find_intact_majority_error, find_members_with_data
+from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere
+from etcd_resize.recovery.preparation import DataPreparation
+from etcd_resize.recovery.sources import RepairSources
+
+
+@dataclass(frozen=True)
+class RecoveryPreviewer:
+    """Answers one request for a dry run."""
+
+    _stack: Stack
+    _request: RecoveryRequest
+    _preparation: DataPreparation
+
+    def build_reply(self, state: State) -> dict[str, Any]:
+        """Observe the cluster, and return the reply to the dry run."""
+        snapshot = self._preparation.requested_snapshot
+        try:
+            observation = RecoveryObserver(self._stack, self._preparation).observe_and_check_recoverable(
+                state
+            )
+        except WorksElsewhere:
+            if snapshot:
+                raise
+            return to_dict({"Outlook": RecoveryPreview(has_quorum=True)})
+        if snapshot:
+            return self._preview_restore(state, observation, snapshot)
+        return to_dict({"Outlook": self._preview_repair(state, observation)})
+
+    def _preview_restore(
+        self, state: State, observation: Observation, snapshot: RestoreSnapshot
+    ) -> dict[str, Any]:
+        """Return the reply for a restore.
+
+        The reply also says what happens to etcd's users. They are "replaced" by those of the snapshot, or "disabled"
+        because the snapshot predates authentication.
+        """
+        view, survivors = observation.view, observation.survivors
+        self._preparation.check_final_snapshot_can_be_uploaded(
+            state.recovery, survivors, has_quorum=observation.has_quorum
+        )
+        auth_enabled = (
+            self._stack.connect_to_endpoints(state.endpoints).asks_for_users()
+            if observation.has_quorum
+            else self._stack.settings.user
+        )
+        users = "replaced" if snapshot.admins else "disabled" if auth_enabled else ""
+        preview = RecoveryPreview(
+            self._preparation.lease_summary,
+            bool(view and has_quorum_without_unreachable(view, survivors)),
+            survivors.legacy_member_names,
+        )
+        return to_dict({"Revision": str(snapshot.revision), "Users": users, "Outlook": preview})
+
+    def _preview_repair(self, state: State, observation: Observation) -> RecoveryPreview:
+        """Compare the data of the members and the snapshots, and report where a repair would start from.
+
+        No member is stopped for this comparison. The member with the newest data may upload its database to S3, so
+        that its leases can be summarized.
+        """
+        survivors = observation.survivors
+        if is_current_cluster_working(state, observation) or should_resume_old_cluster(state, observation):
+            return RecoveryPreview(has_quorum=True, legacy_members=survivors.legacy_member_names)
+        if not state.recovery.unfinished and (
+            error := find_intact_majority_error(observation.view, survivors, self._request.give_up)
+        ):
+            raise error
+        ranking = RepairSources(self._stack, self._request, self._preparation).rank(state, survivors)
+        sources, lease_summary = list(ranking.sources), ranking.lease_summary
+        if sources and (best := sources[0]).member and self._preparation.needs_upload(best.member, survivors):
+            try:
+                _, lease_summary = self._preparation.upload_and_revoke_leases(
+                    find_members_with_data(state, survivors)[best.member]
+                )
+                sources[0] = replace(
+                    best, complete_until=max(best.complete_until, lease_summary.last_report_time)
+                )
+            except Refused as reason:
+                sources[0] = replace(best, problem=reason.full_message)
+        return RecoveryPreview(
+            lease_summary,
+            legacy_members=survivors.legacy_member_names,
+            sources=tuple(sources),
+            unusable_members=ranking.unusable_members,
+        )
