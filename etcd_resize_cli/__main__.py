@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+import atexit
+import gc
 import io
 import re
 import signal
@@ -394,6 +396,8 @@ def main(argv: list[str] | None = None) -> int:
     if argv is None:
         # Let ``etcd-resize … | head`` end without an error.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+        # Python's last garbage collection would scan all of boto3's service models, and delay the exit.
+        atexit.register(gc.freeze)
         for stream in (sys.stdout, sys.stderr):  # Documents and keys are UTF-8 in every locale.
             if isinstance(stream, io.TextIOWrapper) and stream.encoding.lower() in {
                 "ascii",

@@ -542,11 +542,17 @@ class Account(StackReader):
 
     def wait_for_stack_operation(self, stack: str) -> str:
         """Wait until no operation is in progress on a stack, and return the stack's status."""
-        wait_until(
-            lambda: not self.get_stack_status(stack).endswith("_IN_PROGRESS"),
-            f"no operation is in progress on {stack}",
-            STACK_OPERATION_TIMEOUT_SECONDS,
-        )
+        from botocore.exceptions import WaiterError  # noqa: PLC0415 - it is slow to import
+
+        waiter = self.client("cloudformation").get_waiter("stack_exists")
+
+        def has_finished() -> bool:
+            # The local AWS answers a waiter only when the operation has ended, which saves hundreds of requests.
+            with contextlib.suppress(WaiterError):
+                waiter.wait(StackName=stack, WaiterConfig={"MaxAttempts": 1})
+            return not self.get_stack_status(stack).endswith("_IN_PROGRESS")
+
+        wait_until(has_finished, f"no operation is in progress on {stack}", STACK_OPERATION_TIMEOUT_SECONDS)
         return self.get_stack_status(stack)
 
     def delete_stack(self, stack: str) -> DeploymentResult:

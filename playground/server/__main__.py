@@ -35,7 +35,17 @@ from playground.machines.machines import BootableMachine, LaunchSpec, MachineMan
 from playground.machines.network import Network, NetworkError
 from playground.machines.process_machine import ProcessMachine
 from playground.machines.supervisor import ContainerMachine
-from playground.server import alarms, ec2, hooks, lambda_quotas, omissions, parts, secrets_manager, vpc
+from playground.server import (
+    alarms,
+    ec2,
+    hooks,
+    lambda_quotas,
+    omissions,
+    parts,
+    secrets_manager,
+    speedups,
+    vpc,
+)
 from playground.server.call_log import CallLogMiddleware
 from playground.server.engine import Engine
 from playground.server.lambda_faults import LambdaFaultMiddleware
@@ -56,6 +66,7 @@ def main(directory: Path, network: str, kind: str, source: Path, named_sources: 
     journal = Journal(directory / "journal.jsonl")
     control_dir = directory / "control"
     machines = MachineManager(directory / "machines", machine_factory, control_dir, journal)
+    speedups.install_speedups()
     hooks.install_engine(Engine(journal))
     hooks.install_ec2(ec2.Ec2(machines, control_dir), control_dir)
     hooks.install_hosted_zones()

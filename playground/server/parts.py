@@ -6,7 +6,7 @@ some of them.
 
 from __future__ import annotations
 
-from ministack.core import iam_actions, iam_evaluator, lambda_runtime
+from ministack.core import iam_actions, iam_evaluator, lambda_runtime, tls
 from ministack.core.concurrency import run_reentrant
 from ministack.core.responses import get_account_id, get_region, new_uuid, now_iso, request_scope
 from ministack.core.tls import trust_gateway_cert as trust_gateway
@@ -128,6 +128,7 @@ __all__ = [
     "stacks",
     "tag_map",
     "templates",
+    "tls",
     "trust_gateway",
     "update_resource",
     "with_stack_tags",

@@ -206,8 +206,11 @@ def _wrap_to_report_role_and_parents(action: Callable[[Record], Any]) -> Callabl
 
     def wrapper(parameters: Record) -> Any:
         status, headers, body = action(parameters)
+        described = set(re.findall(rb"<StackId>.*?</StackId>", body))
         for stack in parts.stacks.values():
             stack_id_element = f"<StackId>{stack['StackId']}</StackId>"
+            if stack_id_element.encode() not in described:
+                continue
             arns = "".join(
                 f"<{key}>{stack[key]}</{key}>"
                 for key in (ROLE_ARN_KEY, "ParentId", "RootId")

@@ -1,7 +1,8 @@
 #!/bin/sh
 # Puts uv, which installs everything else, into .tools/uv. It comes from PyPI, and pip checks its hash.
 #
-# The script takes the first Python of 3.11 or newer, and writes its path into .tools/python. To choose another one, set
+# The script takes the first Python of 3.11 or newer, and writes its path into .tools/python. It prefers the system's,
+# because distributions build it with optimizations that a Python from pyenv lacks. To choose another one, set
 # PYTHON. If this Python has no pip, the script unpacks Debian's or Ubuntu's package of pip into .tools, and does not
 # install it. So the script needs no root, and installs nothing outside .tools.
 set -eu
@@ -18,7 +19,7 @@ fail() {
 # Python that created the environment, because .tools/sam can be on the PATH.
 find_python() {
     print_path='import os, sys; sys.exit(1) if sys.version_info < (3, 11) else print(os.path.abspath(sys._base_executable))'
-    for candidate in ${PYTHON:-python3 python3.14 python3.13 python3.12 python3.11 /usr/bin/python3}; do
+    for candidate in ${PYTHON:-/usr/bin/python3 python3 python3.14 python3.13 python3.12 python3.11}; do
         "$candidate" -c "$print_path" 2>/dev/null && return
     done
     return 1

@@ -357,3 +357,6 @@ class PatchingFinder(importlib.abc.MetaPathFinder):
 
 if FUNCTION_NAME and "FAULTS_ORDERS" in os.environ:
     sys.meta_path.insert(0, PatchingFinder())
+    # The fork server has imported botocore before it loads this module.
+    for module_name in PATCHES_BY_MODULE.keys() & sys.modules.keys():
+        PATCHES_BY_MODULE[module_name](sys.modules[module_name])
