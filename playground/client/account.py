@@ -456,7 +456,7 @@ class Account(StackReader):
 
         From then on, `deploy` uses the packaged template, so sam need not package it again for each new stack.
         """
-        packaged = self.directory / "packaged.yaml"
+        packaged = self.directory / "packaged.json"
         self.client("s3").create_bucket(Bucket=PACKAGES_BUCKET)
         command = [
             "sam",
@@ -465,6 +465,7 @@ class Account(StackReader):
             str(self.built_template),
             "--s3-bucket",
             PACKAGES_BUCKET,
+            "--use-json",  # sam parses a template several times, and is much faster with JSON.
         ]
         self.run_command(*command, "--output-template-file", str(packaged), timeout=SAM_TIMEOUT_SECONDS)
         # sam only accepts nested templates with a real S3 URL.

@@ -47,7 +47,8 @@ def serve_until_forked(requests: socket.socket) -> tuple[dict[str, Any], list[in
     """Fork a process for each request. Only the new process returns, with its request and file descriptors."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # The kernel then reaps the processes that exit.
     while True:
-        line, descriptors = b"", []
+        line = b""
+        descriptors: list[int] = []
         while not line.endswith(b"\n"):
             data, received, _, _ = socket.recv_fds(requests, RECEIVE_BYTES, DESCRIPTORS_PER_REQUEST)
             if not data:

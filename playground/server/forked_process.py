@@ -26,7 +26,7 @@ class ForkServer:
         with server_end:
             self._process = subprocess.Popen(
                 [python, "-P", FORK_SERVER_SCRIPT],
-                stdin=server_end,
+                stdin=server_end.fileno(),
                 env={name: value for name, value in environment.items() if name != "PYTHONPATH"},
             )
 
@@ -34,6 +34,11 @@ class ForkServer:
     def is_running(self) -> bool:
         """Return whether the fork server can still take requests."""
         return self._process.poll() is None
+
+    def close(self) -> None:
+        """Stop the fork server. The processes that it has started continue to run."""
+        self._requests.close()
+        self._process.wait()
 
     def start_script(self, script: str, directory: str, environment: Mapping[str, str]) -> ForkedProcess:
         """Run a Python script in a new process, with pipes as its standard streams."""
@@ -68,6 +73,11 @@ class ForkedProcess:
         if not (line := self._lifetime_pipe.readline()):
             raise RuntimeError("The fork server has exited. logs/cloudformation.log has its output.")
         self.pid = int(line)
+
+    def close(self) -> None:
+        """Close the pipes to the process."""
+        for pipe in (self.stdin, self.stdout, self.stderr, self._lifetime_pipe):
+            pipe.close()
 
     def _has_exited_within(self, seconds: float | None) -> bool:
         # select.select would fail for a file descriptor above 1023.
