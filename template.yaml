@@ -620,7 +620,9 @@ Resources:
       Architectures: [!Ref Architecture]
       Handler: etcd_resize.entry.inside
       CodeUri: functions/
-      Layers: [!If [Arm64, !Ref PackagesArm64, !Ref PackagesX8664]]
+      Layers:
+        - !If [Arm64, !Ref PackagesArm64, !Ref PackagesX8664]
+        - !If [Arm64, !Ref CertificatesArm64, !Ref CertificatesX8664] # To sign a drain and a log upload.
       MemorySize: 512
       Timeout: 900
       Role: !GetAtt InsideRole.Arn

@@ -247,6 +247,12 @@ class FakeStack(FakeCloudFormation):
     def get_statuses(self, identities: Iterable[Identity]) -> Mapping[Identity, InstanceStatus]:
         return {identity: self._build_status(identity) for identity in identities}
 
+    def request_challenge(self, identity: Identity) -> str:
+        """Respond like an agent that knows no signatures."""
+        if self._find_machine(identity) is None:
+            raise Retryable(f"cannot configure {identity.name}: no answer in time")
+        return ""
+
     def send_command(self, identity: Identity, text: str) -> None:
         machine = self._find_machine(identity)
         if machine is None:

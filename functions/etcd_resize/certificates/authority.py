@@ -255,6 +255,10 @@ class CertificateAuthority:
             for serial, expiry in by_address.get(identity.address, {}).items()
         }
 
+    def sign_message(self, message: bytes) -> bytes:
+        """Sign a command for an instance's agent with the CA's private key."""
+        return pki.sign_message(self._signing_ca.key, message)
+
     def build_crl(self) -> str:
         """Build the current certificate revocation list in PEM."""
         return pki.build_crl(self._signing_ca, self._read_revoked_serials(), self._clock.time())

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, cast
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519
+from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, padding, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from etcd_resize.errors import InvalidRequest
@@ -221,6 +221,21 @@ def sign_ca_bundle(authority: CaKeyPair, ca_bundle: str, now: float) -> str:
     return _sign_certificate(
         authority, _build_subject(bundle_hash), unused_key, now, [ExtendedKeyUsageOID.CODE_SIGNING]
     ).certificate
+
+
+def sign_message(key_pem: str, message: bytes) -> bytes:
+    """Sign a message with a private key, in the format that ``openssl dgst -sha256 -verify`` checks.
+
+    The CA of an existing cluster can have any kind of key. Edwards curves define their own hash.
+    """
+    key = serialization.load_pem_private_key(key_pem.encode(), password=None)
+    if isinstance(key, ec.EllipticCurvePrivateKey):
+        return key.sign(message, ec.ECDSA(hashes.SHA256()))
+    if isinstance(key, rsa.RSAPrivateKey):
+        return key.sign(message, padding.PKCS1v15(), hashes.SHA256())
+    if isinstance(key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey):
+        return key.sign(message)
+    raise InvalidRequest("the key must be an RSA key or an elliptic-curve key")
 
 
 def issue_client_certificate(authority: CaKeyPair, subject: x509.Name, now: float) -> SignedCertificate:

@@ -18,7 +18,7 @@ from etcd_resize.aws.ec2 import Images, Instances
 from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.etcd import published
 from etcd_resize.etcd.proxy_client import ProxyClient
-from etcd_resize.instance.agent import download_verified
+from etcd_resize.instance.reachability import download_verified
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.specs import ArchiveChecksums
 

@@ -24,7 +24,8 @@ from etcd_resize.cloudformation.request import Request, Settings, parse_stored_s
 from etcd_resize.engine.services import Services
 from etcd_resize.errors import Missing, Overtaken, Refused, Retryable
 from etcd_resize.etcd.proxy_client import Gateway
-from etcd_resize.model.membership import User
+from etcd_resize.instance.agent import sign_command
+from etcd_resize.model.membership import Identity, User
 from etcd_resize.model.records import LockRecord, State, StoredSettings, get_member_record_key
 from etcd_resize.model.specs import ArchiveChecksums
 
@@ -154,6 +155,21 @@ class Stack:
         """Return the certificate authority of the cluster, or None without TLS."""
         services, tls = self.services, self.settings.tls_settings
         return CertificateAuthority(services.key_store, services.clock, self.cluster, tls) if tls else None
+
+    def sign_agent_command(self, identity: Identity, text: str) -> str:
+        """Fetch a challenge from an instance's agent, and return the command signed with the CA's key.
+
+        The result can be sent once, within two minutes. Without TLS, and for an agent that knows no signatures, it
+        is the command itself. Raises Retryable if the agent does not respond.
+        """
+        if not self.authority:
+            return text
+        challenge = self.services.proxy.request_challenge(identity)
+        return sign_command(text, identity, challenge, self.authority.sign_message)
+
+    def send_agent_command(self, identity: Identity, text: str) -> None:
+        """Sign a command, and send it to an instance's agent. Raises Retryable unless the agent accepts it."""
+        self.services.proxy.send_command(identity, self.sign_agent_command(identity, text))
 
     def connect(self, state: State, *extra_endpoints: str, renew: bool = False) -> Gateway:
         """Return an etcd client for the stack's members and ``extra_endpoints``.

@@ -81,8 +81,21 @@ class ProxyClient:
         )
 
     def send_command(self, identity: Identity, text: str) -> None:
-        """Send a command to the agent of an instance, such as the join command or new certificates."""
+        """Send a command to the agent of an instance. With TLS, ``Stack.sign_agent_command`` must have signed it."""
         unwrap_response(self.send_request("order", {"identity": identity, "text": text}, changes=True))
+
+    def request_challenge(self, identity: Identity) -> str:
+        """Return a single-use challenge from the agent of an instance, or an empty string if it knows no signatures."""
+        return str(unwrap_response(self.send_request("challenge", {"identity": identity})))
+
+    def upload_log(self, identity: Identity, url: str, hours: int, credentials: Credentials | None) -> None:
+        """Make an instance upload etcd's log of the last ``hours`` to a presigned URL, and wait until it has.
+
+        The object is gzipped text. With TLS, ``credentials`` are those of the functions, whose key signs the command.
+        Raises Refused if the agent is too old for this command, and Retryable if the upload fails.
+        """
+        arguments = {"identity": identity, "url": url, "hours": hours, "credentials": credentials}
+        unwrap_response(self.send_request("upload_log", arguments, changes=True))
 
     def check_urls_reachable(self, urls: Iterable[str]) -> None:
         """Raise Refused if new instances cannot reach these URLs. The error says what the subnets need."""

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
-from etcd_resize.instance.agent import FAKE_INTERNET_VARIABLE
+from etcd_resize.instance.reachability import FAKE_INTERNET_VARIABLE
 from etcd_resize.model.specs import ArchiveChecksums
 
 REQUEST_TIMEOUT_SECONDS = 5.0

@@ -15,7 +15,7 @@ import traceback
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from itertools import chain
 from operator import attrgetter
 from typing import Any
@@ -23,7 +23,7 @@ from typing import Any
 from etcd_resize.aws.bucket import Bucket
 from etcd_resize.errors import REPAIR_COMMAND, REPORT_BUG_REMEDY, LockedOut, Refused, Retryable
 from etcd_resize.etcd.client import EtcdClient
-from etcd_resize.instance import agent
+from etcd_resize.instance import agent, reachability
 from etcd_resize.instance.agent import AgentClient
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.member_metrics import MemberMetrics
@@ -184,8 +184,8 @@ class EtcdProxy:
     agent_client: AgentClient
     upload_snapshot: SnapshotUploader
     clock: Clock
-    check_urls_reachable: Callable[[Iterable[str]], None] = agent.check_urls_reachable
-    can_resolve: Callable[[str], bool] = agent.can_resolve
+    check_urls_reachable: Callable[[Iterable[str]], None] = reachability.check_urls_reachable
+    can_resolve: Callable[[str], bool] = reachability.can_resolve
     _etcd: EtcdClient | None = None
     _access: Any = None
     _last_used_at: float = 0.0
@@ -219,12 +219,20 @@ class EtcdProxy:
         if "access" in event:
             return self._execute_etcd_operation(self._get_etcd_client(event["access"], event["left"]), event)
         self._check_deadline(event)
+        return self._execute_instance_operation(action, arguments)
+
+    def _execute_instance_operation(self, action: str, arguments: Event) -> Any:
+        """Execute an operation that talks to the instances or tests their network, and return its result."""
         if action == "ask":
             return self._get_instance_statuses(arguments["identities"])
         if action == "order":
             return self.agent_client.send_command(
                 from_dict(Identity, arguments["identity"]), arguments["text"]
             )
+        if action == "challenge":
+            return self.agent_client.request_challenge(from_dict(Identity, arguments["identity"]))
+        if action == "upload_log":
+            return self._upload_log(arguments)
         if action == "reach":
             return self.check_urls_reachable(arguments["urls"])
         return self.can_resolve(arguments["name"])
@@ -233,6 +241,32 @@ class EtcdProxy:
         parsed = [from_dict(Identity, identity) for identity in identities]
         statuses = self.agent_client.get_statuses(parsed)
         return [statuses[identity] for identity in parsed]
+
+    def _upload_log(self, arguments: Event) -> None:
+        """Make an instance upload etcd's log. Raises Refused if its agent is too old for that."""
+        identity, credentials = from_dict(Identity, arguments["identity"]), arguments["credentials"]
+        challenge = self.agent_client.request_challenge(identity)
+        if not challenge:
+            raise Refused(
+                f"the instance of {identity.name} was created by an earlier release, and cannot upload its log",
+                "replace this member",
+            )
+        certificate = credentials["certificate"] if credentials else ""
+        command = agent.build_log_upload_command(arguments["hours"], arguments["url"], certificate)
+        if credentials:
+            command = agent.sign_command(command, identity, challenge, _create_signer(credentials))
+        self.agent_client.send_log_upload_command(identity, command)
+
+    def _build_drain_command(self, identity: Identity, credentials: Event | None) -> str:
+        """Build the command to drain a member. With TLS, it is signed with the functions' key."""
+        if not credentials:
+            return agent.build_graceful_shutdown_command()
+        return agent.sign_command(
+            agent.build_graceful_shutdown_command(credentials["certificate"]),
+            identity,
+            self.agent_client.request_challenge(identity),
+            _create_signer(credentials),
+        )
 
     def _read_view_and_statuses(
         self, etcd: EtcdClient, identities: Iterable[Event]
@@ -295,10 +329,7 @@ class EtcdProxy:
         """
         credentials = event["access"]["credentials"]
         try:
-            self.agent_client.send_command(
-                identity,
-                agent.build_graceful_shutdown_command(credentials["certificate"] if credentials else ""),
-            )
+            self.agent_client.send_command(identity, self._build_drain_command(identity, credentials))
         except Retryable as reason:
             logger.warning(
                 "%s could not be drained, so its clients may stay connected: %s", member.label, reason
@@ -358,6 +389,13 @@ class EtcdProxy:
         self._last_used_at = now
         self._etcd.exclude_removed_members_from_probes(removed)
         return self._etcd
+
+
+def _create_signer(credentials: Event) -> agent.Signer:
+    """Return a function that signs an agent's commands with the key in the functions' TLS credentials."""
+    from etcd_resize.certificates import pki  # noqa: PLC0415 - The import is slow, and few requests need it.
+
+    return partial(pki.sign_message, credentials["key"])
 
 
 def _serialize_error(error: Refused | Retryable) -> dict[str, Any]:

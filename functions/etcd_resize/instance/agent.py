@@ -1,117 +1,55 @@
-"""Talk to the agent of an instance, which is ``talk.sh`` on port 2378, and test what a subnet can reach.
+"""Talk to the agent of an instance. docs/agent-protocol.md describes the protocol.
 
-Each status request and each command uses its own connection. The instance sends its status, its public key and its
-certificate. The function sends the cluster to join, and with TLS a certificate for that key and the revocation
-list. A running member gets only the last two. The agent accepts only values, and never runs shell code that it
-receives.
+Each request uses its own connection. A command contains only values, never shell code. The same command text works
+with the agents of all releases; ``sign_command`` adds the signature that current agents require with TLS.
 """
 
 from __future__ import annotations
 
-import os
+import base64
 import re
 import socket
-import urllib.request
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from urllib.parse import urlsplit
+from typing import TypeAlias
 
-from etcd_resize.errors import Refused, Retryable
+from etcd_resize.errors import Retryable
+from etcd_resize.instance.agent_status import parse_status
 from etcd_resize.instance.instance_files import AGENT_PORT
-from etcd_resize.instance.on_instance import fetch
 from etcd_resize.model.membership import Identity
-from etcd_resize.model.specs import (
-    FAILED,
-    INSTALLING,
-    READY,
-    RUNNING_SCRIPTS_MESSAGE,
-    UNREACHABLE,
-    InstanceStatus,
-    UploadResult,
-)
+from etcd_resize.model.specs import SIGNED_PROTOCOL, InstanceStatus
 
-REACHABILITY_TIMEOUT_SECONDS = 3.0
-"""How long the test connection to a download URL may take."""
-FAKE_INTERNET_VARIABLE = "INTERNET_ON_LOOPBACK"
-"""In the playground, this environment variable holds the ``host:port`` of a local server that replaces the internet."""
-_PRESIGNED_URL_MARKER = "X-Amz-Signature="
-"""The text that every presigned S3 URL contains."""
-
-
-def download_verified(url: str, checksums: Iterable[str]) -> bytes:
-    """Download a URL, and return the content if its SHA-256 is one of ``checksums``.
-
-    Raises OSError if the download fails, and ValueError if the checksum is wrong.
-    """
-    # A presigned URL already leads to the playground, and its signature covers the host.
-    if (fake_internet := os.environ.get(FAKE_INTERNET_VARIABLE)) and _PRESIGNED_URL_MARKER not in url:
-        url = urlsplit(url)._replace(scheme="https", netloc=fake_internet).geturl()
-    return fetch(url, *checksums)
-
-
-def check_urls_reachable(urls: Iterable[str]) -> None:
-    """Raise Refused if any of these download URLs is unreachable from the subnets of this Lambda function.
-
-    New instances use the same subnets. The error says what the subnets need.
-    """
-    for url in urls:
-        host = urlsplit(url).hostname
-        try:
-            _read_first_byte(url) if _PRESIGNED_URL_MARKER in url else _test_tcp_connection(url)
-        except OSError as error:
-            subnets = f"from the subnets {os.environ['SUBNETS']}"
-            if _PRESIGNED_URL_MARKER in url:
-                remedy = "set RouteTableIds as etcd-resize vpc prints them, or correct the policy of their S3 endpoint"
-                raise Refused(f"new instances cannot read the bucket {subnets} ({error})", remedy) from error
-            remedy = (
-                "set SubnetIds to private subnets with a NAT gateway, or PublicAddresses=on in public ones"
-            )
-            raise Refused(f"new instances cannot reach {host} {subnets}", remedy) from error
-
-
-def _read_first_byte(url: str) -> None:
-    request = urllib.request.Request(url, headers={"Range": "bytes=0-0"})  # noqa: S310 - This is a presigned S3 URL.
-    with urllib.request.urlopen(request, timeout=REACHABILITY_TIMEOUT_SECONDS) as response:  # noqa: S310 - This is a presigned S3 URL.
-        response.read()
-
-
-def _test_tcp_connection(url: str) -> None:
-    parts = urlsplit(url)
-    address = (parts.hostname or "", parts.port or {"http": 80}.get(parts.scheme, 443))
-    if fake_internet := os.environ.get(FAKE_INTERNET_VARIABLE):
-        address = (fake_internet.partition(":")[0], int(fake_internet.partition(":")[2]))
-    socket.create_connection(address, REACHABILITY_TIMEOUT_SECONDS).close()
-
-
-def can_resolve(name: str) -> bool:
-    """Return whether a DNS name resolves from the network in which this process runs.
-
-    A private name does not resolve in a VPC without DNS support, or in another VPC.
-    """
-    try:
-        return bool(socket.getaddrinfo(f"{name}.", None, type=socket.SOCK_STREAM))
-    except OSError:
-        return False
-
+Signer: TypeAlias = Callable[[bytes], bytes]
+"""A function that returns the signature of a message."""
 
 CONNECTION_TIMEOUT_SECONDS = 5.0
 """The timeout of a connection to the agent. The instance starts a small program for each connection."""
-MAX_RESPONSE_BYTES = 16_384
+LOG_UPLOAD_TIMEOUT_SECONDS = 28.0
+"""How long to wait for the result of a log upload. The agent gives up earlier."""
+MAX_RESPONSE_BYTES = 65_536
 """The maximum number of bytes that are read from a response."""
+CHALLENGE_REQUEST = "CHALLENGE"
 START_COMMAND = "START"
 STOP_COMMAND = "REST"
 RESUME_COMMAND = "WAKE"
 UPLOAD_COMMAND = "SEND"
 DRAIN_COMMAND = "DRAIN"
+LOG_UPLOAD_COMMAND = "LOG"
+ACCEPTED_RESPONSE = "taken"
+REFUSED_RESPONSE_PREFIX = "refused: "
 OWN_DATA_SOURCE = "data -"
 """The restore source in ``build_join_command`` that stands for the instance's own data."""
 REVISION_BUMP = 1_000_000_000
 """How far a restore advances the revision, so that no client has seen any of the new revisions."""
-_PEM_PATTERN = r"(?:-----BEGIN {0}-----\n[A-Za-z0-9+/=\n]+-----END {0}-----\n)+"
+_BACKGROUND_COMMAND_PATTERN = re.compile(
+    f"^(?:{START_COMMAND}|{STOP_COMMAND}|{RESUME_COMMAND}|{UPLOAD_COMMAND}|{DRAIN_COMMAND}|RESTORE=)",
+    re.MULTILINE,
+)
+"""The commands that the agent accepts first, and then carries out while it keeps the connection open."""
 
 
 class AgentClient:
-    """The client for ``talk.sh``, the agent on each instance."""
+    """The client for the agent on each instance."""
 
     def get_statuses(self, identities: Iterable[Identity]) -> Mapping[Identity, InstanceStatus]:
         """Return the status of each instance. An instance that does not respond has the state ``UNREACHABLE``.
@@ -124,22 +62,53 @@ class AgentClient:
         with ThreadPoolExecutor(max_workers=len(targets), thread_name_prefix="instance") as pool:
             return dict(zip(targets, pool.map(_fetch_instance_status, targets), strict=True))
 
+    def request_challenge(self, identity: Identity) -> str:
+        """Ask an agent for a single-use challenge, which the next signed command must contain.
+
+        Returns an empty string for an agent of release 0.6 or older, which refuses this request and knows no
+        signatures. Raises Retryable if the response is missing or not understood.
+        """
+        response = _send_request(identity, f"{CHALLENGE_REQUEST}\n", CONNECTION_TIMEOUT_SECONDS)
+        if match := re.fullmatch(r"challenge ([0-9a-f-]{1,100})", response):
+            return match[1]
+        if response.startswith(REFUSED_RESPONSE_PREFIX):
+            return ""
+        raise _build_command_error(identity, response)
+
     def send_command(self, identity: Identity, text: str) -> None:
         """Send a command to the agent on an instance, such as the join command or new certificates.
 
         Raises Retryable if the instance does not respond or rejects the command. The error contains the instance's
         response.
         """
-        name = identity.name
+        response = _send_request(identity, text, CONNECTION_TIMEOUT_SECONDS)
+        if response != ACCEPTED_RESPONSE:
+            raise _build_command_error(identity, response)
+
+    def send_log_upload_command(self, identity: Identity, text: str) -> None:
+        """Send the command to upload etcd's log, and wait until the upload has finished.
+
+        Raises Retryable with the reason if the log was not uploaded.
+        """
         try:
-            response = _send_and_receive(identity.address, text)
+            response = _get_last_line(_send_and_receive(identity.address, text, LOG_UPLOAD_TIMEOUT_SECONDS))
         except OSError as error:
-            raise Retryable(f"cannot configure {name}: {error.strerror or 'no answer in time'}") from error
-        last_line = response.rstrip().rpartition("\n")[2]
-        if last_line != "taken":
-            raise Retryable(
-                f"cannot configure {name}: {last_line or 'its agent did not respond'}", "replace this member"
-            )
+            response = _describe_connection_error(error)
+        if response != ACCEPTED_RESPONSE:
+            reason = response.removeprefix(REFUSED_RESPONSE_PREFIX) or "its agent did not respond"
+            raise Retryable(f"{identity.name} cannot upload its log: {reason}")
+
+
+def sign_command(text: str, recipient: Identity, challenge: str, sign: Signer) -> str:
+    """Sign a command, so that only the instance ``recipient`` accepts it, and only once.
+
+    ``challenge`` comes from ``AgentClient.request_challenge``. If it is empty, the agent knows no signatures, and
+    the command is returned unchanged.
+    """
+    if not challenge:
+        return text
+    message = f"ETCD_RESIZE_PROTOCOL={SIGNED_PROTOCOL}\nRECIPIENT={recipient.address}\nCHALLENGE={challenge}\n{text}"
+    return f"SIGNATURE={base64.b64encode(sign(message.encode())).decode()}\n{message}"
 
 
 def build_join_command(
@@ -201,81 +170,59 @@ def build_start_command(pem: str = "") -> str:
     return f"{START_COMMAND}\n{pem}"
 
 
+def build_log_upload_command(hours: int, url: str, certificate: str = "") -> str:
+    """Build the command that uploads etcd's log of the last ``hours`` to a presigned HTTPS URL.
+
+    With TLS, ``certificate`` is the functions' certificate.
+    """
+    return f"{LOG_UPLOAD_COMMAND}={hours} {url}\n{certificate}"
+
+
 def _fetch_instance_status(identity: Identity) -> InstanceStatus:
     """Ask an instance's agent for its status, and return the status "unreachable" if the connection fails."""
     try:
-        return parse_status(_send_and_receive(identity.address, ""))
+        return parse_status(_send_and_receive(identity.address, "", CONNECTION_TIMEOUT_SECONDS))
     except OSError:
         return InstanceStatus()
 
 
-def parse_status(text: str) -> InstanceStatus:
-    """Parse the agent's response into the status of the instance."""
-    state, _, details = text.partition("\n")
-    last_message = next(
-        (line.removeprefix("etcd: ") for line in details.splitlines() if line.startswith("etcd: ")), ""
-    )
-    if state.startswith("ready "):
-        # The count can be negative, because instances of release 0.4 subtract from a counter that `systemctl
-        # restart` has reset to 0.
-        joined = re.search(r"^joined (-?\d+)$", details, re.MULTILINE)
-        exit_count = max(0, int(joined[1])) if joined else 0
-        stopped_match = re.search(r"^resting (\d+)$", details, re.MULTILINE)
-        upload_match = re.search(r"^sent: (?:(\w+) (\d+) (\d+) ?(.*))?$", details, re.MULTILINE)
-        version = state.removeprefix("ready ")
-        return InstanceStatus(
-            READY,
-            version,
-            last_message,
-            public_key=_extract_pem_blocks("PUBLIC KEY", text),
-            certificate=_extract_pem_blocks("CERTIFICATE", text),
-            authorities=_extract_pem_blocks("AUTHORITY", text).replace("AUTHORITY", "CERTIFICATE"),
-            joined=joined is not None,
-            exit_count=exit_count,
-            data_lost="gone" in details.splitlines(),
-            stopped=stopped_match is not None,
-            revision=int(stopped_match[1]) if stopped_match else 0,
-            upload=upload_match
-            and UploadResult(
-                upload_match[1] or "",
-                int(upload_match[2] or 0),
-                int(upload_match[3] or 0),
-                upload_match[4] or "",
-            ),
-            supports_drain="drains" in details.splitlines(),
-        )
-    if state.startswith("failed: "):
-        return InstanceStatus(FAILED, last_message=state.removeprefix("failed: "))
-    return InstanceStatus(
-        INSTALLING if state else UNREACHABLE,
-        last_message=RUNNING_SCRIPTS_MESSAGE if state == RUNNING_SCRIPTS_MESSAGE else "",
+def _send_request(identity: Identity, text: str, timeout: float) -> str:
+    """Send a request to an agent, and return the last line of its response. Raises Retryable without a connection."""
+    try:
+        return _get_last_line(_send_and_receive(identity.address, text, timeout))
+    except OSError as error:
+        raise Retryable(f"cannot configure {identity.name}: {_describe_connection_error(error)}") from error
+
+
+def _build_command_error(identity: Identity, response: str) -> Retryable:
+    return Retryable(
+        f"cannot configure {identity.name}: {response or 'its agent did not respond'}", "replace this member"
     )
 
 
-def _extract_pem_blocks(kind: str, text: str) -> str:
-    """Return the PEM blocks of this kind in the text, or an empty string if there are none."""
-    match = re.search(_PEM_PATTERN.format(kind), text)
-    return match[0] if match else ""
+def _describe_connection_error(error: OSError) -> str:
+    return error.strerror or "no answer in time"
 
 
-def _send_and_receive(address: str, text: str) -> str:
-    """Send ``text`` to the agent, and return its response. Raises OSError.
+def _get_last_line(response: str) -> str:
+    """Return the last line of a response, without control characters."""
+    return "".join(filter(str.isprintable, response.rstrip().rpartition("\n")[2]))
+
+
+def _send_and_receive(address: str, text: str, timeout: float) -> str:
+    """Send ``text`` to the agent, and wait ``timeout`` seconds for each part of its response. Raises OSError.
 
     After a long-running command, the agent keeps the connection open until the command has finished. This function
     returns as soon as the agent has accepted such a command.
     """
-    # The pattern for the stop command, REST, also matches the line RESTORE= of a join command.
-    is_long_running = re.search(
-        f"^(?:{START_COMMAND}|{STOP_COMMAND}|{RESUME_COMMAND}|{UPLOAD_COMMAND}|{DRAIN_COMMAND})",
-        text,
-        re.MULTILINE,
-    )
+    continues_in_background = _BACKGROUND_COMMAND_PATTERN.search(text)
     with socket.create_connection((address, AGENT_PORT), CONNECTION_TIMEOUT_SECONDS) as connection:
         connection.sendall(text.encode())
         connection.shutdown(socket.SHUT_WR)
+        connection.settimeout(timeout)
         received = b""
-        while len(received) < MAX_RESPONSE_BYTES and (block := connection.recv(4096)):
+        while len(received) < MAX_RESPONSE_BYTES and (block := connection.recv(MAX_RESPONSE_BYTES)):
             received += block
-            if is_long_running and received.endswith(b"taken\n"):
+            if continues_in_background and received.endswith(f"{ACCEPTED_RESPONSE}\n".encode()):
                 break
     return received.decode(errors="replace")

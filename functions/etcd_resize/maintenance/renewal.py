@@ -100,7 +100,7 @@ def _renew_member_certificates(stack: Stack) -> list[str]:
     # If a resize has begun, send nothing, because removed members must not get a new certificate.
     if services.state_store.read_state(prefix)[1] != version:
         return []
-    received = _send_certificates_and_crl(services, authority.build_crl(), certificates)
+    received = _send_certificates_and_crl(stack, authority.build_crl(), certificates)
     return [
         identity.name for identity in received if certificates[identity] != current_certificates[identity]
     ]
@@ -167,9 +167,7 @@ def distribute_crl(stack: Stack, authority: CertificateAuthority, *, is_new: boo
     crl = authority.revoke_certificates(before.revoked_serials)
     state = stack.state  # A member that joins later gets the new list with its join command.
     members = {managed.identity.address: managed.identity for managed in state.members}
-    received = _send_certificates_and_crl(
-        services, crl, _fetch_current_certificates(services, members.values())
-    )
+    received = _send_certificates_and_crl(stack, crl, _fetch_current_certificates(services, members.values()))
     try:
         cluster_members = [
             build_member_identity(stack.cluster, member) for member in stack.connect(state).view().members
@@ -183,7 +181,7 @@ def distribute_crl(stack: Stack, authority: CertificateAuthority, *, is_new: boo
         identity.address: identity for identity in cluster_members if identity.address not in members
     }
     received += _send_certificates_and_crl(
-        services, crl, _fetch_current_certificates(services, foreign_members.values())
+        stack, crl, _fetch_current_certificates(services, foreign_members.values())
     )
     members |= foreign_members
     needing_crl = members.keys() if is_new else members.keys() & before.members_missing_crl
@@ -226,7 +224,7 @@ def revoke_certificates_of_removed_members(stack: Stack, gateway: Gateway, view:
             certificates | authority.read_renewed_serials(managed.identity for managed in removed)
         )
         members = [build_member_identity(stack.cluster, member) for member in view.members]
-        _send_certificates_and_crl(services, crl, _fetch_current_certificates(services, members))
+        _send_certificates_and_crl(stack, crl, _fetch_current_certificates(services, members))
         gateway.publish(CRL_ETCD_KEY, crl)
     except (Refused, Retryable) as reason:
         logger.warning("the revocation list has not reached every member yet: %s", reason)
@@ -266,13 +264,13 @@ def _renew_certificates_if_due(
 
 
 def _send_certificates_and_crl(
-    services: Services, crl: str, certificates: Mapping[Identity, str]
+    stack: Stack, crl: str, certificates: Mapping[Identity, str]
 ) -> list[Identity]:
     """Send each member its certificate and the revocation list, and return the members that accepted them."""
     received = []
     for identity, certificate in certificates.items():
         try:
-            services.proxy.send_command(identity, certificate + crl)
+            stack.send_agent_command(identity, certificate + crl)
         except Retryable as reason:
             logger.warning("%s; the next attempt is within the hour", reason)
         else:
@@ -330,7 +328,7 @@ class AuthorityRotation:
     """The observation and the steps for moving the members from one certificate authority to another."""
 
     def __init__(self, stack: Stack, authority: CertificateAuthority, gateway: Gateway) -> None:
-        self._proxy, self._cluster = stack.services.proxy, stack.cluster
+        self._stack, self._proxy, self._cluster = stack, stack.services.proxy, stack.cluster
         self._authority, self._gateway = authority, gateway
 
     def observe_cluster_and_member_trust(self) -> tuple[ClusterView, dict[int, MemberTrust]]:
@@ -367,7 +365,7 @@ class AuthorityRotation:
         identity = build_member_identity(self._cluster, member)
         current_certificate = self._proxy.get_instance_statuses([identity])[identity].certificate
         certificate = self._authority.renew_member_certificate(identity, current_certificate)
-        self._proxy.send_command(identity, certificate + self._authority.build_crl() + authorities)
+        self._stack.send_agent_command(identity, certificate + self._authority.build_crl() + authorities)
 
 
 def add_dns_names_to_certificates(stack: Stack) -> bool:
@@ -382,11 +380,7 @@ def add_dns_names_to_certificates(stack: Stack) -> bool:
     certificates = _renew_certificates_if_due(
         authority, _fetch_current_certificates(stack.services, outdated)
     )
-    updated = (
-        _send_certificates_and_crl(stack.services, authority.build_crl(), certificates)
-        if certificates
-        else []
-    )
+    updated = _send_certificates_and_crl(stack, authority.build_crl(), certificates) if certificates else []
     members = tuple(
         replace(managed, settings=tuple({**managed.launch_settings, "Domain": domain}.items()))
         if managed.identity in updated

@@ -60,6 +60,10 @@ def make_choice_parser(*choices: str) -> Parser:
 
 
 UNREACHABLE, INSTALLING, READY, FAILED = "silent", "installing", "ready", "failed"
+UNKNOWN = "unknown"
+"""The state of an instance that responds, but whose response is incomplete or not understood."""
+LEGACY_PROTOCOL, SIGNED_PROTOCOL = 1, 2
+"""The versions of the agent's protocol (docs/agent-protocol.md). Agents up to release 0.6 speak the first."""
 RUNNING_SCRIPTS_MESSAGE = "running scripts"
 """The message of an instance that has installed etcd, but is still running the user's scripts."""
 
@@ -93,10 +97,14 @@ class UploadResult:
 )
 @dataclass(frozen=True)
 class InstanceStatus:
-    """The status that an instance's agent reports, both before and after its etcd has become a member."""
+    """The status that an instance's agent reports, both before and after its etcd has become a member.
+
+    The fields say nothing about the instance unless ``is_known`` is true. A field that is None is unknown, for
+    example because the agent is too old to report it.
+    """
 
     state: str = UNREACHABLE
-    """UNREACHABLE if the instance does not respond. Otherwise INSTALLING, READY to join, or FAILED."""
+    """UNREACHABLE if the instance does not respond. Otherwise INSTALLING, READY to join, FAILED or UNKNOWN."""
     version: str = ""
     """The version of the instance's etcd."""
     last_message: str = ""
@@ -122,12 +130,46 @@ class InstanceStatus:
     upload its data nor resume after its etcd was stopped."""
     supports_drain: bool = False
     """Whether the agent supports the command to drain the member's clients. Older agents do not."""
+    protocol: int = LEGACY_PROTOCOL
+    """The version of the protocol that the agent speaks."""
+    fatal_error: str | None = None
+    """The error with which etcd last exited. It is empty if the log has none, or if etcd has recovered since."""
+    disk_free_bytes: int | None = None
+    """The space that etcd can still use on the file system of its data."""
+    disk_total_bytes: int | None = None
+    disk_free_inodes: int | None = None
+    disk_read_only: bool | None = None
+    root_disk_free_bytes: int | None = None
+    """The free space on the system's file system, which also holds the data unless that has its own volume."""
+    root_disk_total_bytes: int | None = None
+    memory_kills: int | None = None
+    """How often the kernel has killed etcd for lack of memory in the last hour."""
+    restarts: int | None = None
+    """How often systemd has restarted etcd since the boot, or since the last explicit start."""
+    unit_state: str | None = None
+    """systemd's ``ActiveState`` of etcd's unit, such as ``active``, ``activating`` or ``inactive``."""
+    etcd_uptime_seconds: int | None = None
+    """How long the unit's main process has been running, or None if there is none."""
+    port_conflict: str | None = None
+    """Which other program listens on a port that etcd needs. It is empty if none does."""
+
+    @property
+    def is_known(self) -> bool:
+        """Return whether the agent has sent a complete response that was understood."""
+        return self.state in {INSTALLING, READY, FAILED}
+
+    @property
+    def supports_log_upload(self) -> bool:
+        """Return whether the agent can upload etcd's log."""
+        return self.protocol >= SIGNED_PROTOCOL
 
     @property
     def not_ready_reason(self) -> str:
         """Return the reason why the instance is not ready, for use in an error message."""
         if self.last_message == RUNNING_SCRIPTS_MESSAGE:
             return "is still running the scripts of BaseUserData"
+        if self.state == UNKNOWN:
+            return "gives an answer that is not understood"
         return "is still installing etcd" if self.state == INSTALLING else "does not answer yet"
 
     @property

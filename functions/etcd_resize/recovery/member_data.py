@@ -110,7 +110,10 @@ class MemberDataClient:
 
     def _send_command_with_retries(self, member: DesiredMember, text: str) -> None:
         """Send an idempotent command to the member's instance, and retry it until a timeout expires."""
-        proxy, clock = self.stack.services.proxy, self.stack.services.clock
         call_with_retries(
-            lambda: proxy.send_command(member.identity, text), (Retryable,), HEALTH_TIMEOUT_SECONDS, 1, clock
+            lambda: self.stack.send_agent_command(member.identity, text),
+            (Retryable,),
+            HEALTH_TIMEOUT_SECONDS,
+            1,
+            self.stack.services.clock,
         )

@@ -171,11 +171,13 @@ def add_injection_points_to_proxy_client(module: ModuleType) -> None:
     """
     for method, name in (("add_learner", "add"), ("promote", "promote"), ("remove", "remove")):
         add_injection_point_before(module.Gateway, method, name)
-    # A command that begins with a certificate delivers a renewed certificate.
+    # A command that begins with a certificate, after the header of its signature, delivers a renewed certificate.
     add_injection_points_around(
         module.ProxyClient,
         "send_command",
-        lambda _self, _identity, text: "hand-out" * text.startswith("-----"),
+        lambda _self, _identity, text: (
+            "hand-out" * bool(re.match(r"(?s:SIGNATURE=.*\nCHALLENGE=\S+\n)?-----", text))
+        ),
     )
 
 

@@ -144,7 +144,7 @@ def test_agent_with_stopped_etcd_reports_revision() -> None:
     )
     assert (output.state, output.stopped, output.revision) == (READY, True, 4711)
     assert output.last_message.startswith("cannot restore")
-    output = agent.parse_status("ready 3.6.17\nresting 0\n")
+    output = agent.parse_status("ready 3.6.17\nresting 0\netcd: \n")
     assert (output.stopped, output.revision) == (True, 0)
     assert not agent.parse_status("ready 3.6.17\netcd: resting 5\n").stopped
 

@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from etcd_resize.errors import Refused
-from etcd_resize.instance import agent as internet
+from etcd_resize.instance import reachability as internet
 from tests.support.addresses import find_free_port
 
 URL = "https://github.com/etcd-io/etcd/releases/download/v3.6.17/etcd-v3.6.17-linux-{arch}.tar.gz"

@@ -1,0 +1,125 @@
+"""Parse the status response of an instance's agent, as described in docs/agent-protocol.md.
+
+A response that is incomplete or not understood becomes the state ``UNKNOWN``. A line that is missing from such a
+response must not count as "no": the caller could conclude that a member has no data.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+
+from etcd_resize.model.specs import (
+    FAILED,
+    INSTALLING,
+    LEGACY_PROTOCOL,
+    READY,
+    RUNNING_SCRIPTS_MESSAGE,
+    UNKNOWN,
+    InstanceStatus,
+    UploadResult,
+)
+
+MAX_QUOTED_RESPONSE_LENGTH = 200
+"""How many characters of a response that is not understood are kept for error messages."""
+_PEM_PATTERN = r"(?:-----BEGIN {0}-----\n[A-Za-z0-9+/=\n]+-----END {0}-----\n)+"
+
+
+def parse_status(text: str) -> InstanceStatus:
+    """Parse the response of an agent of any release into the status of its instance."""
+    if not text:
+        return InstanceStatus()
+    text = "".join(character for character in text if character.isprintable() or character == "\n")
+    first_line, _, details = text.partition("\n")
+    evidence = _parse_evidence(details)
+    if first_line.startswith("ready ") and _is_complete(details, evidence.protocol):
+        return _parse_ready_status(evidence, first_line.removeprefix("ready "), details)
+    if first_line.startswith("failed: "):
+        return replace(evidence, state=FAILED, last_message=first_line.removeprefix("failed: "))
+    if first_line == RUNNING_SCRIPTS_MESSAGE:
+        return replace(evidence, state=INSTALLING, last_message=RUNNING_SCRIPTS_MESSAGE)
+    if first_line == INSTALLING:
+        return replace(evidence, state=INSTALLING)
+    reason = "the response is incomplete" if first_line.startswith("ready ") else first_line
+    return replace(
+        evidence, state=UNKNOWN, last_message=reason.removeprefix("unknown: ")[:MAX_QUOTED_RESPONSE_LENGTH]
+    )
+
+
+def _is_complete(details: str, protocol: int) -> bool:
+    """Return whether the agent got past the lines that describe its data.
+
+    Older agents mark no end, but they always send etcd's last message after those lines.
+    """
+    if protocol == LEGACY_PROTOCOL:
+        return _find_value(details, "etcd:") is not None
+    return details.endswith("\nend\n")
+
+
+def _parse_ready_status(evidence: InstanceStatus, version: str, details: str) -> InstanceStatus:
+    """Add the fields that an instance reports once it has installed etcd."""
+    lines = details.splitlines()
+    exit_count, revision = _find_integer(details, "joined"), _find_integer(details, "resting")
+    return replace(
+        evidence,
+        state=READY,
+        version=version,
+        last_message=_find_value(details, "etcd:") or "",
+        public_key=_extract_pem_blocks("PUBLIC KEY", details),
+        certificate=_extract_pem_blocks("CERTIFICATE", details),
+        authorities=_extract_pem_blocks("AUTHORITY", details).replace("AUTHORITY", "CERTIFICATE"),
+        joined=exit_count is not None,
+        # The count can be negative, because instances of release 0.4 subtract from a counter that `systemctl
+        # restart` has reset to 0.
+        exit_count=max(0, exit_count or 0),
+        data_lost="gone" in lines,
+        stopped=revision is not None,
+        revision=revision or 0,
+        upload=_parse_upload_result(details),
+        supports_drain="drains" in lines,
+    )
+
+
+def _parse_evidence(details: str) -> InstanceStatus:
+    """Parse the lines that help to diagnose an outage. An agent omits each line whose value it cannot find out."""
+    read_only = _find_value(details, "disk-read-only")
+    return InstanceStatus(
+        protocol=_find_integer(details, "protocol") or LEGACY_PROTOCOL,
+        fatal_error=_find_value(details, "fatal-error"),
+        disk_free_bytes=_find_integer(details, "disk-free-bytes"),
+        disk_total_bytes=_find_integer(details, "disk-total-bytes"),
+        disk_free_inodes=_find_integer(details, "disk-free-inodes"),
+        disk_read_only={"yes": True, "no": False}.get(read_only or ""),
+        root_disk_free_bytes=_find_integer(details, "root-disk-free-bytes"),
+        root_disk_total_bytes=_find_integer(details, "root-disk-total-bytes"),
+        memory_kills=_find_integer(details, "memory-kills"),
+        restarts=_find_integer(details, "restarts"),
+        unit_state=_find_value(details, "unit-state") or None,
+        etcd_uptime_seconds=_find_integer(details, "etcd-uptime-seconds"),
+        port_conflict=_find_value(details, "port-conflict"),
+    )
+
+
+def _parse_upload_result(details: str) -> UploadResult | None:
+    """Parse the result of the last database upload, or return None if the agent cannot upload."""
+    match = re.search(r"^sent: (?:(\w+) (\d+) (\d+) ?(.*))?$", details, re.MULTILINE)
+    if not match:
+        return None
+    return UploadResult(match[1] or "", int(match[2] or 0), int(match[3] or 0), match[4] or "")
+
+
+def _find_value(details: str, name: str) -> str | None:
+    """Return the rest of the first line that begins with the word ``name``, or None if there is no such line."""
+    match = re.search(f"^{re.escape(name)}(?: (.*))?$", details, re.MULTILINE)
+    return (match[1] or "") if match else None
+
+
+def _find_integer(details: str, name: str) -> int | None:
+    value = _find_value(details, name) or ""
+    return int(value) if re.fullmatch(r"-?[0-9]{1,20}", value) else None
+
+
+def _extract_pem_blocks(kind: str, text: str) -> str:
+    """Return the PEM blocks of this kind in the text, or an empty string if there are none."""
+    match = re.search(_PEM_PATTERN.format(kind), text)
+    return match[0] if match else ""
