@@ -24,6 +24,7 @@ from playground.host.waiting import wait_until
 from playground.load import client_bundle
 from playground.load.observer import has_healthy_voters
 from playground.load.write_stream import WriteStream
+from playground.load.writer import WriterTiming
 from playground.machines.machines import Machine
 
 Record = dict[str, Any]
@@ -33,6 +34,9 @@ SHORT_TIMEOUT_PARAMETERS = {"StabilizationSeconds": "0", "TimeoutSeconds": "20"}
 ten minutes."""
 CONTAINER_TIMEOUT_PARAMETERS = {"TimeoutSeconds": "120"}
 """A longer timeout for container machines, which boot a whole Debian system."""
+
+BACKGROUND_WRITER_TIMING = WriterTiming(pause=0.02)
+"""At most 50 writes a second. The writer's default rate takes a large part of a processor from the playground."""
 
 CLUSTER_RESOURCE_KINDS = {"Settings", "Member", "Cluster", "Voter"}
 """The types of the cluster's custom resources, without their prefix. The other custom resources set up the network."""
@@ -301,13 +305,16 @@ class World:
     # ---- Background load and fault injection ----
 
     @contextmanager
-    def write_in_background_and_verify(self, seeds: Sequence[str] = ()) -> Iterator[WriteStream]:
+    def write_in_background_and_verify(
+        self, seeds: Sequence[str] = (), timing: WriterTiming = BACKGROUND_WRITER_TIMING
+    ) -> Iterator[WriteStream]:
         """Write keys continuously while the ``with`` block runs, and then verify that no write failed or was lost.
 
         ``seeds`` holds the client URLs to connect to first, and defaults to those of the running machines. Raise
         PlaygroundError at the end of the block if the verification fails.
         """
-        with closing(WriteStream(lambda: seeds or self.endpoints, self.client_bundle, self.stack)) as stream:
+        stream = WriteStream(lambda: seeds or self.endpoints, self.client_bundle, self.stack, timing)
+        with closing(stream):
             stream.start()
             yield stream
             if problems := stream.stop_and_find_lost_writes() or stream.ledger.failures:

@@ -13,6 +13,7 @@ from etcd_resize.handlers.network import HANDLERS
 from playground.client.local import Playground
 from playground.host import tools
 from playground.load.world import World
+from playground.load.writer import WriterTiming
 from playground.machines import rootfs
 from playground.machines.containers import CLOUD_INIT_SEED_DIR
 from tests.support.containers import compute_boot_timeout
@@ -53,7 +54,7 @@ def test_cluster_grows_to_three_shrinks_to_one_and_is_deleted(
     world.resize(1, EtcdVersion=playground.format_etcd_version_parameter(version))
     assert world.event_summaries == ["Create Settings", "Create Member1", "start 1", "Create Cluster"]
     first = world.fingerprint_machines()
-    with world.write_in_background_and_verify() as writer:
+    with world.write_in_background_and_verify(timing=WriterTiming()) as writer:  # Write at the full rate.
         grow_and_verify(world, desk, version, first)
         shrink_and_verify(world, first)
         acknowledged = len(writer.ledger.acked_numbers)

@@ -91,7 +91,7 @@ PYTHON_WRITER_SOURCE = """
 while True:
     put("/app/python", str(time.time()))
     print("written", flush=True)
-    time.sleep(0.01)
+    time.sleep(0.05)
 """
 CORPORATE_CA_ENVIRONMENT = {"REQUESTS_CA_BUNDLE": os.devnull, "CURL_CA_BUNDLE": os.devnull}
 """Variables that are common on corporate computers. Python's requests prefers them to the CA that it is given."""

@@ -33,4 +33,4 @@ for position in count(1):
     if not dcs.update_leader(dcs.get_cluster(), position):
         sys.exit("the leader's lock is lost, so PostgreSQL would restart")
     print("written", flush=True)  # noqa: T201
-    time.sleep(0.01)
+    time.sleep(0.05)
