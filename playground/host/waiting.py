@@ -6,10 +6,21 @@ import time
 from collections.abc import Callable
 
 POLL_INTERVAL_SECONDS = 0.05
+SLOW_POLL_INTERVAL_SECONDS = 0.4
+"""The interval for a condition that starts a process or invokes a function.
+
+Polling such a condition faster takes a whole processor away from the work that the caller is waiting for.
+"""
 
 
-def wait_until(condition: Callable[[], object], description: str, timeout: float = 60.0) -> None:
-    """Poll ``condition`` until it returns a true value.
+def wait_until(
+    condition: Callable[[], object],
+    description: str,
+    timeout: float = 60.0,
+    *,
+    interval: float = POLL_INTERVAL_SECONDS,
+) -> None:
+    """Poll ``condition`` until it returns a true value, with a pause of ``interval`` seconds between two polls.
 
     After ``timeout`` seconds, raise TimeoutError with ``description`` in its message.
     """
@@ -17,4 +28,4 @@ def wait_until(condition: Callable[[], object], description: str, timeout: float
     while not condition():
         if time.monotonic() > deadline:
             raise TimeoutError(f"timed out after {timeout:.0f} s waiting for this condition: {description}")
-        time.sleep(POLL_INTERVAL_SECONDS)
+        time.sleep(interval)

@@ -13,7 +13,7 @@ import pytest
 from playground.client.account import SERVER_HOST
 from playground.client.local import Playground
 from playground.faults.rows.image_refresh import choose_current_hour_as_refresh_window
-from playground.host.waiting import wait_until
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
 from playground.machines import archives, images
 from tests.support.doc_pages import read_command_blocks
@@ -67,7 +67,10 @@ def test_all_members_get_a_newer_image_automatically(
                 NEWER_IMAGE
             }
             wait_until(
-                lambda: get_instance_images(world) == {NEWER_IMAGE}, "all have the newer image", timeout=200
+                lambda: get_instance_images(world) == {NEWER_IMAGE},
+                "all have the newer image",
+                timeout=200,
+                interval=SLOW_POLL_INTERVAL_SECONDS,
             )
             assert world.wait_for_stack_operation() == "UPDATE_COMPLETE"
             world.wait_for_healthy_voters(3)
@@ -110,7 +113,12 @@ def test_members_get_a_patch_release_that_this_project_does_not_know(
         world.inject_fault("published", f"{newer} {known}"),
     ):
         desk.deploy(ENABLE_REFRESH_COMMANDS, {"Tue-03:00": choose_current_hour_as_refresh_window()})
-        wait_until(lambda: before not in world.machines, "the member is replaced", timeout=200)
+        wait_until(
+            lambda: before not in world.machines,
+            "the member is replaced",
+            timeout=200,
+            interval=SLOW_POLL_INTERVAL_SECONDS,
+        )
         assert world.wait_for_stack_operation() == "UPDATE_COMPLETE"
         world.wait_for_healthy_voters(1)
         report = fetch_health_report(world)

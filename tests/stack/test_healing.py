@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from playground.client.local import Playground
-from playground.host.waiting import wait_until
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.load.world import World
 from tests.support.permissions import FUNCTIONS_BY_ROLE, Call, Role, read_aws_calls
 
@@ -46,7 +46,7 @@ def wait_for_call(world: World, action: str, instance: str, since: float) -> Non
             for call in read_aws_calls(world.playground, since)
         )
 
-    wait_until(was_called, f"{action} for {instance}")
+    wait_until(was_called, f"{action} for {instance}", interval=SLOW_POLL_INTERVAL_SECONDS)
 
 
 def backdate_outages(world: World, minutes: int) -> None:
@@ -77,7 +77,9 @@ def test_terminated_stopped_and_hung_members_are_healed_automatically(
         playground.unprotect_instances(second.instance)
         ec2.terminate_instances(InstanceIds=[second.instance])
         wait_until(
-            lambda: fetch_health_report(world) and world.is_machine_replaced(second), "the stack replaces it"
+            lambda: fetch_health_report(world) and world.is_machine_replaced(second),
+            "the stack replaces it",
+            interval=SLOW_POLL_INTERVAL_SECONDS,
         )
         assert world.wait_for_stack_operation() == "UPDATE_COMPLETE"
         world.wait_for_healthy_voters(3)
@@ -85,7 +87,11 @@ def test_terminated_stopped_and_hung_members_are_healed_automatically(
             world.machines[0].instance,
             world.machines[2].instance,
         ]
-        wait_until(lambda: fetch_health_report(world)["healing"] == "", "nobody needs help")
+        wait_until(
+            lambda: fetch_health_report(world)["healing"] == "",
+            "nobody needs help",
+            interval=SLOW_POLL_INTERVAL_SECONDS,
+        )
 
         healed = world.fingerprint_machines()
         world.resize(3, **old_parameters)
@@ -96,7 +102,9 @@ def test_terminated_stopped_and_hung_members_are_healed_automatically(
         playground.unprotect_instances(first.instance)
         ec2.stop_instances(InstanceIds=[first.instance])
         wait_until(
-            lambda: "has not been healthy" in fetch_health_report(world)["healing"], "it is seen to be down"
+            lambda: "has not been healthy" in fetch_health_report(world)["healing"],
+            "it is seen to be down",
+            interval=SLOW_POLL_INTERVAL_SECONDS,
         )
         backdate_outages(world, 2)
         wait_for_call(world, "ec2:StartInstances", first.instance, begin)
@@ -104,7 +112,9 @@ def test_terminated_stopped_and_hung_members_are_healed_automatically(
 
         playground.pause(third)
         wait_until(
-            lambda: "has not been healthy" in fetch_health_report(world)["healing"], "it is seen to hang"
+            lambda: "has not been healthy" in fetch_health_report(world)["healing"],
+            "it is seen to hang",
+            interval=SLOW_POLL_INTERVAL_SECONDS,
         )
         backdate_outages(world, 2)
         wait_for_call(world, "ec2:RebootInstances", third.instance, begin)

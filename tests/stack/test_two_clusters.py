@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from playground.client.local import Playground
-from playground.host.waiting import wait_until
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from tests.support.same_name_stack import SameNameWorld
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(600)]
@@ -69,6 +69,7 @@ def test_clusters_with_the_same_name_are_monitored_healed_and_deleted_independen
     wait_until(
         lambda: fetch_health_report(production) and production.is_machine_replaced(dead),
         "it replaces its own member",
+        interval=SLOW_POLL_INTERVAL_SECONDS,
     )
     assert production.wait_for_stack_operation() == "UPDATE_COMPLETE"
     production.wait_for_healthy_voters(3)

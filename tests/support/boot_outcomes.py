@@ -19,7 +19,7 @@ from etcd_resize.instance.userdata import render
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import FAILED, READY, InstanceStatus, MemberSpec, ReleaseArchive
 from playground.host import tools
-from playground.host.waiting import wait_until
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines import archives, rootfs
 from playground.machines.containers import REBOOT_EXIT_STATUS, Container
 from playground.machines.network import Network
@@ -98,7 +98,12 @@ class SingleMemberInstance:
                     self.join_command_sent = True
             return bool(outcomes)
 
-        wait_until(has_outcome, f"{self.identity.name} is a member or has failed", TIMEOUT_SECONDS)
+        wait_until(
+            has_outcome,
+            f"{self.identity.name} is a member or has failed",
+            TIMEOUT_SECONDS,
+            interval=SLOW_POLL_INTERVAL_SECONDS,
+        )
         return outcomes[0]
 
     def boot_and_reboot(self) -> tuple[str, str]:

@@ -38,7 +38,7 @@ from etcd_resize.model.specs import (
     InstanceStatus,
     MemberSpec,
 )
-from playground.host.waiting import wait_until
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines.containers import Container
 from playground.machines.network import Network
 from tests.support.etcd import require_etcd, try_read_view
@@ -98,7 +98,7 @@ class HostCluster:
                 states.append(status.state)
             return condition(status)
 
-        wait_until(is_reached, description, TIMEOUT_SECONDS)
+        wait_until(is_reached, description, TIMEOUT_SECONDS, interval=SLOW_POLL_INTERVAL_SECONDS)
         return states
 
     def read_public_key(self) -> str:

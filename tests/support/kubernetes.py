@@ -22,7 +22,7 @@ import pytest
 import yaml
 
 from playground.host import tools
-from playground.host.waiting import wait_until
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 
 CONFIGMAPS_PATH = "/api/v1/namespaces/default/configmaps"
 CONFIGMAPS_KEY_PREFIX = "/registry/configmaps/default/"
@@ -113,7 +113,12 @@ class ApiServer:
                 stdout=log,
                 stderr=log,
             )
-        wait_until(self._is_ready, f"kube-apiserver is ready, see {self._folder}/log", TIMEOUT_SECONDS)
+        wait_until(
+            self._is_ready,
+            f"kube-apiserver is ready, see {self._folder}/log",
+            TIMEOUT_SECONDS,
+            interval=SLOW_POLL_INTERVAL_SECONDS,
+        )
 
     def _is_ready(self) -> bool:
         assert self._process

@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 from playground.host import tools
-from playground.host.waiting import wait_until
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from tests.support.clients import require_client_program
 
 POSTGRES_USER = "postgres"
@@ -218,7 +218,12 @@ class Node:
                 return self.run_query(query) == expected
             return False
 
-        wait_until(has_expected_result, f"{expected} for {query}, see {self._folder / 'log'}", timeout=120)
+        wait_until(
+            has_expected_result,
+            f"{expected} for {query}, see {self._folder / 'log'}",
+            timeout=120,
+            interval=SLOW_POLL_INTERVAL_SECONDS,
+        )
 
     def add_replica(self, replica: Node) -> None:
         """Start another node for the first time, and wait until it streams from this one."""

@@ -37,7 +37,7 @@ from etcd_resize.model.specs import (
     ReleaseArchive,
 )
 from playground.host import tools
-from playground.host.waiting import wait_until
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines import containers, images, rootfs
 from playground.machines.network import Network
 from tests.support.containers import render_single_member_user_data
@@ -307,10 +307,18 @@ def test_etcd_is_installed_before_user_scripts_and_starts_after_them(
         machine.kill()
         machine.start()
         wait_until(
-            lambda: "running the scripts" in fetch_status(machine).not_ready_reason, "it runs the script", 60
+            lambda: "running the scripts" in fetch_status(machine).not_ready_reason,
+            "it runs the script",
+            60,
+            interval=SLOW_POLL_INTERVAL_SECONDS,
         )
         machine.run("touch", "/root/go")
-        wait_until(lambda: fetch_status(machine).state == READY, "it is ready", 60)
+        wait_until(
+            lambda: fetch_status(machine).state == READY,
+            "it is ready",
+            60,
+            interval=SLOW_POLL_INTERVAL_SECONDS,
+        )
         observed = machine.run("cat", "/root/seen")
         assert (observed.count("etcdctl version"), observed.count("enabled")) == (3, 6)
         wait_until(lambda: try_join_command(member.identity), "the instance accepts the command", 60)
@@ -380,7 +388,12 @@ def test_release_with_a_wrong_checksum_is_reported_and_not_unpacked(
     url = f"{server.publish('etcd.tar.gz', build_release_archive(tmp_path))}?signature=secret"
     member = build_spec(f"{net.prefix}.1.11", release=ReleaseArchive(url, ("0" * 64,)))
     with containers.boot_container(render(member, b""), folder=tmp_path, machine_network=net) as machine:
-        wait_until(lambda: fetch_status(machine).state == FAILED, "it has failed", 60)
+        wait_until(
+            lambda: fetch_status(machine).state == FAILED,
+            "it has failed",
+            60,
+            interval=SLOW_POLL_INTERVAL_SECONDS,
+        )
         digest = hashlib.sha256(server.files["etcd.tar.gz"]).hexdigest()
         expected = f"{url.partition('?')[0]}: its sha256 is {digest[:16]}..., wanted {'0' * 16}..."
         assert fetch_status(machine).last_message == expected
@@ -458,7 +471,12 @@ def test_etcd_uses_a_data_volume_and_does_not_start_if_the_volume_is_emptied(
         assert "tmpfs" in machine.run("findmnt", "--target", "/var/lib/etcd/default/member/wal")
         machine.run("sh", "-lc", "etcdctl put hello world")
         machine.reboot()
-        wait_until(lambda: fetch_status(machine).data_lost, "it says that its data is gone", 60)
+        wait_until(
+            lambda: fetch_status(machine).data_lost,
+            "it says that its data is gone",
+            60,
+            interval=SLOW_POLL_INTERVAL_SECONDS,
+        )
         assert "there is no data in /var/lib/etcd/default" in fetch_status(machine).last_message
         machine.run("sh", "-c", "! systemctl is-active etcd")
 

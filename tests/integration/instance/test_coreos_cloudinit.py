@@ -24,7 +24,7 @@ import pytest
 from etcd_resize.instance import userdata
 from etcd_resize.instance.coreos_cloudinit import FETCHED_SCRIPT_PATH, RESTORE_DROP_IN_PATH, render_fetcher
 from etcd_resize.model.specs import FAILED
-from playground.host.waiting import wait_until
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines import containers, network, rootfs
 from tests.support import coreos, join_scenario
 from tests.support.etcd import require_etcd
@@ -382,7 +382,12 @@ def test_machine_reports_every_setting_that_would_harm_its_member(
         "coreos-cloudinit", replace(cluster.spec, settings=DEFAULT_TUNING_VARIABLES), HARMFUL_DOCUMENT
     )
     with boot_machine(cluster, document, tmp_path):
-        wait_until(lambda: cluster.read_status().state == FAILED, "it refuses", join_scenario.TIMEOUT_SECONDS)
+        wait_until(
+            lambda: cluster.read_status().state == FAILED,
+            "it refuses",
+            join_scenario.TIMEOUT_SECONDS,
+            interval=SLOW_POLL_INTERVAL_SECONDS,
+        )
         words = cluster.read_status().last_message
     for problem in (
         *("sets ETCD_FORCE_NEW_CLUSTER", "sets --wal-dir", "sets ETCD_MAX_LEARNERS", "sets ETCD_CONFIG_FILE"),
