@@ -9,7 +9,7 @@ import os
 import re
 import subprocess
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 
@@ -26,6 +26,7 @@ from tests.support.clients import ClientProgram
 from tests.support.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.doc_shell import DocShell
 from tests.support.permissions import FUNCTIONS_BY_ROLE, Role, read_aws_calls
+from tests.support.playground_files import find_files_containing
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(400)]
 
@@ -88,7 +89,7 @@ def test_cluster_with_auth_is_resized_without_leaking_the_password(
     ]
     assert leaks == []
     world.delete()
-    assert find_files_with_password(playground) == []
+    assert find_files_containing(playground, list_password_encodings(), since=0) == []
 
 
 @pytest.mark.long
@@ -113,7 +114,7 @@ def test_database_users_are_isolated_and_survive_a_restore(
     playground: Playground, new_world: Callable[[Playground, str], World], tmp_path: Path
 ) -> None:
     """With TLS, the functions log in with their certificate."""
-    world = new_world(playground, "shared")
+    world, begin = new_world(playground, "shared"), time.time()
     world.resize(1)
     desk = DocShell(world, tmp_path)
     desk.run_and_keep_environment(SETUP_COMMANDS)
@@ -139,7 +140,7 @@ def test_database_users_are_isolated_and_survive_a_restore(
     other.run_and_keep_environment(SETUP_COMMANDS)
     assert "one" in other.run_commands([f"etcdctl --user orders:{password} get /service/orders/leader"])
     assert "/service/orders/" in other.run_commands([listed])
-    assert find_files_with_password(playground, [password, admin]) == []
+    assert find_files_containing(playground, [password, admin], begin) == []
 
 
 @pytest.mark.long
@@ -256,17 +257,6 @@ def dump_aws_records(playground: Playground, stack: str, bucket: str) -> Iterato
             ].read()
             yield (gzip.decompress(stored) if stored.startswith(b"\x1f\x8b") else stored).decode()
     yield json.dumps(playground.client("ec2").describe_instances(), default=str)
-
-
-def find_files_with_password(playground: Playground, secrets: Sequence[str] = ()) -> list[str]:
-    """Return the playground's files that contain a password, including its journal, logs and machines."""
-    needles = [secret.encode() for secret in secrets or list_password_encodings()]
-    files = (path for path in playground.directory.rglob("*") if path.is_file())
-    return [
-        str(path)
-        for path in files
-        if (content := path.read_bytes()) and any(spelling in content for spelling in needles)
-    ]
 
 
 def list_password_encodings() -> list[str]:

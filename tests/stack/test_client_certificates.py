@@ -33,6 +33,7 @@ from tests.support.clients import (
 from tests.support.doc_pages import read_command_blocks, read_commands_inline
 from tests.support.doc_shell import DocShell
 from tests.support.permissions import FUNCTIONS_BY_ROLE, Role, read_aws_calls
+from tests.support.playground_files import find_files_containing
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 
@@ -130,9 +131,7 @@ def test_certificate_is_issued_renewed_and_revoked_while_patroni_keeps_its_lock(
     assert [
         call for call in certificate_calls if not any(role.find_allowing_grants(call) for role in roles)
     ] == []
-    key = new.key.splitlines()[-2].encode()
-    stored = (path for path in playground.directory.rglob("*") if path.is_file())
-    assert [path for path in stored if key in path.read_bytes()] == []
+    assert find_files_containing(playground, [new.key.splitlines()[-2]], begin) == []
 
 
 def assert_missed_crl_is_reported_and_repaired(world: World, desk: DocShell) -> None:
