@@ -14,6 +14,7 @@ from playground.machines import network
 from tests.support import containers
 from tests.support.addresses import STACKS_CONTAINERS_NETWORK, STACKS_NETWORK, find_free_port
 from tests.support.etcd import require_etcd
+from tests.support.shared_build import install_shared_build
 
 
 @pytest.fixture(scope="session")
@@ -29,7 +30,7 @@ def playground(
         return
     folder = tmp_path_factory.mktemp("playground")
     with Playground(folder, network=STACKS_NETWORK, port=find_free_port(), etcd=require_etcd()) as running:
-        running.build()
+        install_shared_build(running, tmp_path_factory)
         running.package()
         yield running
 
@@ -42,7 +43,7 @@ def playground_containers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     with Playground(
         folder, kind="container", network=STACKS_CONTAINERS_NETWORK, port=find_free_port(), by_image=True
     ) as playground:
-        playground.build()
+        install_shared_build(playground, tmp_path_factory)
         playground.package()
         yield playground
     assert containers.find_leftovers(network.derive_network_name(folder)) == []

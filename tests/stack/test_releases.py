@@ -19,6 +19,7 @@ from playground.client.local import Playground
 from playground.host.waiting import wait_until
 from playground.load.connections import Connections
 from playground.load.world import World
+from scripts import prepack
 from scripts.interface import files
 from tests.support.client_certificates import read_issued_credentials, try_credentials_on_each_member
 from tests.support.cluster_keys import read_test_keys
@@ -77,6 +78,9 @@ def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     playground.run_command(
         "sam", "build", "--template-file", template, "--build-dir", str(build), timeout=300
     )
+    if number >= "0.6":
+        # The release's `make build` does this too, so that sam need not zip the layers for each deployment.
+        prepack.zip_code_and_convert_templates_to_json(build / "template.yaml")
     return BuiltRelease(number, folder, build / "template.yaml", playground)
 
 

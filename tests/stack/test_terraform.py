@@ -18,6 +18,7 @@ from tests.support.doc_pages import read_code_samples, read_command_blocks, read
 from tests.support.doc_shell import DocShell
 from tests.support.etcd import require_etcd
 from tests.support.installed_cli import install_cli
+from tests.support.shared_build import install_shared_build
 from tests.support.terraform import Terraform
 
 pytestmark = [pytest.mark.ci, pytest.mark.stack, pytest.mark.timeout(1500)]
@@ -75,7 +76,7 @@ def playground(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Playground]
     with Playground(
         folder, network=COMMAND_NETWORK, port=find_free_port(), etcd=require_etcd(tools.DEFAULT_ETCD_VERSION)
     ) as running:
-        running.build()
+        install_shared_build(running, tmp_path_factory)
         running.delete_s3_endpoint()
         yield running
 
