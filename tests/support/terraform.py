@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 from collections.abc import Mapping
@@ -53,10 +54,21 @@ class Terraform:
             "AWS_EC2_METADATA_DISABLED": "true",
             "TF_CLI_CONFIG_FILE": os.devnull,
             "TF_CLI_ARGS": "-no-color",
+            "GOGC": "400",  # The provider's schema is large, so Go would spend seconds on collecting garbage.
             "TF_INPUT": "0",
             **(settings or {}),
         }
         self.run("init", f"-plugin-dir={mirror}")
+        self._remove_provider_checksum()
+
+    def _remove_provider_checksum(self) -> None:
+        """Remove the checksum from the lock file, so that each command need not read the provider's 1.3 GB first.
+
+        ``init`` has only just computed that checksum from the same local file.
+        """
+        lock_file = self.folder / ".terraform.lock.hcl"
+        text = re.sub(r"(?s) *hashes = \[.*?\]\n", "", lock_file.read_text(encoding="utf-8"))
+        lock_file.write_text(text, encoding="utf-8")
 
     def run(self, *arguments: str, status: int = 0) -> str:
         """Run a Terraform command, assert that it exits with ``status``, and return its output."""
