@@ -20,7 +20,7 @@ from etcd_resize.instance.agent import AgentClient, build_join_command, build_st
 from etcd_resize.instance.userdata import render
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import INSTANCE_CONFIG_DIR, READY, InstanceStatus, MemberSpec
-from playground.host.waiting import wait_until
+from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines import machines
 from playground.machines.machines import BootConditions, LaunchSpec
 from playground.machines.process_machine import ProcessMachine
@@ -62,7 +62,7 @@ class RecoveryMember:
             statuses.append(self.read_status())
             return condition(statuses[-1])
 
-        wait_until(is_reached, description, TIMEOUT_SECONDS)
+        wait_until(is_reached, description, TIMEOUT_SECONDS, interval=SLOW_POLL_INTERVAL_SECONDS)
         return statuses[-1]
 
     def send_command(self, text: str) -> None:
@@ -151,7 +151,7 @@ def serve_folder(folder: Path, address: str) -> Iterator[Callable[[str], str]]:
     context.load_cert_chain(certificate, folder / "server.key")
     with ThreadingHTTPServer((address, 0), partial(_BucketHandler, directory=folder)) as server:
         server.socket = context.wrap_socket(server.socket, server_side=True)
-        thread = threading.Thread(target=server.serve_forever)
+        thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.05})
         thread.start()
 
         def format_source(name: str) -> str:
