@@ -92,6 +92,14 @@ def _own_settings(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def _poll_stacks_quickly() -> Iterator[None]:
+    """Make sam poll a changing stack every second instead of every five, because the playground is faster than AWS."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("SAM_CLI_POLL_DELAY", "1")
+        yield
+
+
 @pytest.fixture
 def etcd() -> Path:
     """Return the path of the default etcd, for tests that do not depend on the version."""
