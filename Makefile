@@ -6,6 +6,7 @@
 #   MACHINES=container          boot Debian in containers (root, Linux); their root file systems are in the user's cache
 #   DEMO=replace, DEMO=upgrade  show another operation than a resize
 #   PORT=4567                   the playground's port; by default it finds a free one
+#   WORKERS=4                   the number of processes that run tests in parallel
 #   OPTIONS='--network 127.90'  further options for the demo and the playground
 
 .DEFAULT_GOAL := help
@@ -165,7 +166,9 @@ costs: .venv/stamp ## generate docs/costs.md: the cost of running a cluster
 WORKERS := 2
 TEST = @$(PY) -m pytest -rfEs --numprocesses $(WORKERS) --no-loadscope-reorder
 
+# Many of these tests mostly wait for etcd's timers, so a third worker keeps two processors busy.
 .PHONY: test
+test: WORKERS := 3
 test: tools ## run the tests that need neither root nor validators, with real etcd and real sam
 	@-$(MAKE) --keep-going etcd-versions
 	$(TEST) -m "not ci and not long"
