@@ -96,7 +96,7 @@ Resources:
                 - {Effect: Allow, Action: 's3:GetObject*', Resource: !Sub 'arn:${AWS::Partition}:s3:::${UploadBucket}/*'}
                 - !Ref AWS::NoValue
       Tags: # The command etcd-resize reads these tags.
-        - {Key: 'etcd-resize:revision', Value: '20'}
+        - {Key: 'etcd-resize:revision', Value: '21'}
         - {Key: 'etcd-resize:stack', Value: !Ref 'AWS::StackId'}
         - {Key: 'etcd-resize:boundary', Value: !If [HasPermissionsBoundary, !Ref PermissionsBoundary, !Ref Boundary]}
 
@@ -231,6 +231,7 @@ Resources:
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/client/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/copied.json'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/etcd/*'
+              - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/history.json'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/members/*'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/outages.json'
               - !Sub 'arn:${AWS::Partition}:s3:::*-snapshots-*/*/pki/*'

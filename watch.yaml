@@ -175,6 +175,9 @@ Resources:
                 Resource:
                   - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/stacks/*
                   - !Sub arn:${AWS::Partition}:s3:::${Bucket}/${ClusterName}/pki/function # The function's client certificate, but not the CA.
+              - Effect: Allow # The counters with which the next check compares its own.
+                Action: s3:PutObject
+                Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}/${Settings}/history.json
               - Effect: Allow # To list the members' records and the snapshots. Without it, S3 reports a missing object as forbidden.
                 Action: s3:ListBucket
                 Resource: !Sub arn:${AWS::Partition}:s3:::${Bucket}
@@ -479,6 +482,24 @@ Resources:
       AlarmActions: !If [HasAlarmTopic, [!Ref AlarmTopicArn], !Ref AWS::NoValue]
       OKActions: !If [HasAlarmTopic, [!Ref AlarmTopicArn], !Ref AWS::NoValue]
 
+  UnstableMembersAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Properties:
+      AlarmDescription: !Sub >-
+        A member keeps coming and going, or some members cannot reach each other.
+        Run etcd-resize status --stack ${Stack}
+      Namespace: EtcdResize
+      MetricName: MembersUnstable
+      Dimensions: [{Name: Stack, Value: !Ref Stack}]
+      Statistic: Maximum
+      Period: 60
+      EvaluationPeriods: 1
+      ComparisonOperator: GreaterThanThreshold
+      Threshold: 0
+      TreatMissingData: notBreaching
+      AlarmActions: !If [HasAlarmTopic, [!Ref AlarmTopicArn], !Ref AWS::NoValue]
+      OKActions: !If [HasAlarmTopic, [!Ref AlarmTopicArn], !Ref AWS::NoValue]
+
   MembersOffAlarm:
     Type: AWS::CloudWatch::Alarm
     Properties:
@@ -529,6 +550,24 @@ Resources:
       EvaluationPeriods: 5
       ComparisonOperator: GreaterThanThreshold
       Threshold: 80
+      TreatMissingData: notBreaching
+      AlarmActions: !If [HasAlarmTopic, [!Ref AlarmTopicArn], !Ref AWS::NoValue]
+      OKActions: !If [HasAlarmTopic, [!Ref AlarmTopicArn], !Ref AWS::NoValue]
+
+  DiskAlarm:
+    Type: AWS::CloudWatch::Alarm
+    Properties:
+      AlarmDescription: !Sub >-
+        The disk of a member is filling up. When it is full, etcd stops.
+        Run etcd-resize status --stack ${Stack}
+      Namespace: EtcdResize
+      MetricName: DisksLow
+      Dimensions: [{Name: Stack, Value: !Ref Stack}]
+      Statistic: Maximum
+      Period: 60
+      EvaluationPeriods: 1
+      ComparisonOperator: GreaterThanThreshold
+      Threshold: 0
       TreatMissingData: notBreaching
       AlarmActions: !If [HasAlarmTopic, [!Ref AlarmTopicArn], !Ref AWS::NoValue]
       OKActions: !If [HasAlarmTopic, [!Ref AlarmTopicArn], !Ref AWS::NoValue]

@@ -86,13 +86,13 @@ S3_GET_PRICE, S3_PUT_PRICE, S3_LIST_PRICE, KMS_DECRYPT_PRICE = (
 LOG_BYTE_PRICE = 0.50 / 10**9
 """The price of ingesting one byte into CloudWatch Logs."""
 
-GETS_PER_REPORT, LISTS_PER_REPORT, DECRYPTS_PER_REPORT = 5, 1, 2
+GETS_PER_REPORT, LISTS_PER_REPORT, DECRYPTS_PER_REPORT = 6, 1, 2
 """The number of requests of each type that one health report makes. A test verifies these numbers."""
 REPORT_BILLED_SECONDS = 1.0
 """The maximum duration that Lambda bills for one health report."""
 CHECK_GIGABYTE_SECONDS = 180.0
 """The maximum that Lambda bills for checking a snapshot of 1 GB. With less memory, the check takes longer."""
-LOG_BYTES_PER_REPORT, LOG_BYTES_PER_MEMBER = 1700, 900
+LOG_BYTES_PER_REPORT, LOG_BYTES_PER_MEMBER = 2000, 900
 """The maximum number of bytes that one health report logs, and that each member adds. A test verifies both."""
 
 Template: TypeAlias = Mapping[str, Any]

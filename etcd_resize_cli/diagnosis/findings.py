@@ -20,7 +20,8 @@ from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.model.specs import ETCD_DEFAULTS, TERMINATED
 from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.rules import find_volume_size_error
-from etcd_resize_cli.diagnosis.report_problems import parse_report_problems
+from etcd_resize_cli.diagnosis import member_causes
+from etcd_resize_cli.diagnosis.report_problems import parse_peer_links, parse_report_problems
 
 HealthReport = Mapping[str, Any]
 """The JSON response of the health function. A response without the key ``state`` contains no report."""
@@ -150,7 +151,9 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
     """Return all problems of the cluster and its stack, the most severe first."""
     severe = (
         _diagnose_quorum,
+        _diagnose_causes,
         _diagnose_deleted_resources,
+        _diagnose_downgrade,
         _diagnose_corruption,
         _diagnose_database_space,
         _diagnose_missing_tags_and_disabled_schedules,
@@ -187,6 +190,9 @@ def diagnose_problems(situation: Situation) -> list[Problem]:
         return [
             problem if problem.kind == "unhealthy" else replace(problem, command="") for problem in diagnosed
         ]
+    if _explain_why_repair_should_wait(situation):
+        # No command works until the operator has removed the cause.
+        return [replace(problem, command="") for problem in diagnosed]
     return [
         _prepend_command(situation.prerequisite_command, problem) if problem.kind == "stack" else problem
         for problem in diagnosed
@@ -217,7 +223,10 @@ def find_slow_leader_id(report: HealthReport) -> str:
 
     A leader counts as too slow if a majority has elected it, but the cluster still serves no reads.
     """
-    return str(report.get("elected", "")) if report.get("state") == "unavailable" else ""
+    links = parse_peer_links(report)
+    if report.get("state") != "unavailable" or (links and not links.can_form_quorum()):
+        return ""  # Members can still name a leader for a moment after they have lost it.
+    return str(report.get("elected", ""))
 
 
 def find_slow_members(report: HealthReport) -> list[Mapping[str, Any]]:
@@ -246,9 +255,12 @@ def _diagnose_quorum(situation: Situation) -> Iterator[Problem]:
     if situation.report["state"] != "unavailable":
         return
     if leader_id := find_slow_leader_id(situation.report):
-        names = [format_member_label(member) for member in situation.members if member["id"] == leader_id]
-        text = f"the leader {' '.join(names)} works too slowly, so clients cannot write"
-        yield Problem("slow", f"{text}. Its volume may be slow", command=REPAIR_COMMAND)
+        name = "".join(
+            format_member_label(member) for member in situation.members if member["id"] == leader_id
+        )
+        cause, _ = member_causes.describe_slowness(situation.report, name)
+        text = f"the leader {name} works too slowly, {cause}. Clients cannot write"
+        yield Problem("slow", text, command=REPAIR_COMMAND)
         return
     terminated = [instance.member for instance in situation.instances if instance.state in TERMINATED_STATES]
     stopped = [
@@ -259,7 +271,48 @@ def _diagnose_quorum(situation: Situation) -> Iterator[Problem]:
     text = "the cluster has no quorum, so clients cannot write"
     text += f". The instances of {', '.join(terminated)} no longer exist" if terminated else ""
     text += f". These instances do not run: {', '.join(stopped)}" if stopped else ""
+    text += f". {reason}" if (reason := _explain_why_repair_should_wait(situation)) else ""
     yield Problem("quorum", text, command=REPAIR_COMMAND)
+
+
+def _explain_why_repair_should_wait(situation: Situation) -> str:
+    """Return why a lost quorum returns without ``etcd-resize repair``, or an empty string in any other situation."""
+    if situation.report.get("state") != "unavailable" or situation.report.get("recovering"):
+        return ""
+    return member_causes.explain_why_repair_should_wait(
+        situation.report,
+        terminated=[
+            instance.member for instance in situation.instances if instance.state in TERMINATED_STATES
+        ],
+        stopped=[instance.member for instance in situation.instances if instance.state in STOPPED_STATES],
+    )
+
+
+def _diagnose_causes(situation: Situation) -> Iterator[Problem]:
+    """Yield the broken links between members, and the reason why each unhealthy member is down.
+
+    A member is left out if another problem gives the reason: its instance does not run, or it is slow or cut off.
+    """
+    yield from (
+        problem
+        for problem in parse_report_problems(situation.report, "problems")
+        if problem.kind == "partition"
+    )
+    explained = {
+        *(
+            instance.member
+            for instance in situation.instances
+            if instance.state in STOPPED_STATES | TERMINATED_STATES
+        ),
+        *(member["name"] for member in find_slow_members(situation.report)),
+    }
+    # While the stack changes, members start and stop without any fault.
+    hidden_kinds = {"partition", "starting", "unknown"} if situation.is_changing else {"partition"}
+    yield from member_causes.group_causes(
+        cause
+        for name, cause in member_causes.parse_causes(situation.report).items()
+        if name not in explained and cause.kind not in hidden_kinds
+    )
 
 
 def _diagnose_deleted_resources(situation: Situation) -> Iterator[Problem]:
@@ -268,6 +321,15 @@ def _diagnose_deleted_resources(situation: Situation) -> Iterator[Problem]:
     These problems rank high, because the remedies for other problems need those resources.
     """
     yield from situation.resource_problems
+
+
+def _diagnose_downgrade(situation: Situation) -> Iterator[Problem]:
+    """Yield the problem of an enabled downgrade. It ranks high, because it blocks every replacement."""
+    yield from (
+        problem
+        for problem in parse_report_problems(situation.report, "warnings")
+        if problem.kind == "downgrade"
+    )
 
 
 def _diagnose_corruption(situation: Situation) -> Iterator[Problem]:
@@ -446,6 +508,7 @@ def _describe_down_members(situation: Situation, *, lost: bool) -> dict[str, str
     down, even if it still responds.
     """
     reasons, slow = {}, find_slow_members(situation.report)
+    causes = member_causes.parse_causes(situation.report)
     min_seconds, max_seconds = RECENT_RESTART_RANGE_SECONDS
     for member in _list_own_members_that_should_stay(situation):
         instance = next(
@@ -461,8 +524,11 @@ def _describe_down_members(situation: Situation, *, lost: bool) -> dict[str, str
         is_down = state in STOPPED_STATES | TERMINATED_STATES or not (
             member["healthy"] or is_joining or member in slow
         )
-        is_lost = state in TERMINATED_STATES or member["id"] in list_affected_members(
-            situation.report, "data-gone"
+        cause = causes.get(member["name"])
+        is_lost = (
+            state in TERMINATED_STATES
+            or member["id"] in list_affected_members(situation.report, "data-gone")
+            or (cause is not None and cause.kind in member_causes.KINDS_THAT_NEED_REPLACEMENT)
         )
         if is_down and lost == (is_lost or (state == "running" and min_seconds < restarted < max_seconds)):
             instance_text = f", and its instance {instance.id} is {state}" if instance else ""
@@ -488,11 +554,19 @@ def _diagnose_members_to_replace_or_remove(situation: Situation) -> Iterator[Pro
     ]
     reasons |= {name: f"{name} is still a learner, so it has no vote" for name in learners}
     if reasons:
-        command = f"etcd-resize replace {' '.join(sorted(reasons))}"
+        command = " ".join(("etcd-resize replace", *sorted(reasons), *_suggest_more_memory(situation)))
         yield Problem("stray", ". ".join(reasons.values()), command=command)
     if unexpected_members := situation.report.get("ghosts"):
         text = f"{', '.join(unexpected_members)} should have left the cluster. The next change of the stack removes it"
         yield Problem("ghost", text, command=_suggest_replace_command_to_reconcile_members(situation))
+
+
+def _suggest_more_memory(situation: Situation) -> Iterator[str]:
+    """Yield the stack parameter for a larger instance type if a member is down for lack of memory."""
+    causes = member_causes.parse_causes(situation.report).values()
+    larger_type = member_causes.find_type_with_twice_the_memory(situation.parameters.get("InstanceType", ""))
+    if larger_type and any(cause.kind == "out-of-memory" for cause in causes):
+        yield f"InstanceType={larger_type}"
 
 
 def _diagnose_version_mismatch(situation: Situation) -> Iterator[Problem]:
@@ -567,10 +641,13 @@ def _diagnose_orphaned_instances(situation: Situation) -> Iterator[Problem]:
 
 
 def _diagnose_slow_members(situation: Situation) -> Iterator[Problem]:
-    if slow := find_slow_members(situation.report):
-        names = " ".join(member["name"] for member in slow if situation.is_own_member(member))
-        text = f"{', '.join(map(format_member_label, slow))} responds too slowly, probably because the volume is slow"
-        yield Problem("slow", text, command=f"etcd-resize replace {names}" if names else "")
+    """Yield a problem for each member that responds too slowly. One command replaces all of them."""
+    slow = find_slow_members(situation.report)
+    names = " ".join(member["name"] for member in slow if situation.is_own_member(member))
+    for member in slow:
+        cause, remedy = member_causes.describe_slowness(situation.report, member["name"])
+        text = f"{format_member_label(member)} responds too slowly, {cause}"
+        yield Problem("slow", text, remedy, f"etcd-resize replace {names}" if names else "")
 
 
 DIAGNOSED_KINDS = {
@@ -583,12 +660,15 @@ DIAGNOSED_KINDS = {
     "learner",
     "ghost",
     "stray",
+    "partition",
+    "downgrade",
 }
 """The kinds of problems that the checks above describe in more detail than the health report does."""
 
 
 def _diagnose_remaining_problems(situation: Situation) -> Iterator[Problem]:
     """Yield the problems and warnings of the health report that no other check covers."""
+    slow_ids = {member["id"] for member in find_slow_members(situation.report)}
     for problem in parse_report_problems(situation.report, "problems", "warnings"):
         if problem.kind == "size":
             yield replace(problem, command=_suggest_replace_command_to_reconcile_members(situation))
@@ -597,6 +677,8 @@ def _diagnose_remaining_problems(situation: Situation) -> Iterator[Problem]:
                 problem,
                 command=" ".join((REPLACE_ALL_COMMAND, *_suggest_larger_quota_parameters(situation, 0))),
             )
+        elif problem.kind == "slow-fsync" and problem.member in slow_ids:
+            continue  # The problem of the slow member already has this figure.
         elif problem.kind not in DIAGNOSED_KINDS:
             yield problem
 

@@ -16,6 +16,8 @@ from etcd_resize_cli.diagnosis.report_problems import parse_report_problems
 MIB = 1024 * 1024
 TRANSIENT_PROBLEM_KINDS = {"learner", "ghost", "stray", "size"}
 """The kinds of problems that a stack update causes, and that disappear when it finishes."""
+URGENT_WARNING_KINDS = {"disk", "read-only", "out-of-memory", "open-files", "flapping", "downgrade"}
+"""The kinds of warnings with which a cluster is not called fine, although all its members are healthy."""
 
 
 def drop_transient_problems(report: HealthReport) -> HealthReport:
@@ -57,7 +59,9 @@ def format_health_headline(stack: str, report: HealthReport) -> str:
         clients = f"the client {rejected[0]}" if len(rejected) == 1 else f"{len(rejected)} clients"
         return f"{stack} works, but {clients} cannot connect: {count}."
     if report["state"] == "healthy":
-        return f"{stack} is fine: {count}."
+        warning_kinds = {warning.kind for warning in parse_report_problems(report, "warnings")}
+        verdict = "works, but needs attention" if warning_kinds & URGENT_WARNING_KINDS else "is fine"
+        return f"{stack} {verdict}: {count}."
     if report["state"] == "degraded" and not report.get("alarms"):
         return f"{stack} works, but something is wrong: {count}."
     return f"{stack} does not work: clients cannot write. {count}."

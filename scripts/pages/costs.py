@@ -37,7 +37,8 @@ ALL_METRICS_SECTION = """
 
 ## CloudWatchMetrics=all
 
-By default, CloudWatch receives a metric only while it can make an alarm fire. With `all`, the metrics and a
+By default, CloudWatch receives a metric only while it can make an alarm fire, and charges for it only in those
+hours. An alarm such as `DiskAlarm` therefore costs little more than its own price. With `all`, the metrics and a
 dashboard cost ${:.2f} for {} members, and ${:.2f} for {}.
 """
 

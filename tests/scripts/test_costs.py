@@ -100,6 +100,7 @@ def test_health_report_makes_as_many_requests_as_the_cost_model_assumes(
         "read_snapshot_check_result",
         "find_newest_snapshot",
         "read_pki_object",
+        "read_health_history",
     ):
         real = getattr(FakeBucket, name)
 

@@ -73,6 +73,8 @@ def test_each_role_allows_exactly_the_calls_of_a_full_run(
     before, requests = read_aws_calls(playground, begin), {}
     for name, actions in {"Health": [""], "Maintenance": ["snapshot", "defragment"]}.items():
         since = time.time()
+        # The health check writes its history only if that has changed, and a scheduled check may have come first.
+        playground.client("s3").delete_object(Bucket=bucket, Key="may/stacks/may/history.json")
         # A warm function caches image information for an hour.
         with world.inject_fault("cold", "may-etcd-health"):
             for action in actions:

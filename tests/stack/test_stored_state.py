@@ -26,9 +26,9 @@ class StackBucket:
         self._bucket = world.playground.get_outputs(world.stack)["SnapshotsBucket"]
 
     def keys(self) -> set[str]:
-        return {
-            content["Key"] for content in self._s3.list_objects_v2(Bucket=self._bucket).get("Contents", [])
-        }
+        """Return the keys of all objects, except the one that a scheduled health check may write at any moment."""
+        listed = self._s3.list_objects_v2(Bucket=self._bucket).get("Contents", [])
+        return {content["Key"] for content in listed if not content["Key"].endswith("/history.json")}
 
     def delete(self, keys: Iterable[str]) -> None:
         """Delete objects but keep their versions, as ``aws s3 rm`` and lifecycle rules do."""

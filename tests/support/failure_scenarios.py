@@ -19,7 +19,7 @@ from etcd_resize.maintenance.report import HealthReport, build_metrics, serializ
 from etcd_resize.model.client_registry import ClientRegistry, IssuedCertificate
 from etcd_resize.model.membership import TIMEOUT_PROBLEM, UNKNOWN_MEMBER_LABEL, Health, Identity, Member, User
 from etcd_resize.model.records import SnapshotCheckResult
-from etcd_resize.model.specs import InstanceStatus
+from etcd_resize.model.specs import SIGNED_PROTOCOL, InstanceStatus
 from tests.support.events import STATE_PREFIX
 from tests.support.fake_stack import FakeStack
 from tests.support.speedups import speed_up_fake_stacks
@@ -34,6 +34,8 @@ class MonitoredStack(FakeStack):
     """The names of the members whose volumes are no longer mounted."""
 
     def __init__(self, size: int = 3, **options: Any) -> None:
+        self.agent_answers: dict[str, dict[str, Any]] = {}
+        """The fields of ``InstanceStatus`` that a test has set, by the member's name."""
         super().__init__(**options)
         self.initial_entries = self.create_cluster(size)
 
@@ -54,7 +56,9 @@ class MonitoredStack(FakeStack):
     def get_statuses(self, identities: Iterable[Identity]) -> Mapping[Identity, InstanceStatus]:
         statuses = super().get_statuses(identities)
         return {
-            it: replace(status, data_lost=it.name in self.members_without_data)
+            it: replace(
+                status, data_lost=it.name in self.members_without_data, **self.agent_answers.get(it.name, {})
+            )
             for it, status in statuses.items()
         }
 
@@ -63,6 +67,18 @@ class MonitoredStack(FakeStack):
         self.members_without_data = frozenset(f"etcd-{number}" for number in numbers)
         for number in numbers:
             self.kill(number)
+
+    def stop_etcd(self, *numbers: int, **answer: Any) -> None:
+        """Stop the etcd of these members, while their agents keep responding with the fields in ``answer``."""
+        for number in numbers:
+            self.etcd.down.add(self.etcd.members[number - 1].id)
+            self.agent_answers[f"etcd-{number}"] = {"protocol": SIGNED_PROTOCOL, **answer}
+
+    def cut_links(self, *pairs: tuple[int, int]) -> None:
+        """Make each pair of members report that they have no connection to each other."""
+        for pair in pairs:
+            first, second = (self.etcd.members[number - 1].id for number in pair)
+            self.etcd.broken_links |= {(first, second), (second, first)}
 
     def change_state(self, **changes: Any) -> None:
         """Change fields of the cluster's stored state."""

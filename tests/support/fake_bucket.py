@@ -9,6 +9,7 @@ from typing import Any
 
 from etcd_resize.errors import Overtaken, Refused
 from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import (
     KeyspaceSummary,
@@ -45,6 +46,7 @@ class FakeBucket:
     """The newest snapshot of each cluster."""
     checks: dict[str, SnapshotCheckResult] = field(default_factory=dict)
     copies: dict[str, SnapshotCopyRecord] = field(default_factory=dict)
+    health_histories: dict[str, HealthHistory] = field(default_factory=dict)
     stored_outages: dict[str, Outages] = field(default_factory=dict)
     outages_read: dict[str, Outages] = field(default_factory=dict)
     """The outages that were last read. A write succeeds only if they have not changed since."""
@@ -148,6 +150,14 @@ class FakeBucket:
             return False
         self.stored_outages[prefix] = outages
         return True
+
+    def read_health_history(self, prefix: str) -> HealthHistory:
+        self._raise_if_broken()
+        return self.health_histories.get(prefix, HealthHistory())
+
+    def write_health_history(self, prefix: str, history: HealthHistory) -> None:
+        self._raise_if_broken()
+        self.health_histories[prefix] = history
 
     def read_last_instance_refresh(self, prefix: str) -> RefreshRecord:
         self._raise_if_broken()

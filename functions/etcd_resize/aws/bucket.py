@@ -23,6 +23,7 @@ from botocore.config import Config
 from etcd_resize.aws import CLIENT_CONFIG, get_error_code, paginate, translate_aws_errors_with_remedy
 from etcd_resize.errors import Missing, Overtaken, Refused
 from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.records import (
     KeyspaceSummary,
@@ -238,6 +239,14 @@ class StateStore(ObjectStore):
         Call ``read_member_outages`` first, because the write is conditional on the version that was read.
         """
         return self._replace_if_unchanged(f"{prefix}/outages.json", _dump_json(to_dict(outages)))
+
+    def read_health_history(self, prefix: str) -> HealthHistory:
+        """Return what the last health checks have recorded. The history is empty if the object does not exist."""
+        return self._read_record(HealthHistory, f"{prefix}/history.json") or HealthHistory()
+
+    def write_health_history(self, prefix: str, history: HealthHistory) -> None:
+        """Store the history for the next health check."""
+        self._put_object(f"{prefix}/history.json", _dump_json(to_dict(history)))
 
     def read_last_instance_refresh(self, prefix: str) -> RefreshRecord:
         """Return the record of the last automatic replacement of all members. Raises Missing if it was deleted."""

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from etcd_resize.errors import LockedOut, Problem, Refused, Retryable, Unanswered, Unreached
+from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     NOSPACE_ALARM,
     ClusterExamination,
@@ -208,12 +209,25 @@ class Gateway:
 
         Nothing is written if ``key`` is empty, or if the cluster has an ID other than ``cluster_id``.
         """
-        return from_dict(
-            ClusterExamination,
-            self._call_operation_and_retry_with_new_password(
-                "examine", cluster_id=cluster_id, key=key, value=value
-            ),
+        return self.examine_with_statuses(cluster_id, key, value, ())[0]
+
+    def examine_with_statuses(
+        self, cluster_id: int, key: str, value: str, identities: Sequence[Identity]
+    ) -> tuple[ClusterExamination, dict[Identity, InstanceStatus]]:
+        """Examine the cluster as ``examine`` does, and read the statuses of these instances at the same time.
+
+        There are no statuses if the proxy function belongs to release 0.6, as it can during a rollback.
+        """
+        # That release would reject an unknown argument, but it ignores an unknown field of the event.
+        response = self._call_operation_and_retry_with_new_password(
+            "examine", extra_fields={"instances": identities}, cluster_id=cluster_id, key=key, value=value
         )
+        statuses = _parse_statuses(identities, response["statuses"]) if "statuses" in response else {}
+        return from_dict(ClusterExamination, response), statuses
+
+    def fetch_metrics(self) -> dict[str, MemberMetrics]:
+        """Return the metrics of each endpoint that serves them, by URL. This needs neither a login nor a quorum."""
+        return {url: from_dict(MemberMetrics, data) for url, data in self._send_operation("metrics").items()}
 
     def authorize(self) -> None:
         """Raise Refused if etcd requires authentication, and the Lambda functions' user lacks the root role."""
@@ -323,6 +337,7 @@ class Gateway:
         *,
         seconds: float = REQUEST_TIMEOUT_SECONDS,
         changes: bool = False,
+        extra_fields: Mapping[str, Any] | None = None,
         **arguments: Any,
     ) -> Any:
         """Send an operation to the proxy function with the cluster's endpoints and credentials. Return its result.
@@ -331,7 +346,7 @@ class Gateway:
         """
         connection = {"access": {**self._access, "endpoints": self._endpoints}, "left": self._removed_members}
         response = self._proxy.send_request(
-            operation, arguments, connection, seconds=seconds, changes=changes
+            operation, arguments, {**connection, **(extra_fields or {})}, seconds=seconds, changes=changes
         )
         self._removed_members = response.get("left", self._removed_members)
         return unwrap_response(response)

@@ -105,13 +105,13 @@ def read_cluster_status_and_test_voters(
 def _fetch_metrics_and_confirm_broken_links(
     etcd: EtcdClient, clock: Clock, view: ClusterView
 ) -> tuple[MemberMetrics, ...]:
-    """Read the metrics of the members that respond.
+    """Read the metrics of the voters, which may serve them even if they do not report their status.
 
     If they show a broken link, they are read again a moment later, because a member that has just started may still
     be connecting to its peers.
     """
     # A member's other client URLs are DNS names, which may lead to a different member.
-    urls = [url for member in view.members if member.health.reachable for url in member.client_urls[:1]]
+    urls = [url for member in view.voters for url in member.client_urls[:1]]
     metrics = tuple(etcd.fetch_metrics(urls).values())
     if build_peer_links(ClusterExamination(view, metrics=metrics)).broken:
         clock.sleep(PEER_RECONNECT_SECONDS)
@@ -276,6 +276,17 @@ class EtcdProxy:
             statuses = pool.submit(self._get_instance_statuses, identities)
             return self._read_and_cache_cluster_view(etcd), statuses.result()
 
+    def _examine_cluster_and_instances(
+        self, etcd: EtcdClient, arguments: Event, identities: Iterable[Event]
+    ) -> dict[str, Any]:
+        """Examine the cluster, and add the statuses of these instances, which are read at the same time."""
+        pool = ThreadPoolExecutor(1, thread_name_prefix="instances")
+        statuses = pool.submit(self._get_instance_statuses, identities)
+        # If the examination fails, its error must not wait for instances that hang.
+        pool.shutdown(wait=False)
+        examination = read_cluster_status_and_test_voters(etcd, self.clock, **arguments)
+        return {**to_dict(examination), "statuses": statuses.result()}
+
     def _read_and_cache_cluster_view(self, etcd: EtcdClient) -> ClusterView:
         """Read the members and their health from etcd, and cache the result for the next operation."""
         self._last_view = view = etcd.observe_cluster()
@@ -289,12 +300,16 @@ class EtcdProxy:
         deadline has passed, if a promotion or removal would cost the quorum, or if a member cannot be drained now.
         """
         action, arguments = event["do"], event["told"]
-        if action == "view":
-            return self._read_and_cache_cluster_view(etcd)
-        if action == "look":
-            return self._read_view_and_statuses(etcd, arguments["identities"])
-        if action == "examine":
-            return read_cluster_status_and_test_voters(etcd, self.clock, **arguments)
+        queries: dict[str, Callable[[], Any]] = {
+            "view": lambda: self._read_and_cache_cluster_view(etcd),
+            "look": lambda: self._read_view_and_statuses(etcd, arguments["identities"]),
+            "examine": lambda: self._examine_cluster_and_instances(
+                etcd, arguments, event.get("instances", ())
+            ),
+            "metrics": lambda: etcd.fetch_metrics(event["access"]["endpoints"]),
+        }
+        if action in queries:
+            return queries[action]()
         view = self._last_view
         if (
             view is None

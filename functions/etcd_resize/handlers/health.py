@@ -21,12 +21,12 @@ from aws_lambda_powertools.metrics import EphemeralMetrics
 
 from etcd_resize.aws import heartbeat
 from etcd_resize.certificates.authority import read_function_certificate_expiry
-from etcd_resize.engine.services import Services, create_services
+from etcd_resize.engine.services import create_services
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import EtcdResizeError, LockedOut, Missing, Problem, Refused, Unreached
+from etcd_resize.errors import Missing, Problem, Refused
 from etcd_resize.etcd import releases
-from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.healing import heal_dead_member, replace_outdated_members_if_due
+from etcd_resize.maintenance.observation import add_history, observe_members
 from etcd_resize.maintenance.report import (
     HEALTHY,
     MAX_CHECK_AGE_HOURS,
@@ -41,9 +41,8 @@ from etcd_resize.maintenance.report import (
     serialize_report,
 )
 from etcd_resize.model.client_registry import ClientRegistry
-from etcd_resize.model.membership import HEALTH_KEY, Identity, format_hex_id
+from etcd_resize.model.membership import HEALTH_KEY
 from etcd_resize.model.records import SnapshotCheckResult
-from etcd_resize.planning.links import build_peer_links
 
 
 def check_cluster_health(
@@ -52,12 +51,14 @@ def check_cluster_health(
     max_check_age: float | None = None,
     *,
     read_only: bool = False,
+    on_demand: bool = False,
     check_memory_mb: int = 0,
 ) -> HealthReport | None:
     """Test the stack's etcd cluster, and return a health report, or None if its creation has not finished.
 
     ``max_snapshot_age`` and ``max_check_age`` are the maximum ages, in seconds, of the newest snapshot and of the
-    last snapshot check. None means that there is no limit. With ``read_only``, the test write is skipped.
+    last snapshot check. None means that there is no limit. With ``read_only``, nothing is written. With
+    ``on_demand``, the test write is made, but the history is left to the scheduled checks.
     ``check_memory_mb`` is the current memory size of the function that checks snapshots.
 
     Raises Refused if the bucket cannot be read, and Unreached if the proxy function does not respond. A cluster
@@ -89,7 +90,8 @@ def check_cluster_health(
         observed = replace(
             observed, copy_status=services.state_store.read_offsite_copy_status(stack.prefix, bucket)
         )
-    observed = _test_members_and_add_results(stack.connect(state), observed, "" if read_only else HEALTH_KEY)
+    observed = observe_members(stack, observed, "" if read_only else HEALTH_KEY)
+    observed = add_history(stack, observed, store=not (read_only or on_demand))
     if (problem := observed.problem) and problem.kind in {"login", "password"}:
         observed = replace(
             observed, problem=replace(problem, command=_suggest_command_to_fix_login(problem, stack))
@@ -97,11 +99,7 @@ def check_cluster_health(
     if (view := observed.view) and stack.settings.version.name != releases.DISTRIBUTION:
         archives = {**releases.ARCHIVE_CHECKSUMS, **services.find_published_releases(view.version)}
         observed = replace(observed, newer_etcd=releases.find_newer_patch_release(view.version, archives))
-    return build_report(
-        _add_ami_details(
-            stack, replace(observed, members_without_data=_find_members_without_data(services, observed))
-        )
-    )
+    return build_report(_add_ami_details(stack, observed))
 
 
 def _suggest_command_to_fix_login(problem: Problem, stack: Stack) -> str:
@@ -173,48 +171,6 @@ def _add_ami_details(stack: Stack, observed: Observations) -> Observations:
         return replace(observed, image_lookup_problem=reason.problem)
 
 
-def _find_members_without_data(services: Services, observed: Observations) -> frozenset[Identity]:
-    """Return the stack's members whose etcd is unreachable and whose instances report that the data is lost."""
-    unreachable = [
-        managed.identity
-        for managed in observed.state.members
-        if not (
-            observed.view
-            and (member := observed.view.find_member_by_url(managed.identity.peer_url))
-            and member.health.reachable
-        )
-    ]
-    return frozenset(
-        identity
-        for identity, status in services.proxy.get_instance_statuses(unreachable).items()
-        if status.data_lost
-    )
-
-
-def _test_members_and_add_results(gateway: Gateway, observed: Observations, key: str) -> Observations:
-    """Test the etcd members, and return a copy of the observations with the results.
-
-    Each serving voter is tested with a write of ``key``, unless ``key`` is empty. If the cluster cannot be
-    examined, the copy holds the reason instead. Raises Unreached if the proxy function could not be invoked.
-    """
-    try:
-        result = gateway.examine(observed.state.cluster_id, key, f"{observed.now:.0f}")
-    except Unreached:
-        raise
-    except EtcdResizeError as error:
-        return replace(observed, problem=error.problem, locked_out=isinstance(error, LockedOut))
-    view = result.view
-    if observed.state.cluster_id != view.cluster_id:
-        own_id, other_id = format_hex_id(observed.state.cluster_id), format_hex_id(view.cluster_id)
-        difference = f"the cluster {other_id} answers, but the stored ID of {observed.cluster} is {own_id}"
-        return replace(observed, problem=Problem("foreign", difference))
-    voter_tests = {voter_test.member_id: voter_test for voter_test in result.voter_checks}
-    login_problem = Problem("login", result.permission_error) if result.permission_error else None
-    return replace(
-        observed, view=view, voter_tests=voter_tests, links=build_peer_links(result), problem=login_problem
-    )
-
-
 READ_ONLY_ACTION = "look"
 
 
@@ -237,6 +193,7 @@ def handler(event: object, context: Any) -> dict[str, Any]:
         max_snapshot_age,
         max_check_age,
         read_only=read_only and not wants_test_write,
+        on_demand=read_only,
         check_memory_mb=check_memory_mb,
     )
     if report is None:
@@ -282,7 +239,8 @@ def _log_report(report: HealthReport, stack: str, request_id: str) -> None:
     # event.
     logger.append_keys(stack=stack, cluster=report.observed.cluster, request=request_id)
     data = serialize_report(report)
-    del data["managed"], data["elected"], data["newer_version"], data["findings"], data["links"]
+    for key in ("managed", "elected", "newer_version", "findings", "links", "evidence"):
+        del data[key]
     for member in data.pop("members"):
         log = logger.info if member["healthy"] else logger.warning
         log("member", extra={"member": member["name"] or member["id"], "seen": member})

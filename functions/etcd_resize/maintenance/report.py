@@ -15,6 +15,8 @@ from etcd_resize.cloudformation import response
 from etcd_resize.errors import REPAIR_COMMAND, REPLACE_ALL_COMMAND, Problem, ProblemKind
 from etcd_resize.etcd.tuning import is_quota_larger_than_memory
 from etcd_resize.model.client_registry import ClientRegistry
+from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.member_metrics import MemberMetrics
 from etcd_resize.model.membership import (
     CORRUPT_ALARM,
     TIMEOUT_PROBLEM,
@@ -30,12 +32,18 @@ from etcd_resize.model.membership import (
 from etcd_resize.model.plan import Step, Wait
 from etcd_resize.model.records import ManagedMember, SnapshotCheckResult, SnapshotCopyRecord, State
 from etcd_resize.model.serialization import to_dict
-from etcd_resize.model.specs import AGENT_VERSION, ETCD_DEFAULTS
-from etcd_resize.planning import clients
+from etcd_resize.model.specs import AGENT_VERSION, ETCD_DEFAULTS, InstanceStatus
+from etcd_resize.planning import clients, trends
+from etcd_resize.planning.causes import find_causes, find_partition
+from etcd_resize.planning.evidence import MemberEvidence, find_early_warnings, serialize_evidence
 from etcd_resize.planning.housekeeping import NEARLY_FULL_FRACTION
 from etcd_resize.planning.links import PeerLinks
 from etcd_resize.planning.replacement import is_newer_image
-from etcd_resize.planning.rules import format_member_labels
+from etcd_resize.planning.rules import (
+    DOWNGRADE_CANCEL_COMMAND,
+    format_member_labels,
+    refuse_if_downgrade_enabled,
+)
 
 HEALTHY, DEGRADED, UNAVAILABLE = "healthy", "degraded", "unavailable"
 DAY_SECONDS = 86400.0
@@ -61,6 +69,14 @@ class Observations:
     """Whether etcd rejects the functions' user. The cluster then has a quorum, although there is no ``view``."""
     voter_tests: Mapping[int, VoterCheck] = field(default_factory=dict)
     """The test results of the voters that respond, by member ID."""
+    no_member_responds: bool = False
+    """Whether there is no ``view`` because no member has reported its status."""
+    instance_statuses: Mapping[Identity, InstanceStatus] = field(default_factory=dict)
+    """What the agent of each of the stack's members reports."""
+    metrics: Mapping[str, MemberMetrics] = field(default_factory=dict)
+    """The metrics of the members that serve them, by address."""
+    history: HealthHistory = field(default_factory=HealthHistory)
+    """What this check and the ones before it have found."""
     links: PeerLinks | None = None
     """The connections between the members, or None if they are unknown."""
     snapshot_at: float | None = None
@@ -83,8 +99,6 @@ class Observations:
     """The client certificates, or why they are not known."""
     authorities: tuple[int, ...] = (1,)
     """The value of the parameter TlsAuthorities."""
-    members_without_data: frozenset[Identity] = frozenset()
-    """The members whose data directory has lost its data, so that their etcd does not start."""
     newest_image: str = ""
     """The image that new members get."""
     image_creation_times: Mapping[str, float | None] = field(default_factory=dict)
@@ -102,6 +116,42 @@ class Observations:
     def get_age(self, since: float | None) -> float | None:
         """Return the seconds that have passed since a time, or None if ``since`` is None."""
         return None if since is None else max(0.0, self.now - since)
+
+    @property
+    def members_without_data(self) -> frozenset[Identity]:
+        """Return the members whose data directory has lost its data, so that their etcd does not start."""
+        return frozenset(
+            identity
+            for identity, status in self.instance_statuses.items()
+            if status.data_lost and not self._get_evidence(identity).is_responding
+        )
+
+    @property
+    def evidence(self) -> list[MemberEvidence]:
+        """Return what is known about each of the stack's members, except those that the cluster does not list."""
+        return [
+            self._get_evidence(managed.identity)
+            for managed in self.state.members
+            if not self.view or self.view.find_member_by_url(managed.identity.peer_url)
+        ]
+
+    def _get_evidence(self, identity: Identity) -> MemberEvidence:
+        member = self.view.find_member_by_url(identity.peer_url) if self.view else None
+        metrics = self.metrics.get(identity.address)
+        member_id = format_hex_id(member.id) if member else metrics.member_id if metrics else ""
+        return MemberEvidence(
+            identity.name,
+            member_id,
+            health=member.health if member else None,
+            status=self.instance_statuses.get(identity, InstanceStatus()),
+            metrics=metrics,
+            history=self.history.members.get(member_id),
+        )
+
+    @property
+    def causes(self) -> list[Problem]:
+        """Return why the stack's members are not healthy. The list is empty if their health is unknown."""
+        return [*find_causes(self.evidence, self.links)] if self.view or self.no_member_responds else []
 
     @property
     def copy_age(self) -> float | None:
@@ -321,7 +371,7 @@ def build_report(observed: Observations) -> HealthReport:
     for missing in missing_members:
         text = f"{_format_member_name_address_and_instance(missing)} should be in the cluster, and is not"
         problems.append(Problem("stray", text, member=missing.name))
-    problems += filter(None, [observed.problem])
+    problems += filter(None, [find_partition(observed.links), observed.problem])
     if not problems and len(own) != size:
         problems = [Problem("size", f"{size} members are wanted, and {len(own)} are there")]
     is_serving = view.has_quorum if view else observed.locked_out
@@ -387,7 +437,10 @@ def _format_member_name_address_and_instance(member: DesiredMember) -> str:
 
 
 def _find_warnings(members: Sequence[MemberReport], observed: Observations) -> Iterable[Problem]:
-    """Yield the warnings about snapshots, certificates, quotas, memory, old releases and images."""
+    """Yield the warnings about the members' resources, snapshots, certificates, quotas, old releases and images."""
+    if observed.view and (refusal := refuse_if_downgrade_enabled(observed.view)):
+        yield Problem("downgrade", refusal.reason, refusal.remedy, DOWNGRADE_CANCEL_COMMAND)
+    yield from find_early_warnings(observed.evidence, observed.now)
     yield from _find_snapshot_warnings(observed)
     if check_problem := _find_snapshot_check_problem(observed):
         yield Problem("snapshot", check_problem, command=_suggest_command_to_fix_snapshot_check(observed))
@@ -485,13 +538,15 @@ def _find_cluster_problems(observed: Observations, members: Sequence[MemberRepor
     for alarm in view.alarms:
         kind: ProblemKind = "corrupt" if alarm in view.find_alarms(CORRUPT_ALARM) else "no-space"
         yield Problem(kind, f"alarm {alarm}", member=parse_alarm_member_id(alarm))
+    # A member that is cut off also responds late, but not because it is slow.
+    cut_off = {cause.member for cause in observed.causes if cause.kind == "partition"}
     for member_report in members:
         if not member_report.healthy:
             kind = (
                 "data-gone"
                 if member_report.data_gone
                 else "slow"
-                if member_report.problem == TIMEOUT_PROBLEM
+                if member_report.problem == TIMEOUT_PROBLEM and member_report.member.name not in cut_off
                 else "unhealthy"
             )
             yield Problem(
@@ -551,6 +606,7 @@ def format_report_lines(report: HealthReport) -> list[str]:
         *_format_image_ages(report.members),
         *version_lines,
         *map(str, (*report.problems, *_collect_all_warnings(report))),
+        *(f"{cause.member}: {cause}" for cause in report.observed.causes),
         *automation_lines,
     )
     return [
@@ -600,6 +656,9 @@ def serialize_report(report: HealthReport) -> dict[str, Any]:
         "elected": _find_elected_leader_id(view) if view else "",
         "managed": [_serialize_managed_member(managed) for managed in observed.state.members],
         "links": to_dict(observed.links) if observed.links else None,
+        "causes": [*map(to_dict, observed.causes)],
+        "evidence": {member.name: serialize_evidence(member) for member in observed.evidence},
+        "downgrade_target": view.downgrade_target if view else "",
         "alarms": list(view.alarms if view else ()),
         "ghosts": [leftover.label for leftover in report.unexpected_members],
         "strays": [*map(_format_member_name_address_and_instance, report.missing_members)],
@@ -687,6 +746,8 @@ ALWAYS_SENT_METRIC = "HasLeader"
 """The metric that is sent with every report. Its absence fires an alarm, too."""
 UPPER_ALARM_THRESHOLDS = {
     "MembersUnhealthy": 0,
+    "MembersUnstable": 0,
+    "DisksLow": 0,
     "MembersOff": 0,
     "EtcdAlarms": 0,
     "QuotaUsed": 80,
@@ -735,6 +796,12 @@ def _build_cluster_metrics(report: HealthReport) -> Iterator[Metric]:
         "MembersUnhealthy", "Count", sum(not member.healthy for member in members) if view else report.size
     )
     yield Metric("MembersOff", "Count", abs(report.size - report.own_member_count) if view else 0)
+    yield Metric(
+        "MembersUnstable",
+        "Count",
+        trends.count_unstable_members(observed.history, observed.links, observed.now),
+    )
+    yield Metric("DisksLow", "Count", sum(bool(member.describe_low_disk()) for member in observed.evidence))
     yield Metric("Ghosts", "Count", len(report.unexpected_members))
     yield Metric("EtcdAlarms", "Count", len(view.alarms) if view else 0)
     if members:

@@ -92,10 +92,14 @@ class PeerLinks:
 
 def build_peer_links(examination: ClusterExamination) -> PeerLinks:
     """Build the links between the voters of an examined cluster."""
-    voters = examination.view.voters
+    voters, measured = examination.view.voters, {figures.member_id for figures in examination.metrics}
     return build_links_from_metrics(
         {format_hex_id(member.id): member.name or member.peer_urls[0] for member in voters},
-        [format_hex_id(member.id) for member in voters if member.health.reachable],
+        [
+            format_hex_id(member.id)
+            for member in voters
+            if member.health.reachable or format_hex_id(member.id) in measured
+        ],
         examination.metrics,
     )
 

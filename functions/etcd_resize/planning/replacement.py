@@ -50,6 +50,7 @@ from etcd_resize.model.specs import TERMINATED, Ec2Status
 from etcd_resize.planning.rules import (
     format_member_labels,
     refuse_if_alarm,
+    refuse_if_downgrade_enabled,
     wait_if_learner_pending,
     wait_if_no_quorum,
 )
@@ -324,7 +325,7 @@ def _wait_if_replacement_unsafe(view: ClusterView, desired: DesiredMember) -> Wa
         labels = format_member_labels(other_unhealthy)
         reason = f"{labels} must be healthy before {name} is replaced: start it, or replace both yourself"
         return Wait("others", reason)
-    blocked = refuse_if_alarm(view) or wait_if_learner_pending(view)
+    blocked = refuse_if_alarm(view) or refuse_if_downgrade_enabled(view) or wait_if_learner_pending(view)
     return Wait("cluster", blocked.reason) if blocked else None
 
 
@@ -577,7 +578,11 @@ def _wait_if_refresh_unsafe(state: RefreshState) -> Wait | None:
     ]
     if missing := ", ".join(filter(None, (unhealthy_labels, *absent))):
         return Wait("unhealthy", f"{missing} must be healthy before {ALL_MEMBERS_TEXT} are replaced")
-    if blocked := refuse_if_alarm(state.view) or wait_if_learner_pending(state.view):
+    if (
+        blocked := refuse_if_alarm(state.view)
+        or refuse_if_downgrade_enabled(state.view)
+        or wait_if_learner_pending(state.view)
+    ):
         return Wait("cluster", blocked.reason)
     if state.snapshot_age_ratio is not None and state.snapshot_age_ratio > 1:
         return Wait("snapshot", f"the newest snapshot is too old to replace {ALL_MEMBERS_TEXT}")

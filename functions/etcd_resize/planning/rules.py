@@ -114,6 +114,19 @@ def refuse_if_alarm(view: ClusterView, quota: float = 0) -> Refuse | None:
     return Refuse(f"etcd has raised the alarm {', '.join(nospace_alarms)}", advice)
 
 
+DOWNGRADE_CANCEL_COMMAND = "etcdctl downgrade cancel"
+
+
+def refuse_if_downgrade_enabled(view: ClusterView) -> Refuse | None:
+    """Return a refusal if ``etcdctl downgrade enable`` has run, after which etcd rejects members of its own version."""
+    if not view.downgrade_target:
+        return None
+    return Refuse(
+        f"a downgrade to etcd {view.downgrade_target} is enabled, so no member can be added or replaced",
+        f"run {DOWNGRADE_CANCEL_COMMAND}",
+    )
+
+
 def refuse_if_corrupt(view: ClusterView) -> Refuse | None:
     """Return a refusal if the CORRUPT alarm is active, because the cluster must not be changed during that alarm."""
     if not (corrupt_alarms := view.find_alarms(CORRUPT_ALARM)):
@@ -322,6 +335,8 @@ class RequestedChange:
     """The addresses of the stack's current members."""
     takes_ownership: bool = False
     """Whether the stack takes over the cluster with this deployment, so that deleting the stack deletes the cluster."""
+    replaces_members: bool = False
+    """Whether the deployment replaces any member."""
 
 
 def preflight_check(view: ClusterView, change: RequestedChange, unresolved_names: Collection[str]) -> Plan:
@@ -341,6 +356,8 @@ def preflight_check(view: ClusterView, change: RequestedChange, unresolved_names
         reason = f"without ExistingEndpoints, the cluster is deleted with this stack, and {labels} with it"
         advice = "set ExistingEndpoints again, or first run etcdctl member remove for each of them"
         blocker = blocker or Refuse(reason, advice)
+    if change.replaces_members or change.size > len(change.managed_addresses):
+        blocker = blocker or refuse_if_downgrade_enabled(view)
     if change.size > len(change.managed_addresses):
         blocker = (
             blocker

@@ -450,12 +450,11 @@ def _validate_and_prepare_settings(
         version = state.version
     elif state.members or settings.endpoints:
         had_existing_endpoints = bool(dict(record.previous_properties).get("ExistingEndpoints"))
-        changes_members = (
-            settings.size != len(state.members) or record.markers.current != record.previous_markers.current
-        )
+        replaces_members = record.markers.current != record.previous_markers.current
+        changes_members = replaces_members or settings.size != len(state.members)
         becomes_standalone = had_existing_endpoints and not settings.endpoints
         view = _run_preflight_check(
-            stack, state, budget, becomes_standalone=becomes_standalone, changes_members=changes_members
+            stack, state, budget, becomes_standalone=becomes_standalone, replaces_members=replaces_members
         )
         if legacy_records and (
             obstacle := takeover.find_foreign_member_blocking_upgrade(
@@ -726,16 +725,19 @@ def _check_volume_fits_database_quota(settings: Settings, state: State, record: 
 
 
 def _run_preflight_check(
-    stack: Stack, state: State, budget: float, *, becomes_standalone: bool, changes_members: bool
+    stack: Stack, state: State, budget: float, *, becomes_standalone: bool, replaces_members: bool
 ) -> ClusterView:
     """Check that the cluster can be changed now, and return its members and their health.
 
-    Raises Refused if the cluster cannot be changed, so that no instance is created in vain. ``changes_members``
-    says whether members join or leave. The functions need etcd's role root for that. ``becomes_standalone`` says
-    whether the update removes ExistingEndpoints.
+    Raises Refused if the cluster cannot be changed, so that no instance is created in vain. ``replaces_members``
+    says whether the update replaces any member. ``becomes_standalone`` says whether it removes ExistingEndpoints.
     """
     services, settings = stack.services, stack.settings
-    change = RequestedChange(settings.size, settings.quota, frozenset(state.quotas), becomes_standalone)
+    change = RequestedChange(
+        settings.size, settings.quota, frozenset(state.quotas), becomes_standalone, replaces_members
+    )
+    # The functions need etcd's role root only if members join or leave.
+    changes_members = replaces_members or settings.size != len(state.members)
     # A name that occurs in BaseUserData counts as resolvable, because the document may add it to /etc/hosts.
     user_data = settings.base_user_data.decode(errors="replace")
     resolves = cache(lambda name: name in user_data or services.proxy.can_resolve(name))

@@ -1,0 +1,124 @@
+"""Collect the evidence for the health report from etcd, from the agents on the instances, and from earlier checks."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+
+from etcd_resize.engine.stack import Stack
+from etcd_resize.errors import EtcdResizeError, LockedOut, Problem, Refused, Retryable, Unreached
+from etcd_resize.etcd.proxy_client import Gateway
+from etcd_resize.maintenance.report import Observations
+from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.membership import format_hex_id
+from etcd_resize.planning.links import build_links_from_metrics, build_peer_links
+from etcd_resize.planning.trends import update_history
+
+logger = logging.getLogger(__name__)
+
+
+def observe_members(stack: Stack, observed: Observations, key: str) -> Observations:
+    """Test the etcd members and ask their agents, and return a copy of the observations with the results.
+
+    Each serving voter is tested with a write of ``key``, unless ``key`` is empty. If the cluster cannot be
+    examined, the copy holds the reason instead. Raises Unreached if the proxy function could not be invoked.
+    """
+    observed = _examine_cluster(stack.connect(observed.state), observed, key)
+    if observed.instance_statuses:
+        return observed
+    identities = [managed.identity for managed in observed.state.members]
+    return replace(observed, instance_statuses=stack.services.proxy.get_instance_statuses(identities))
+
+
+def _examine_cluster(gateway: Gateway, observed: Observations, key: str) -> Observations:
+    """Return a copy of the observations with the examination of the cluster, or with the reason why it failed."""
+    state = observed.state
+    identities = [managed.identity for managed in state.members]
+    try:
+        result, statuses = gateway.examine_with_statuses(
+            state.cluster_id, key, f"{observed.now:.0f}", identities
+        )
+    except Unreached:
+        raise
+    except EtcdResizeError as error:
+        if isinstance(error, Retryable) and error.problem.kind == Retryable.kind:
+            # No member responds. The error's remedy is a guess, whereas the report has evidence for each member.
+            problem = replace(error.problem, remedy="")
+            return _add_metrics_without_view(
+                gateway, replace(observed, problem=problem, no_member_responds=True)
+            )
+        return replace(observed, problem=error.problem, locked_out=isinstance(error, LockedOut))
+    view, observed = result.view, replace(observed, instance_statuses=statuses)
+    if state.cluster_id != view.cluster_id:
+        own_id, other_id = format_hex_id(state.cluster_id), format_hex_id(view.cluster_id)
+        difference = f"the cluster {other_id} answers, but the stored ID of {observed.cluster} is {own_id}"
+        return replace(observed, problem=Problem("foreign", difference))
+    metrics_by_id = {figures.member_id: figures for figures in result.metrics}
+    return replace(
+        observed,
+        view=view,
+        voter_tests={voter_test.member_id: voter_test for voter_test in result.voter_checks},
+        links=build_peer_links(result),
+        metrics={
+            host: metrics_by_id[format_hex_id(member.id)]
+            for member in view.members
+            if format_hex_id(member.id) in metrics_by_id
+            for host in member.hosts
+        },
+        problem=Problem("login", result.permission_error) if result.permission_error else None,
+    )
+
+
+def _add_metrics_without_view(gateway: Gateway, observed: Observations) -> Observations:
+    """Return a copy of the observations with the metrics and links of members that refuse to report their status.
+
+    With authentication, etcd reports its status only after a login, which needs a quorum. Its metrics need neither.
+    """
+    try:
+        metrics_by_url = gateway.fetch_metrics()
+    except EtcdResizeError as error:
+        logger.warning("cannot read the metrics of the members: %s", error)
+        return observed
+    identities = [managed.identity for managed in observed.state.members]
+    metrics = {
+        identity.address: metrics_by_url[identity.client_url]
+        for identity in identities
+        if identity.client_url in metrics_by_url
+    }
+    if not metrics:
+        return observed
+    # The ID of a member that does not respond is unknown, so its name stands in for the ID.
+    names = {
+        metrics[identity.address].member_id if identity.address in metrics else identity.name: identity.name
+        for identity in identities
+    }
+    responding = [figures.member_id for figures in metrics.values()]
+    return replace(
+        observed, metrics=metrics, links=build_links_from_metrics(names, responding, metrics.values())
+    )
+
+
+def add_history(stack: Stack, observed: Observations, *, store: bool) -> Observations:
+    """Return a copy of the observations with the history, including this check. Store a changed history if asked.
+
+    The report does not depend on the history, so an error of S3 is only logged. There is no history during a repair,
+    which stops members on purpose, or while the functions cannot see whether the members are up.
+    """
+    if observed.state.recovery.unfinished or not (observed.view or observed.no_member_responds):
+        return observed
+    state_store = stack.services.state_store
+    try:
+        previous = state_store.read_health_history(stack.prefix)
+    except Refused as error:
+        logger.warning("the history of the health checks starts again: %s", error)
+        previous = HealthHistory()
+    links = observed.links if observed.view else None
+    history = update_history(
+        previous, observed.now, observed.state.cluster_id, links, observed.metrics.values()
+    )
+    if store and history != previous:
+        try:
+            state_store.write_health_history(stack.prefix, history)
+        except Refused as error:
+            logger.warning("cannot store the history of the health checks: %s", error)
+    return replace(observed, history=history)

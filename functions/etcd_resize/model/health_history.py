@@ -1,0 +1,39 @@
+"""Define what the health check remembers between its runs, in ``history.json``.
+
+etcd's counters only say how often something has happened since the process started. The history keeps their last
+values, so that the next check can tell what has happened recently. Losing the history loses nothing else.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True)
+class MemberHistory:
+    """The last known counters of one member, and its recent incidents. Times are in seconds since the epoch."""
+
+    reachable: bool = False
+    """Whether the member responded to the last check."""
+    started_at: float | None = None
+    """The start of the etcd process to which the counters belong."""
+    disconnects: Mapping[str, int] = field(default_factory=dict)
+    """How often that process has lost its connection to each peer, by the peer's ID."""
+    slow_fsyncs: int | None = None
+    """How many slow fsyncs that process has counted, or None if its metrics were never read."""
+    dropouts: tuple[float, ...] = ()
+    """The times of the checks which found that the member had dropped out since the check before."""
+    new_slow_fsyncs: tuple[tuple[float, int], ...] = ()
+    """The time of each check that found new slow fsyncs, and their number."""
+
+
+@dataclass(frozen=True)
+class HealthHistory:
+    """The recent history of a cluster. It stays the same while nothing goes wrong, so it is rarely written."""
+
+    cluster_id: int = 0
+    members: Mapping[str, MemberHistory] = field(default_factory=dict)
+    """The history of each voter, by its hexadecimal ID."""
+    links_broken_since: float | None = None
+    """The time since which every check has found a broken link, or None if the last check found none."""

@@ -1,0 +1,213 @@
+"""Explain why a member is not healthy, as far as there is evidence. This module does no I/O.
+
+A cause is a ``Problem`` whose ``member`` is the member's name, and whose text is a clause that does not repeat that
+name. It has no command, because the right command also depends on EC2 and on the other members.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from etcd_resize.errors import Problem, shorten_message
+from etcd_resize.model.membership import CLIENT_PORT, PEER_PORT, TLS_PROBLEM_PREFIX, format_hex_id
+from etcd_resize.model.specs import FAILED, INSTALLING, LEGACY_PROTOCOL, UNREACHABLE, InstanceStatus
+from etcd_resize.planning.evidence import (
+    DISK_HELP,
+    MEMORY_REMEDY,
+    MIB,
+    OPEN_FILES_REMEDY,
+    SLOW_VOLUME_REMEDY,
+    MemberEvidence,
+    describe_memory_kills,
+    describe_slow_fsyncs,
+)
+from etcd_resize.planning.links import NETWORK_REMEDY, PeerLinks
+
+FULL_DISK_BYTES = 64 * MIB
+"""etcd cannot run with less free space than this, because it allocates its next log file in advance."""
+MAX_STARTUP_SECONDS = 600
+"""How long etcd may need to start with a large database."""
+_NO_SPACE_ERROR = "no space left on device"
+"""The operating system's message for a full disk, which etcd's error quotes."""
+_FULL_DISK_REMEDY = (
+    "etcd keeps its data, and starts again when there is room."
+    f" Enlarge the volume, or delete other files ({DISK_HELP})"
+)
+_UNKNOWN_CAUSE = "the cause is unknown"
+
+
+def find_causes(members: Sequence[MemberEvidence], links: PeerLinks | None) -> Iterator[Problem]:
+    """Yield the cause for each member that does not serve, unless the rest of the report already explains it.
+
+    The report already explains lost data, a rejected certificate, and a member that only waits for a quorum.
+    """
+    leader = next(
+        (format_hex_id(member.health.leader) for member in members if member.health and member.is_serving), ""
+    )
+    for member in members:
+        has_tls_problem = member.health and member.health.problem.startswith(TLS_PROBLEM_PREFIX)
+        if member.is_serving or member.status.data_lost or has_tls_problem:
+            continue
+        if member.is_responding:
+            cause = _explain_responding_member(member, links, leader)
+        else:
+            cause = (
+                _find_cause_on_instance(member)
+                or _explain_missing_evidence(member.status)
+                or _describe_silent_process(member, members)
+            )
+        if cause:
+            yield replace(cause, member=member.name)
+
+
+def _explain_responding_member(
+    member: MemberEvidence, links: PeerLinks | None, leader: str
+) -> Problem | None:
+    """Explain why an etcd that responds does not serve. Return None if it may only be waiting for a quorum.
+
+    ``leader`` is the ID of the leader, or empty without a quorum.
+    """
+    needed_peers = [leader] if leader else links.responding if links else ()
+    if links and any(links.is_link_broken(member.member_id, peer) for peer in needed_peers):
+        return Problem("partition", "etcd runs, but cannot reach other members")
+    if disk_problem := _find_disk_problem(member):
+        return disk_problem
+    if not leader:
+        return None
+    if slow_fsyncs := member.recent_slow_fsyncs:
+        return Problem(
+            "slow-fsync", f"its volume is slow ({describe_slow_fsyncs(slow_fsyncs)})", SLOW_VOLUME_REMEDY
+        )
+    return Problem("unknown", _UNKNOWN_CAUSE, _suggest_log(member))
+
+
+def _find_disk_problem(member: MemberEvidence) -> Problem | None:
+    """Return the problem of a disk to which etcd cannot write, or None if the agent reports none."""
+    status = member.status
+    if status.disk_read_only:
+        remedy = "Linux does that after an I/O error. A restart checks the file system, and mounts it again"
+        return Problem("read-only", "its disk is read-only", remedy)
+    free = status.disk_free_bytes
+    if (free is not None and free < FULL_DISK_BYTES) or status.disk_free_inodes == 0:
+        figures = member.describe_low_disk()
+        return Problem(
+            "disk", f"its disk is full ({figures})" if figures else "its disk is full", _FULL_DISK_REMEDY
+        )
+    if _NO_SPACE_ERROR in (status.fatal_error or "") and member.describe_low_disk():
+        return Problem("disk", f"its disk is too full ({member.describe_low_disk()})", _FULL_DISK_REMEDY)
+    # An agent of release 0.6 or older measures nothing, but it may pass on the error of a failed write.
+    if free is None and not member.is_responding and _NO_SPACE_ERROR in status.last_message.lower():
+        return Problem("disk", f"its disk is full ({_quote(status.last_message)})", _FULL_DISK_REMEDY)
+    return None
+
+
+def _find_cause_on_instance(member: MemberEvidence) -> Problem | None:
+    """Return the reason that the agent reports for an etcd that does not respond, or None if it reports none.
+
+    etcd's own error is always quoted, because it may show a second cause.
+    """
+    status = member.status
+    error = _quote(status.fatal_error) if status.fatal_error else ""
+    if status.stopped:
+        return Problem("stopped", "a repair or a restore has stopped etcd")
+    if cause := _find_disk_problem(member) or _find_exhausted_resource(member):
+        return replace(cause, text=f"{cause.text}, and etcd has exited with {error}") if error else cause
+    if error:
+        remedy = f"etcd-resize logs {member.name} shows more. If an option in BaseUserData is the reason, correct it"
+        return Problem("crash", f"etcd has exited with {error}", remedy)
+    if status.state == FAILED:
+        return Problem("crash", f"its installation has failed with {_quote(status.last_message)}")
+    return None
+
+
+def _find_exhausted_resource(member: MemberEvidence) -> Problem | None:
+    """Return the problem of a port, of memory or of file descriptors that etcd cannot get, or None."""
+    status = member.status
+    if status.port_conflict:
+        remedy = "stop and disable that program. If BaseUserData installs it, remove it there"
+        return Problem(
+            "port", f"another program has taken its port ({_make_printable(status.port_conflict)})", remedy
+        )
+    if open_files := member.describe_open_files():
+        return Problem("open-files", f"etcd uses {open_files}", OPEN_FILES_REMEDY)
+    # An earlier kill does not explain an etcd that has since run for long, or has exited with an error of its own.
+    if (
+        status.memory_kills
+        and not status.fatal_error
+        and (status.etcd_uptime_seconds or 0) < MAX_STARTUP_SECONDS
+    ):
+        return Problem("out-of-memory", describe_memory_kills(status.memory_kills), MEMORY_REMEDY)
+    return None
+
+
+def _explain_missing_evidence(status: InstanceStatus) -> Problem | None:
+    """Say why an agent has reported no reason, or return None if it could have reported one."""
+    if status.state == UNREACHABLE:
+        return Problem("unknown", f"the agent on the instance does not answer either, so {_UNKNOWN_CAUSE}")
+    if not status.is_known:
+        message = f". It says {_quote(status.last_message)}" if status.last_message else ""
+        return Problem(
+            "unknown",
+            f"the instance is up, but its agent gives no usable answer, so {_UNKNOWN_CAUSE}{message}",
+            f"the agents of release 0.6 and older do that if the disk is full or read-only ({DISK_HELP})",
+        )
+    if status.state == INSTALLING:
+        return Problem("starting", f"the instance {status.not_ready_reason}")
+    if status.protocol == LEGACY_PROTOCOL:
+        message = (
+            f". The last message of etcd was {_quote(status.last_message)}" if status.last_message else ""
+        )
+        return Problem("unknown", f"{_UNKNOWN_CAUSE}, because its agent is too old to report one{message}")
+    return None
+
+
+def _describe_silent_process(member: MemberEvidence, members: Sequence[MemberEvidence]) -> Problem:
+    """Say what is known about an etcd that does not respond, although its agent finds nothing wrong."""
+    uptime = member.status.etcd_uptime_seconds
+    if uptime is None:
+        text = f"etcd is not running, and has logged no fatal error, so {_UNKNOWN_CAUSE}"
+        return Problem("unknown", text, _suggest_log(member))
+    if any(peer.metrics and member.member_id in peer.metrics.connected_peers for peer in members):
+        return Problem(
+            "unknown",
+            f"etcd is connected to other members, but does not answer at port {CLIENT_PORT}, and {_UNKNOWN_CAUSE}",
+            f"it may be starting or defragmenting, or a firewall may block that port. {_suggest_log(member)}",
+        )
+    return Problem(
+        "unknown",
+        f"etcd has been running for {uptime:,} s, but does not answer at port {CLIENT_PORT}, and {_UNKNOWN_CAUSE}",
+        f"after a start, etcd answers only when it has reached a majority at port {PEER_PORT}. {_suggest_log(member)}",
+    )
+
+
+def find_partition(links: PeerLinks | None) -> Problem | None:
+    """Return a problem that names the members which cannot reach each other, and what that means for the quorum."""
+    if not (links and links.broken):
+        return None
+    text = f"the network between members is broken: {links.describe_broken_links()}"
+    if links.can_form_quorum():
+        indispensable = [
+            links.names[member] for member in links.responding if not links.can_form_quorum([member])
+        ]
+        text += (
+            f". The cluster loses its quorum if {' or '.join(sorted(indispensable))} fails"
+            if indispensable
+            else ""
+        )
+    remedy = f"{NETWORK_REMEDY}. etcd-resize logs with a member's name shows why its connections fail"
+    return Problem("partition", text, remedy)
+
+
+def _suggest_log(member: MemberEvidence) -> str:
+    return f"etcd-resize logs {member.name} shows what etcd has logged"
+
+
+def _quote(message: str) -> str:
+    """Return a message from an instance in quotation marks, on one line and safe for a terminal."""
+    return f'"{_make_printable(message)}"'
+
+
+def _make_printable(message: str) -> str:
+    """Shorten a message from an instance, and replace its control characters with spaces."""
+    return shorten_message("".join(character if character.isprintable() else " " for character in message))

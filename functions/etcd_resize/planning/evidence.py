@@ -1,0 +1,168 @@
+"""Combine what etcd, its agent and the history say about a member, and warn of trouble before it stops etcd.
+
+This module does no I/O. The module ``causes`` explains members that are not healthy any more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from etcd_resize.errors import Problem
+from etcd_resize.model.health_history import MemberHistory
+from etcd_resize.model.member_metrics import SLOW_FSYNC_SECONDS, MemberMetrics
+from etcd_resize.model.membership import Health
+from etcd_resize.model.specs import InstanceStatus
+from etcd_resize.planning.trends import DROPOUT_WINDOW_SECONDS, SLOW_FSYNC_WINDOW_SECONDS, is_flapping
+
+MIB = 1024**2
+LOW_DISK_FRACTION, LOW_DISK_BYTES = 0.15, 5 * 1024 * MIB
+"""A disk is filling up if its free space is below both this fraction of its size and this number of bytes."""
+LOW_INODES = 1000
+"""A disk is also filling up if it has room for fewer files than this."""
+NEARLY_ALL_FILES_FRACTION = 0.8
+"""The fraction of its file descriptors at which etcd itself begins to log a warning."""
+SLOW_FSYNCS_FOR_WARNING = 5
+"""The number of recent slow fsyncs from which the report warns, even if the member is healthy."""
+DISK_HELP = "docs/operations.md#disk-full"
+MEMORY_REMEDY = "replace it with an InstanceType that has more memory"
+OPEN_FILES_REMEDY = "find the client that leaks connections. A restart of the member closes them"
+SLOW_VOLUME_REMEDY = "a replacement gets a new volume. If that is slow as well, reduce the clients' writes"
+
+
+@dataclass(frozen=True)
+class MemberEvidence:
+    """Everything that is known about one of the stack's members. Each part may be missing."""
+
+    name: str
+    member_id: str = ""
+    """The member's ID in hexadecimal, or empty if no member has reported it."""
+    health: Health | None = None
+    """The result of probing the member, or None if there is no view of the cluster."""
+    status: InstanceStatus = field(default_factory=InstanceStatus)
+    metrics: MemberMetrics | None = None
+    history: MemberHistory | None = None
+
+    @property
+    def is_responding(self) -> bool:
+        """Return whether etcd responds at its client port, with or without a quorum."""
+        return bool(self.metrics or (self.health and self.health.reachable))
+
+    @property
+    def is_serving(self) -> bool:
+        """Return whether etcd serves its clients."""
+        return bool(self.health and self.health.serving)
+
+    @property
+    def recent_slow_fsyncs(self) -> int | None:
+        """Return the number of slow fsyncs within ``SLOW_FSYNC_WINDOW_SECONDS``, or None if it is unknown."""
+        if self.history is None or self.history.slow_fsyncs is None:
+            return None
+        return sum(count for _, count in self.history.new_slow_fsyncs)
+
+    @property
+    def open_files(self) -> tuple[int, int] | None:
+        """Return how many file descriptors etcd uses and how many it may use, or None if that is unknown."""
+        if self.metrics and self.metrics.open_files is not None and self.metrics.max_open_files:
+            return self.metrics.open_files, self.metrics.max_open_files
+        return None
+
+    def describe_low_disk(self) -> str:
+        """Return a text such as "10 MiB of 700 MiB free" if a disk is filling up, or else an empty string."""
+        status = self.status
+        for free, total, suffix in (
+            (status.disk_free_bytes, status.disk_total_bytes, ""),
+            (status.root_disk_free_bytes, status.root_disk_total_bytes, " on the root volume"),
+        ):
+            if free is not None and total and free < min(LOW_DISK_FRACTION * total, LOW_DISK_BYTES):
+                return f"{free // MIB:,} MiB of {total // MIB:,} MiB free{suffix}"
+        if status.disk_free_inodes is not None and status.disk_free_inodes < LOW_INODES:
+            return f"{status.disk_free_inodes} inodes free"
+        return ""
+
+    def describe_open_files(self) -> str:
+        """Return a text such as "900 of its 1,024 file descriptors" if few are left, or else an empty string."""
+        if self.open_files is None:
+            return ""
+        used, limit = self.open_files
+        return (
+            f"{used:,} of its {limit:,} file descriptors" if used >= NEARLY_ALL_FILES_FRACTION * limit else ""
+        )
+
+
+def describe_memory_kills(count: int) -> str:
+    """Return a clause that says how often the kernel has killed etcd."""
+    times = "once" if count == 1 else f"{count} times"
+    return f"the kernel has killed etcd {times} in the last hour, because the instance ran out of memory"
+
+
+def describe_slow_fsyncs(count: int) -> str:
+    """Return a clause that says how many recent fsyncs were slow."""
+    return (
+        f"{count} {'fsync' if count == 1 else 'fsyncs'} took more than {SLOW_FSYNC_SECONDS * 1000:.0f} ms"
+        f" in the last {SLOW_FSYNC_WINDOW_SECONDS / 60:.0f} minutes"
+    )
+
+
+def find_early_warnings(members: Sequence[MemberEvidence], now: float) -> Iterator[Problem]:
+    """Yield warnings about members that keep dropping out, and about those that work but may stop soon."""
+    serving = [member for member in members if member.is_serving]
+    if low := {member.name: text for member in serving if (text := member.describe_low_disk())}:
+        figures = ", ".join(f"{name} has {text}" for name, text in low.items())
+        yield Problem(
+            "disk",
+            f"a disk is filling up, and etcd stops when it is full. {figures}",
+            f"a replacement gets an empty volume, and VolumeSize makes it larger ({DISK_HELP})",
+            f"etcd-resize replace {' '.join(low)}",
+        )
+    for member in members:
+        if member.history and is_flapping(member.history, now):
+            yield Problem(
+                "flapping",
+                f"{member.name} keeps coming and going. It has dropped out of the cluster at least"
+                f" {len(member.history.dropouts)} times in the last {DROPOUT_WINDOW_SECONDS / 60:.0f} minutes",
+                f"etcd-resize logs {member.name} shows whether etcd restarts or loses its connections."
+                f" etcd-resize replace {member.name} moves it to a new instance",
+                member=member.member_id,
+            )
+    for member in serving:
+        yield from _find_resource_warnings(member)
+
+
+def _find_resource_warnings(member: MemberEvidence) -> Iterator[Problem]:
+    """Yield warnings about the volume, the memory and the file descriptors of a member that still serves."""
+    name, member_id = member.name, member.member_id
+    if member.status.disk_read_only:
+        text = f"the disk of {name} is read-only, so etcd will stop"
+        yield Problem("read-only", text, "", f"etcd-resize replace {name}", member_id)
+    if kills := member.status.memory_kills:
+        text = f"{name} runs again, but {describe_memory_kills(kills)}"
+        yield Problem("out-of-memory", text, MEMORY_REMEDY, member=member_id)
+    if open_files := member.describe_open_files():
+        text = f"{name} uses {open_files}, and accepts no connection when they run out"
+        yield Problem("open-files", text, OPEN_FILES_REMEDY, member=member_id)
+    if (slow_fsyncs := member.recent_slow_fsyncs or 0) >= SLOW_FSYNCS_FOR_WARNING:
+        text = f"the volume of {name} is slow ({describe_slow_fsyncs(slow_fsyncs)})"
+        yield Problem("slow-fsync", text, SLOW_VOLUME_REMEDY, member=member_id)
+
+
+def serialize_evidence(member: MemberEvidence) -> dict[str, Any]:
+    """Convert the figures of a member into JSON data for the health report. None means unknown."""
+    status, metrics = member.status, member.metrics
+    open_files, max_open_files = member.open_files or (None, None)
+    return {
+        "responding": member.is_responding,
+        "data_lost": status.data_lost if status.is_known else None,
+        "fatal_error": status.fatal_error,
+        "disk_free": status.disk_free_bytes,
+        "disk_size": status.disk_total_bytes,
+        "disk_read_only": status.disk_read_only,
+        "memory_kills": status.memory_kills,
+        "open_files": open_files,
+        "max_open_files": max_open_files,
+        "started_at": metrics.started_at if metrics else None,
+        "leader_changes": metrics.leader_changes if metrics else None,
+        "slow_fsyncs": member.recent_slow_fsyncs,
+        "dropouts": len(member.history.dropouts) if member.history else None,
+    }

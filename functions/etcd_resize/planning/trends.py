@@ -1,0 +1,131 @@
+"""Compare the members' counters with the last health check, to find trouble that comes and goes.
+
+This module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+
+from etcd_resize.model.health_history import HealthHistory, MemberHistory
+from etcd_resize.model.member_metrics import MemberMetrics
+from etcd_resize.planning.links import PeerLinks
+
+DROPOUT_WINDOW_SECONDS = 1800.0
+"""How long the history remembers that a member has dropped out."""
+FLAPPING_DROPOUTS = 3
+"""A member that drops out this often within ``DROPOUT_WINDOW_SECONDS`` is flapping."""
+STABLE_AFTER_SECONDS = 600.0
+"""A member is no longer flapping when it has not dropped out for this long."""
+SLOW_FSYNC_WINDOW_SECONDS = 300.0
+"""How long the history remembers slow fsyncs."""
+LASTING_PARTITION_SECONDS = 150.0
+"""Links that stay broken for this long fire an alarm. That takes four checks in a row."""
+START_TIME_TOLERANCE_SECONDS = 2.0
+"""Linux derives a process's start time from the time of the boot, which moves a little when the clock is set."""
+
+
+def update_history(
+    previous: HealthHistory,
+    now: float,
+    cluster_id: int,
+    links: PeerLinks | None,
+    metrics: Iterable[MemberMetrics],
+) -> HealthHistory:
+    """Return the history after a health check at the time ``now``.
+
+    ``links`` is None if no member has responded. The history of another cluster, as it was before a restore, is
+    discarded.
+    """
+    known = previous.members if previous.cluster_id == cluster_id else {}
+    metrics_by_id = {figures.member_id: figures for figures in metrics}
+    members = {}
+    for member in links.voters if links else known:
+        is_reachable = bool(links and member in links.responding)
+        has_dropped_out = member in known and _has_dropped_out(
+            member, known, metrics_by_id, is_reachable=is_reachable
+        )
+        history = _record_counters(known.get(member, MemberHistory()), now, metrics_by_id.get(member))
+        dropouts = (*history.dropouts, now) if has_dropped_out else history.dropouts
+        members[member] = replace(
+            history,
+            reachable=is_reachable,
+            dropouts=tuple(time for time in dropouts if now - time < DROPOUT_WINDOW_SECONDS),
+        )
+    links_broken_since = (previous.links_broken_since or now) if links and links.broken else None
+    return HealthHistory(cluster_id, members, links_broken_since)
+
+
+def _has_dropped_out(
+    member: str,
+    known: Mapping[str, MemberHistory],
+    metrics_by_id: Mapping[str, MemberMetrics],
+    *,
+    is_reachable: bool,
+) -> bool:
+    """Return whether a member has dropped out of the cluster since the last check, even if it is back already.
+
+    A member that was cut off has lost the connections to all its peers, and each of them has lost only the one to
+    that member. Therefore, all peers must have counted a disconnect.
+    """
+    before = known[member]
+    if before.reachable != is_reachable:
+        return before.reachable  # A member that returns was counted when it left.
+    if member in metrics_by_id and _has_restarted(before, metrics_by_id[member]):
+        return True
+    verdicts = [
+        figures.disconnects.get(member, 0) > known[peer].disconnects.get(member, 0)
+        for peer, figures in metrics_by_id.items()
+        if peer != member and peer in known and _is_comparable(known[peer], figures)
+    ]
+    return bool(verdicts) and all(verdicts)
+
+
+def _is_comparable(before: MemberHistory, figures: MemberMetrics) -> bool:
+    """Return whether the last check has read the counters of the same process."""
+    return before.reachable and before.started_at is not None and not _has_restarted(before, figures)
+
+
+def _has_restarted(before: MemberHistory, figures: MemberMetrics) -> bool:
+    """Return whether the metrics are known to come from a later process than the stored counters."""
+    if before.started_at is None or figures.started_at is None:
+        return False
+    return abs(figures.started_at - before.started_at) > START_TIME_TOLERANCE_SECONDS
+
+
+def _record_counters(before: MemberHistory, now: float, figures: MemberMetrics | None) -> MemberHistory:
+    """Return a member's history with its current counters, and with the slow fsyncs that are new."""
+    recent = tuple(entry for entry in before.new_slow_fsyncs if now - entry[0] < SLOW_FSYNC_WINDOW_SECONDS)
+    if figures is None:
+        return replace(before, new_slow_fsyncs=recent)
+    is_same_process = before.started_at is not None and not _has_restarted(before, figures)
+    if is_same_process:
+        baseline = before.slow_fsyncs
+    elif figures.started_at is not None and now - figures.started_at < SLOW_FSYNC_WINDOW_SECONDS:
+        baseline = 0
+    else:
+        baseline = None  # The slow fsyncs that an old process has counted may be old, too.
+    if baseline is not None and figures.slow_fsyncs is not None and figures.slow_fsyncs > baseline:
+        recent += ((now, figures.slow_fsyncs - baseline),)
+    return replace(
+        before,
+        started_at=before.started_at if is_same_process else figures.started_at,
+        disconnects=figures.disconnects,
+        slow_fsyncs=figures.slow_fsyncs,
+        new_slow_fsyncs=recent,
+    )
+
+
+def is_flapping(history: MemberHistory, now: float) -> bool:
+    """Return whether a member keeps dropping out of the cluster and coming back."""
+    return len(history.dropouts) >= FLAPPING_DROPOUTS and now - history.dropouts[-1] < STABLE_AFTER_SECONDS
+
+
+def count_unstable_members(history: HealthHistory, links: PeerLinks | None, now: float) -> int:
+    """Return the number of members that are flapping, or whose links have been broken for several checks."""
+    unstable = {member for member, entry in history.members.items() if is_flapping(entry, now)}
+    since = history.links_broken_since
+    if links and since is not None and now - since >= LASTING_PARTITION_SECONDS:
+        unstable |= {member for link in links.broken for member in link}
+    return len(unstable)

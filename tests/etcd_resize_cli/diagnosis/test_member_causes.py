@@ -1,0 +1,233 @@
+"""Test that ``status`` names the cause for which the health function has evidence, and no other."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from etcd_resize.errors import Refused, Retryable
+from etcd_resize.maintenance.report import serialize_report
+from etcd_resize.model.specs import LEGACY_PROTOCOL, UNKNOWN, UNREACHABLE
+from etcd_resize.planning.rules import RequestedChange, preflight_check
+from etcd_resize_cli.diagnosis.findings import (
+    MemberInstance,
+    Situation,
+    choose_next_command,
+    diagnose_problems,
+)
+from etcd_resize_cli.diagnosis.summary import format_health_headline
+from tests.support.failure_scenarios import MonitoredStack, slow_down_third_member
+from tests.support.fake_etcd import FakeGateway
+
+MIB, GIB = 1024**2, 1024**3
+FULL_DISK = {"disk_free_bytes": 0, "disk_total_bytes": 20 * GIB}
+DAMAGED_LOG = {"fatal_error": "walpb: crc mismatch"}
+RESTART, REPLACE, REPAIR = "etcd-resize restart etcd-2", "etcd-resize replace etcd-2", "etcd-resize repair"
+BLAMED_WITHOUT_EVIDENCE = ("security group", "volume is slow", "network between")
+
+
+@pytest.fixture
+def world() -> MonitoredStack:
+    return MonitoredStack()
+
+
+def run_status(world: MonitoredStack, *instances: MemberInstance) -> tuple[str, str]:
+    """Return the headline and problems that ``status`` prints, and the command that it suggests."""
+    report = serialize_report(world.build_health_report())
+    problems = diagnose_problems(Situation(report, instances, parameters={"InstanceType": "t4g.small"}))
+    return "\n".join([format_health_headline("etcd", report), *map(str, problems)]), choose_next_command(
+        problems
+    )
+
+
+@pytest.mark.parametrize(
+    ("answer", "text", "command"),
+    [
+        (FULL_DISK, "its disk is full (0 MiB of 20,480 MiB free)", REPLACE),
+        ({"disk_free_inodes": 0}, "its disk is full (0 inodes free)", REPLACE),
+        ({**FULL_DISK, **DAMAGED_LOG}, 'MiB free), and etcd has exited with "walpb: crc mismatch"', REPLACE),
+        ({"disk_read_only": True}, "its disk is read-only", RESTART),
+        (DAMAGED_LOG, 'etcd has exited with "walpb: crc mismatch"', REPLACE),
+        ({**DAMAGED_LOG, "memory_kills": 1}, "etcd-2: etcd has exited with", REPLACE),
+        ({"fatal_error": "a\x1b[2J\nb"}, 'etcd has exited with "a [2J b"', REPLACE),
+        ({"port_conflict": "nginx uses port 2379"}, "(nginx uses port 2379)", REPLACE),
+        ({"memory_kills": 4}, "has killed etcd 4 times", f"{REPLACE} InstanceType=t4g.medium"),
+        ({"memory_kills": 1, "etcd_uptime_seconds": 3000}, "the cause is unknown", RESTART),
+        ({"fatal_error": ""}, "has logged no fatal error, so the cause is unknown", RESTART),
+        (
+            {"etcd_uptime_seconds": 90},
+            "for 90 s, but does not answer at port 2379, and the cause is unknown",
+            RESTART,
+        ),
+        ({"state": UNREACHABLE}, "does not answer either, so the cause is unknown", RESTART),
+        ({"state": UNKNOWN}, "no usable answer, so the cause is unknown", RESTART),
+        ({"state": UNKNOWN, "last_message": "mktemp: No space left on device"}, "its disk is full", REPLACE),
+        ({"protocol": LEGACY_PROTOCOL, "last_message": "main.go:31"}, "the cause is unknown", RESTART),
+    ],
+)
+def test_cause_of_one_dead_member_decides_between_restart_and_replacement(
+    world: MonitoredStack, answer: dict[str, Any], text: str, command: str
+) -> None:
+    world.stop_etcd(2, **answer)
+    printed, suggested = run_status(world)
+    assert text in printed
+    assert suggested == command
+    assert not any(guess in printed for guess in BLAMED_WITHOUT_EVIDENCE)
+
+
+def test_stopped_instance_is_not_called_an_unknown_cause(world: MonitoredStack) -> None:
+    world.stop_etcd(2, state=UNREACHABLE)
+    printed, command = run_status(world, MemberInstance("etcd-2", "10.0.0.3", "i-2", "stopped"))
+    assert ("unknown" in printed, command) == (False, RESTART)
+
+
+def test_security_group_is_not_blamed_if_no_member_answers(world: MonitoredStack) -> None:
+    world.stop_etcd(1, 2, 3, state=UNREACHABLE)
+    printed, command = run_status(world)
+    assert "etcd-1, etcd-2, etcd-3: the agent on the instance does not answer either" in printed
+    assert ("security group" in printed, command) == (False, REPAIR)
+
+
+def test_full_disks_on_all_members_need_room_and_no_rebuild(world: MonitoredStack) -> None:
+    world.stop_etcd(1, 2, 3, **FULL_DISK)
+    printed, command = run_status(world)
+    assert "etcd-1, etcd-2, etcd-3: its disk is full" in printed
+    assert command == ""
+    assert world.collect_cluster_metrics()["DisksLow"] == 3
+
+
+def test_members_that_are_down_for_different_reasons_each_get_their_own(world: MonitoredStack) -> None:
+    world.stop_etcd(1, **FULL_DISK)
+    world.stop_etcd(2, **DAMAGED_LOG)
+    world.stop_etcd(3, port_conflict="nginx uses port 2380")
+    printed, command = run_status(world)
+    for text in ("etcd-1: its disk is full", "etcd-2: etcd has exited", "etcd-3: another program"):
+        assert text in printed
+    assert command == "", "two members with intact data are a quorum"
+    world.stop_etcd(3, **DAMAGED_LOG)
+    assert run_status(world)[1] == REPAIR
+
+
+def test_followers_that_cannot_reach_each_other_make_the_leader_indispensable(world: MonitoredStack) -> None:
+    world.cut_links((2, 3))
+    printed, command = run_status(world)
+    assert "something is wrong" in printed
+    assert (
+        "etcd-2 and etcd-3 cannot reach each other. The cluster loses its quorum if etcd-1 fails" in printed
+    )
+    assert command == ""
+
+
+def test_isolated_member_is_not_called_slow(world: MonitoredStack) -> None:
+    slow_down_third_member(world)
+    world.cut_links((1, 3), (2, 3))
+    printed, command = run_status(world)
+    assert "etcd-3 is cut off from etcd-1 and etcd-2" in printed
+    assert ("slow" in printed, command) == (False, "etcd-resize replace etcd-3")
+
+
+@pytest.mark.parametrize("needs_login", [False, True])
+def test_closed_peer_port_is_named_and_no_repair_is_suggested(
+    world: MonitoredStack, monkeypatch: pytest.MonkeyPatch, *, needs_login: bool
+) -> None:
+    """With authentication, no member reports its status without a quorum, but each still serves its metrics."""
+
+    def refuse_login(_: FakeGateway) -> None:
+        raise Retryable("no endpoint answers: resizer cannot log in, which needs a quorum")
+
+    world.cut_links((1, 2), (1, 3), (2, 3))
+    world.etcd.elects_at = float("inf")
+    if needs_login:
+        monkeypatch.setattr(FakeGateway, "observe_cluster", refuse_login)
+    printed, command = run_status(world)
+    assert "etcd-1, etcd-2 and etcd-3 cannot reach each other: allow TCP port 2380" in printed
+    assert command == ""
+
+
+def test_volume_is_blamed_only_after_slow_fsyncs(world: MonitoredStack) -> None:
+    slow_down_third_member(world)
+    counters = world.etcd.metrics[world.etcd.members[2].id] = {"started_at": -1e6, "slow_fsyncs": 70}
+    assert "etcd-3 responds too slowly, and the cause is unknown" in run_status(world)[0], "they may be old"
+    counters["slow_fsyncs"] = 78
+    printed, command = run_status(world)
+    assert printed.count("volume") == printed.count("volume is slow (8 fsyncs took more than 256 ms") + 1 == 2
+    assert command == "etcd-resize replace etcd-3"
+
+
+@pytest.mark.parametrize(
+    ("answer", "text", "command"),
+    [
+        (
+            {"disk_free_bytes": 2 * GIB, "disk_total_bytes": 20 * GIB},
+            "etcd-2 has 2,048 MiB of 20,480",
+            REPLACE,
+        ),
+        ({"root_disk_free_bytes": MIB, "root_disk_total_bytes": 8 * GIB}, "free on the root volume", REPLACE),
+        ({"disk_read_only": True}, "the disk of etcd-2 is read-only", REPLACE),
+        ({"memory_kills": 1}, "etcd-2 runs again, but the kernel has killed etcd once", ""),
+    ],
+)
+def test_member_that_will_stop_is_announced_while_it_serves(
+    world: MonitoredStack, answer: dict[str, Any], text: str, command: str
+) -> None:
+    world.agent_answers["etcd-2"] = answer
+    printed, suggested = run_status(world)
+    assert printed.startswith("etcd works, but needs attention: 3 of 3")
+    assert text in printed
+    assert suggested == command
+
+
+@pytest.mark.parametrize(("free", "total", "low"), [(4, 20, 0), (2, 20, 1), (50, 1000, 0), (4, 1000, 1)])
+def test_disk_alarm_needs_little_space_both_relatively_and_absolutely(
+    world: MonitoredStack, free: int, total: int, low: int
+) -> None:
+    world.agent_answers["etcd-2"] = {"disk_free_bytes": free * GIB, "disk_total_bytes": total * GIB}
+    assert world.collect_cluster_metrics()["DisksLow"] == low
+
+
+def test_file_descriptors_that_run_out_are_announced(world: MonitoredStack) -> None:
+    world.etcd.metrics[world.etcd.members[0].id] = {"open_files": 900, "max_open_files": 1024}
+    assert "etcd-1 uses 900 of its 1,024 file descriptors" in run_status(world)[0]
+
+
+def test_enabled_downgrade_is_named_before_a_replacement_is_suggested_or_begun(world: MonitoredStack) -> None:
+    world.etcd.downgrade_target = "3.5.0"
+    assert (
+        "is enabled, so no member can be added or replaced: run etcdctl downgrade cancel"
+        in world.deploy(4).reason
+    )
+    view = world.build_health_report().view
+    assert view
+    replacement = RequestedChange(3, GIB, frozenset(world.stack().state.quotas), replaces_members=True)
+    assert "downgrade" in str(preflight_check(view, replacement, ()))
+    assert world.deploy(2).ok, "a member can still leave"
+    world.etcd.downgrade_target = ""
+    world.resize(3)
+    world.etcd.downgrade_target = "3.5.0"
+    world.stop_etcd(2, **DAMAGED_LOG)
+    assert run_status(world)[1] == "etcdctl downgrade cancel"
+
+
+def test_flapping_member_fires_an_alarm_until_it_has_been_stable(world: MonitoredStack) -> None:
+    flapping, unstable = world.etcd.members[2].id, []
+    for _ in range(7):
+        unstable.append(world.collect_cluster_metrics()["MembersUnstable"])
+        world.etcd.down ^= {flapping}
+        world.clock.now += 60
+    assert unstable == [0, 0, 0, 0, 0, 1, 1]
+    world.etcd.down.clear()
+    assert "etcd-3 keeps coming and going" in run_status(world)[0]
+    world.clock.now += 600
+    assert run_status(world) == ("etcd is fine: 3 of 3 members are healthy.", "")
+
+
+def test_report_is_made_even_if_its_history_cannot_be_read_or_written(
+    world: MonitoredStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> None:
+        raise Refused("AccessDenied", "")
+
+    for name in ("read_health_history", "write_health_history"):
+        monkeypatch.setattr(world.bucket, name, refuse)
+    assert world.build_health_report().state == "healthy"

@@ -1,0 +1,78 @@
+"""Test what the history concludes from the counters of consecutive health checks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from etcd_resize.model.health_history import HealthHistory
+from etcd_resize.model.member_metrics import MemberMetrics
+from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.planning.links import PeerLinks
+from etcd_resize.planning.trends import count_unstable_members, update_history
+
+MEMBERS = ("1", "2", "3")
+ALL_LINKED = PeerLinks(MEMBERS, MEMBERS)
+
+
+def run_check(
+    history: HealthHistory,
+    minute: int,
+    *,
+    cuts: int = 0,
+    started_at: Mapping[str, float] | None = None,
+    links: PeerLinks = ALL_LINKED,
+    cluster_id: int = 7,
+) -> HealthHistory:
+    """Return the history after a check, by which member 3 has been cut off from the others ``cuts`` times."""
+    disconnects = {"1": {"3": cuts}, "2": {"3": cuts}, "3": {"1": cuts, "2": cuts}}
+    metrics = [
+        MemberMetrics(member, disconnects=disconnects[member], started_at=(started_at or {}).get(member, 0.0))
+        for member in links.responding
+    ]
+    return from_dict(
+        HealthHistory, to_dict(update_history(history, 60.0 * minute, cluster_id, links, metrics))
+    )
+
+
+def count_dropouts(history: HealthHistory) -> list[int]:
+    return [len(history.members[member].dropouts) for member in MEMBERS]
+
+
+def test_history_of_a_quiet_cluster_does_not_change() -> None:
+    first = run_check(HealthHistory(), 1, cuts=9)
+    assert run_check(first, 2, cuts=9, started_at={"1": 1.0}) == first
+    assert count_dropouts(first) == [0, 0, 0]
+
+
+def test_outages_between_two_checks_are_counted_for_the_member_that_was_away() -> None:
+    history = HealthHistory()
+    for minute in range(4):
+        history = run_check(history, minute, cuts=minute)
+    assert count_dropouts(history) == [0, 0, 3]
+    assert count_unstable_members(history, ALL_LINKED, 180.0) == 1
+    assert count_dropouts(run_check(history, 5, cuts=3, cluster_id=8)) == [0, 0, 0], "a restore starts again"
+
+
+def test_one_long_outage_with_a_restart_counts_once() -> None:
+    history = run_check(HealthHistory(), 0)
+    for minute in (1, 2, 3):
+        history = run_check(history, minute, cuts=1, links=PeerLinks(MEMBERS, ("1", "2")))
+    for minute in (4, 5):
+        history = run_check(history, minute, cuts=2, started_at={"3": 200.0})
+    assert count_dropouts(history) == [0, 0, 1]
+
+
+def test_restart_between_two_checks_counts_without_any_peer() -> None:
+    alone, history = PeerLinks(("1",), ("1",)), HealthHistory()
+    for minute in range(4):
+        history = run_check(history, minute, started_at={"1": 60.0 * minute}, links=alone)
+    assert count_unstable_members(history, alone, 180.0) == 1
+
+
+def test_only_a_lasting_partition_fires_the_alarm() -> None:
+    links, history, unstable = PeerLinks(MEMBERS, MEMBERS, broken=(("2", "3"),)), HealthHistory(), []
+    for minute in range(1, 5):
+        history = run_check(history, minute, links=links)
+        unstable.append(count_unstable_members(history, links, 60.0 * minute))
+    assert unstable == [0, 0, 0, 2]
+    assert run_check(history, 5).links_broken_since is None
