@@ -158,6 +158,13 @@ def build_parser() -> argparse.ArgumentParser:
     command("connect", "download the client's certificate, and print the variables for etcdctl")
     _add_restart_arguments(command("restart", "stop and start the instances of members; their data stays"))
     repair = command("repair", "repair a lost quorum, deleted stored state, or a failed rollback")
+    repair.add_argument(
+        "--give-up",
+        action="append",
+        default=[],
+        metavar="MEMBERS",
+        help="after a lost quorum, discard the data of these members, like etcd-1,etcd-2, even if it may be intact",
+    )
     _add_snapshot_options(command("snapshot", "take a snapshot"))
     restore = command("restore", "restore a snapshot into the cluster, or create a new stack from it")
     restore.add_argument(

@@ -55,15 +55,14 @@ from etcd_resize_cli.diagnosis.command_history import CommandHistory
 from etcd_resize_cli.diagnosis.findings import Situation
 from etcd_resize_cli.errors import CommandError, format_global_options
 from etcd_resize_cli.repair import (
-    cluster_repair,
     last_snapshot,
     lease_preview,
-    missing_resources,
-    resource_inventory,
     snapshot_copies,
-    state_repair,
 )
-from etcd_resize_cli.repair.recovery import Recovery, confirm_with_stack_name
+from etcd_resize_cli.repair.operations import StackOperations
+from etcd_resize_cli.repair.prompt import confirm_with_stack_name
+from etcd_resize_cli.repair.recovery import Recovery
+from etcd_resize_cli.repair.workflow import RepairWorkflow
 
 RESTART_HEALTH_TIMEOUT_SECONDS = 300.0
 """How long a member may take to become healthy after a restart of its instance."""
@@ -379,124 +378,16 @@ def repair(account: Account, name: str, arguments: Namespace) -> int:
     stack = get_cluster_stack(account, name)
     if stack.status != ROLLBACK_FAILED_STATUS:
         require_updatable(stack)
-    inventory = resource_inventory.take_inventory(account, stack)
-    recreated = cluster_repair.confirm_and_recreate_image_parameter(
-        account, stack, inventory, needs_confirmation=not arguments.yes
-    )
-    if missing := inventory.missing or inventory.damages:
-        stack = _confirm_and_repair_damaged_or_deleted_resources(
-            account, stack, inventory, needs_confirmation=not arguments.yes
-        )
-    state_diagnosis = state_repair.diagnose_stored_state(account, stack)
-    # The cluster cannot be diagnosed without its stored state, so repair the state first.
-    repairs = state_diagnosis.repairs or tuple(
-        cluster_repair.plan_cluster_repairs(account, stack, situations.observe_cluster(account, stack))
-    )
-    repairs += tuple(cluster_repair.plan_certificate_renewal_retry(account, stack))
-    for repair_step in repairs:
-        print(f"- {repair_step.description}")
-    if state_diagnosis.permanent_loss:
-        print(state_diagnosis.permanent_loss)
-    if repairs and not arguments.yes:
-        confirm_with_stack_name(name)
-    for repair_step in repairs:
-        repair_step.perform()
-    if state_diagnosis.permanent_loss:
+    operations = StackOperations(account, stack, _create_console(), needs_confirmation=not arguments.yes)
+    give_up = [name for names in arguments.give_up for name in names.split(",") if name]
+    outcome = RepairWorkflow(operations, leases=arguments.leases or LEASES_AUTO, give_up=give_up).run()
+    if outcome.situation is None:
         return 1
-    health, lost_members = fetch_health_report(account, stack), ""
-    is_recovering = summary.needs_recovery(health)
-    if is_recovering:
-        lost_members = _build_recovery(account, stack, arguments).recover_quorum(health)
-    _repair_stack_and_replace_lost_members(account, stack, lost_members)
-    if recreated:
-        cluster_repair.trigger_dead_member_replacement_and_wait(account, stack, _create_console())
-    has_acted = bool(
-        missing or recreated or repairs or is_recovering or stack.status == ROLLBACK_FAILED_STATUS
-    )
-    return _print_status_after_repair(account, stack, arguments, has_acted=has_acted)
-
-
-def _print_status_after_repair(
-    account: Account, stack: Stack, arguments: Namespace, *, has_acted: bool
-) -> int:
-    """Print the state of the cluster after a repair, and what to do next. Return the exit status."""
-    name, situation = stack.name, situations.observe_cluster(account, get_cluster_stack(account, stack.id))
-    if summary.is_cluster_healthy(situation.report) and not has_acted:
+    if outcome.is_complete and not outcome.has_acted:
         print(f"{name}: there is nothing to repair.")
-    print(summary.format_health_headline(name, situation.report))
-    return _print_problems_and_advice(account, name, situation, arguments)
-
-
-def _build_recovery(account: Account, stack: Stack, arguments: Namespace) -> Recovery:
-    return Recovery(
-        account,
-        stack,
-        _create_console(),
-        needs_confirmation=not arguments.yes,
-        leases=arguments.leases or LEASES_AUTO,
-    )
-
-
-def _confirm_and_repair_damaged_or_deleted_resources(
-    account: Account, stack: Stack, inventory: resource_inventory.Inventory, *, needs_confirmation: bool
-) -> Stack:
-    """Ask for confirmation, fix the stack's damaged resources, and recreate its deleted ones.
-
-    Return the updated stack. Raise CommandError if a damage cannot be repaired. This step runs first, because the
-    other repairs need these resources. If only member stacks are missing, they are recreated later, because new
-    members need a quorum to join.
-    """
-    for damage in inventory.damages:
-        if not damage.problem.command:
-            raise CommandError(str(damage.problem), "missing")
-        print(f"- {damage.problem}")
-    if inventory.missing:
-        print(f"- create {resource_inventory.format_resource_list(inventory.missing)} again")
-    if needs_confirmation:
-        confirm_with_stack_name(stack.name)
-    for fix in filter(None, (damage.fix for damage in inventory.damages)):
-        try:
-            fix()
-        except ClientError as error:  # A failed DNS repair must not delay the recovery of the quorum.
-            print(error)
-    if not all(resource.is_member_stack for resource in inventory.missing):
-        _repair_stack_and_replace_lost_members(account, stack, "")
-    return get_cluster_stack(account, stack.name)
-
-
-def _repair_stack_and_replace_lost_members(account: Account, stack: Stack, lost_members: str) -> None:
-    """Finish a failed rollback, recreate deleted resources, and replace the members that are lost.
-
-    ``lost_members`` names the members that a recovery could not bring back. It is a comma-separated list, ``all``,
-    or empty.
-    """
-    inventory, console = resource_inventory.take_inventory(account, stack), _create_console()
-    if stack.status == ROLLBACK_FAILED_STATUS:
-        _continue_rollback(
-            account, stack, missing_resources.find_resources_to_skip_in_rollback(account, inventory, stack)
-        )
-    stack, replacement_parameters = get_cluster_stack(account, stack.name), dict[str, str]()
-    if lost_members:
-        console.print(f"{stack.name}: {lost_members} will be replaced. The cluster works meanwhile.")
-        replacement_parameters = members.build_replacement_parameters(
-            account, stack, [] if lost_members == "all" else lost_members.split(", ")
-        )
-    missing_resources.recreate_resources(account, stack, inventory.missing, console, replacement_parameters)
-    if replacement_parameters and all(resource.stack_id != stack.id for resource in inventory.missing):
-        StackChanger(account, stack.name, console, enforce_quota=False).update(stack, replacement_parameters)
-
-
-def _continue_rollback(account: Account, stack: Stack, skipped: Sequence[str]) -> None:
-    """Continue a failed rollback without the ``skipped`` resources. Raise CommandError if it fails again."""
-    skipped_text = (
-        f", skipping the resources that cannot be rolled back: {', '.join(skipped)}" if skipped else ""
-    )
-    print(f"The rollback of the last update continues{skipped_text}.")
-    watcher = StackWatcher(account, stack, _create_console())
-    skip_option = {"ResourcesToSkip": skipped} if skipped else {}
-    account.client("cloudformation").continue_update_rollback(StackName=stack.id, **skip_option)
-    if watcher.wait_for_completion() != "UPDATE_ROLLBACK_COMPLETE":
-        raise CommandError(failure_report.explain_last_failure(account, stack.id))
+    print(summary.format_health_headline(name, outcome.situation.report))
+    _print_problems_and_advice(account, name, outcome.situation, arguments)
+    return 0 if outcome.is_complete else 1
 
 
 def snapshot(account: Account, name: str, arguments: Namespace) -> int:
@@ -534,10 +425,12 @@ def restore(account: Account, name: str, arguments: Namespace) -> int:
                 f"the stack {name} exists, and a restore keeps its parameters: leave out {' '.join(arguments.words)},"
                 f" or name a new stack, like --stack {name}-2"
             )
-        recovery = _build_recovery(account, require_updatable(get_cluster_stack(account, name)), arguments)
+        stack = require_updatable(get_cluster_stack(account, name))
+        operations = StackOperations(account, stack, _create_console(), needs_confirmation=not arguments.yes)
+        recovery = Recovery(operations, leases=arguments.leases or LEASES_AUTO)
         lost_members = recovery.restore_snapshot(arguments.snapshot, dry_run=arguments.dry_run)
         if not arguments.dry_run:
-            _repair_stack_and_replace_lost_members(account, stack, lost_members)
+            recovery.replace_lost_members(lost_members)
             print(f"{name} has the data of the snapshot.")
         return 0
     changer = _build_stack_changer(account, name, arguments)

@@ -22,7 +22,7 @@ from etcd_resize_cli.cloud.stacks import Stack, get_stack, invoke_function
 from etcd_resize_cli.diagnosis import findings, members
 from etcd_resize_cli.diagnosis.findings import Situation
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair.recovery import confirm_with_stack_name
+from etcd_resize_cli.repair.prompt import confirm_with_stack_name
 from etcd_resize_cli.repair.resource_inventory import Inventory
 from etcd_resize_cli.repair.state_repair import Repair, StoredState
 

@@ -132,7 +132,9 @@ def describe_quorum_recovery(preview: RecoveryPreview | None, leases: str) -> It
         if source == alternative or source.problem or source in unknown_revision:
             is_undecided = source in unknown_revision or best_source in unknown_revision
             yield f"  {'or' if is_undecided else 'not'} {_describe_recovery_source(source)}"
-    if alternative is None:
+    unusable_members = preview.unusable_members or ()
+    yield from (f"  not {_describe_recovery_source(member)}" for member in unusable_members)
+    if alternative is None and (best_source.member or not unusable_members):
         yield (
             "  There is no snapshot since the last restore or repair."
             if best_source.member
@@ -151,6 +153,8 @@ def describe_quorum_recovery(preview: RecoveryPreview | None, leases: str) -> It
             f"If the cluster continues from {unread_members[0]}, no lease can be revoked, because {reason},"
             f" {LEASES_KEPT_WARNING}."
         )
+    if names := [member.member for member in unusable_members]:
+        yield f"Writes that only {', '.join(names)} had are lost."
     loss_warning = (
         f"Writes after {_format_utc_time(best_source.complete_until)} may be lost."
         if best_source.complete_until
@@ -160,13 +164,12 @@ def describe_quorum_recovery(preview: RecoveryPreview | None, leases: str) -> It
 
 
 def _describe_recovery_source(source: RecoverySource) -> str:
-    subject = f"the member {source.member}" if source.member else f"the snapshot {source.uri}"
     details = [
         *([f"revision {source.revision:,}"] if source.revision else []),
         *([f"complete until {_format_utc_time(source.complete_until)}"] if source.complete_until else []),
         *filter(None, [source.problem]),
     ]
-    return ", ".join([subject, *details])
+    return ", ".join([source.label, *details])
 
 
 def _format_utc_time(seconds: float) -> str:

@@ -4,6 +4,9 @@ CloudFormation creates only resources that are new in a template, so this takes 
 removes the missing resources and replaces references to them with their last values, so that nothing else changes.
 The second update restores the full template. The first template records the URL of the second, so that an
 interrupted repair can be resumed.
+
+New members cannot join a cluster without a quorum, and its recovery may need the other deleted resources. Deleted
+member stacks can therefore be postponed: a template in between brings back everything else.
 """
 
 from __future__ import annotations
@@ -35,6 +38,8 @@ DEPENDENT_RESOURCE_TYPES = {
     "AWS::Logs::MetricFilter",
 }
 """The resource types that AWS deletes together with their function or log group."""
+WITHOUT_MEMBERS_KEY = "TemplateWithoutMembers"
+"""The key in a reduced template's metadata with the URL of the template that lacks only the member stacks."""
 MISSING_CODE_PATTERN = re.compile("NoSuchKey|NoSuchBucket|Layer version .* does not exist")
 _SUB_VARIABLE_PATTERN = re.compile(r"\$\{([\w.]+)\}")
 
@@ -139,13 +144,19 @@ def recreate_resources(
     missing: Collection[StackResource],
     console: Console,
     requested: Mapping[str, str],
+    *,
+    postpone_member_stacks: bool = False,
 ) -> None:
     """Recreate the missing resources through stack updates. Raise CommandError if an update fails.
 
     All resources are removed from their templates before any is added back, because a new resource in the parent
     stack can change its nested stack. ``requested`` holds parameters to change in the second update of the parent
-    stack.
+    stack. With ``postpone_member_stacks``, the deleted stacks of members stay missing.
     """
+    if postpone_member_stacks and all(
+        resource.is_member_stack for resource in missing if resource.stack_id == stack.id
+    ):
+        missing = [resource for resource in missing if not resource.is_member_stack]
     role = {"RoleARN": stack.options["RoleARN"]} if "RoleARN" in stack.options else {}
     stack_ids = sorted({resource.stack_id for resource in missing}, key=lambda stack_id: stack_id != stack.id)
     updaters = {
@@ -157,7 +168,9 @@ def recreate_resources(
             [resource for resource in missing if resource.stack_id == stack_id and resource.physical_id]
         )
     for stack_id, updater in updaters.items():
-        updater.restore_full_template(requested if stack_id == stack.id else {})
+        updater.restore_template(
+            requested if stack_id == stack.id else {}, postpone_member_stacks=postpone_member_stacks
+        )
 
 
 class _TemplateUpdater:
@@ -174,37 +187,50 @@ class _TemplateUpdater:
         """Update the stack to a template without the ``missing`` resources.
 
         The full template is uploaded first. Its URL is saved in the metadata of the reduced template, for
-        ``restore_full_template``.
+        ``restore_template``. So is that of a template which lacks only the member stacks, if those are missing, too.
         """
-        if types_by_id := {resource.logical_id: resource.type for resource in missing}:
+        if missing:
             template = fetch_processed_template(self._account, self._stack.id)
             metadata = template.get("Metadata", {})
             repair_metadata = metadata.get(REPAIR_METADATA_KEY) or {
                 "Template": self._upload_template(self._fetch_original_template()),
                 "Resources": {},
             }
+            member_stacks = [resource for resource in missing if resource.is_member_stack]
+            if 0 < len(member_stacks) < len(missing) and not repair_metadata["Resources"]:
+                url = self._upload_reduced_template(template, member_stacks, repair_metadata)
+                repair_metadata = {**repair_metadata, WITHOUT_MEMBERS_KEY: url}
             self._echo("removing the deleted resources from the template.")
-            reduced = remove_resources_from_template(
-                template, types_by_id, dict(self._iter_literal_values_for_references(missing))
-            )
-            reduced["Metadata"] = {
-                **metadata,
-                REPAIR_METADATA_KEY: {
-                    **repair_metadata,
-                    "Resources": repair_metadata["Resources"] | types_by_id,
-                },
-            }
-            self._update_stack(self._upload_template(json.dumps(reduced, default=str)), {})
+            self._update_stack(self._upload_reduced_template(template, missing, repair_metadata), {})
 
-    def restore_full_template(self, requested: Mapping[str, str]) -> None:
+    def _upload_reduced_template(
+        self,
+        template: Mapping[str, Any],
+        missing: Collection[StackResource],
+        repair_metadata: Mapping[str, Any],
+    ) -> str:
+        """Upload a copy of the template that lacks the ``missing`` resources and lists them, and return its URL."""
+        types_by_id = {resource.logical_id: resource.type for resource in missing}
+        reduced = remove_resources_from_template(
+            template, types_by_id, dict(self._iter_literal_values_for_references(missing))
+        )
+        reduced["Metadata"] = {
+            **template.get("Metadata", {}),
+            REPAIR_METADATA_KEY: {**repair_metadata, "Resources": repair_metadata["Resources"] | types_by_id},
+        }
+        return self._upload_template(json.dumps(reduced, default=str))
+
+    def restore_template(self, requested: Mapping[str, str], *, postpone_member_stacks: bool) -> None:
         """Update the stack back to its full template, so that CloudFormation recreates the removed resources.
 
-        Do nothing if the stack already has its full template, as it can after an update of the parent stack.
+        Do nothing if the stack already has its full template, as it can after an update of the parent stack. With
+        ``postpone_member_stacks``, use the template without the deleted member stacks if there is one.
         """
         template = fetch_processed_template(self._account, self._stack.id)
         if repair_metadata := template.get("Metadata", {}).get(REPAIR_METADATA_KEY):
             self._echo("creating the deleted resources again.")
-            self._update_stack(repair_metadata["Template"], requested)
+            partial_url = repair_metadata.get(WITHOUT_MEMBERS_KEY) if postpone_member_stacks else None
+            self._update_stack(partial_url or repair_metadata["Template"], requested)
 
     def _update_stack(self, url: str, requested: Mapping[str, str]) -> None:
         watcher = StackWatcher(self._account, self._stack, self._console)

@@ -1,39 +1,39 @@
 """Recover a cluster from a lost quorum, or restore a snapshot, within the same stack.
 
-This module performs the steps that need the user's permissions, such as starting and stopping instances. The
-provider function performs the recovery itself.
+This module asks the user, and decides which instances to start and to stop. The provider function performs the
+recovery itself. All I/O goes through ``StackOperations``.
 """
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Iterable, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Collection, Mapping
+from dataclasses import replace
 from typing import Any
 from urllib.parse import urlsplit
 from uuid import uuid4
 
-from botocore.exceptions import ClientError, WaiterError
-from rich.console import Console
-
-from etcd_resize.model.membership import Identity, compute_quorum_size
-from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER, RECOVERY_EVENT_KEY
-from etcd_resize.model.recovery_preview import LEASES_AUTO, LEASES_REVOKE, RecoveryPreview
-from etcd_resize.model.serialization import from_dict
-from etcd_resize.model.specs import UNREACHABLE
-from etcd_resize_cli.cloud.account import Account
-from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
-from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, invoke_function
-from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
-from etcd_resize_cli.deployment import service_roles
-from etcd_resize_cli.diagnosis import members
-from etcd_resize_cli.diagnosis.findings import MemberInstance
+from etcd_resize.errors import Refused
+from etcd_resize.model.membership import compute_quorum_size
+from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
+from etcd_resize.model.recovery_preview import LEASES_AUTO, LEASES_REVOKE, RecoveryPreview, RecoverySource
+from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.specs import READY, UNREACHABLE
+from etcd_resize.planning.recovery import SurvivingMembers
+from etcd_resize.planning.recovery_sources import (
+    check_unknown_data_is_given_up,
+    find_members_with_unknown_data,
+    get_last_effective_recovery,
+)
+from etcd_resize_cli.diagnosis import findings
+from etcd_resize_cli.diagnosis.findings import HealthReport, MemberInstance
 from etcd_resize_cli.errors import CommandError
 from etcd_resize_cli.repair import confirmation
-from etcd_resize_cli.repair.state_repair import create_etcd_proxy_client
+from etcd_resize_cli.repair.operations import StackOperations
 
 QUORUM_TIMEOUT_SECONDS = 180.0
 """How long restarted members may take to elect a leader."""
+ELECTION_TIMEOUT_SECONDS = 30.0
+"""How long members that are already running may take to elect a leader."""
 BOOT_TIMEOUT_SECONDS = 120.0
 """How long a restarted instance may take to respond."""
 NO_DATA_MESSAGE = (
@@ -43,87 +43,218 @@ NO_DATA_MESSAGE = (
 )
 
 
-def confirm_with_stack_name(
-    name: str, action: str = "do this", abort_message: str = "nothing was changed"
-) -> None:
-    """Ask the user to type the name of the stack as confirmation. Raise CommandError for any other input."""
-    print(f"Type the name of the stack, {name}, to {action}: ", end="", flush=True)
-    user_input = sys.stdin.readline()
-    if not user_input:
-        raise CommandError(f"\n{abort_message}: without a terminal, add --yes")
-    if user_input.strip() != name:
-        raise CommandError(abort_message)
+class _SourceFailedError(CommandError):
+    """The cluster could not start from the source that the user had confirmed. Another source may work."""
+
+    def __init__(self, text: str, source: RecoverySource) -> None:
+        super().__init__(text)
+        self.source = source
 
 
 class Recovery:
-    """One run of a repair or restore.
-
-    ``needs_confirmation`` says whether the user must confirm the loss of data. ``leases`` is the value of the
-    option ``--leases``.
-    """
+    """One run of a repair or restore. ``leases`` and ``give_up`` are the values of the command's options."""
 
     def __init__(
-        self,
-        account: Account,
-        stack: Stack,
-        console: Console,
-        *,
-        needs_confirmation: bool,
-        leases: str = LEASES_AUTO,
+        self, operations: StackOperations, *, leases: str = LEASES_AUTO, give_up: Collection[str] = ()
     ) -> None:
-        if AUTOMATIC_REPLACEMENT_PARAMETER not in stack.parameters:
+        if AUTOMATIC_REPLACEMENT_PARAMETER not in operations.stack.parameters:
             raise CommandError(
-                f"release 0.4 or older has deployed the stack {stack.name}: bring the cluster back as"
+                f"release 0.4 or older has deployed the stack {operations.stack.name}: bring the cluster back as"
                 " docs/lost-quorum.md says, then run etcd-resize deploy"
             )
-        self._account, self._stack, self._console, self._needs_confirmation = (
-            account,
-            stack,
-            console,
-            needs_confirmation,
-        )
-        self._run_id, self._leases = uuid4().hex, leases
+        self._operations, self._console, self._name = operations, operations.console, operations.stack.name
+        self._run_id, self._leases, self._give_up = uuid4().hex, leases, sorted(give_up)
+        self._failed_sources: list[RecoverySource] = []
 
-    def recover_quorum(self, health: Mapping[str, Any]) -> str:
+    # --- Repair ---
+
+    def recover_quorum(self, health: HealthReport) -> str:
         """Recover a cluster that has lost its quorum, and return the members that must be replaced.
 
-        Try a restart of the members first, and otherwise continue from the newest available data. The result is a
-        comma-separated list of names, ``all``, or empty.
+        Try a restart of the members first, and otherwise continue from the newest available data. If that cannot be
+        restored, offer the next source. The result is a comma-separated list of names, ``all``, or empty.
         """
         if not health.get("recovering") and self._try_regain_quorum_by_restarting_members(health):
             return ""
-        self._warn_of_outdated_role()
+        self._operations.warn_of_outdated_role()
+        while True:
+            try:
+                return self._confirm_and_recover_from_best_source(
+                    is_unfinished=bool(health.get("recovering"))
+                )
+            except _SourceFailedError as failure:
+                if any(source.label == failure.source.label for source in self._failed_sources):
+                    raise
+                self._console.print(
+                    f"{self._name} cannot start from {failure.source.label}: {failure.source.problem}"
+                )
+                self._failed_sources.append(failure.source)
+
+    def _confirm_and_recover_from_best_source(self, *, is_unfinished: bool) -> str:
+        """Say which data the cluster would continue from, ask the user, and return the members to replace."""
         preview = self._parse_preview(self._invoke_recovery_until_finished(check=True))
         if preview and preview.has_quorum:  # No data will be lost.
-            self._stop_unreachable_instances()
+            self._stop_instances_that_cannot_take_part(spare_healthy=True)
             return str(self._invoke_recovery_until_finished(lossless=True)["Replace"])
-        if preview and not preview.sources and not health.get("recovering"):
+        if preview and preview.unusable_members is None:
+            preview = self._add_unusable_members_to_release_0_6_preview(preview)
+        if preview and not preview.sources and not (is_unfinished or self._failed_sources):
             raise CommandError(NO_DATA_MESSAGE)
         confirmed_terms: dict[str, Any] = {}
         if preview is None or preview.sources:
-            self._console.print(f"{self._stack.name}: no majority of the members comes back.")
-            self._print_and_confirm(confirmation.describe_quorum_recovery(preview, self._leases))
+            headline = (
+                "the repair can use the next source."
+                if self._failed_sources
+                else "no majority of the members comes back."
+            )
+            self._operations.print_and_confirm(
+                [f"{self._name}: {headline}", *confirmation.describe_quorum_recovery(preview, self._leases)]
+            )
         if preview and preview.sources:
             best_source, lease_summary = preview.sources[0], preview.lease_summary
             confirmed_terms = {
                 "least": best_source.revision,
                 "own_data": "" if lease_summary and lease_summary.revoked else best_source.member,
             }
-        self._stop_unreachable_instances()
+        self._stop_instances_that_cannot_take_part(self._find_members_to_exclude(preview))
         response = self._invoke_recovery_until_finished(**confirmed_terms)
         if "NoData" not in response:
             return str(response["Replace"])
-        if not response["NoData"]:
+        return self._confirm_and_restore_newest_snapshot(response["NoData"])
+
+    def _confirm_and_restore_newest_snapshot(self, uri: str) -> str:
+        """Continue from a snapshot after the function has found that no member has data."""
+        if not uri:
             raise CommandError(NO_DATA_MESSAGE)
-        self._console.print("No member has its data any more. New instances begin with the newest snapshot:")
-        self._print_and_confirm(
-            [self._describe_snapshot(response["NoData"]), "All writes since then are lost."]
+        # The functions of release 0.5 do not check this themselves.
+        self._check_unknown_data_is_given_up(RecoverySource(uri=uri), self._find_members_with_unknown_data())
+        self._operations.print_and_confirm(
+            [
+                "No member has its data any more. New instances begin with the newest snapshot:",
+                self._operations.describe_snapshot(uri),
+                "All writes since then are lost.",
+            ]
         )
-        return str(
-            self._invoke_recovery_until_finished(
-                snapshot=self._copy_snapshot_for_restore(response["NoData"])
-            )["Replace"]
+        copy = self._operations.copy_snapshot_for_restore(uri)
+        return str(self._invoke_recovery_until_finished(snapshot=copy)["Replace"])
+
+    def _find_members_to_exclude(self, preview: RecoveryPreview | None) -> set[str]:
+        """Return the members whose instances must be replaced, even if they respond.
+
+        These are the members that the user has given up, and those whose agent cannot read the data. A member whose
+        data has merely failed to restore keeps its instance.
+        """
+        unusable_members = (preview.unusable_members or ()) if preview else ()
+        unreadable = {source.member for source in unusable_members if not source.is_damaged}
+        return {*self._give_up, *(unreadable - {source.member for source in self._failed_sources})}
+
+    def _add_unusable_members_to_release_0_6_preview(self, preview: RecoveryPreview) -> RecoveryPreview:
+        """Complete a preview of release 0.6, whose functions take a member with unknown data for one without data.
+
+        Raise CommandError if the repair would fall back to a snapshot without the consent of ``--give-up``.
+        """
+        excluded = [
+            replace(source, problem=source.problem or "you have given it up")
+            for source in preview.sources
+            if source.member and (source.member in self._give_up or (source.problem and not source.revision))
+        ]
+        names = {source.member for source in excluded}
+        sources = tuple(source for source in preview.sources if source.member not in names)
+        unusable_members = (*self._find_members_with_unknown_data(), *excluded)
+        self._check_unknown_data_is_given_up(next(iter(sources), None), unusable_members)
+        is_same_source = sources[:1] == preview.sources[:1]
+        lease_summary = preview.lease_summary if is_same_source else None
+        return replace(
+            preview, sources=sources, unusable_members=unusable_members, lease_summary=lease_summary
         )
+
+    def _find_members_with_unknown_data(self) -> list[RecoverySource]:
+        """Return the members whose instances exist, but do not say what data they have."""
+        state = self._operations.read_state()
+        instances = {instance.id: instance for instance in self._operations.instances.list_instances()}
+        statuses = self._operations.instances.read_statuses(instances.values())
+        existing = tuple(managed for managed in state.members if managed.instance in instances)
+        survivors = SurvivingMembers(
+            existing,
+            {managed.identity: statuses[instances[managed.instance]] for managed in existing},
+            {instance.id: instance.state for instance in instances.values()},
+        )
+        return find_members_with_unknown_data(state, survivors)
+
+    def _check_unknown_data_is_given_up(
+        self, source: RecoverySource | None, unusable_members: Collection[RecoverySource]
+    ) -> None:
+        try:
+            check_unknown_data_is_given_up(source, unusable_members, self._give_up)
+        except Refused as reason:
+            raise CommandError(reason.full_message) from reason
+
+    # --- Restore ---
+
+    def restore_snapshot(self, uri: str, *, dry_run: bool) -> str:
+        """Restore a snapshot after confirmation, and return the members that must be replaced.
+
+        The result is a comma-separated list of names, ``all``, or empty.
+        """
+        operations = self._operations
+        operations.warn_of_outdated_role()
+        description, uri = operations.describe_snapshot(uri), operations.copy_snapshot_for_restore(uri)
+        check_response = self._invoke_recovery_until_finished(snapshot=uri, check=True)
+        preview = self._parse_preview(check_response)
+        if preview and preview.has_quorum and not preview.legacy_members:
+            operations.check_final_snapshot_upload_allowed()
+        lines = [
+            f"{self._name} goes back to this snapshot, and does not answer for about a minute:",
+            description,
+            *confirmation.describe_restore(preview, check_response.get("Users", ""), self._leases),
+        ]
+        if dry_run:
+            self._console.print("\n".join([*lines, "This was a dry run: nothing has changed."]))
+            return ""
+        operations.print_and_confirm(lines)
+        self._stop_instances_that_cannot_take_part()
+        return str(self._invoke_recovery_until_finished(snapshot=uri)["Replace"])
+
+    def replace_lost_members(self, lost_members: str) -> None:
+        """Update the stack to replace the members that ``recover_quorum`` or ``restore_snapshot`` has returned."""
+        if lost_members == "all":
+            self._console.print(
+                f"{self._name}: all members will be replaced. The cluster is down until the first new one has started."
+            )
+        elif lost_members:
+            self._console.print(
+                f"{self._name}: {lost_members} will be replaced. The cluster works meanwhile."
+            )
+        self._operations.update_stack(lost_members)
+
+    # --- The provider function ---
+
+    def _invoke_recovery_until_finished(self, **fields: Any) -> dict[str, Any]:
+        """Send a recovery request to the provider Lambda function, and return the final response.
+
+        The request is repeated while the function reports that it has not finished. Raise CommandError if the
+        function refuses the request.
+        """
+        request = to_dict(
+            {
+                "stack": self._operations.stack.state_prefix,
+                "run": self._run_id,
+                "leases": self._leases,
+                "give_up": self._give_up,
+                "failed_sources": self._failed_sources,
+                **fields,
+            }
+        )
+        while True:
+            response = self._operations.send_recovery_request(request)
+            if "FailedSource" in response:
+                raise _SourceFailedError(
+                    response["Refused"], from_dict(RecoverySource, response["FailedSource"])
+                )
+            if "Refused" in response:
+                raise CommandError(response["Refused"])
+            if "Unfinished" not in response:
+                return response
 
     def _parse_preview(self, response: Mapping[str, Any]) -> RecoveryPreview | None:
         """Deserialize the preview of the recovery from a response of the provider Lambda function.
@@ -137,148 +268,73 @@ class Recovery:
             raise CommandError("the stack's functions cannot revoke leases: run etcd-resize deploy first")
         return None
 
-    def _try_regain_quorum_by_restarting_members(self, health: Mapping[str, Any]) -> bool:
-        """Restart the members that do not respond, and return whether the cluster has a quorum again."""
-        instances = members.list_instances(self._account, self._stack)
+    # --- Instances ---
+
+    def _try_regain_quorum_by_restarting_members(self, health: HealthReport) -> bool:
+        """Restart the members that do not respond, and return whether the cluster has a quorum again.
+
+        These members may have the newest data. Instances that an earlier recovery has left behind are not started,
+        because they would bring the old cluster back beside the current one.
+        """
+        operations = self._operations
+        left_behind = get_last_effective_recovery(operations.read_state()).abandoned_addresses
+        instances = [
+            instance
+            for instance in operations.instances.list_instances()
+            if instance.address not in left_behind
+        ]
         responding = {
             urlsplit(member["endpoint"]).hostname for member in health["members"] if member["version"]
         }
-        self._restart_instances([instance for instance in instances if instance.address not in responding])
+        if silent := [instance for instance in instances if instance.address not in responding]:
+            self._restart_instances(silent)
+            # A member that was down during a revocation accepts the revoked client until it has the list.
+            if findings.list_affected_members(health, "revocation"):
+                operations.resend_revocation_list()
         voters = len(health["members"]) or health["wanted"]
-        return len(instances) >= compute_quorum_size(voters) and self._wait_for_quorum()
+        return len(instances) >= compute_quorum_size(voters) and operations.wait_until(
+            lambda: bool(operations.fetch_health_report().get("has_quorum")),
+            QUORUM_TIMEOUT_SECONDS if silent else ELECTION_TIMEOUT_SECONDS,
+            "waiting for a quorum",
+        )
 
-    def restore_snapshot(self, uri: str, *, dry_run: bool) -> str:
-        """Restore a snapshot after confirmation, and return the members that must be replaced.
+    def _restart_instances(self, instances: Collection[MemberInstance]) -> None:
+        """Restart these instances, and wait until they have booted."""
+        control = self._operations.instances
+        self._console.print(
+            f"Restarting {', '.join(instance.member for instance in instances)}. The data stays."
+        )
+        control.restart(instances)
+        self._operations.wait_until(
+            lambda: all(status.state != UNREACHABLE for status in control.read_statuses(instances).values()),
+            BOOT_TIMEOUT_SECONDS,
+            "waiting for the instances to boot",
+        )
 
-        The result is a comma-separated list of names, ``all``, or empty.
+    def _stop_instances_that_cannot_take_part(
+        self, excluded_members: Collection[str] = (), *, spare_healthy: bool = False
+    ) -> None:
+        """Stop the instances that cannot be told to stop etcd, because their members may still be running.
+
+        The instances of ``excluded_members`` are stopped in any case. With ``spare_healthy``, a healthy member keeps
+        its instance even if its agent is silent, because it belongs to the cluster that continues.
         """
-        self._warn_of_outdated_role()
-        description, uri = self._describe_snapshot(uri), self._copy_snapshot_for_restore(uri)
-        check_response = self._invoke_recovery_until_finished(snapshot=uri, check=True)
-        preview = self._parse_preview(check_response)
-        if preview and preview.has_quorum and not preview.legacy_members:
-            # A member must upload the last snapshot.
-            check_release_0_6_boundary_allows_upload(self._account, self._stack)
-        lines = [
-            f"{self._stack.name} goes back to this snapshot, and does not answer for about a minute:",
-            description,
-            *confirmation.describe_restore(preview, check_response.get("Users", ""), self._leases),
+        control = self._operations.instances
+        healthy_addresses = {
+            findings.get_member_address(member)
+            for member in (self._operations.fetch_health_report().get("members", ()) if spare_healthy else ())
+            if member["healthy"]
+        }
+        running = [
+            instance
+            for instance in control.list_instances()
+            if instance.state not in {"stopped", "shutting-down"}
+            and instance.address not in healthy_addresses
         ]
-        if dry_run:
-            self._console.print("\n".join([*lines, "This was a dry run: nothing has changed."]))
-            return ""
-        self._print_and_confirm(lines)
-        self._stop_unreachable_instances()
-        return str(self._invoke_recovery_until_finished(snapshot=uri)["Replace"])
-
-    # --- the provider function ---
-
-    def _invoke_recovery_until_finished(self, **fields: Any) -> dict[str, Any]:
-        """Send a recovery request to the provider Lambda function, and return the final response.
-
-        The request is repeated while the function reports that it has not finished. Progress is printed meanwhile.
-        Raise CommandError if the function refuses the request.
-        """
-        event = {
-            RECOVERY_EVENT_KEY: {
-                "stack": self._stack.state_prefix,
-                "run": self._run_id,
-                "leases": self._leases,
-                **fields,
-            }
-        }
-        watcher = StackWatcher(self._account, self._stack, self._console)
-        while True:
-            response = watcher.run_with_progress(
-                lambda: invoke_function(self._account, self._stack, "resize", event)
-            )
-            if "Refused" in response:
-                raise CommandError(response["Refused"])
-            if "Unfinished" not in response:
-                return response
-
-    def _wait_for_quorum(self) -> bool:
-        """Wait until the cluster has a quorum, and return False if it has none after the timeout."""
-        with self._console.status("waiting for a quorum"):
-            return poll_until(
-                lambda: bool(fetch_health_report(self._account, self._stack).get("has_quorum")),
-                QUORUM_TIMEOUT_SECONDS,
-            )
-
-    # --- instances ---
-
-    def _restart_instances(self, instances: Iterable[MemberInstance]) -> None:
-        """Restart the instances of unresponsive members, and wait for them to boot.
-
-        These members may have the newest data.
-        """
-        names = {instance.id: instance.member for instance in instances}
-        if not names:
-            return
-        self._console.print(f"Restarting {', '.join(names.values())}. The data stays.")
-        with self._console.status("restarting"), ThreadPoolExecutor(len(names)) as pool:
-            list(pool.map(lambda instance: members.stop_and_start_instance(self._account, instance), names))
-            poll_until(lambda: not self._find_unreachable_instances(), BOOT_TIMEOUT_SECONDS)
-
-    def _find_unreachable_instances(self) -> list[str]:
-        """Return the IDs of the instances that are not stopped, but do not respond to the proxy Lambda function."""
-        running = {
-            Identity(self._stack.cluster_name, instance.member, instance.address): instance.id
-            for instance in members.list_instances(self._account, self._stack)
-            if instance.state != "stopped"
-        }
-        statuses = create_etcd_proxy_client(self._account, self._stack).get_instance_statuses(running)
-        return [running[identity] for identity, status in statuses.items() if status.state == UNREACHABLE]
-
-    def _stop_unreachable_instances(self) -> None:
-        """Stop the instances that cannot be reached, because their members may still be running."""
-        for instance in self._find_unreachable_instances():
-            self._console.print(f"{instance} does not answer, so it is stopped.")
-            try:
-                members.stop_instance(self._account, instance)
-            except WaiterError as error:
-                raise CommandError(
-                    f"EC2 cannot stop {instance}, so its member may still serve clients, and a recovery is not safe."
-                    " Run this again when AWS has repaired the instance or its availability zone"
-                ) from error
-
-    # --- snapshots ---
-
-    def _describe_snapshot(self, uri: str) -> str:
-        """Return a line with the time and the URI of a snapshot. Raise CommandError if it cannot be read."""
-        bucket, _, key = uri.removeprefix("s3://").partition("/")
-        s3 = self._account.client("s3")
-        try:
-            head = s3.head_object(Bucket=bucket, Key=key)
-        except ClientError as error:  # The response to a HEAD request has no body that explains the error.
-            raise CommandError(
-                f"cannot read the snapshot {uri}: {error.response['Error'].get('Message')}. List all with etcd-resize"
-                " snapshot --list"
-            ) from error
-        return f"  {head['LastModified'].astimezone():%Y-%m-%d %H:%M:%S}  {uri}"
-
-    def _copy_snapshot_for_restore(self, uri: str) -> str:
-        """Copy a snapshot to the cluster's ``restore/`` prefix, and return the URI of the copy.
-
-        The Lambda functions may read snapshots only from that prefix, where objects expire.
-        """
-        bucket = self._stack.get_output("SnapshotsBucket")
-        source, _, key = uri.removeprefix("s3://").partition("/")
-        copy = f"{self._stack.cluster_name}/restore/{key.rpartition('/')[2]}"
-        self._account.client("s3").copy({"Bucket": source, "Key": key}, bucket, copy)
-        return f"s3://{bucket}/{copy}"
-
-    # --- confirmation ---
-
-    def _warn_of_outdated_role(self) -> None:
-        """Print a warning if the service role is outdated.
-
-        This is not an error, because an older revision does not prove that a needed permission is missing.
-        """
-        if problem := service_roles.find_outdated_role_problem(self._account, self._stack):
-            self._console.print(f"Warning: {problem}")
-
-    def _print_and_confirm(self, lines: Iterable[str]) -> None:
-        self._console.print("\n".join(lines))
-        if self._needs_confirmation:
-            confirm_with_stack_name(self._stack.name)
+        to_stop = []
+        for instance, status in control.read_statuses(running).items():
+            if status.state != READY or instance.member in excluded_members:
+                reason = "does not answer" if status.state == UNREACHABLE else "cannot take part"
+                self._console.print(f"{instance.label} {reason}, so it is stopped.")
+                to_stop.append(instance)
+        control.stop(to_stop)

@@ -32,7 +32,12 @@ _HOST_PROBLEM_PATTERN = re.compile(
 
 def indicates_damaged_data(output: str) -> bool:
     """Return whether the last output of etcd or etcdutl shows that the database itself is damaged."""
-    return bool(_DAMAGE_PATTERN.search(output)) and not _HOST_PROBLEM_PATTERN.search(output)
+    return bool(_DAMAGE_PATTERN.search(output)) and not indicates_host_problem(output)
+
+
+def indicates_host_problem(output: str) -> bool:
+    """Return whether the last output of etcd or etcdutl shows a problem of the instance, such as a full disk."""
+    return bool(_HOST_PROBLEM_PATTERN.search(output))
 
 
 def get_last_effective_recovery(state: State) -> RecoveryRecord:

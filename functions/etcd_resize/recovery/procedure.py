@@ -27,7 +27,15 @@ from etcd_resize.compatibility.recovery_record import backfill_recovery_phase, b
 from etcd_resize.engine.executor import StepExecutor, take_snapshot
 from etcd_resize.engine.services import Services
 from etcd_resize.engine.stack import Stack
-from etcd_resize.errors import EtcdResizeError, GaveUp, LockedOut, Refused, Retryable, Unfinished
+from etcd_resize.errors import (
+    REPAIR_COMMAND,
+    EtcdResizeError,
+    GaveUp,
+    LockedOut,
+    Refused,
+    Retryable,
+    Unfinished,
+)
 from etcd_resize.model.membership import ClusterView, DesiredMember
 from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, Refuse, StopEtcd
 from etcd_resize.model.records import IDLE, State
@@ -37,7 +45,7 @@ from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.planning import recovery_phases as phases
 from etcd_resize.planning.recovery import SurvivingMembers, plan_stop_members
 from etcd_resize.planning.recovery_phases import Observation, PreparedData, RecoveryProgress
-from etcd_resize.planning.recovery_sources import indicates_damaged_data
+from etcd_resize.planning.recovery_sources import indicates_damaged_data, indicates_host_problem
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS, choose_snapshot_source
 from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere, check_no_foreign_members
 from etcd_resize.recovery.preparation import DataPreparation
@@ -322,13 +330,26 @@ class _RecoveryProcedure:
         if isinstance(reason, LockedOut):  # The new cluster is already running.
             raise reason
         survivors, source = self._poll_instances_and_write_heartbeat(), self._data.source
-        is_damaged = indicates_damaged_data(survivors.statuses[member.identity].last_message)
-        if source and (source.member or is_damaged):
-            self._failed_source = replace(source, problem=reason.problem.text, is_damaged=is_damaged)
+        output = survivors.statuses[member.identity].last_message
+        is_damaged = indicates_damaged_data(output)
         self._progress = replace(
             self._progress, data=None, failed_members=(*self._progress.failed_members, member)
         )
-        if (source and is_damaged) or not phases.find_bootstrap_candidates(survivors, self._progress):
+        candidates = phases.find_bootstrap_candidates(survivors, self._progress)
+        if (
+            source and not candidates and indicates_host_problem(output)
+        ):  # Other data would fail in the same way.
+            names = ",".join(
+                sorted({*self._request.give_up, *(failed.name for failed in self._progress.failed_members)})
+            )
+            remedy = (
+                f"correct this on an instance, and run {REPAIR_COMMAND} again. To discard the data on these instances,"
+                f" and continue from a snapshot on new ones, add --give-up {names}"
+            )
+            raise Refused(reason.problem.text, remedy) from reason
+        if source and (source.member or is_damaged):
+            self._failed_source = replace(source, problem=reason.problem.text, is_damaged=is_damaged)
+        if (source and is_damaged) or not candidates:
             raise reason
         logger.warning("%s, so another member bootstraps the cluster", reason)
         self._observation = Observation(None, survivors)

@@ -250,9 +250,12 @@ def test_restore_reports_completion_except_in_dry_run(
     options: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(
-        commands, "Recovery", lambda *_, **__: SimpleNamespace(restore_snapshot=lambda *_, **__: "")
+        commands,
+        "Recovery",
+        lambda *_, **__: SimpleNamespace(
+            restore_snapshot=lambda *_, **__: "", replace_lost_members=lambda _: None
+        ),
     )
-    monkeypatch.setattr(commands, "_repair_stack_and_replace_lost_members", lambda *_: None)
     arguments = build_parser().parse_args(["restore", "s3://bucket/last.db", *options])
     commands.restore(cast("Account", FakeCloudFormation("UPDATE_COMPLETE")), "etcd", arguments)
     assert ("has the data of the snapshot" in capsys.readouterr().out) == (not options)

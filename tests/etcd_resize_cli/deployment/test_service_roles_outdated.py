@@ -22,6 +22,7 @@ from etcd_resize_cli.deployment.change_sets import StackChanger
 from etcd_resize_cli.deployment.service_roles import OUTDATED_ROLE_PROBLEM, find_outdated_role_problem
 from etcd_resize_cli.diagnosis.findings import Situation, choose_next_command, diagnose_problems
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.recovery import Recovery
 
 IAM = "arn:aws:iam::123456789012"
@@ -101,19 +102,15 @@ def make_recovery(
 ) -> tuple[Recovery, io.StringIO, Mock]:
     """Return a recovery whose function reports this preview, its output, and the step that stops instances."""
     output, stop = io.StringIO(), Mock()
-    monkeypatch.setattr(
-        Recovery,
-        "_invoke_recovery_until_finished",
-        lambda *_, **__: to_dict({"Outlook": preview, "Replace": "etcd-3"}),
+    operations = StackOperations(
+        account, make_stack(), Console(file=output, width=500), needs_confirmation=False
     )
-    monkeypatch.setattr(Recovery, "_describe_snapshot", lambda _, uri: uri)
-    monkeypatch.setattr(Recovery, "_copy_snapshot_for_restore", lambda _, uri: uri)
-    monkeypatch.setattr(Recovery, "_stop_unreachable_instances", stop)
-    return (
-        Recovery(account, make_stack(), Console(file=output, width=500), needs_confirmation=False),
-        output,
-        stop,
-    )
+    reply = to_dict({"Outlook": preview, "Replace": "etcd-3"})
+    monkeypatch.setattr(operations, "send_recovery_request", lambda _: reply)
+    monkeypatch.setattr(operations, "describe_snapshot", lambda uri: uri)
+    monkeypatch.setattr(operations, "copy_snapshot_for_restore", lambda uri: uri)
+    monkeypatch.setattr(Recovery, "_stop_instances_that_cannot_take_part", stop)
+    return Recovery(operations), output, stop
 
 
 def test_repair_only_warns_of_an_outdated_role(monkeypatch: pytest.MonkeyPatch) -> None:

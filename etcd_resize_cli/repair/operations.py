@@ -1,0 +1,191 @@
+"""Make the calls to AWS and to the terminal that ``repair`` and ``restore`` need.
+
+``workflow`` and ``recovery`` decide which call comes next, and do all their I/O through ``StackOperations``. A test can
+therefore run both against a simulated stack.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any
+
+from botocore.exceptions import ClientError
+from rich.console import Console
+
+from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State
+from etcd_resize.model.serialization import from_dict, parse_json_object
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stack_watcher import StackWatcher, poll_until
+from etcd_resize_cli.cloud.stacks import (
+    ROLLBACK_FAILED_STATUS,
+    Stack,
+    fetch_health_report,
+    get_cluster_stack,
+    invoke_function,
+)
+from etcd_resize_cli.compatibility.upload_permission import check_release_0_6_boundary_allows_upload
+from etcd_resize_cli.deployment import failure_report, service_roles
+from etcd_resize_cli.deployment.change_sets import StackChanger
+from etcd_resize_cli.diagnosis import members, situations
+from etcd_resize_cli.diagnosis.findings import HealthReport, Situation
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import cluster_repair, missing_resources, resource_inventory, state_repair
+from etcd_resize_cli.repair.instances import InstanceControl
+from etcd_resize_cli.repair.progress import show_progress
+from etcd_resize_cli.repair.prompt import confirm_with_stack_name
+from etcd_resize_cli.repair.resource_inventory import Inventory
+from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
+
+
+class StackOperations:
+    """The operations on one stack. ``needs_confirmation`` is false if the user has passed ``--yes``."""
+
+    def __init__(self, account: Account, stack: Stack, console: Console, *, needs_confirmation: bool) -> None:
+        self.account, self.console, self.needs_confirmation = account, console, needs_confirmation
+        self.stack = stack
+        """The stack as it was after the last update."""
+        self.instances = InstanceControl(account, stack, console)
+
+    # --- The user ---
+
+    def print_and_confirm(self, lines: Iterable[str]) -> None:
+        """Print what is about to happen. Raise CommandError unless the user confirms it or has passed ``--yes``."""
+        self.console.print("\n".join(lines))
+        if self.needs_confirmation:
+            confirm_with_stack_name(self.stack.name)
+
+    def wait_until(self, condition: Callable[[], bool], timeout_seconds: float, description: str) -> bool:
+        """Show progress until ``condition`` holds or the timeout expires, and return whether it holds."""
+        with show_progress(self.console, description):
+            return poll_until(condition, timeout_seconds)
+
+    def warn_of_outdated_role(self) -> None:
+        """Print a warning if the service role is outdated.
+
+        This is not an error, because an older revision does not prove that a needed permission is missing.
+        """
+        if problem := service_roles.find_outdated_role_problem(self.account, self.stack):
+            self.console.print(f"Warning: {problem}")
+
+    # --- Observation ---
+
+    def fetch_health_report(self) -> HealthReport:
+        """Return the report of the health function."""
+        return fetch_health_report(self.account, self.stack)
+
+    def observe_cluster(self) -> Situation:
+        """Collect everything that ``etcd-resize status`` knows about the cluster."""
+        with show_progress(self.console, "examining the cluster"):
+            return situations.observe_cluster(self.account, get_cluster_stack(self.account, self.stack.id))
+
+    def take_inventory(self) -> Inventory:
+        """Find the stack's deleted and damaged resources."""
+        with show_progress(self.console, "looking for deleted resources"):
+            return resource_inventory.take_inventory(self.account, self.stack)
+
+    def diagnose_stored_state(self) -> StateDiagnosis:
+        """Check the objects that the functions have stored in the bucket."""
+        with show_progress(self.console, "checking the stored state"):
+            return state_repair.diagnose_stored_state(self.account, self.stack)
+
+    def read_state(self) -> State:
+        """Return the cluster's stored state."""
+        key = f"{self.stack.state_prefix}/state.json"
+        response = self.account.client("s3").get_object(
+            Bucket=self.stack.get_output("SnapshotsBucket"), Key=key
+        )
+        return from_dict(State, parse_json_object(response["Body"].read(), key), key)
+
+    def plan_certificate_renewal_retry(self) -> list[Repair]:
+        """Return a repair that retries the renewal of certificates if its alarm is firing."""
+        return list(cluster_repair.plan_certificate_renewal_retry(self.account, self.stack))
+
+    # --- The provider function ---
+
+    def send_recovery_request(self, request: Mapping[str, Any]) -> dict[str, Any]:
+        """Invoke the provider function once, show its steps, and return its reply."""
+        watcher = StackWatcher(self.account, self.stack, self.console)
+        description = "comparing the data" if request.get("check") else "recovering the cluster"
+        with show_progress(self.console, description, has_own_spinner=True):
+            return watcher.run_with_progress(
+                lambda: invoke_function(self.account, self.stack, "resize", {RECOVERY_EVENT_KEY: request})
+            )
+
+    def resend_revocation_list(self) -> None:
+        """Make the provider function send the revocation list to all members that respond."""
+        with show_progress(self.console, "sending the revocation list"):
+            invoke_function(self.account, self.stack, "resize", RENEW_CERTIFICATES_EVENT)
+
+    def check_final_snapshot_upload_allowed(self) -> None:
+        """Raise CommandError if the permissions boundary of release 0.6 would deny the last snapshot of a restore."""
+        check_release_0_6_boundary_allows_upload(self.account, self.stack)
+
+    # --- Snapshots ---
+
+    def describe_snapshot(self, uri: str) -> str:
+        """Return a line with the time and the URI of a snapshot. Raise CommandError if it cannot be read."""
+        bucket, _, key = uri.removeprefix("s3://").partition("/")
+        s3 = self.account.client("s3")
+        try:
+            head = s3.head_object(Bucket=bucket, Key=key)
+        except ClientError as error:  # The response to a HEAD request has no body that explains the error.
+            raise CommandError(
+                f"cannot read the snapshot {uri}: {error.response['Error'].get('Message')}. List all with etcd-resize"
+                " snapshot --list"
+            ) from error
+        return f"  {head['LastModified'].astimezone():%Y-%m-%d %H:%M:%S}  {uri}"
+
+    def copy_snapshot_for_restore(self, uri: str) -> str:
+        """Copy a snapshot to the cluster's ``restore/`` prefix, and return the URI of the copy.
+
+        The Lambda functions may read snapshots only from that prefix, where objects expire.
+        """
+        bucket = self.stack.get_output("SnapshotsBucket")
+        source, _, key = uri.removeprefix("s3://").partition("/")
+        copy = f"{self.stack.cluster_name}/restore/{key.rpartition('/')[2]}"
+        with show_progress(self.console, "copying the snapshot"):
+            self.account.client("s3").copy({"Bucket": source, "Key": key}, bucket, copy)
+        return f"s3://{bucket}/{copy}"
+
+    # --- CloudFormation ---
+
+    def update_stack(self, lost_members: str, *, postpone_member_stacks: bool = False) -> None:
+        """Finish a failed rollback, recreate deleted resources, and replace the members that are lost.
+
+        ``lost_members`` names the members that a recovery could not bring back. It is a comma-separated list, ``all``,
+        or empty. With ``postpone_member_stacks``, the deleted stacks of members are left for a later call.
+        """
+        account, stack = self.account, self.stack
+        inventory = self.take_inventory()
+        with show_progress(self.console, "waiting for CloudFormation", has_own_spinner=True):
+            if stack.status == ROLLBACK_FAILED_STATUS:
+                self._continue_rollback(
+                    missing_resources.find_resources_to_skip_in_rollback(account, inventory, stack)
+                )
+            stack, parameters = get_cluster_stack(account, stack.name), dict[str, str]()
+            if lost_members:
+                names = [] if lost_members == "all" else lost_members.split(", ")
+                parameters = members.build_replacement_parameters(account, stack, names)
+            missing_resources.recreate_resources(
+                account,
+                stack,
+                inventory.missing,
+                self.console,
+                parameters,
+                postpone_member_stacks=postpone_member_stacks,
+            )
+            if parameters and all(resource.stack_id != stack.id for resource in inventory.missing):
+                StackChanger(account, stack.name, self.console, enforce_quota=False).update(stack, parameters)
+        self.stack = get_cluster_stack(account, stack.name)
+
+    def _continue_rollback(self, skipped: Sequence[str]) -> None:
+        """Continue a failed rollback without the ``skipped`` resources. Raise CommandError if it fails again."""
+        skipped_text = (
+            f", skipping the resources that cannot be rolled back: {', '.join(skipped)}" if skipped else ""
+        )
+        self.console.print(f"The rollback of the last update continues{skipped_text}.")
+        watcher = StackWatcher(self.account, self.stack, self.console)
+        skip_option = {"ResourcesToSkip": skipped} if skipped else {}
+        self.account.client("cloudformation").continue_update_rollback(StackName=self.stack.id, **skip_option)
+        if watcher.wait_for_completion() != "UPDATE_ROLLBACK_COMPLETE":
+            raise CommandError(failure_report.explain_last_failure(self.account, self.stack.id))
