@@ -15,6 +15,7 @@ class ObjectVersion:
     id: str
     last_modified: datetime
     """The time at which the version was written."""
+    etag: str = ""
 
 
 @dataclass
@@ -41,7 +42,9 @@ def parse_object_histories(pages: Iterable[Mapping[str, Any]]) -> dict[str, Obje
     for page in pages:
         for version in page.get("Versions", ()):
             history = by_key.setdefault(version["Key"], ObjectHistory(version["Key"]))
-            history.versions.append(ObjectVersion(version["VersionId"], version["LastModified"]))
+            history.versions.append(
+                ObjectVersion(version["VersionId"], version["LastModified"], version.get("ETag", ""))
+            )
         for version in page.get("DeleteMarkers", ()):
             history = by_key.setdefault(version["Key"], ObjectHistory(version["Key"]))
             history.delete_markers.append(version["VersionId"])

@@ -14,7 +14,9 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from typing import Any
 
-from etcd_resize.aws import find_instances
+from botocore.exceptions import ClientError
+
+from etcd_resize.aws import find_instances, get_error_code
 from etcd_resize.aws.queries import SECRET_KEY_SEPARATOR, extract_password, list_stack_resources, parse_image
 from etcd_resize.cloudformation.request import omit_default_properties, parse_stored_settings
 from etcd_resize.etcd.proxy_client import Gateway, ProxyClient
@@ -46,6 +48,8 @@ from etcd_resize_cli.repair.object_versions import (
 from etcd_resize_cli.templates import TemplateEvaluator
 
 CA_OBJECT_NAME, FUNCTION_CERTIFICATE_OBJECT_NAME = "pki/authority", "pki/function"
+CONDITION_FAILED_CODES = {"PreconditionFailed", "ConditionalRequestConflict", "NoSuchKey"}
+"""The error codes with which S3 rejects a conditional write because the object has changed or was deleted."""
 MAX_DELETE_BATCH_SIZE = 1000
 """The maximum number of objects in one DeleteObjects request to S3."""
 
@@ -90,9 +94,16 @@ class StoredState:
         self._account, self._stack = account, stack
         self._s3, self._bucket = account.client("s3"), stack.get_output("SnapshotsBucket")
         self._prefix = stack.state_prefix
+        self._planned_etags: dict[str, str] = {}
+        """The ETag of each object's newest version at the time when the repairs were planned."""
 
     def plan_repairs(self) -> Iterator[Repair]:
         """Yield a repair for each part of the stored state that is missing or invalid."""
+        self._planned_etags = {
+            key: history.versions[0].etag
+            for key, history in self._object_histories.items()
+            if history.versions
+        }
         if deleted := [
             history
             for history in self._object_histories.values()
@@ -107,9 +118,14 @@ class StoredState:
             # A delete marker may lie below them.
             version_ids = [*untrusted, *self._object_histories[key].delete_markers]
             action = f"delete {len(untrusted)} newer version of {key}, which no member trusts"
-            yield Repair(action, lambda: self._delete_versions((key, version) for version in version_ids))
+            yield Repair(
+                action,
+                lambda: self._delete_versions(
+                    [(key, version) for version in version_ids], "delete a version of"
+                ),
+            )
         if self.permanent_ca_loss_message:
-            yield Repair("take a snapshot, for a new stack", self._take_snapshot)
+            yield Repair("take a snapshot, for a new stack", self.take_snapshot)
         # The members can be queried only with the functions' certificate.
         if not self.permanent_ca_loss_message or self._has_any_version(
             self._build_s3_key(FUNCTION_CERTIFICATE_OBJECT_NAME)
@@ -195,24 +211,42 @@ class StoredState:
             yield version, json.loads(self._read_object(key, version.id))
 
     def _write_json(self, key: str, document: Mapping[str, Any]) -> None:
+        """Write a JSON object, unless somebody else has written it since the repairs were planned.
+
+        The user may take any time to confirm, and a function may take the cluster's lock meanwhile.
+        """
         body = json.dumps(document, indent=1, sort_keys=True).encode()
-        self._s3.put_object(Bucket=self._bucket, Key=key, Body=body, ContentType="application/json")
+        etag = self._planned_etags.get(key)
+        condition = {"IfMatch": etag} if etag else {"IfNoneMatch": "*"}
+        try:
+            self._s3.put_object(
+                Bucket=self._bucket, Key=key, Body=body, ContentType="application/json", **condition
+            )
+        except ClientError as error:
+            if get_error_code(error) not in CONDITION_FAILED_CODES:
+                raise
+            raise CommandError(
+                f"{key} has changed in the meantime, so it was not overwritten: run etcd-resize repair again"
+            ) from error
         self.__dict__.pop("_object_histories", None)  # The cached histories lack the new version.
 
     def _undelete_objects(self, deleted: Iterable[ObjectHistory]) -> None:
         self._delete_versions(
-            (history.key, marker) for history in deleted for marker in history.delete_markers
+            [(history.key, marker) for history in deleted for marker in history.delete_markers], "undelete"
         )
 
-    def _delete_versions(self, versions: Iterable[tuple[str, str]]) -> None:
-        """Permanently delete object versions or delete markers, given as pairs of key and version ID."""
+    def _delete_versions(self, versions: Iterable[tuple[str, str]], purpose: str) -> None:
+        """Permanently delete object versions or delete markers, given as pairs of key and version ID.
+
+        ``purpose`` completes the error message "cannot … <key>".
+        """
         objects = [{"Key": key, "VersionId": version} for key, version in versions]
         for start in range(0, len(objects), MAX_DELETE_BATCH_SIZE):
             batch = {"Objects": objects[start : start + MAX_DELETE_BATCH_SIZE], "Quiet": True}
             response = self._s3.delete_objects(Bucket=self._bucket, Delete=batch)
             if errors := response.get("Errors"):
                 raise CommandError(
-                    f"cannot undelete {errors[0]['Key']}: {errors[0].get('Message', errors[0]['Code'])}"
+                    f"cannot {purpose} {errors[0]['Key']}: {errors[0].get('Message', errors[0]['Code'])}"
                 )
 
     # --- certificates ---
@@ -357,7 +391,7 @@ class StoredState:
             " docs/lost-quorum.md says, run etcdctl snapshot save last.db as root, and copy this file into a bucket"
         )
 
-    def _take_snapshot(self) -> None:
+    def take_snapshot(self) -> None:
         """Take a snapshot through the proxy function, and print its location."""
         gateway = self.connect_to_cluster()
         name_prefix = snapshot_names.format_name_prefix(time.time(), last=True)

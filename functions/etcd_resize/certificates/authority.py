@@ -426,7 +426,7 @@ class CertificateAuthority:
 
 
 def _parse_ca_document(location: str, stored: bytes | None) -> Mapping[str, Any]:
-    """Parse a CA document, and return an empty mapping if it is not a JSON object. Raise Refused if it is missing."""
+    """Parse a CA document. Raise Refused if it is missing, or if it is not a JSON object."""
     if stored is None:
         raise Refused(
             f"there is no certificate authority at {location}",
@@ -436,7 +436,12 @@ def _parse_ca_document(location: str, stored: bytes | None) -> Mapping[str, Any]
         document = json.loads(stored)
     except ValueError:
         document = None
-    return document if isinstance(document, Mapping) else {}
+    if not isinstance(document, Mapping):
+        raise Refused(
+            f"the certificate authority at {location} cannot be used: it is not a JSON object",
+            "copy an earlier version of this object over it in S3, or see docs/existing-cluster.md#with-tls",
+        )
+    return document
 
 
 def _add_revoked_serials(

@@ -75,6 +75,13 @@ def test_a_new_cluster_refuses_an_authority_that_cannot_sign() -> None:
         FakeStack(settings=settings, bucket=FakeBucket(key_store={"copies/a.json": b"{}"}))
 
 
+@pytest.mark.parametrize("document", [b"-----BEGIN", b"[]"])
+def test_a_new_cluster_does_not_take_an_authority_that_is_not_json_for_an_empty_one(document: bytes) -> None:
+    settings = {"Tls": "on", "ExistingTlsBucketKey": "copies/a.json", "RestoreFrom": "s3://copies/a.db"}
+    with pytest.raises(Refused, match=r"copies/a\.json cannot be used: it is not a JSON object"):
+        FakeStack(settings=settings, bucket=FakeBucket(key_store={"copies/a.json": document}))
+
+
 def test_a_snapshot_is_copied_with_the_parameters_of_its_stack() -> None:
     world = create_stack_with_copy_bucket(Domain="db.internal", EtcdVersion="3.5.36")
     world.create_cluster(1)
