@@ -93,6 +93,11 @@ def describe_restore(preview: RecoveryPreview | None, users: str, leases: str) -
     early_snapshot_text = "is taken while clients still write, and lacks the writes of the last seconds"
     if preview is None:
         yield f"If the cluster answers, there is a last snapshot. It {early_snapshot_text}."
+    elif preview.silent_serving_members:
+        yield (
+            f"The cluster works, but no agent answers on {', '.join(preview.silent_serving_members)}, so these"
+            f" instances are stopped and replaced. The last snapshot {early_snapshot_text}."
+        )
     elif not preview.has_quorum:
         yield (
             "The cluster has no quorum on the instances that answer, so a last snapshot can lack acknowledged writes,"

@@ -122,6 +122,11 @@ class StackOperations:
 
     # --- Snapshots ---
 
+    def take_last_snapshot(self) -> None:
+        """Take a snapshot of the working cluster that never expires, and print its location."""
+        with show_progress(self.console, "taking the last snapshot"):
+            state_repair.StoredState(self.account, self.stack).take_snapshot()
+
     def describe_snapshot(self, uri: str) -> str:
         """Return a line with the time and the URI of a snapshot. Raise CommandError if it cannot be read."""
         bucket, _, key = uri.removeprefix("s3://").partition("/")

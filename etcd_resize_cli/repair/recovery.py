@@ -23,6 +23,7 @@ from etcd_resize.planning.recovery_sources import (
     check_unknown_data_is_given_up,
     find_members_with_unknown_data,
     get_last_effective_recovery,
+    indicates_damaged_data,
 )
 from etcd_resize_cli.diagnosis import findings
 from etcd_resize_cli.diagnosis.findings import HealthReport, MemberInstance
@@ -212,6 +213,8 @@ class Recovery:
             self._console.print("\n".join([*lines, "This was a dry run: nothing has changed."]))
             return ""
         operations.print_and_confirm(lines)
+        if preview and preview.silent_serving_members:
+            operations.take_last_snapshot()
         self._stop_instances_that_cannot_take_part()
         return str(self._invoke_recovery_until_finished(snapshot=uri)["Replace"])
 
@@ -225,7 +228,15 @@ class Recovery:
             self._console.print(
                 f"{self._name}: {lost_members} will be replaced. The cluster works meanwhile."
             )
-        self._operations.update_stack(lost_members)
+        try:
+            self._operations.update_stack(lost_members)
+        except CommandError as error:
+            if lost_members != "all" or not indicates_damaged_data(str(error)):
+                raise
+            raise CommandError(
+                f"{error}\nThe snapshot is damaged. Choose an older one with etcd-resize snapshot --list, and run"
+                " etcd-resize restore with it."
+            ) from error
 
     # --- The provider function ---
 

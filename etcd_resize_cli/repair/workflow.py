@@ -76,9 +76,12 @@ class RepairWorkflow:
         health = operations.fetch_health_report()
         if is_recovering := summary.needs_recovery(health):
             recovery = Recovery(operations, leases=self._leases, give_up=self._give_up)
-            recovery.replace_lost_members(recovery.recover_quorum(health))
+            recovery.replace_lost_members(
+                recovery.recover_quorum(health)
+                or self._confirm_replacing_members_that_block_update(inventory)
+            )
         else:
-            operations.update_stack("")
+            operations.update_stack(self._confirm_replacing_members_that_block_update(inventory))
         if has_recreated_image_parameter:
             cluster_repair.trigger_dead_member_replacement_and_wait(
                 operations.account, operations.stack, operations.console
@@ -123,6 +126,35 @@ class RepairWorkflow:
                 self._operations.console.print(str(error))
         if not all(resource.is_member_stack for resource in inventory.missing):
             self._operations.update_stack("", postpone_member_stacks=True)
+
+    def _confirm_replacing_members_that_block_update(self, inventory: Inventory) -> str:
+        """Return the comma-separated members that must be replaced so that deleted member stacks can be recreated.
+
+        No member may join while another one is unhealthy, unless the same update replaces that one. The user cannot
+        replace it first, because the stack accepts no other update while a nested stack is deleted.
+        """
+        cluster = self._operations.stack.cluster_name
+        deleted = {
+            f"{cluster}-{resource.logical_id.removeprefix('Member')}"
+            for resource in inventory.missing
+            if resource.is_member_stack
+        }
+        report = self._operations.fetch_health_report() if deleted else {}
+        if not report.get("has_quorum"):
+            return ""
+        situation = Situation(report)
+        names = ", ".join(
+            member["name"]
+            for member in situation.members
+            if situation.is_own_member(member)
+            and not member["healthy"]
+            and member["name"] not in {"", *deleted}
+        )
+        if names:
+            self._operations.print_and_confirm(
+                [f"- replace {names}, because no member can join beside an unhealthy one"]
+            )
+        return names
 
     def _plan_cluster_repairs(self, situation: Situation) -> list[Repair]:
         return list(

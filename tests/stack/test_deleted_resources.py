@@ -256,6 +256,26 @@ def test_deleted_nested_stacks_are_recreated_even_after_a_failed_update(
 
 
 @pytest.mark.long
+def test_deleted_alarm_and_function_do_not_block_the_recovery_of_deleted_members(
+    playground: Playground, new_world: NewWorld, tmp_path: Path
+) -> None:
+    """Regression test: the update that recreated the alarm also added members, and was refused for lack of a quorum."""
+    world = new_world(playground, "both")
+    desk = DocShell(world, tmp_path)
+    world.resize(2)
+    run_etcdctl(desk, "put kept yes")
+    watch = get_physical_ids(playground, get_physical_ids(playground, "both")["Watch"])
+    playground.unprotect_instances(world.get_machine(1).instance)
+    assert delete_nested_stack(playground, world, "Member1") == "DELETE_COMPLETE"
+    playground.client("cloudwatch").delete_alarms(AlarmNames=[watch["NoLeaderAlarm"]])
+    playground.client("lambda").delete_function(FunctionName="both-etcd-inside")
+    printed = desk.run_commands(["etcd-resize repair --yes"])
+    assert "the newest data:\n  the member both-2, revision" in printed
+    assert "both is fine: 2 of 2 members are healthy." in printed
+    assert "yes" in run_etcdctl(desk, "get kept")
+
+
+@pytest.mark.long
 def test_deleted_uploads_are_restored_even_after_a_failed_rollback(
     playground: Playground, new_world: NewWorld, tmp_path: Path
 ) -> None:

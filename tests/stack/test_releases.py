@@ -228,7 +228,9 @@ def test_restore_with_older_instances_works_or_is_refused_without_changes(
         assert ("run etcd-resize replace --all" in printed, "Type the name" in printed) == (True, False)
         desk.run_commands(["etcd-resize replace --all"])
     printed = desk.run_commands([restore], answers=f"{world.stack}\n").partition("Type the name")[0]
-    assert ("is taken while clients still write" in printed) == (release.number == "0.5.0")
+    assert ("is taken while clients still write" in printed) == (release.number in {FIRST_RELEASE, "0.5.0"})
+    assert "no quorum" not in printed
+    assert "/last-" in desk.run_commands(["etcd-resize snapshot --list"])
     assert read_test_keys(world) == {b"kept"}
 
 

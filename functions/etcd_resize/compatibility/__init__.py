@@ -6,7 +6,7 @@ supported:
     takeover           0.2 and earlier: migrate the stored records of the cluster
     dns_records        0.4 and earlier: leave the DNS records of existing members with CloudFormation
     base_user_data     0.4 and earlier: keep a ``BaseUserData`` that later releases would refuse
-    recovery_record    0.5: complete the record of the last recovery
+    recovery_record    0.5 and 0.6: complete the record of the last recovery, and derive its phase
 
 This file must import nothing, because the function ``NetworkProvider`` loads it without the Lambda layer. The
 command has its own package, ``etcd_resize_cli.compatibility``.

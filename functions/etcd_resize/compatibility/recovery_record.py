@@ -61,5 +61,6 @@ def backfill_recovery_phase(state: State) -> State:
         recovery=replace(recovery, unfinished=False, paused_instances=()),
         stopped_instances=recovery.paused_instances,
         can_resume=True,
+        had_quorum=True,
     )
     return replace(state, recovery=replace(recovery, phase=STOPPING), checkpoint=checkpoint)

@@ -159,7 +159,8 @@ class RestoreSources:
                 sources[index] = replace(source, problem=reason.full_message)
         if unusable := [source for source in sources if source.uri != last_recovery.snapshot_uri]:
             raise Refused(
-                f"no member has its data any more, and {unusable[0].problem}", "restore another snapshot"
+                f"no member has its data any more, and {unusable[0].problem}",
+                "choose another snapshot with etcd-resize snapshot --list, and run etcd-resize restore with it",
             )
         return [], None, None
 

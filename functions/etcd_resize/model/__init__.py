@@ -5,6 +5,7 @@
 - ``plan``: the steps of a plan.
 - ``records``: the stored state.
 - ``client_registry``: the client certificates that a stack has issued.
+- ``recovery_request``: what the command asks of a restore or a repair.
 - ``recovery_preview``: what a restore or a repair would do.
 - ``snapshot_names``: the format of a snapshot's name.
 - ``serialization``: the conversion of these values to and from JSON.

@@ -287,6 +287,8 @@ class RecoveryCheckpoint:
     """The instances that may have received the command to stop etcd. An undo starts them again."""
     can_resume: bool = False
     """Whether the old cluster may start again. This is false once a new cluster may have served clients."""
+    had_quorum: bool = False
+    """Whether the cluster was working when it was stopped, so that an undo is all that a repair needs to do."""
 
 
 @json_keys(

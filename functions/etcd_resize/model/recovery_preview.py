@@ -103,3 +103,6 @@ class RecoveryPreview:
     unusable_members: tuple[RecoverySource, ...] | None = None
     """For a repair, the members that may have data which the repair cannot use, each with the reason. It is None if
     the functions are of release 0.6, which does not report them."""
+    silent_serving_members: tuple[str, ...] = ()
+    """For a restore, the healthy members that the quorum needs, but whose agents do not respond. The instances of
+    release 0.2 have no agent at all. The command must take the last snapshot before it stops these instances."""

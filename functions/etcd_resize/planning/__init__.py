@@ -4,6 +4,8 @@
 - ``replacement``: decide when the stack replaces members automatically.
 - ``housekeeping``: plan snapshots, defragmentation and CA rotation.
 - ``recovery``: stop the members for a recovery, and choose the newest data.
+- ``recovery_phases``: decide the next step of a recovery, and compute the stored state of each phase.
+- ``recovery_sources``: decide whose data is usable, lost or unknown.
 - ``leases``: decide which leases a restore revokes.
 - ``clients``: decide which client certificates to issue and revoke.
 - ``check_memory``: size the memory of the snapshot check.

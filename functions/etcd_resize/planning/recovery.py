@@ -11,7 +11,7 @@ from etcd_resize.model.membership import ClusterView, DesiredMember, Identity, c
 from etcd_resize.model.plan import Plan, Refuse, Step, StopEtcd, Wait
 from etcd_resize.model.records import ManagedMember, RecoveryRecord
 from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.specs import READY, UNREACHABLE, InstanceStatus
+from etcd_resize.model.specs import READY, InstanceStatus
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS
 
 STOPPED_INSTANCE_STATES = frozenset({"stopped", "shutting-down", "terminated"})
@@ -133,9 +133,7 @@ def _find_stop_blockers(survivors: SurvivingMembers, running: Iterable[ManagedMe
     """Yield a refusal for members that are too old to be stopped, and a wait step for unreachable instances."""
     if error := find_too_old_to_stop_error(running, has_quorum=False):
         yield Refuse(error.problem.text, error.problem.remedy)
-    if unreachable := [
-        managed for managed in running if survivors.get_instance_status(managed).state == UNREACHABLE
-    ]:
+    if unreachable := [managed for managed in running if not survivors.get_instance_status(managed).is_known]:
         instances = ", ".join(managed.instance for managed in unreachable)
         names = _format_member_names(unreachable)
         reason = f"{names} may still run, and does not answer: stop the instance {instances}"

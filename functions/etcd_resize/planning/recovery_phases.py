@@ -214,8 +214,8 @@ def _decide_first_step(
         return AdoptRunningCluster(view.cluster_id) if recovery.unfinished else ReportLostMembers()
     if request.lossless:
         return Refuse("the cluster has just lost its quorum", f"run {REPAIR_COMMAND} again")
-    if not (snapshot or recovery.unfinished) and (
-        error := find_intact_majority_error(view, observation.survivors, request.give_up)
+    if not snapshot and (
+        error := find_intact_majority_error(state, view, observation.survivors, request.give_up)
     ):
         return Refuse(error.problem.text, error.problem.remedy)
     return BeginRecovery(needs_final_snapshot=bool(snapshot) and not is_same_restore)
@@ -298,10 +298,11 @@ def _is_before_point_of_no_return(state: State, survivors: SurvivingMembers) -> 
 def should_resume_old_cluster(state: State, observation: Observation) -> bool:
     """Return whether a repair should undo an interrupted recovery, because the old cluster had or has a quorum."""
     checkpoint, view = state.checkpoint, observation.view
-    has_old_quorum = bool(
-        view and checkpoint and view.has_quorum and view.cluster_id == checkpoint.cluster_id
+    if not (checkpoint and can_undo(state, observation.survivors)):
+        return False
+    return checkpoint.had_quorum or bool(
+        view and view.has_quorum and view.cluster_id == checkpoint.cluster_id
     )
-    return can_undo(state, observation.survivors) and bool(state.recovery.paused_instances or has_old_quorum)
 
 
 def find_members_to_resume(state: State, survivors: SurvivingMembers) -> list[ManagedMember]:
@@ -333,6 +334,7 @@ def enter_stopping(state: State, observation: Observation, run_id: str) -> State
             state.settled,
             get_last_effective_recovery(state),
             can_resume=not recovery.unfinished,
+            had_quorum=observation.has_quorum,
         )
     paused_instances = set(recovery.paused_instances)
     if checkpoint.can_resume and observation.has_quorum and not survivors.legacy_member_names:
@@ -428,15 +430,16 @@ def enter_resuming(state: State) -> State:
 
     It names the old cluster again, so that an interrupted undo is not mistaken for a new cluster that has started.
     """
+    checkpoint = _get_checkpoint(state)
     recovery = replace(
-        _get_checkpoint(state).recovery,
+        checkpoint.recovery,
         phase=RESUMING,
         snapshot=None,
         run_id=state.recovery.run_id,
         unfinished=True,
-        paused_instances=state.recovery.paused_instances,
+        paused_instances=checkpoint.stopped_instances if checkpoint.had_quorum else (),
     )
-    return replace(restore_checkpoint(state), recovery=recovery, checkpoint=state.checkpoint, settled=False)
+    return replace(restore_checkpoint(state), recovery=recovery, checkpoint=checkpoint, settled=False)
 
 
 def restore_checkpoint(state: State) -> State:

@@ -7,16 +7,21 @@ the agent finds no data, or the database is damaged. This module does no I/O.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 
 from etcd_resize.errors import REPAIR_COMMAND, Refused
 from etcd_resize.model.membership import ClusterView, DesiredMember, compute_quorum_size
 from etcd_resize.model.records import ManagedMember, RecoveryRecord, State
 from etcd_resize.model.recovery_preview import RecoverySource
-from etcd_resize.model.specs import READY, UNREACHABLE
+from etcd_resize.model.specs import READY, UNREACHABLE, InstanceStatus
+from etcd_resize.planning.links import NETWORK_REMEDY
 from etcd_resize.planning.recovery import SurvivingMembers
 
+STEADY_UPTIME_SECONDS = 20
+"""An etcd that cannot use its data exits sooner than this."""
+WAL_FILE_BYTES = 64_000_000
+"""The size of the file that etcd allocates for its write-ahead log. Without that much space, no cluster can start."""
 _DAMAGE_PATTERN = re.compile(
     r"panic|goroutine \d+|\.go:\d+|bbolt|invalid database|checksum error|corrupt|unexpected fault address",
     re.IGNORECASE,
@@ -47,11 +52,7 @@ def get_last_effective_recovery(state: State) -> RecoveryRecord:
     """
     if state.checkpoint:
         return state.checkpoint.recovery
-    return (
-        state.recovery
-        if state.cluster_id
-        else replace(state.recovery, stale_addresses=(), abandoned_addresses=())
-    )
+    return state.recovery if state.cluster_id else replace(state.recovery, stale_addresses=())
 
 
 def find_members_with_data(state: State, survivors: SurvivingMembers) -> dict[str, DesiredMember]:
@@ -125,25 +126,67 @@ def check_unknown_data_is_given_up(
 
 
 def find_intact_majority_error(
-    view: ClusterView | None, survivors: SurvivingMembers, give_up: Sequence[str]
+    state: State, view: ClusterView | None, survivors: SurvivingMembers, give_up: Collection[str]
 ) -> Refused | None:
     """Return an error if a majority of the members runs with its data, although the cluster has no quorum.
 
-    A rebuild would not help such members, because they would still not reach each other. Members in ``give_up`` do not
-    count.
+    A rebuild would not help such members, because they would still not reach each other. An etcd that has started
+    without a quorum may not answer at its client port, so the report of its agent counts, too. The members in
+    ``give_up`` do not count. During an unfinished recovery, the members must be stopped in any case.
     """
-    if view is None or view.has_quorum:
+    if state.recovery.unfinished or (view and view.has_quorum):
         return None
+    voters = view.voters if view else ()
+    answering_hosts = {host for member in voters if member.health.reachable for host in member.hosts}
+    left_behind = {*state.recovery.stale_addresses, *state.recovery.abandoned_addresses}
     running = sorted(
-        member.name for member in view.voters if member.health.reachable and member.name not in give_up
+        managed.name
+        for managed in survivors.members
+        if (
+            managed.identity.address in answering_hosts
+            or _runs_steadily(survivors.get_instance_status(managed))
+        )
+        and managed.identity.address not in left_behind
+        and managed.name not in give_up
     )
-    quorum_size = compute_quorum_size(len(view.voters))
-    if len(running) < max(quorum_size, 2):
+    quorum_size = compute_quorum_size(len(voters or survivors.members))
+    if len(running) < max(quorum_size, 2):  # A single member has no network between it and others.
         return None
-    del survivors
+    names = ",".join(sorted({*give_up, *running[max(quorum_size, 2) - 1 :]}))
     return Refused(
         f"{', '.join(running)} are running and have their data, but do not form a quorum, so nothing was rebuilt",
-        "check that they can reach each other on port 2380: their security group, the network ACLs and the firewalls"
-        f" of the instances. To rebuild the cluster without some of them, run {REPAIR_COMMAND} --give-up"
-        f" {','.join(running[quorum_size - 1 :])}",
+        f"check that they can reach each other, and {NETWORK_REMEDY}. To rebuild the cluster without some of them,"
+        f" run {REPAIR_COMMAND} --give-up {names}",
     )
+
+
+def _runs_steadily(status: InstanceStatus) -> bool:
+    """Return whether an agent reports that its etcd has its data, and has been running for a while without an error."""
+    has_data = status.state == READY and status.joined and not status.stopped
+    return has_data and not status.fatal_error and (status.etcd_uptime_seconds or 0) >= STEADY_UPTIME_SECONDS
+
+
+def check_some_disk_has_room(survivors: SurvivingMembers, give_up: Collection[str]) -> None:
+    """Raise Refused if every instance that could start the new cluster reports a full or read-only disk.
+
+    The attempt would fail on each of them, and their data would stay intact. Older agents do not report their disks.
+    """
+    candidates = [managed for managed in survivors.responding_members if managed.name not in give_up]
+    if not candidates or not all(
+        _is_disk_unwritable(survivors.get_instance_status(managed)) for managed in candidates
+    ):
+        return
+    names = sorted(managed.name for managed in candidates)
+    raise Refused(
+        f"the disks of {', '.join(names)} are full or read-only, so no cluster can start there, although their data"
+        " may be intact",
+        f"log in (docs/lost-quorum.md#log-in-to-an-instance) and free some space, or enlarge the volumes."
+        f" To discard"
+        f" their data, and continue from a snapshot on new instances, run {REPAIR_COMMAND} --give-up"
+        f" {','.join(sorted({*give_up, *names}))}",
+    )
+
+
+def _is_disk_unwritable(status: InstanceStatus) -> bool:
+    is_full = status.disk_free_bytes is not None and status.disk_free_bytes < WAL_FILE_BYTES
+    return is_full or status.disk_free_inodes == 0 or bool(status.disk_read_only)

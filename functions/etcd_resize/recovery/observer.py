@@ -47,7 +47,12 @@ class RecoveryObserver:
             self._read_view_and_check_no_foreign_members(state), self.read_instance_statuses(state)
         )
         is_restore, has_quorum = bool(self._preparation.requested_snapshot), observation.has_quorum
-        running_members = find_running_members(observation.view, observation.survivors)
+        # A restore needs no data from an instance without an agent, so the command can stop it through EC2.
+        running_members = (
+            observation.survivors.responding_members
+            if is_restore
+            else find_running_members(observation.view, observation.survivors)
+        )
         if (is_restore or not has_quorum) and (
             obstacle := find_too_old_to_stop_error(running_members, has_quorum=has_quorum)
         ):

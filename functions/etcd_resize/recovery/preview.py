@@ -15,13 +15,17 @@ from etcd_resize.model.recovery_preview import RecoveryPreview
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.serialization import to_dict
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning.recovery import has_quorum_without_unreachable
+from etcd_resize.planning.recovery import find_running_members, has_quorum_without_unreachable
 from etcd_resize.planning.recovery_phases import (
     Observation,
     is_current_cluster_working,
     should_resume_old_cluster,
 )
-from etcd_resize.planning.recovery_sources import find_intact_majority_error, find_members_with_data
+from etcd_resize.planning.recovery_sources import (
+    check_some_disk_has_room,
+    find_intact_majority_error,
+    find_members_with_data,
+)
 from etcd_resize.recovery.observer import RecoveryObserver, WorksElsewhere
 from etcd_resize.recovery.preparation import DataPreparation
 from etcd_resize.recovery.sources import RepairSources
@@ -73,6 +77,12 @@ class RecoveryPreviewer:
             bool(view and has_quorum_without_unreachable(view, survivors)),
             survivors.legacy_member_names,
         )
+        if observation.has_quorum and not preview.has_quorum:
+            running = find_running_members(view, survivors)
+            silent = sorted(
+                managed.name for managed in running if managed not in survivors.responding_members
+            )
+            preview = replace(preview, silent_serving_members=tuple(silent))
         return to_dict({"Revision": str(snapshot.revision), "Users": users, "Outlook": preview})
 
     def _preview_repair(self, state: State, observation: Observation) -> RecoveryPreview:
@@ -84,10 +94,9 @@ class RecoveryPreviewer:
         survivors = observation.survivors
         if is_current_cluster_working(state, observation) or should_resume_old_cluster(state, observation):
             return RecoveryPreview(has_quorum=True, legacy_members=survivors.legacy_member_names)
-        if not state.recovery.unfinished and (
-            error := find_intact_majority_error(observation.view, survivors, self._request.give_up)
-        ):
+        if error := find_intact_majority_error(state, observation.view, survivors, self._request.give_up):
             raise error
+        check_some_disk_has_room(survivors, self._request.give_up)
         ranking = RepairSources(self._stack, self._request, self._preparation).rank(state, survivors)
         sources, lease_summary = list(ranking.sources), ranking.lease_summary
         if sources and (best := sources[0]).member and self._preparation.needs_upload(best.member, survivors):

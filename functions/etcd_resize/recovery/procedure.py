@@ -330,7 +330,9 @@ class _RecoveryProcedure:
         if isinstance(reason, LockedOut):  # The new cluster is already running.
             raise reason
         survivors, source = self._poll_instances_and_write_heartbeat(), self._data.source
-        output = survivors.statuses[member.identity].last_message
+        status = survivors.statuses[member.identity]
+        # An instance that is still stopped has failed in etcdutl. The error of its etcd is then an earlier one.
+        output = status.last_message if status.stopped else status.fatal_error or status.last_message
         is_damaged = indicates_damaged_data(output)
         self._progress = replace(
             self._progress, data=None, failed_members=(*self._progress.failed_members, member)

@@ -9,6 +9,7 @@ from typing import Any, cast
 
 import pytest
 from botocore.exceptions import ClientError
+from rich.console import Console
 
 from etcd_resize_cli import __main__ as command
 from etcd_resize_cli import command_line, commands
@@ -16,6 +17,7 @@ from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.cloud.stacks import Stack
 from etcd_resize_cli.deployment import change_sets, preflight, release_template, service_roles
 from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import operations
 
 NETWORK = {"VpcId": "vpc-1", "SubnetIds": "subnet-a,subnet-b,subnet-c", "Domain": "off"}
 NETWORK_WORDS = " ".join(f"{name}={value}" for name, value in NETWORK.items())
@@ -318,9 +320,16 @@ def test_a_cluster_that_fits_but_cannot_be_upgraded_gets_a_warning() -> None:
 def test_a_repair_or_a_restore_replaces_lost_members_whatever_the_quota_says(
     stack: Stack, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(commands.resource_inventory, "take_inventory", lambda *_: SimpleNamespace(missing=()))
+    monkeypatch.setattr(
+        operations.resource_inventory, "take_inventory", lambda *_: SimpleNamespace(missing=())
+    )
+    monkeypatch.setattr(operations, "get_cluster_stack", lambda *_: stack)
+    console = Console(soft_wrap=True)
+    repair = operations.StackOperations(
+        cast("Account", FakeAccount(0)), stack, console, needs_confirmation=False
+    )
     with pytest.raises(ChangeSetRequested):
-        commands._repair_stack_and_replace_lost_members(cast("Account", FakeAccount(0)), stack, "etcd-2")
+        repair.update_stack("etcd-2")
     assert "Warning: replacing etcd-2 needs 2 more vCPUs" in capsys.readouterr().out
 
 
