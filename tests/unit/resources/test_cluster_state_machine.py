@@ -90,7 +90,7 @@ class ResizeStateMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.world = FakeStack(boot_seconds=20)
+        self.world = self.create_world()
         self.events = itertools.count(1)
         self.changes_left: int | None = None
         self.interruption: Callable[[], object] | None = None
@@ -102,6 +102,9 @@ class ResizeStateMachine(RuleBasedStateMachine):
         self._instrument_etcd()
         self.members: list[str] = []
         assert self.deploy([self.world.launch_member("etcd-1")])
+
+    def create_world(self) -> FakeStack:
+        return FakeStack(boot_seconds=20)
 
     @initialize(size=st.integers(1, MAX_CLUSTER_SIZE))
     def set_initial_size(self, size: int) -> None:

@@ -1,0 +1,271 @@
+"""Test what ``etcd-resize repair`` and ``restore`` ask, refuse and keep, on a simulated stack."""
+
+from __future__ import annotations
+
+import io
+import time
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from rich.console import Console
+
+from etcd_resize.model.recovery_preview import RecoveryPreview, RecoverySource
+from etcd_resize.model.serialization import to_dict
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair import progress
+from etcd_resize_cli.repair.recovery import Recovery
+from etcd_resize_cli.repair.state_repair import Repair, StateDiagnosis
+from etcd_resize_cli.repair.workflow import RepairWorkflow
+from tests.support import events
+from tests.support.fake_cloudformation import get_entry_instance
+from tests.support.fake_etcd import FakeGateway
+from tests.support.simulated_recovery import Host, SimulatedOperations, SimulatedStack, build_member_stack
+from tests.unit.maintenance.test_client_certificates import find_rejecting_members, invoke_action
+
+
+def create_stack(size: int, **settings: str) -> SimulatedStack:
+    """Create a stack that has one write before its snapshot, and one after it."""
+    world = SimulatedStack(settings=settings)
+    world.resize(size)
+    world.write()
+    world.take_snapshot()
+    world.write()
+    world.etcd.history.clear()
+    return world
+
+
+def get_instance(world: SimulatedStack, number: int) -> str:
+    return get_entry_instance(world.member_entries[number - 1])
+
+
+def get_host(world: SimulatedStack, number: int) -> Host:
+    return world.hosts[get_instance(world, number)]
+
+
+def count_writes(world: SimulatedStack) -> int:
+    database = world.read_database()
+    assert database, "the cluster has no quorum"
+    return len(database.writes)
+
+
+def repair(world: SimulatedStack, give_up: Collection[str] = ()) -> str:
+    """Run a repair with ``--yes``, assert that it exits with 0, and return its output."""
+    world.synchronize()
+    operations = SimulatedOperations(world)
+    assert RepairWorkflow(operations, give_up=give_up).run().is_complete
+    return operations.output.getvalue()
+
+
+@pytest.mark.parametrize("cause", ["is_disk_full", "is_firewalled"])
+def test_snapshot_replaces_unknown_data_only_if_all_those_members_are_given_up(cause: str) -> None:
+    world = create_stack(3)
+    world.destroy(get_instance(world, 1))
+    for number in (2, 3):
+        setattr(get_host(world, number), cause, True)
+    for give_up in ((), ("etcd-2",)):
+        with pytest.raises(CommandError, match=r"may still be on members.*repair --give-up etcd-2,etcd-3$"):
+            repair(world, give_up)
+    assert (world.etcd.history, world.instances.stopped) == ([], set())
+    printed = repair(world, ("etcd-2", "etcd-3"))
+    assert "Writes that only etcd-2, etcd-3 had are lost." in printed
+    assert ("No member has its data" in printed, "works meanwhile" in printed) == (False, False)
+    assert count_writes(world) == 1
+
+
+def test_nothing_is_lost_if_the_user_frees_the_disks_after_the_refusal() -> None:
+    world = create_stack(1)
+    get_host(world, 1).is_disk_full = True
+    with pytest.raises(CommandError, match="check these instances for a full disk"):
+        repair(world)
+    get_host(world, 1).is_disk_full = False
+    repair(world)
+    assert count_writes(world) == 2
+
+
+def test_silent_member_is_given_up_without_the_flag_if_another_member_has_data() -> None:
+    world = create_stack(3)
+    world.destroy(get_instance(world, 1))
+    get_host(world, 2).is_disk_full = True
+    assert "not the member etcd-2, its instance" in repair(world)
+    assert count_writes(world) == 2
+
+
+def test_member_that_does_not_exist_cannot_be_given_up() -> None:
+    with pytest.raises(CommandError, match="there is no member etcd-9: the members are etcd-1"):
+        repair(create_stack(1), ("etcd-9",))
+
+
+def test_release_0_6_preview_does_not_hide_unknown_data(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The functions of release 0.6 offer the snapshot, and say nothing of the member with the full disk."""
+    world = create_stack(1)
+    get_host(world, 1).is_disk_full = True
+    outlook = to_dict(RecoveryPreview(sources=(RecoverySource(uri=world.bucket.snapshots[0], revision=1),)))
+    del outlook["unusable_members"]
+    requests = list[Mapping[str, Any]]()
+
+    def reply_as_release_0_6(_: SimulatedOperations, request: Mapping[str, Any]) -> dict[str, Any]:
+        requests.append(request)
+        return {"Outlook": outlook} if request.get("check") else {"Replace": "all"}
+
+    monkeypatch.setattr(SimulatedOperations, "send_recovery_request", reply_as_release_0_6)
+    with pytest.raises(CommandError, match="--give-up etcd-1"):
+        repair(world)
+    assert [request.get("check") for request in requests] == [True]
+    assert (
+        Recovery(SimulatedOperations(world), give_up=["etcd-1"]).recover_quorum({"recovering": True}) == "all"
+    )
+
+
+@pytest.mark.parametrize("accepts_loss", [True, False])
+def test_snapshot_is_offered_after_a_damaged_database(*, accepts_loss: bool) -> None:
+    world = create_stack(1)
+    host = get_host(world, 1)
+    host.database = replace(host.database, is_damaged=True)
+    world.synchronize()
+    prompts = list[str]()
+
+    def answer(prompt: str) -> bool:
+        prompts.append(prompt)
+        return accepts_loss or len(prompts) == 1
+
+    workflow = RepairWorkflow(SimulatedOperations(world, answer))
+    if accepts_loss:
+        assert (workflow.run().is_complete, count_writes(world)) == (True, 1)
+    else:
+        with pytest.raises(CommandError, match="nothing was changed"):
+            workflow.run()
+        assert (len(host.database.writes), world.state.recovery.unfinished) == (2, False)
+    assert "the newest data:\n  the member etcd-1" in prompts[0]
+    assert f"the newest data:\n  the snapshot {world.bucket.snapshots[0]}" in prompts[1]
+    assert "Writes that only etcd-1 had are lost.\nWrites after " in prompts[1]
+
+
+def test_restore_that_fails_for_lack_of_space_is_no_reason_to_use_a_snapshot() -> None:
+    world = create_stack(3)
+    for number in (1, 2):
+        world.destroy(get_instance(world, number))
+    get_host(world, 3).machine.unrestorable = True
+    with pytest.raises(CommandError, match=r"unchanged: .*no space left on device.*--give-up etcd-3"):
+        repair(world)
+    assert len(get_host(world, 3).database.writes) == 2
+    repair(world, ("etcd-3",))
+    assert count_writes(world) == 1
+
+
+def test_intact_members_that_cannot_reach_each_other_are_not_rebuilt() -> None:
+    world = create_stack(3)
+    world.etcd.elects_at = float("inf")
+    with pytest.raises(
+        CommandError, match=r"etcd-1, etcd-2, etcd-3 are running and have their data.*port 2380"
+    ):
+        repair(world)
+    assert (world.etcd.history, world.instances.stopped) == ([], set())
+
+
+def report_on_all_instances(monkeypatch: pytest.MonkeyPatch, world: SimulatedStack, **fields: Any) -> None:
+    """Add these fields to the status of every agent."""
+    build_status = world._build_status
+    monkeypatch.setattr(world, "_build_status", lambda identity: replace(build_status(identity), **fields))
+
+
+def test_members_that_wait_for_each_other_with_closed_client_ports_are_not_rebuilt(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = create_stack(3)
+    report_on_all_instances(monkeypatch, world, etcd_uptime_seconds=180, fatal_error="")
+    monkeypatch.setattr(world.etcd, "connect", lambda _, *more: FakeGateway(world.etcd, ("http://closed",)))
+    with pytest.raises(CommandError, match=r"are running and have their data.*--give-up etcd-2,etcd-3$"):
+        repair(world)
+
+
+def test_full_disks_are_named_before_anything_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = create_stack(3)
+    for number in (1, 2):
+        world.destroy(get_instance(world, number))
+    report_on_all_instances(monkeypatch, world, disk_free_bytes=0)
+    with pytest.raises(CommandError, match=r"the disks of etcd-3 are full.*--give-up etcd-3$"):
+        repair(world)
+    assert not world.etcd.history
+
+
+def test_instances_that_a_recovery_has_left_behind_are_not_started_again() -> None:
+    """The simulated stack fails the test if the two old members form their cluster again."""
+    world = create_stack(3)
+    for number in (1, 2):
+        get_host(world, number).is_disk_full = True
+    world.synchronize()
+    operations = SimulatedOperations(world)
+    assert Recovery(operations).recover_quorum(operations.fetch_health_report()) == "etcd-1, etcd-2"
+    for number in (1, 2):
+        get_host(world, number).is_disk_full = False
+    get_host(world, 3).has_crashed = True
+    world.synchronize()
+    RepairWorkflow(operations).run()
+    assert "Restarting etcd-3. " in operations.output.getvalue()
+    assert count_writes(world) == 2
+
+
+def test_dead_member_does_not_block_the_recreation_of_another_member_stack() -> None:
+    world = create_stack(5)
+    get_host(world, 1).is_disk_full = True
+    world.destroy(get_instance(world, 3))
+    world.deleted_resources.append(build_member_stack(3))
+    assert "- replace etcd-1, because" in repair(world)
+
+
+def test_members_that_the_repair_starts_get_the_revocation_list() -> None:
+    world = create_stack(3, Tls="on")
+    serial = invoke_action(world, "add", "orders")["Serial"]
+    for number in (1, 2):
+        world.set_power(get_instance(world, number), is_powered=False)
+    assert "Unfinished" in invoke_action(world, "revoke", "orders")
+    repair(world)
+    assert find_rejecting_members(world, serial) == ["etcd-1", "etcd-2", "etcd-3"]
+
+
+def test_cluster_is_repaired_in_the_same_run_as_its_stored_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = create_stack(1)
+    world.etcd.alarms = ("NOSPACE on etcd-1",)
+    diagnosis = StateDiagnosis((Repair("undelete state.json", lambda: None),))
+    monkeypatch.setattr(SimulatedOperations, "diagnose_stored_state", lambda _: diagnosis)
+    printed = repair(world)
+    assert printed.index("undelete state.json") < printed.index("disarm the alarm NOSPACE")
+
+
+def test_restore_saves_a_working_cluster_whose_instances_have_no_agent(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The instances of release 0.2 serve clients, but never answer on the agent's port."""
+    world = create_stack(1)
+    old_machine, find_machine = get_host(world, 1).machine, world._find_machine
+    monkeypatch.setattr(
+        world,
+        "_find_machine",
+        lambda identity: None if identity == old_machine.identity else find_machine(identity),
+    )
+    operations = SimulatedOperations(world)
+    assert Recovery(operations).restore_snapshot(world.bucket.snapshots[0], dry_run=False) == "all"
+    assert "The cluster works, but no agent answers on etcd-1" in operations.output.getvalue()
+    assert len(world.files[world.bucket.snapshots[-1].rpartition("/")[2]].writes) == 2
+
+
+def test_repair_does_not_discard_a_running_member_of_release_0_2(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = create_stack(2)
+    members = tuple(replace(managed, settings=()) for managed in world.state.members)
+    world.bucket.states[events.STATE_PREFIX] = (replace(world.state, members=members), "v0")
+    world.destroy(get_instance(world, 1))
+    monkeypatch.setattr(world, "_find_machine", lambda _: None)
+    with pytest.raises(CommandError, match=r"etcd-2 were created by an older release.*docs/lost-quorum.md"):
+        repair(world)
+    assert not world.instances.stopped
+
+
+def test_slow_step_prints_progress_without_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(progress, "PROGRESS_INTERVAL_SECONDS", 0.01)
+    output = io.StringIO()
+    with progress.show_progress(Console(file=output), "copying the snapshot"):
+        while not output.getvalue():
+            time.sleep(0.01)
+    assert output.getvalue().startswith("  copying the snapshot (")

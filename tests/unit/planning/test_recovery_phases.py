@@ -1,0 +1,179 @@
+"""Test the decisions and transitions of a recovery's state machine, and that release 0.6 understands its states."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from etcd_resize.compatibility.recovery_record import backfill_recovery_phase
+from etcd_resize.model.membership import ClusterView, DesiredMember, Identity
+from etcd_resize.model.records import (
+    BOOTSTRAPPING,
+    IDLE,
+    JOINING,
+    REPLACING,
+    RESUMING,
+    STOPPED,
+    STOPPING,
+    ManagedMember,
+    State,
+)
+from etcd_resize.model.recovery_request import RecoveryRequest
+from etcd_resize.model.serialization import from_dict, to_dict
+from etcd_resize.model.specs import READY, InstanceStatus, RestoreSnapshot, UploadResult
+from etcd_resize.planning import recovery_phases as phases
+from etcd_resize.planning.recovery import SurvivingMembers
+from etcd_resize.planning.recovery_phases import Observation, PreparedData, RecoveryProgress
+from etcd_resize.planning.recovery_sources import indicates_damaged_data
+
+OLD_CLUSTER_ID, NEW_CLUSTER_ID = 7, 8
+MEMBERS = tuple(
+    ManagedMember(DesiredMember(Identity("etcd", f"etcd-{number}", f"10.0.0.{number}"), f"i-{number}"))
+    for number in (1, 2, 3)
+)
+RUNNING = InstanceStatus(READY, joined=True, upload=UploadResult())
+AT_REST = replace(RUNNING, stopped=True, revision=100)
+DATA = PreparedData(snapshot=RestoreSnapshot("s3://bucket/a.db", "0" * 64, 1000, revision=50))
+REPAIR = RecoveryRequest("etcd/stacks/etcd", "run", min_revision=0)
+
+
+def observe(*statuses: InstanceStatus, cluster_id: int = 0, first_ec2_state: str = "running") -> Observation:
+    """Build an observation with these statuses, and with a quorum if there is a cluster ID."""
+    by_identity = {managed.identity: status for managed, status in zip(MEMBERS, statuses, strict=True)}
+    view = ClusterView(cluster_id, (), has_quorum=True) if cluster_id else None
+    return Observation(view, SurvivingMembers(MEMBERS, by_identity, {"i-1": first_ec2_state}))
+
+
+ALL_STOPPED = observe(AT_REST, AT_REST, AT_REST)
+
+
+def build_states_of_a_restore() -> dict[str, State]:
+    """Return the stored state in each phase of the restore of a working cluster."""
+    idle = State(cluster_id=OLD_CLUSTER_ID, members=MEMBERS, settled=True)
+    stopping = phases.enter_stopping(
+        idle, observe(RUNNING, RUNNING, RUNNING, cluster_id=OLD_CLUSTER_ID), "run"
+    )
+    for managed in MEMBERS:
+        stopping = phases.record_stop_command(stopping, managed.instance)
+    stopped = phases.enter_stopped(stopping)
+    bootstrapping = phases.enter_bootstrapping(stopped, ALL_STOPPED.survivors, DATA, MEMBERS[0].desired, 1.0)
+    return {
+        IDLE: idle,
+        STOPPING: stopping,
+        STOPPED: stopped,
+        BOOTSTRAPPING: bootstrapping,
+        JOINING: bootstrapping.with_cluster_id(NEW_CLUSTER_ID),
+        RESUMING: phases.enter_resuming(bootstrapping),
+        REPLACING: phases.enter_replacing(stopped, ALL_STOPPED.survivors, DATA, 1.0),
+    }
+
+
+STATES = build_states_of_a_restore()
+
+
+@pytest.mark.parametrize(
+    ("phase", "observation", "expected"),
+    [
+        (IDLE, observe(RUNNING, RUNNING, RUNNING, cluster_id=OLD_CLUSTER_ID), phases.ReportLostMembers),
+        (IDLE, observe(RUNNING, InstanceStatus(), InstanceStatus()), phases.BeginRecovery),
+        (STOPPING, observe(AT_REST, RUNNING, RUNNING, cluster_id=OLD_CLUSTER_ID), phases.ResumeOldCluster),
+        (STOPPED, ALL_STOPPED, phases.ResumeOldCluster),
+        (RESUMING, observe(RUNNING, AT_REST, AT_REST), phases.ResumeOldCluster),
+        (BOOTSTRAPPING, ALL_STOPPED, phases.ResumeOldCluster),
+        (BOOTSTRAPPING, observe(InstanceStatus(), AT_REST, AT_REST), phases.BeginRecovery),
+        (
+            BOOTSTRAPPING,
+            observe(RUNNING, AT_REST, AT_REST, cluster_id=NEW_CLUSTER_ID),
+            phases.AdoptRunningCluster,
+        ),
+        (
+            BOOTSTRAPPING,
+            observe(InstanceStatus(), RUNNING, RUNNING, cluster_id=OLD_CLUSTER_ID),
+            phases.BeginRecovery,
+        ),
+        (JOINING, observe(RUNNING, AT_REST, AT_REST, cluster_id=NEW_CLUSTER_ID), phases.AdoptRunningCluster),
+        (
+            JOINING,
+            observe(InstanceStatus(), RUNNING, RUNNING, cluster_id=OLD_CLUSTER_ID),
+            phases.BeginRecovery,
+        ),
+    ],
+)
+def test_first_step_of_a_repair(phase: str, observation: Observation, expected: type) -> None:
+    assert type(phases.decide_next_step(STATES[phase], observation, REPAIR, RecoveryProgress())) is expected
+
+
+@pytest.mark.parametrize(
+    ("observation", "can_undo"),
+    [
+        pytest.param(ALL_STOPPED, True, id="it reports that it has not started"),
+        pytest.param(observe(RUNNING, AT_REST, AT_REST), False, id="it has started"),
+        pytest.param(observe(InstanceStatus(), AT_REST, AT_REST), False, id="it is silent"),
+        pytest.param(
+            observe(InstanceStatus(), AT_REST, AT_REST, first_ec2_state="stopped"), False, id="it is off"
+        ),
+    ],
+)
+def test_only_the_bootstrap_member_can_prove_that_an_undo_is_safe(
+    observation: Observation, *, can_undo: bool
+) -> None:
+    """The verdict must last, because a member that has started looks the same once it has been stopped again."""
+    assert phases.can_undo(STATES[BOOTSTRAPPING], observation.survivors) == can_undo
+    stopped_again = phases.enter_stopped(phases.enter_stopping(STATES[BOOTSTRAPPING], observation, "run"))
+    assert phases.can_undo(stopped_again, ALL_STOPPED.survivors) == can_undo
+
+
+def test_undo_restores_the_state_from_before_the_recovery() -> None:
+    assert phases.restore_checkpoint(STATES[RESUMING]) == STATES[IDLE]
+    assert STATES[RESUMING].cluster_id == OLD_CLUSTER_ID
+    assert not phases.can_undo(STATES[JOINING], ALL_STOPPED.survivors)
+
+
+def test_replacing_ends_when_the_new_instances_have_a_cluster() -> None:
+    assert STATES[REPLACING].with_cluster_id(NEW_CLUSTER_ID).recovery.phase == IDLE
+
+
+def test_release_0_6_reads_each_phase_and_this_release_continues_from_what_it_writes(tmp_path: Path) -> None:
+    archive = Path(__file__).parents[2] / "releases/0.6.0.tar.gz"
+    subprocess.run(["tar", "-xf", archive, "-C", tmp_path, "functions"], check=True)
+    program = (
+        "import dataclasses, json, sys; from etcd_resize.model.records import State, restored;"
+        "json.dump({k: dataclasses.asdict(restored(State, v)) for k, v in json.load(sys.stdin).items()}, sys.stdout)"
+    )
+    result = subprocess.run(
+        [sys.executable, "-S", "-c", program],
+        input=json.dumps(to_dict(STATES)),
+        cwd=tmp_path / "functions",
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    rewritten = {phase: from_dict(State, state) for phase, state in json.loads(result.stdout).items()}
+    assert {phase: backfill_recovery_phase(state).recovery.phase for phase, state in rewritten.items()} == {
+        IDLE: "",
+        STOPPING: STOPPING,
+        STOPPED: STOPPING,
+        BOOTSTRAPPING: BOOTSTRAPPING,
+        JOINING: JOINING,
+        RESUMING: STOPPING,
+        REPLACING: REPLACING,
+    }
+
+
+@pytest.mark.parametrize(
+    ("output", "is_damaged"),
+    [
+        ("panic: freepages: failed to get all reachable pages", True),
+        ("cannot restore data: go.etcd.io/bbolt@v1.3.11/db.go:1178 +0x8d", True),
+        ("panic: write /var/lib/etcd/default/draft/db: no space left on device", False),
+        ("cannot restore a.db: curl: (28) Connection timed out", False),
+        ("", False),
+    ],
+)
+def test_only_evidence_makes_data_damaged(output: str, *, is_damaged: bool) -> None:
+    assert indicates_damaged_data(output) == is_damaged

@@ -1,0 +1,453 @@
+"""Test random sequences of outages, repairs, restores, interruptions, revocations and resizes.
+
+This extends the state machine of the resizes. The real command and the real functions run against a simulated stack.
+After each sequence, a user follows the advice of ``etcd-resize status`` until the cluster is healthy. Throughout:
+
+- There are never two clusters. ``SimulatedStack.synchronize`` checks this after every change.
+- An acknowledged write is lost only after a confirmation that said so.
+- A repair falls back to a snapshot only if no instance has newer, intact data that the user has not given up.
+- A revoked client stays out after ``repair`` has exited with 0.
+- The advice ends within four commands.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+from cryptography import x509
+from hypothesis import HealthCheck, Phase, seed, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import initialize, invariant, rule, run_state_machine_as_test
+
+from etcd_resize.errors import Refused
+from etcd_resize.model.records import BOOTSTRAPPING, JOINING, REPLACING, RESUMING, STOPPED, STOPPING
+from etcd_resize.planning.recovery import parse_snapshot_time
+from etcd_resize.recovery.procedure import HEARTBEAT_TIMEOUT_SECONDS
+from etcd_resize_cli.diagnosis import findings
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.repair.recovery import Recovery
+from etcd_resize_cli.repair.workflow import RepairOutcome, RepairWorkflow
+from tests.support.fake_cloudformation import get_entry_instance
+from tests.support.simulated_recovery import (
+    DELETED_ALARM,
+    SimulatedOperations,
+    SimulatedStack,
+    build_member_stack,
+)
+from tests.unit.maintenance.test_client_certificates import invoke_action
+from tests.unit.resources.test_cluster_state_machine import Killed, ResizeStateMachine
+
+MAX_ADVISED_COMMANDS = 4
+SEED, EXAMPLES = 1, 80
+FAULTS = ("crash", "stop", "terminate", "firewall", "fill disk", "damage", "delete stack")
+PHASES = (STOPPING, STOPPED, BOOTSTRAPPING, JOINING, RESUMING, REPLACING)
+
+Outage = list[str | None]
+"""The fault of each member, or None for a member that is spared."""
+Interruption = tuple[str, int, str] | None
+"""The phase, the number of side effects that still succeed in it, and what then happens to the function or a member."""
+
+# Hypothesis prefers simple values, and these would rarely cost a quorum. So it draws only the seeds of these values.
+RANDOMS = st.randoms(use_true_random=True)
+OUTAGES = RANDOMS.map(lambda random: random.choices((None, None, "damage", *FAULTS), k=5))
+INTERRUPTIONS = RANDOMS.map(
+    lambda random: (
+        random.choice(PHASES),
+        random.choice((0, 0, 1, 2)),
+        random.choice(("kill", "kill", "kill and roll back", "crash", "stop", "terminate")),
+    )
+)
+
+
+class RecoveryStateMachine(ResizeStateMachine):
+    """A stack with TLS, whose members lose their quorum or their data."""
+
+    world: SimulatedStack
+
+    # These rules bypass the simulated instances, or would take most of the time. The base class tests them.
+    fail_member = schedule_member_failure_during_resize = recover_member = lose_next_response = None  # type: ignore[assignment]
+    advance_clock = run_unattended_outage = schedule_health_check_during_resize = None  # type: ignore[assignment]
+    publish_newer_image = schedule_new_image_during_resize = schedule_function_crash = None  # type: ignore[assignment]
+    resize_and_cancel = resize_and_cancel_concurrently = schedule_defragmentation_during_resize = None  # type: ignore[assignment]
+    assert_learners_start_promptly = None  # type: ignore[assignment]
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.acknowledged_writes: set[float] = set()
+        self.accepted_loss_after = float("inf")
+        """The user has confirmed that writes after this time may be lost."""
+        self.revoked_serials: list[int] = []
+        self.snapshots: list[str] = []
+        self.transcript: list[str] = []
+
+    def create_world(self) -> SimulatedStack:
+        return SimulatedStack(settings={"Tls": "on"})
+
+    @initialize(size=st.sampled_from((1, 2, 3, 3, 3, 5)))
+    def set_initial_size(self, size: int) -> None:
+        self.resize(size)
+        self.write_around_a_snapshot(is_damaged=False)
+
+    def deploy(self, entries: list[str]) -> bool:
+        """Update the stack. As in CloudFormation, ``Settings`` can refuse the update before the members change."""
+        if entries == self.members:
+            return True
+        try:
+            if self.members:
+                self.world.send_settings_event(ClusterSize=str(len(entries)))
+        except Refused:
+            self.clean_up(self.members, entries)
+            return False
+        return super().deploy(entries)
+
+    def clean_up(self, now: list[str], candidates: list[str]) -> None:
+        replaced = {
+            build_member_stack(number) for number, entry in enumerate(self.members, 1) if entry not in now
+        }
+        super().clean_up(now, candidates)
+        self.world.member_entries = now
+        self.world.deleted_resources = [item for item in self.world.deleted_resources if item not in replaced]
+
+    # --- Clients ---
+
+    @rule(is_damaged=st.booleans())
+    def write_around_a_snapshot(self, *, is_damaged: bool) -> None:
+        self.write()
+        if (uri := self.world.take_snapshot(is_damaged=is_damaged)) and not is_damaged:
+            self.snapshots.append(uri)
+        self.write()
+
+    def write(self) -> None:
+        self.assert_only_confirmed_writes_are_lost()
+        if written_at := self.world.write():
+            self.acknowledged_writes.add(written_at)
+
+    @rule()
+    def revoke_client(self) -> None:
+        name = f"client-{next(self.events)}"
+        serial = invoke_action(self.world, "add", name).get("Serial")
+        if serial and "Refused" not in invoke_action(self.world, "revoke", name):
+            self.revoked_serials.append(int(serial, 16))
+
+    # --- Outages ---
+
+    @rule(outage=OUTAGES, deletes_alarm=st.booleans(), revokes=st.booleans())
+    def cause_outage(self, outage: Outage, *, deletes_alarm: bool = False, revokes: bool = False) -> None:
+        """Break members one after the other while a client writes, so that they have different data."""
+        for number, fault in enumerate(outage[: len(self.members)], 1):
+            if fault:
+                self.break_member(number, fault)
+                self.write()
+        if deletes_alarm and DELETED_ALARM not in self.world.deleted_resources:
+            self.world.deleted_resources.append(DELETED_ALARM)
+        if revokes:
+            self.revoke_client()
+
+    def break_member(self, number: int, fault: str) -> None:
+        world, instance = self.world, get_entry_instance(self.members[number - 1])
+        if (host := world.hosts.get(instance)) is None:
+            return
+        self.transcript.append(f"{fault} etcd-{number}")
+        host.has_crashed |= fault == "crash"
+        host.is_firewalled |= fault == "firewall"
+        host.is_disk_full |= fault == "fill disk"
+        if fault == "damage" and host.database.cluster_id:
+            host.database = replace(host.database, is_damaged=True)
+        if fault == "stop":
+            world.set_power(instance, is_powered=False)
+        if fault in {"terminate", "delete stack"}:
+            world.destroy(instance)
+        if fault == "delete stack":
+            world.deleted_resources.append(build_member_stack(number))
+        world.synchronize()
+
+    @rule()
+    def fix_disks_and_firewalls(self) -> None:
+        """Remove the causes that only the user can remove."""
+        self.transcript.append("fix the disks and the firewalls")
+        for host in self.world.hosts.values():
+            host.is_firewalled = host.is_disk_full = False
+        self.world.synchronize()
+
+    # --- Commands ---
+
+    @rule(outage=OUTAGES, interruption=INTERRUPTIONS, deletes_alarm=st.booleans(), gives_up=st.booleans())
+    def cause_outage_and_repair(
+        self, outage: Outage, interruption: Interruption, *, deletes_alarm: bool, gives_up: bool
+    ) -> None:
+        self.cause_outage(outage, deletes_alarm=deletes_alarm)
+        error = self.run_command("repair", self.repair, interruption)
+        if gives_up and (names := find_members_to_give_up(error)):
+            self.run_command(
+                "repair --give-up", lambda operations: self.repair(operations, names), interruption, names
+            )
+
+    @rule(interruption=INTERRUPTIONS, confirms=st.booleans())
+    def repair_and_maybe_decline(self, interruption: Interruption, *, confirms: bool) -> None:
+        self.run_command("repair", self.repair, interruption, confirms=confirms)
+
+    @rule(interruption=INTERRUPTIONS, index=st.integers(0, 3))
+    def restore_snapshot(self, interruption: Interruption, index: int) -> None:
+        uris = [uri for uri in self.world.bucket.snapshots if uri.startswith("s3://")]
+        self.run_command(
+            "restore", lambda operations: self.restore(operations, uris[index % len(uris)]), interruption
+        )
+
+    def repair(self, operations: SimulatedOperations, give_up: Collection[str] = ()) -> None:
+        if RepairWorkflow(operations, give_up=give_up).run().is_complete:
+            self.assert_revoked_clients_stay_out()
+
+    def restore(self, operations: SimulatedOperations, uri: str) -> None:
+        recovery = Recovery(operations)
+        recovery.replace_lost_members(recovery.restore_snapshot(uri, dry_run=False))
+
+    def run_command(
+        self,
+        name: str,
+        command: Callable[[SimulatedOperations], object],
+        interruption: Interruption = None,
+        give_up: Collection[str] = (),
+        *,
+        confirms: bool = True,
+    ) -> str:
+        """Run a command, and return its error message, or an empty string if it has succeeded."""
+        operations = SimulatedOperations(
+            self.world, lambda prompt: confirms and self.accept_prompt(prompt, give_up)
+        )
+        self.transcript.append(f"$ {name} {' '.join(give_up)}")
+        self.world.before_side_effect = (
+            self.build_interruption(*interruption) if interruption else lambda: None
+        )
+        error = ""
+        try:
+            command(operations)
+        except CommandError as failure:
+            error = str(failure)
+        except Killed:
+            error = "killed"
+            self.world.delete_obsolete_members(
+                f"{host.machine.identity.name}@{host.machine.identity.address}/{instance}"
+                for instance, host in [*self.world.hosts.items()]
+                if not host.machine.join_command
+                and not host.machine.has_data
+                and not host.machine.certificate
+            )
+        finally:
+            self.world.before_side_effect = lambda: None
+            self.transcript += [operations.output.getvalue(), error]
+        self.members = self.world.member_entries
+        self.world.clock.sleep(HEARTBEAT_TIMEOUT_SECONDS)
+        return error
+
+    def build_interruption(self, phase: str, successes: int, event: str) -> Callable[[], None]:
+        """Return a hook that kills the function, or breaks the bootstrapping or the first member, in this phase."""
+        remaining = (
+            0 if phase == REPLACING else successes
+        )  # A killed stack update is CloudFormation's to finish.
+
+        def interrupt() -> None:
+            nonlocal remaining
+            if self.world.state.recovery.phase != phase:
+                return
+            remaining -= 1
+            if remaining != -1:
+                return
+            self.transcript.append(f"{event} in the phase {phase}")
+            if event == "kill and roll back":
+                self.world.drop_fields_unknown_to_release_0_6()
+            if event.startswith("kill"):
+                raise Killed
+            name = self.world.state.bootstrap_member.partition("@")[0] or "etcd-1"
+            self.break_member(min(int(name[-1]), len(self.members)), event)
+
+        return interrupt
+
+    def accept_prompt(self, prompt: str, give_up: Collection[str]) -> bool:
+        """Record which loss the user accepts with this prompt, and check a fallback to a snapshot."""
+        if match := re.search(r"Writes after (.+) UTC may be lost", prompt):
+            accepted = datetime.strptime(match[1], "%Y-%m-%d %H:%M:%S").replace(tzinfo=UTC).timestamp()
+        elif "Writes of any age may be lost" in prompt:
+            accepted = 0.0
+        elif "All writes since" in prompt:
+            accepted = parse_snapshot_time(re.findall(r"s3://\S+", prompt)[0])
+        else:
+            return True
+        self.accepted_loss_after = min(self.accepted_loss_after, accepted)
+        if not self.world.state.cluster_id and not any(host.is_powered for host in self.world.hosts.values()):
+            return True  # An earlier confirmation has given up all instances.
+        if match := re.search(r"the newest data:\n  the snapshot \S+/([^/,]+),", prompt):
+            snapshot = self.world.files[match[1]]
+            for host in self.world.hosts.values():
+                is_intact = (
+                    host.database.cluster_id == self.world.etcd.cluster_id and not host.database.is_damaged
+                )
+                assert not (is_intact and host.database.writes - snapshot.writes) or host.name in give_up, (
+                    f"the repair offers a snapshot, although {host.name} has newer data"
+                )
+        return True
+
+    # --- Invariants ---
+
+    @invariant()
+    def assert_only_confirmed_writes_are_lost(self) -> None:
+        if (database := self.world.read_database()) is None:
+            return
+        lost_writes = self.acknowledged_writes - database.writes
+        assert all(written_at >= self.accepted_loss_after for written_at in lost_writes), (
+            "an unconfirmed loss"
+        )
+        self.acknowledged_writes -= lost_writes
+        if not self.world.state.recovery.unfinished:
+            self.accepted_loss_after = float("inf")
+
+    def assert_revoked_clients_stay_out(self) -> None:
+        for host in self.world.list_serving_hosts():
+            crl = x509.load_pem_x509_crl(host.machine.revoked.encode())
+            assert all(
+                crl.get_revoked_certificate_by_serial_number(serial) is not None
+                for serial in self.revoked_serials
+            ), f"a revoked client gets in on {host.name}"
+
+    def teardown(self) -> None:
+        """Follow the advice until the cluster is healthy, and check the data."""
+        try:
+            self.follow_advice()
+            self.assert_only_confirmed_writes_are_lost()
+            self.assert_revoked_clients_stay_out()
+            assert self.world.write(), "the healthy cluster accepts no write"
+        except AssertionError as error:
+            error.add_note("\n".join(self.transcript))
+            raise
+
+    def follow_advice(self) -> None:
+        """Run the command that ``status`` suggests, or the one that the last command's error message suggests.
+
+        No command can free a disk or open a firewall. The user does that if ``status`` names no command, or if members
+        cannot be replaced although the cluster has a quorum. The count of commands then starts again.
+        """
+        error, command_count = "", 0
+        while not RepairOutcome(
+            situation := SimulatedOperations(self.world).observe_cluster(), has_acted=False
+        ).is_complete:
+            command = findings.choose_next_command(findings.diagnose_problems(situation))
+            needs_user = any(host.is_firewalled or host.is_disk_full for host in self.world.hosts.values())
+            if needs_user and (not command or (error and situation.report["has_quorum"])):
+                self.fix_disks_and_firewalls()
+                error, command_count = "", 0
+                continue
+            command_count += 1
+            assert command_count <= MAX_ADVISED_COMMANDS, "the advice does not end within four commands"
+            error = self.run_advised_command(command, error)
+
+    def run_advised_command(self, command: str, last_error: str) -> str:
+        if names := find_members_to_give_up(last_error):
+            return self.run_command(
+                "repair --give-up", lambda operations: self.repair(operations, names), None, names
+            )
+        if "etcd-resize snapshot --list" in last_error:
+            return self.run_command(
+                "restore", lambda operations: self.restore(operations, self.snapshots[-1])
+            )
+        match command.split()[1:]:
+            case ["repair"]:
+                return self.run_command("repair", self.repair)
+            case ["restart", *names]:
+                return self.run_command(command, lambda operations: self.restart(operations, names))
+            case ["replace", *names]:
+                return self.run_command(command, lambda operations: operations.update_stack(", ".join(names)))
+        raise AssertionError(f"status gives no advice that the test knows: {command!r}")
+
+    def restart(self, operations: SimulatedOperations, names: Collection[str]) -> None:
+        """Restart instances as ``etcd-resize restart`` does, which waits up to five minutes for their members."""
+        control = operations.instances
+        control.restart([instance for instance in control.list_instances() if instance.member in names])
+        self.world.clock.sleep(300)
+        with suppress(CommandError):
+            operations.resend_revocation_list()
+
+
+def find_members_to_give_up(error: str) -> list[str]:
+    """Return the members that an error message suggests for ``--give-up``."""
+    match = re.search(r"--give-up (\S+)", error)
+    return match[1].split(",") if match else []
+
+
+def run_random_sequences(examples: int = EXAMPLES, seed_value: int = SEED) -> None:
+    run_state_machine_as_test(
+        seed(seed_value)(lambda: RecoveryStateMachine()),  # noqa: PLW0108 - The seed must not stick to the class.
+        settings=settings(
+            max_examples=examples,
+            stateful_step_count=5,
+            deadline=None,
+            database=None,
+            derandomize=False,
+            report_multiple_bugs=False,
+            phases=(Phase.generate,),  # Shrinking would take minutes.
+            suppress_health_check=list(HealthCheck),
+        ),
+    )
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.hypothesis
+@pytest.mark.parametrize(
+    "seed_value",
+    [
+        pytest.param(SEED, marks=pytest.mark.ci),
+        *(pytest.param(SEED + step, marks=pytest.mark.long) for step in (1, 2, 3)),
+    ],
+)
+def test_random_sequences(seed_value: int) -> None:
+    run_random_sequences(seed_value=seed_value)
+
+
+@pytest.mark.parametrize("event", ["kill", "kill and roll back", "stop"])
+@pytest.mark.parametrize("phase", PHASES)
+def test_advice_leads_out_of_an_interruption_in_each_phase(phase: str, event: str) -> None:
+    """The random sequences reach some phases only rarely, so this test interrupts each of them."""
+    machine = RecoveryStateMachine()
+    machine.set_initial_size(3)
+    if phase == RESUMING:  # A restore is undone if its snapshot is damaged.
+        machine.write_around_a_snapshot(is_damaged=True)
+        machine.restore_snapshot((phase, 1, event), 1)
+    else:
+        machine.cause_outage(["terminate", "terminate", "terminate" if phase == REPLACING else None])
+        machine.repair_and_maybe_decline((phase, 0, event), confirms=True)
+    assert f"{event} in the phase {phase}" in machine.transcript
+    machine.teardown()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_sequences_find_a_repair_that_insists_on_a_damaged_source(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Remove the fix: the command does not learn which source has failed, so it chooses that source again."""
+    send_request = SimulatedOperations.send_recovery_request
+
+    def hide_failed_source(operations: SimulatedOperations, request: Mapping[str, Any]) -> dict[str, Any]:
+        return {
+            key: value for key, value in send_request(operations, request).items() if key != "FailedSource"
+        }
+
+    monkeypatch.setattr(SimulatedOperations, "send_recovery_request", hide_failed_source)
+    with pytest.raises(AssertionError, match=r"(?s)the advice does not end.*cannot restore data"):
+        run_random_sequences(5 * EXAMPLES)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_sequences_find_a_deleted_alarm_that_blocks_a_recovery(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Remove the fix: the update that recreates the alarm also recreates the deleted member stacks."""
+    update_stack = SimulatedOperations.update_stack
+    monkeypatch.setattr(
+        SimulatedOperations,
+        "update_stack",
+        lambda operations, members, **_: update_stack(operations, members),
+    )
+    with pytest.raises(AssertionError, match=r"(?s)the advice does not end.*create the .*QuorumAlarm"):
+        run_random_sequences(5 * EXAMPLES)
