@@ -302,7 +302,7 @@ class Recovery:
             # A member that was down during a revocation accepts the revoked client until it has the list.
             if findings.list_affected_members(health, "revocation"):
                 operations.resend_revocation_list()
-        voters = len(health["members"]) or health["wanted"]
+        voters = len(health["members"]) or health["wanted"] - len(left_behind)
         return len(instances) >= compute_quorum_size(voters) and operations.wait_until(
             lambda: bool(operations.fetch_health_report().get("has_quorum")),
             QUORUM_TIMEOUT_SECONDS if silent else ELECTION_TIMEOUT_SECONDS,

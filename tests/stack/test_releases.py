@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import subprocess
@@ -14,6 +15,10 @@ from pathlib import Path
 import pytest
 
 from etcd_resize.etcd.client import create_client
+from etcd_resize.model.records import State
+from etcd_resize.model.serialization import from_dict, to_json
+from etcd_resize.planning.recovery import SurvivingMembers
+from etcd_resize.planning.recovery_phases import Observation, enter_stopping
 from playground.client.account import DeploymentResult
 from playground.client.local import Playground
 from playground.host.waiting import wait_until
@@ -276,3 +281,35 @@ def test_this_command_works_on_the_last_release_and_its_command_works_on_this_on
         ["env", f"PYTHONPATH={release.folder}:{release.folder}/functions", sys.executable, "-P", "-c", start]
     )
     exercise_command(shell, world, released_command, "billing", 1)
+
+
+@pytest.mark.parametrize(
+    "release",
+    [pytest.param(LATEST_RELEASE, marks=pytest.mark.long)],
+    indirect=True,
+    ids=files.get_archive_version,
+)
+def test_this_command_finishes_a_recovery_on_the_functions_of_the_last_release(
+    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
+) -> None:
+    """The state is that of a repair which this release had begun, before its upgrade was rolled back."""
+    playground, world = release.playground, new_world(release.playground, "resumed")
+    parameters = {**world.timeout_parameters, "ClusterName": world.stack, "ClusterSize": "2"}
+    assert playground.deploy(world.stack, parameters, template=release.template).ok
+    with create_client(world.endpoints[0], world.client_bundle(), timeout=10) as etcd:
+        etcd.put("kept", "a")
+    shell, survivor = DocShell(world, tmp_path), world.get_machine(2).instance
+    shell.run_commands(["etcd-resize snapshot"])
+    lost = world.get_machine(1).instance
+    playground.unprotect_instances(lost)
+    playground.client("ec2").terminate_instances(InstanceIds=[lost])
+    s3, bucket = playground.client("s3"), playground.get_outputs(world.stack)["SnapshotsBucket"]
+    location = {"Bucket": bucket, "Key": f"{world.stack}/stacks/{world.stack}/state.json"}
+    state = from_dict(State, json.load(s3.get_object(**location)["Body"]))
+    interrupted = enter_stopping(state, Observation(None, SurvivingMembers((), {}, {})), "interrupted")
+    s3.put_object(**location, Body=to_json(interrupted).encode())
+
+    printed = shell.run_commands(["etcd-resize repair --yes"])
+    assert "the newest data:\n  the member resumed-2" in printed
+    assert "2 of 2 members are healthy" in printed
+    assert (read_test_keys(world), world.get_machine(2).instance) == ({b"kept"}, survivor)

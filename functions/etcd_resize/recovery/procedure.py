@@ -338,9 +338,8 @@ class _RecoveryProcedure:
             self._progress, data=None, failed_members=(*self._progress.failed_members, member)
         )
         candidates = phases.find_bootstrap_candidates(survivors, self._progress)
-        if (
-            source and not candidates and indicates_host_problem(output)
-        ):  # Other data would fail in the same way.
+        # If the instances are at fault, other data would fail in the same way.
+        if source and not candidates and indicates_host_problem(output):
             names = ",".join(
                 sorted({*self._request.give_up, *(failed.name for failed in self._progress.failed_members)})
             )

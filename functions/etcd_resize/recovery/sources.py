@@ -120,9 +120,8 @@ class RepairSources:
         try:
             self._stack.services.restore_folder.check_writable(self._stack.cluster)
         except Refused as denial:
-            sources = self.rank(
-                state, survivors
-            ).sources  # This can be slow, so it is done only after a denial.
+            # The ranking can be slow, so it is done only after a denial.
+            sources = self.rank(state, survivors).sources
             if sources and sources[0].member and self._preparation.needs_upload(sources[0].member, survivors):
                 remedy = f"{denial.problem.remedy}. With --leases keep, a repair needs no upload"
                 raise Refused.from_problem(replace(denial.problem, remedy=remedy)) from denial
