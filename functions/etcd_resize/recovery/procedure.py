@@ -133,9 +133,8 @@ class _RecoveryProcedure:
         After a failure, the recovery is undone if that is safe. Another command can then start immediately.
         """
         try:
-            self._observer.observe_and_check_recoverable(
-                state
-            )  # A refusal must not take the lock from an update.
+            # A refusal must not take the lock from an update.
+            self._observer.observe_and_check_recoverable(state)
         except WorksElsewhere as reason:
             if self._request.snapshot:
                 raise
@@ -297,9 +296,8 @@ class _RecoveryProcedure:
         """
         previous_state = self._stack.state
         executor = replace(self._executor, request=self._build_cluster_request(previous_state, step.members))
-        elapsed_seconds = (
-            self._clock.time() - previous_state.lock.started_at
-        )  # Stopping may have taken minutes.
+        # Stopping may have taken minutes.
+        elapsed_seconds = self._clock.time() - previous_state.lock.started_at
         try:
             ClusterReconciler(executor).resize(self._stack.settings.timeout + elapsed_seconds)
         except Refused as reason:
