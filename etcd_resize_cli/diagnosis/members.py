@@ -261,8 +261,15 @@ def stop_instance(account: Account, instance: str) -> None:
 
 @contextmanager
 def _suspend_stop_protection(ec2: Any, instance: str) -> Iterator[None]:
-    """Disable an instance's stop protection during the ``with`` block. Instances of voting members have it."""
-    if not _is_protection_enabled(ec2, instance, "DisableApiStop"):
+    """Disable an instance's stop protection during the ``with`` block, and enable it afterwards.
+
+    The stack always enables the stop protection and the termination protection together. An instance that has only
+    the termination protection is therefore left over from an interrupted command, and gets both again. An instance
+    that has neither stays unprotected.
+    """
+    if not any(
+        _is_protection_enabled(ec2, instance, name) for name in ("DisableApiStop", "DisableApiTermination")
+    ):
         yield
         return
     ec2.modify_instance_attribute(InstanceId=instance, DisableApiStop={"Value": False})

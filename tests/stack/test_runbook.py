@@ -138,8 +138,10 @@ def test_the_pages_show_what_status_prints(world: SameNameWorld, desk: DocShell)
     desk.run_commands(stop, {"i-0123456789abcdef0": third.instance, "sleep 30": "sleep 2"})
     wait_until(lambda: not world.read_cluster_view().has_quorum, "the quorum is lost")
     two_down = desk.run_commands(["! etcd-resize status"])
-    desk.run_commands(start, {"etcd-2": "etcd-2 etcd-3", "i-0123456789abcdef0": second.instance})
-    ec2.modify_instance_attribute(InstanceId=third.instance, DisableApiStop={"Value": True})
+    desk.run_commands(start, {"etcd-2": "etcd-2 etcd-3"})
+    for machine in (second, third):
+        protection = ec2.describe_instance_attribute(InstanceId=machine.instance, Attribute="disableApiStop")
+        assert protection["DisableApiStop"]["Value"]
     world.wait_for_healthy_voters(3)
     assert world.list_termination_protected_members() == ["etcd-1", "etcd-2", "etcd-3"]
     # The page shortens this line.

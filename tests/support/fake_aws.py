@@ -68,6 +68,10 @@ class FakeInstances:
     def is_protected(self, instance: str) -> bool:
         return instance in self.protected
 
+    def is_fully_protected(self, instance: str) -> bool:
+        self.raise_if_broken()
+        return instance in self.protected
+
     def read_last_console_line(self, instance: str) -> str:
         return f"{instance} login:"
 

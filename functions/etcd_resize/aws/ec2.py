@@ -115,6 +115,16 @@ class Instances:
                 return True
         return False
 
+    def is_fully_protected(self, instance: str) -> bool:
+        """Return whether an instance has both stop and termination protection. Raise Refused if the lookup fails."""
+        with translate_aws_errors(f"look up the protection of {instance}"):
+            for name in _PROTECTION_ATTRIBUTES:
+                attribute = name[0].lower() + name[1:]
+                response = self._ec2.describe_instance_attribute(InstanceId=instance, Attribute=attribute)
+                if not response.get(name, {}).get("Value"):
+                    return False
+        return True
+
     def read_last_console_line(self, instance: str) -> str:
         """Return the last non-empty line of the instance's console output, or an empty string.
 

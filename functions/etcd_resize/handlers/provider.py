@@ -49,6 +49,7 @@ from etcd_resize.errors import (
     Unfinished,
 )
 from etcd_resize.maintenance import client_certificates
+from etcd_resize.maintenance.instance_protection import reconcile_protection_of_all_stacks
 from etcd_resize.maintenance.renewal import renew_certificates_of_all_stacks
 from etcd_resize.model.client_registry import CLIENT_EVENT_KEY
 from etcd_resize.model.records import RECOVERY_EVENT_KEY, RENEW_CERTIFICATES_EVENT, State, parse_stack_name
@@ -176,6 +177,14 @@ with _skip_crhelper_clients():
 gc.freeze()  # Keep the garbage collector from scanning the imported modules.
 
 
+def _run_hourly_maintenance(services: Services) -> Attributes:
+    """Renew the certificates, restore the protection of the instances, and return the renewed members by stack."""
+    try:
+        return renew_certificates_of_all_stacks(services)
+    finally:
+        reconcile_protection_of_all_stacks(services)
+
+
 def handler(event: object, context: Any) -> Attributes | None:
     """Handle a Lambda invocation: a CloudFormation event, a renewal, a recovery or a client certificate request.
 
@@ -184,7 +193,7 @@ def handler(event: object, context: Any) -> Attributes | None:
     retry the event.
     """
     if event == RENEW_CERTIFICATES_EVENT:
-        return renew_certificates_of_all_stacks(create_services())
+        return _run_hourly_maintenance(create_services())
     if isinstance(event, dict) and RECOVERY_EVENT_KEY in event:
         return procedure.handle_recovery_request(
             create_services(), event[RECOVERY_EVENT_KEY], get_time_budget(context)

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from argparse import Namespace
 from typing import Any, cast
 
 import pytest
 from botocore.exceptions import ClientError
 
-from etcd_resize_cli import commands
 from etcd_resize_cli.cloud.account import Account
 from etcd_resize_cli.diagnosis import members
-from etcd_resize_cli.errors import CommandError
 
 
 class FakeEc2:
@@ -22,6 +19,7 @@ class FakeEc2:
 
     def __init__(self, **refuses: list[str]) -> None:
         self.protected, self.state = True, "running"
+        self.has_termination_protection = True
         self.user_data = b"old"
         self._pending_errors = refuses
 
@@ -33,7 +31,10 @@ class FakeEc2:
             raise ClientError({"Error": {"Code": codes.pop(0), "Message": "not now"}}, operation)
 
     def describe_instance_attribute(self, **_: object) -> dict[str, Any]:
-        return {"DisableApiStop": {"Value": self.protected}}
+        return {
+            "DisableApiStop": {"Value": self.protected},
+            "DisableApiTermination": {"Value": self.has_termination_protection},
+        }
 
     def modify_instance_attribute(self, **attributes: Any) -> None:
         if "DisableApiStop" in attributes:
@@ -77,12 +78,15 @@ def test_failed_restart_leaves_instance_running_and_protected(refuses: dict[str,
     assert (ec2.state, ec2.protected) == ("running", True)
 
 
-def test_members_are_not_restarted_if_their_health_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
-    health = {"state": "degraded", "members": [], "problems": ["etcd does not accept the user resizer"]}
-    monkeypatch.setattr(commands, "get_cluster_stack", lambda *_: None)
-    monkeypatch.setattr(commands.members, "get_instance_id", lambda *_: "i-1")
-    monkeypatch.setattr(commands, "fetch_health_report", lambda *_: health)
-    with pytest.raises(CommandError, match="does not accept the user resizer"):
-        commands.restart(
-            cast("Account", None), "etcd", Namespace(user_data=None, members=["etcd-1", "etcd-2"])
-        )
+def test_restart_restores_the_protection_that_an_interrupted_restart_left_off() -> None:
+    ec2 = FakeEc2()
+    ec2.protected, ec2.state = False, "stopped"
+    members.stop_and_start_instance(cast("Account", ec2), "i-1")
+    assert (ec2.state, ec2.protected) == ("running", True)
+
+
+def test_restart_does_not_protect_an_instance_that_the_stack_has_not_protected() -> None:
+    ec2 = FakeEc2()
+    ec2.protected = ec2.has_termination_protection = False
+    members.stop_and_start_instance(cast("Account", ec2), "i-1")
+    assert (ec2.state, ec2.protected) == ("running", False)

@@ -1,0 +1,65 @@
+"""Test that the hourly run restores the protection that an interrupted command has left off."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from etcd_resize.handlers import provider
+from etcd_resize.maintenance.instance_protection import reconcile_protection_of_all_stacks
+from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
+from tests.support.events import STATE_PREFIX
+from tests.support.fake_stack import FakeStack
+
+
+def create_cluster_with_unprotected_instance() -> tuple[FakeStack, str]:
+    world = FakeStack()
+    world.create_cluster(3)
+    instance = max(world.instances.protected)
+    world.instances.unprotect(instance)
+    return world, instance
+
+
+def test_hourly_run_restores_lifted_protection(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, instance = create_cluster_with_unprotected_instance()
+    monkeypatch.setattr(provider, "create_services", lambda: world.stack().services)
+    provider.handler(RENEW_CERTIFICATES_EVENT, None)
+    assert instance in world.instances.protected
+
+
+def test_stack_without_protection_stays_unprotected() -> None:
+    world = FakeStack(settings={"ProtectMachines": "false"})
+    world.create_cluster(3)
+    reconcile_protection_of_all_stacks(world.stack().services)
+    assert world.instances.protected == set()
+
+
+@pytest.mark.parametrize("status", ["UPDATE_IN_PROGRESS", "DELETE_IN_PROGRESS", "DELETE_FAILED"])
+def test_protection_is_not_restored_while_cloudformation_may_terminate_instances(status: str) -> None:
+    world, instance = create_cluster_with_unprotected_instance()
+    world.stacks.stack = replace(world.stacks.stack, status=status)
+    reconcile_protection_of_all_stacks(world.stack().services)
+    assert instance not in world.instances.protected
+
+
+def test_protection_is_not_restored_if_an_event_begins_during_the_check(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world, instance = create_cluster_with_unprotected_instance()
+
+    def begin_event_and_look_up(candidate: str) -> bool:
+        state, version = world.bucket.read_state(STATE_PREFIX)
+        world.bucket.write_state(STATE_PREFIX, replace(state, settled=False), version)
+        return candidate != instance
+
+    monkeypatch.setattr(world.instances, "is_fully_protected", begin_event_and_look_up)
+    reconcile_protection_of_all_stacks(world.stack().services)
+    assert instance not in world.instances.protected
+
+
+def test_outage_of_ec2_is_logged_and_not_raised(caplog: pytest.LogCaptureFixture) -> None:
+    world, _ = create_cluster_with_unprotected_instance()
+    world.instances.broken = "EC2 is unavailable"
+    reconcile_protection_of_all_stacks(world.stack().services)
+    assert "EC2 is unavailable" in caplog.text
