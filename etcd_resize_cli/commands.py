@@ -447,10 +447,18 @@ def restore(account: Account, name: str, arguments: Namespace) -> int:
 
 
 def defragment(account: Account, name: str, _: Namespace) -> int:
-    """Defragment the members one at a time, with the leader last."""
-    _print_function_response(
-        invoke_function(account, get_cluster_stack(account, name), "upkeep", {"action": "defragment"})
-    )
+    """Defragment the members one at a time, with the leader last. Warn first if their etcd version is risky."""
+    stack, warning = get_cluster_stack(account, name), ""
+    # The defragmentation does not need a health report.
+    with suppress(ClientError, CommandError):
+        warning = summary.describe_defragmentation_risk(fetch_health_report(account, stack))
+    if warning:
+        print(f"Warning: {warning}", file=sys.stderr, flush=True)
+    with _create_console().status("defragmenting the members, one at a time"):
+        response = invoke_function(account, stack, "upkeep", {"action": "defragment"})
+    if warning:
+        response.pop("Warning", None)
+    _print_function_response(response)
     return 0
 
 

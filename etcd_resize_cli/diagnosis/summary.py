@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
+from etcd_resize.etcd import releases
 from etcd_resize.model.serialization import to_dict
 from etcd_resize_cli import formatting
 from etcd_resize_cli.diagnosis.findings import HealthReport, MemberInstance, get_member_address
@@ -162,6 +163,11 @@ def format_outdated_members_notice(outputs: Mapping[str, str]) -> str:
     if names == "none":
         return ""
     return f"These members keep earlier settings until you run etcd-resize replace --all: {names}"
+
+
+def describe_defragmentation_risk(report: HealthReport) -> str:
+    """Return a warning if the etcd version of a member makes a defragmentation risky, or else an empty string."""
+    return releases.describe_defragmentation_risk(member["version"] for member in report.get("members", ()))
 
 
 def can_restart_safely(report: HealthReport, name: str) -> bool:

@@ -98,6 +98,7 @@ _PERMANENT_ERROR_REMEDIES = {
     "given member URLs are invalid": "correct the member's peer URL",
     "not enough started members": f"run {REPAIR_COMMAND}",
     "database space exceeded": "see docs/operations.md#database-full-nospace",
+    "no space left on device": "the member's disk is full, so replace the member with a larger VolumeSize",
 }
 """The errors that waiting does not resolve, with their remedies.
 

@@ -132,6 +132,21 @@ def can_defragment_safely(version_text: str) -> bool:
     )
 
 
+def describe_defragmentation_risk(versions: Iterable[str]) -> str:
+    """Return a warning if a defragmentation is risky in one of these etcd versions, or else an empty string.
+
+    An empty version, which is that of a member that does not respond, is ignored.
+    """
+    risky = sorted({version for version in versions if version and not can_defragment_safely(version)})
+    fixed = " and ".join(map(_format_version, FIRST_WITH_SAFE_DEFRAGMENTATION.values()))
+    return (
+        f"etcd {', '.join(risky)} can corrupt the data of a member that falls far behind during its defragmentation."
+        f" That is fixed in {fixed}, so run etcd-resize upgrade, or defragment while clients write little"
+        if risky
+        else ""
+    )
+
+
 def find_data_version_conflict(
     etcd_version: str, data_version: str, setting: str = "EtcdVersion"
 ) -> Refused | None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
+import grpc
 import pytest
 
-from etcd_resize.errors import GaveUp, InvalidRequest, Refused
-from etcd_resize.etcd.client import EtcdClient
+from etcd_resize.errors import GaveUp, InvalidRequest, Refused, Retryable
+from etcd_resize.etcd.client import EtcdClient, call_and_translate_errors
 from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.handlers.maintenance import run_maintenance_action
 from etcd_resize.model.membership import Member, User
@@ -156,6 +158,57 @@ def test_defragmentation_stops_if_member_fails() -> None:
     with pytest.raises(GaveUp, match=r"etcd-2 .* is not healthy"):
         cluster.run_action({"action": "defragment"})
     assert cluster.etcd.history == ["defragment etcd-2"]
+
+
+@pytest.mark.parametrize("failures", [2, 1000])
+def test_failing_defragmentation_is_attempted_at_most_three_times(failures: int) -> None:
+    cluster, attempts = MaintainedCluster(), list[str]()
+
+    def fail_on_first_member(member: Member) -> None:
+        attempts.append(member.name)
+        if len(attempts) <= failures:
+            raise Retryable(f"cannot defragment {member.name}: input/output error")
+
+    cluster.stub_defragment(fail_on_first_member)
+    if failures < 3:
+        assert cluster.run_action({"action": "defragment"})["Defragmented"].count(" from ") == 3
+    else:
+        with pytest.raises(GaveUp, match=r"input/output error \(attempted 3 times\).* logs etcd-2"):
+            cluster.run_action({"action": "defragment"})
+    assert attempts.count("etcd-2") == 3
+
+
+def test_member_that_leaves_during_defragmentation_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, defragment = FakeStack(), Gateway.defragment
+    world.resize(4)
+
+    def defragment_and_shrink(gateway: Gateway, member: Member) -> None:
+        defragment(gateway, member)
+        if member.name == "etcd-4":
+            world.resize(3)
+
+    monkeypatch.setattr(Gateway, "defragment", defragment_and_shrink)
+    answer = run_maintenance_action(world.stack(), {"action": "defragment"}, 800.0)
+    assert "etcd-4, which has left the cluster since" in answer["Defragmented"]
+
+
+def test_manual_defragmentation_warns_only_about_a_risky_etcd_version() -> None:
+    cluster = MaintainedCluster()
+    assert "Warning" not in cluster.run_action({"action": "defragment"})
+    cluster.etcd.versions = dict.fromkeys(cluster.etcd.versions, "3.5.16")
+    assert cluster.run_action({"action": "defragment"})["Warning"].startswith("etcd 3.5.16 can corrupt")
+
+
+def test_full_disk_is_not_a_temporary_error() -> None:
+    class FullDiskError(grpc.RpcError):  # type: ignore[misc]
+        def code(self) -> grpc.StatusCode:
+            return grpc.StatusCode.UNKNOWN
+
+        def details(self) -> str:
+            return "write /var/lib/etcd/default/member/snap/db.tmp.1: no space left on device"
+
+    with pytest.raises(Refused, match=r"no space left on device.* a larger VolumeSize"):
+        call_and_translate_errors("defragment etcd-2", Mock(side_effect=FullDiskError), None)
 
 
 def test_defragmentation_stops_if_less_time_is_left_than_slowest_member_took() -> None:
