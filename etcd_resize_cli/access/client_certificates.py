@@ -25,6 +25,7 @@ from etcd_resize_cli.access.bundles import FolderStore
 from etcd_resize_cli.access.keys import CA_FILE, KEY_FILE, find_certificate_of_private_key
 from etcd_resize_cli.access.secrets_manager import Secret, SecretBundle
 from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stack_watcher import StackWatcher
 from etcd_resize_cli.cloud.stacks import Stack, invoke_function_or_require_upgrade
 from etcd_resize_cli.errors import CommandError
 
@@ -252,7 +253,7 @@ def _revoke_certificates(application: Application, *, only_old: bool, disconnect
     With ``only_old``, the newest certificate stays valid. With ``disconnect``, the members restart one at a time,
     which closes the open connections. Raise CommandError if the revocation has not taken effect on all members.
     """
-    name, console = application.name, Console(stderr=True)
+    name, console = application.name, Console(stderr=True, soft_wrap=True, markup=False, highlight=False)
     with console.status("sending the revocation list to the members"):
         response = application.invoke_certificate_action("revoke", old=only_old, disconnects=disconnect)
     outcome = f"The {'older ' * only_old}certificates of {name} are revoked"
@@ -267,6 +268,18 @@ def _revoke_certificates(application: Application, *, only_old: bool, disconnect
         )
         return
     print("The members restart one at a time, which closes the connections of all clients.", flush=True)
-    with console.status("restarting"):
-        restarted = application.invoke_certificate_action("disconnect")["Restarted"]
-    print(f"Restarted {', '.join(restarted)}.")
+    print(f"Restarted {', '.join(_restart_members_with_progress(application, console))}.")
+
+
+def _restart_members_with_progress(application: Application, console: Console) -> list[str]:
+    """Make the provider function restart all members, print each of its steps, and return the members' names."""
+
+    def restart_members() -> list[str]:
+        return list(application.invoke_certificate_action("disconnect")["Restarted"])
+
+    try:
+        watcher = StackWatcher(application.account, application.stack, console)
+    except ClientError:  # The user may revoke certificates without permission to read the stack's events.
+        with console.status("restarting"):
+            return restart_members()
+    return watcher.run_with_progress(restart_members)

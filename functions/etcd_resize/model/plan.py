@@ -202,10 +202,10 @@ class RenewCertificate(Step):
 
 @dataclass(frozen=True)
 class RestartMember(Step):
-    """Restart a member so that it trusts a new set of CAs, because etcd reads its CAs only at startup."""
+    """Restart a member, which makes etcd read its CAs again and closes the connections of its clients."""
 
     member: Member
-    text = "restart {member.label} with the new authorities"
+    text = "restart {member.label}"
 
 
 @dataclass(frozen=True)
