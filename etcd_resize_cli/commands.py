@@ -63,9 +63,8 @@ from etcd_resize_cli.repair.operations import StackOperations
 from etcd_resize_cli.repair.prompt import confirm_with_stack_name
 from etcd_resize_cli.repair.recovery import Recovery
 from etcd_resize_cli.repair.workflow import RepairWorkflow
+from etcd_resize_cli.restart.procedure import restart_members
 
-RESTART_HEALTH_TIMEOUT_SECONDS = 300.0
-"""How long a member may take to become healthy after a restart of its instance."""
 PARAMETER_ASSIGNMENT_PATTERN = re.compile(r"[A-Z]\w+=")
 PARAMETERS_OMITTED_FROM_RESTORE = snapshot_copies.NON_TRANSFERABLE_PARAMETERS - {
     *networks.VPC_SPECIFIC_PARAMETERS,
@@ -324,50 +323,11 @@ def connect(account: Account, name: str, _: Namespace) -> int:
 
 
 def restart(account: Account, name: str, arguments: Namespace) -> int:
-    """Restart the instances of the named members, and wait until the members are healthy.
-
-    Members that are down restart together, because a quorum may need all of them. The others then restart one at a
-    time.
-    """
-    stack, console = get_cluster_stack(account, name), _create_console()
+    """Restart the instances of the named members, and wait until the members are healthy."""
+    stack = get_cluster_stack(account, name)
     document = arguments.user_data.read_bytes() if arguments.user_data else None
-    instances = {member: members.get_instance_id(account, stack, member) for member in arguments.members}
-    health = fetch_health_report(account, stack)
-    if summary.is_login_rejected(health):  # All members would count as down and restart together.
-        raise CommandError("; ".join(health["problems"]))
-    if removed := [member for member in instances if summary.is_member_removed(health, member)]:
-        names = " ".join(removed)  # A removed member's data could form a second cluster.
-        raise CommandError(f"{names}: no longer a member of the cluster. Run etcd-resize replace {names}")
-    down = [member for member in instances if not summary.is_member_healthy(health, member)]
-    for batch in [down, *([member] for member in instances if member not in down)]:
-        if not batch:
-            continue
-        if batch != down and not summary.can_restart_safely(fetch_health_report(account, stack), batch[0]):
-            raise CommandError(
-                f"without {batch[0]}, the cluster has no quorum: first restart the members that are down"
-            )
-        console.print(f"Restarting {', '.join(batch)}. This takes one to two minutes.")
-        with console.status("restarting"), ThreadPoolExecutor(len(batch)) as pool:
-            list(
-                pool.map(
-                    lambda member: members.stop_and_start_instance(account, instances[member], document),
-                    batch,
-                )
-            )
-            _wait_until_healthy(account, stack, batch)
-        console.print(f"{', '.join(batch)}: healthy.")
+    restart_members(account, stack, arguments.members, document, _create_console())
     return 0
-
-
-def _wait_until_healthy(account: Account, stack: Stack, names: Sequence[str]) -> None:
-    """Wait until the named members are healthy. Raise CommandError after the timeout."""
-
-    def are_members_healthy() -> bool:
-        health = fetch_health_report(account, stack)
-        return all(summary.is_member_healthy(health, member) for member in names)
-
-    if not poll_until(are_members_healthy, RESTART_HEALTH_TIMEOUT_SECONDS):
-        raise CommandError(f"{', '.join(names)}: not healthy yet. Run etcd-resize status")
 
 
 def repair(account: Account, name: str, arguments: Namespace) -> int:

@@ -170,13 +170,6 @@ def describe_defragmentation_risk(report: HealthReport) -> str:
     return releases.describe_defragmentation_risk(member["version"] for member in report.get("members", ()))
 
 
-def can_restart_safely(report: HealthReport, name: str) -> bool:
-    """Return whether the cluster keeps its quorum without this member, or the member is already unhealthy."""
-    voters = [member for member in report.get("members", []) if not member["learner"]]
-    healthy_others = sum(member["healthy"] and member["name"] != name for member in voters)
-    return not is_member_healthy(report, name) or healthy_others > len(voters) // 2
-
-
 def is_member_removed(report: HealthReport, name: str) -> bool:
     """Return whether the cluster has a quorum and does not list a member of this name."""
     return bool(report.get("has_quorum")) and all(member["name"] != name for member in report["members"])

@@ -188,22 +188,6 @@ def test_member_table_shows_image_age_and_whether_a_newer_image_exists(
     assert line[heading.index("image") : heading.index("address")].strip() == shown
 
 
-def test_a_healthy_member_is_only_restarted_if_the_others_have_a_quorum() -> None:
-    second_member = HEALTHY_MEMBER | {"name": "etcd-2"}
-    dead = HEALTHY_MEMBER | {"name": "etcd-3", "healthy": False}
-    assert summary.can_restart_safely(
-        build_health_report("healthy", HEALTHY_MEMBER, second_member, HEALTHY_MEMBER | {"name": "etcd-3"}),
-        "etcd-1",
-    )
-    assert not summary.can_restart_safely(
-        build_health_report("degraded", HEALTHY_MEMBER, second_member, dead), "etcd-1"
-    )
-    assert summary.can_restart_safely(
-        build_health_report("degraded", HEALTHY_MEMBER, second_member, dead), "etcd-3"
-    )
-    assert summary.can_restart_safely({"text": ["no report"]}, "etcd-1"), "that is when it is needed most"
-
-
 def test_unhealthy_voters_are_listed_without_learners() -> None:
     down = HEALTHY_MEMBER | {"name": "etcd-2", "healthy": False}
     learner = HEALTHY_MEMBER | {"name": "etcd-3", "healthy": False, "learner": True}

@@ -1,0 +1,1 @@
+"""Restart the instances of members without taking the quorum away."""

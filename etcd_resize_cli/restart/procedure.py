@@ -1,0 +1,138 @@
+"""Implement ``etcd-resize restart``: observe the cluster, restart the next batch of members, and observe again."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+
+from botocore.exceptions import ClientError
+from rich.console import Console
+
+from etcd_resize.errors import Problem
+from etcd_resize.model.records import RENEW_CERTIFICATES_EVENT
+from etcd_resize_cli.cloud.account import Account
+from etcd_resize_cli.cloud.stack_watcher import poll_until
+from etcd_resize_cli.cloud.stacks import Stack, fetch_health_report, invoke_function
+from etcd_resize_cli.diagnosis import members, summary
+from etcd_resize_cli.diagnosis.findings import HealthReport
+from etcd_resize_cli.diagnosis.report_problems import parse_report_problems
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.restart.planning import RestartBatch, RestartRefusal, plan_next_restart
+
+HEALTH_TIMEOUT_SECONDS = 300.0
+"""How long a member may take to become healthy after a restart of its instance."""
+RECONNECT_TIMEOUT_SECONDS = 15.0
+"""How long a restarted member may take to connect to all other members after it has become healthy."""
+
+
+def restart_members(
+    account: Account, stack: Stack, names: Sequence[str], user_data: bytes | None, console: Console
+) -> None:
+    """Restart the instances of the named members, and wait until the members are healthy.
+
+    ``user_data`` replaces the UserData of the instances. Raise CommandError if a restart is refused, if a member
+    does not become healthy, or if revoked certificates still work afterwards.
+    """
+    pending = {name: members.get_instance_id(account, stack, name) for name in names}
+    reconnect_timeout = 0.0
+    while pending:
+        batch, report = _wait_for_next_batch(account, stack, [*pending], reconnect_timeout)
+        label = ", ".join(batch.members)
+        console.print(f"Restarting {label}. This takes one to two minutes. {batch.warning}".rstrip())
+        with console.status("restarting"):
+            instances = {name: pending.pop(name) for name in batch.members}
+            is_healthy = _restart_instances_and_wait(account, stack, instances, user_data)
+            # A member that runs without a quorum accepts connections, too, so it also needs the list.
+            if _may_lack_revocation_list(stack, report, batch.members):
+                _send_revocation_list(account, stack, console)
+        if not is_healthy:
+            raise CommandError(f"{label}: not healthy yet. Run etcd-resize status")
+        console.print(f"{label}: healthy.")
+        reconnect_timeout = RECONNECT_TIMEOUT_SECONDS
+    if _list_revocation_problems(report):
+        _check_revocation_list_delivered(fetch_health_report(account, stack), console)
+
+
+def _wait_for_next_batch(
+    account: Account, stack: Stack, names: Sequence[str], timeout_seconds: float
+) -> tuple[RestartBatch, HealthReport]:
+    """Return the members that restart next, and the health report on which that decision is based.
+
+    Raise CommandError if the restart is refused. A refusal that may be transient is retried until the timeout.
+    """
+    report: HealthReport = {}
+
+    def is_decision_final() -> bool:
+        nonlocal report
+        report = fetch_health_report(account, stack)
+        decision = plan_next_restart(report, names)
+        return isinstance(decision, RestartBatch) or not decision.may_be_transient
+
+    poll_until(is_decision_final, timeout_seconds)
+    decision = plan_next_restart(report, names)
+    if isinstance(decision, RestartRefusal):
+        raise CommandError(decision.reason)
+    return decision, report
+
+
+def _restart_instances_and_wait(
+    account: Account, stack: Stack, instances: Mapping[str, str], user_data: bytes | None
+) -> bool:
+    """Restart the instances concurrently, and return whether their members become healthy in time.
+
+    ``instances`` maps the names of the members to the IDs of their instances.
+    """
+    with ThreadPoolExecutor(len(instances)) as pool:
+        restarts = [
+            pool.submit(members.stop_and_start_instance, account, instance, user_data)
+            for instance in instances.values()
+        ]
+    for restart in restarts:
+        restart.result()
+
+    def are_members_healthy() -> bool:
+        report = fetch_health_report(account, stack)
+        return all(summary.is_member_healthy(report, name) for name in instances)
+
+    return poll_until(are_members_healthy, HEALTH_TIMEOUT_SECONDS)
+
+
+def _list_revocation_problems(report: HealthReport) -> list[Problem]:
+    """Return the problems which say that the revocation list has not arrived everywhere."""
+    problems = parse_report_problems(report, "problems", "warnings") if "state" in report else []
+    return [problem for problem in problems if problem.kind == "revocation"]
+
+
+def _may_lack_revocation_list(stack: Stack, report: HealthReport, names: Sequence[str]) -> bool:
+    """Return whether one of these members may have missed a revocation, judging by the report before its restart.
+
+    The report shows only the missed revocations of clients. A member that was down may also have missed the
+    revocation of a member that has left.
+    """
+    was_down = not all(summary.is_member_healthy(report, name) for name in names)
+    return stack.parameters.get("Tls") != "off" and (was_down or bool(_list_revocation_problems(report)))
+
+
+def _send_revocation_list(account: Account, stack: Stack, console: Console) -> None:
+    """Make the provider function send the revocation list to all members now, instead of within the hour.
+
+    A failure is printed and is not raised, because it must not keep the remaining members from restarting.
+    """
+    try:
+        invoke_function(account, stack, "resize", RENEW_CERTIFICATES_EVENT)
+    except (ClientError, CommandError) as error:
+        console.print(
+            f"The revocation list could not be sent now, so the stack sends it within the hour: {error}"
+        )
+
+
+def _check_revocation_list_delivered(report: HealthReport, console: Console) -> None:
+    """Raise CommandError if the revocation list is still missing although all members are healthy.
+
+    While other members are down, they cannot have the list, so the problem is only printed.
+    """
+    if not (text := "\n".join(map(str, _list_revocation_problems(report)))):
+        return
+    if not summary.list_unhealthy_voters(report):
+        raise CommandError(text, "revocation")
+    console.print(text)

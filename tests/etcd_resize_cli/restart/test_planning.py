@@ -1,0 +1,105 @@
+"""Test which members may restart next."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any
+
+import pytest
+
+from etcd_resize.model.serialization import to_dict
+from etcd_resize.planning.links import PeerLinks
+from etcd_resize_cli.restart.planning import RestartBatch, RestartRefusal, plan_next_restart
+
+
+def build_report(
+    size: int, *, down: Collection[int] = (), slow: Collection[int] = (), cut: Sequence[tuple[int, int]] = ()
+) -> dict[str, Any]:
+    """Build a health report. A ``slow`` member responds but is not healthy, and ``cut`` lists the broken links."""
+    numbers = range(1, size + 1)
+    members = [
+        {"id": f"a{n}", "name": f"etcd-{n}", "learner": False, "healthy": n not in {*down, *slow}}
+        for n in numbers
+    ]
+    links = PeerLinks(
+        voters=tuple(f"a{n}" for n in numbers),
+        responding=tuple(f"a{n}" for n in numbers if n not in down),
+        unmeasured=(),
+        broken=tuple((f"a{one}", f"a{other}") for pair in cut for one, other in (pair, pair[::-1])),
+        names={f"a{n}": f"etcd-{n}" for n in numbers},
+    )
+    has_quorum = links.can_form_quorum()
+    state = "degraded" if has_quorum else "unavailable"
+    return {"state": state, "has_quorum": has_quorum, "members": members, "links": to_dict(links)}
+
+
+def get_refusal(report: dict[str, Any], *names: str) -> str:
+    decision = plan_next_restart(report, names)
+    assert isinstance(decision, RestartRefusal)
+    return decision.reason
+
+
+def test_healthy_members_restart_one_at_a_time() -> None:
+    assert plan_next_restart(build_report(5), ["etcd-2", "etcd-1"]) == RestartBatch(("etcd-2",))
+
+
+def test_members_that_are_down_restart_first_and_together() -> None:
+    decision = plan_next_restart(build_report(5, down={4, 5}), ["etcd-1", "etcd-4", "etcd-5"])
+    assert decision == RestartBatch(("etcd-4", "etcd-5"))
+
+
+def test_healthy_member_is_not_restarted_if_the_others_are_too_few() -> None:
+    assert get_refusal(build_report(3, down={3}), "etcd-1") == (
+        "without etcd-1, the cluster has no quorum: first restart the members that are down"
+    )
+
+
+@pytest.mark.parametrize("slow", [set(), {1}])
+def test_only_link_between_two_members_is_not_restarted(slow: set[int]) -> None:
+    reason = get_refusal(build_report(3, slow=slow, cut=[(2, 3)]), "etcd-1")
+    assert "without etcd-1, the cluster has no quorum" in reason
+    assert "etcd-2 and etcd-3 cannot reach each other" in reason
+
+
+def test_member_with_a_broken_link_may_restart() -> None:
+    assert plan_next_restart(build_report(3, cut=[(2, 3)]), ["etcd-2"]) == RestartBatch(("etcd-2",))
+
+
+def test_broken_link_is_tolerated_if_another_member_can_lead() -> None:
+    assert plan_next_restart(build_report(5, cut=[(2, 3)]), ["etcd-1"]) == RestartBatch(("etcd-1",))
+
+
+def test_unhealthy_members_that_still_vote_restart_one_at_a_time() -> None:
+    decision = plan_next_restart(build_report(3, slow={2, 3}), ["etcd-2", "etcd-3"])
+    assert decision == RestartBatch(("etcd-2",))
+
+
+@pytest.mark.parametrize("size", [1, 2])
+def test_small_cluster_restarts_with_a_warning(size: int) -> None:
+    decision = plan_next_restart(build_report(size), [f"etcd-{n + 1}" for n in range(size)])
+    assert isinstance(decision, RestartBatch)
+    assert decision.members == ("etcd-1",)
+    assert "Clients cannot write meanwhile" in decision.warning
+
+
+@pytest.mark.parametrize("report", [build_report(3, slow={1}, down={2, 3}), {"text": ["no report"]}])
+def test_all_members_restart_together_without_a_quorum(report: dict[str, Any]) -> None:
+    names = ("etcd-1", "etcd-2", "etcd-3")
+    assert plan_next_restart(report, names) == RestartBatch(names)
+
+
+def test_report_of_release_0_6_is_judged_by_the_number_of_healthy_members() -> None:
+    healthy, degraded = build_report(3), build_report(3, down={3})
+    del healthy["links"], degraded["links"]
+    assert plan_next_restart(healthy, ["etcd-1"]) == RestartBatch(("etcd-1",))
+    assert plan_next_restart(degraded, ["etcd-3"]) == RestartBatch(("etcd-3",))
+    assert "no quorum" in get_refusal(degraded, "etcd-1")
+
+
+def test_members_are_not_restarted_if_their_health_is_unknown() -> None:
+    report = {"state": "degraded", "members": [], "problems": ["etcd does not accept the user resizer"]}
+    assert get_refusal(report, "etcd-1", "etcd-2") == "etcd does not accept the user resizer"
+
+
+def test_removed_member_is_not_restarted() -> None:
+    assert get_refusal(build_report(3), "etcd-1", "etcd-4").endswith("Run etcd-resize replace etcd-4")

@@ -1,0 +1,100 @@
+"""Test that a restarted member receives the revocation list."""
+
+from __future__ import annotations
+
+import io
+from dataclasses import dataclass, field
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from botocore.exceptions import ClientError
+from rich.console import Console
+
+from etcd_resize_cli.cloud.stacks import Stack
+from etcd_resize_cli.errors import CommandError
+from etcd_resize_cli.restart import procedure
+
+
+@dataclass
+class FakeCluster:
+    """Three members, of which those in ``down`` have missed a revocation."""
+
+    down: set[str] = field(default_factory=set)
+    lacking_list: set[str] = field(default_factory=set)
+    may_invoke_provider: bool = True
+    calls: list[str] = field(default_factory=list)
+
+    def build_report(self, *_: object) -> dict[str, Any]:
+        members = [
+            {"id": name, "name": name, "learner": False, "healthy": name not in self.down}
+            for name in ("etcd-1", "etcd-2", "etcd-3")
+        ]
+        problems = [{"kind": "revocation", "text": f"{name} lacks the list"} for name in self.lacking_list]
+        findings = {"problems": problems, "warnings": []}
+        return {
+            "state": "degraded",
+            "has_quorum": len(self.down) < 2,
+            "members": members,
+            "findings": findings,
+        }
+
+    def restart_instance(self, _: object, name: str, __: object) -> None:
+        self.calls.append(f"restart {name}")
+        self.down.discard(name)
+
+    def send_list(self, *_: object) -> None:
+        if not self.may_invoke_provider:
+            raise ClientError({"Error": {"Code": "AccessDeniedException"}}, "Invoke")
+        self.calls.append("send list")
+        self.lacking_list &= self.down
+
+    def restart(self, *names: str, tls: str = "on") -> str:
+        output, stack = io.StringIO(), Stack("etcd", "arn", "UPDATE_COMPLETE", {"Tls": tls}, {})
+        procedure.restart_members(Mock(), stack, names, None, Console(file=output, soft_wrap=True))
+        return output.getvalue()
+
+
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
+    fake = FakeCluster()
+    monkeypatch.setattr(procedure, "fetch_health_report", fake.build_report)
+    monkeypatch.setattr(procedure, "invoke_function", fake.send_list)
+    monkeypatch.setattr(procedure.members, "get_instance_id", lambda _, __, name: name)
+    monkeypatch.setattr(procedure.members, "stop_and_start_instance", fake.restart_instance)
+    return fake
+
+
+def test_member_that_was_down_gets_the_list_before_the_next_member_restarts(cluster: FakeCluster) -> None:
+    cluster.down, cluster.lacking_list = {"etcd-3"}, {"etcd-3"}
+    cluster.restart("etcd-1", "etcd-3")
+    assert cluster.calls == ["restart etcd-3", "send list", "restart etcd-1"]
+
+
+def test_no_list_is_sent_without_tls(cluster: FakeCluster) -> None:
+    cluster.down = {"etcd-3"}
+    cluster.restart("etcd-3", tls="off")
+    assert cluster.calls == ["restart etcd-3"]
+
+
+def test_restart_fails_if_revoked_certificates_still_work(cluster: FakeCluster) -> None:
+    cluster.down, cluster.lacking_list, cluster.may_invoke_provider = {"etcd-3"}, {"etcd-3"}, False
+    with pytest.raises(CommandError, match="etcd-3 lacks the list"):
+        cluster.restart("etcd-3")
+
+
+def test_missing_permission_is_only_printed_if_no_revocation_is_pending(cluster: FakeCluster) -> None:
+    cluster.down, cluster.may_invoke_provider = {"etcd-3"}, False
+    assert "the stack sends it within the hour" in cluster.restart("etcd-3")
+
+
+def test_other_member_that_is_down_is_named_but_does_not_fail_the_restart(cluster: FakeCluster) -> None:
+    cluster.down, cluster.lacking_list = {"etcd-2", "etcd-3"}, {"etcd-2", "etcd-3"}
+    assert cluster.restart("etcd-3").endswith("etcd-3: healthy.\netcd-2 lacks the list\n")
+
+
+def test_refused_restart_changes_nothing(cluster: FakeCluster) -> None:
+    cluster.down = {"etcd-3"}
+    with pytest.raises(CommandError, match="without etcd-1, the cluster has no quorum"):
+        cluster.restart("etcd-1")
+    assert cluster.calls == []
