@@ -52,6 +52,8 @@ CA_DOCUMENT = "pki/authority"
 FUNCTION_DOCUMENT = "pki/function"
 REVOKED_DOCUMENT = "pki/revoked"
 RENEWED_DOCUMENT = "pki/renewed"
+CRL_CUTOFF_KEY = "crl_cutoff"
+"""The key of the CA document under which ``prune_crl`` stores its result. A change of the trusted CAs removes it."""
 CLIENT_BUNDLE_PREFIX = "client"
 CLIENT_BUNDLE_FILES = (CA_FILE, "client.pem", "client-key.pem")
 
@@ -97,6 +99,8 @@ class CertificateAuthority:
                     authorities[str(number)] = _build_key_pair_record(new.certificate, new.key)
             # The signing CA is also stored at the top level, where release 0.2 expects it.
             document = {**authorities[str(numbers[0])], "authorities": authorities, "trusted": numbers}
+            if trusted == numbers and CRL_CUTOFF_KEY in record:  # The CAs are inherited.
+                document[CRL_CUTOFF_KEY] = record[CRL_CUTOFF_KEY]
             if self._key_store.replace_pki_object_if_unchanged(
                 self._cluster, CA_DOCUMENT, _encode_json(document)
             ):
@@ -261,11 +265,44 @@ class CertificateAuthority:
 
     def build_crl(self) -> str:
         """Build the current certificate revocation list in PEM."""
-        return pki.build_crl(self._signing_ca, self._read_revoked_serials(), self._clock.time())
+        return pki.build_crl(
+            self._signing_ca, self._read_revoked_serials(), self._clock.time(), self._crl_cutoff
+        )
 
     def count_revoked_certificates(self) -> int:
         """Return the number of certificates on the revocation list."""
-        return len(self._read_revoked_serials())
+        return sum(until >= self._crl_cutoff for until in self._read_revoked_serials().values())
+
+    def prune_crl(self, numbers_in_use: Sequence[int]) -> None:
+        """Leave the certificates of retired CAs out of future revocation lists.
+
+        ``numbers_in_use`` are the CAs that all members are known to trust. A certificate that was revoked before the
+        oldest of them was created belongs to a retired CA, and is rejected anyway. Its entry stays in the bucket, so
+        it is on the list again as soon as the trusted CAs change, as they do in a rollback.
+        """
+        if self._tls_settings.adopted_ca_location or len(self._ca_document.get("authorities", ())) <= 1:
+            return
+        stored = self._key_store.read_pki_object(self._cluster, CA_DOCUMENT)
+        document = dict(_parse_ca_document(CA_DOCUMENT, stored))
+        if CRL_CUTOFF_KEY in document or document.get("trusted") != [*numbers_in_use]:
+            return
+        created = min(map(pki.get_ca_creation_time, self._load_authorities(CA_DOCUMENT, document)))
+        # An entry stays on the list for at least the validity of a certificate after its revocation.
+        document[CRL_CUTOFF_KEY] = cutoff = created + pki.CERTIFICATE_VALIDITY_DAYS * 86400
+        has_retired_entries = any(until < cutoff for until in self._read_revoked_serials().values())
+        if has_retired_entries and self._key_store.replace_pki_object_if_unchanged(
+            self._cluster, CA_DOCUMENT, _encode_json(document)
+        ):
+            del self._ca_document  # This discards the cached copy.
+
+    @property
+    def _crl_cutoff(self) -> float:
+        """Return the time before which the entries of the revocation list are left out. See ``prune_crl``."""
+        return (
+            0.0
+            if self._tls_settings.adopted_ca_location
+            else float(self._ca_document.get(CRL_CUTOFF_KEY, 0.0))
+        )
 
     def get_ca_bundle(self) -> str:
         """Return the certificates of all CAs that the members trust, as one PEM bundle."""
@@ -306,7 +343,7 @@ class CertificateAuthority:
             if extended == revoked or self._key_store.replace_pki_object_if_unchanged(
                 self._cluster, REVOKED_DOCUMENT, _encode_json(extended)
             ):
-                return pki.build_crl(self._signing_ca, extended, now)
+                return pki.build_crl(self._signing_ca, extended, now, self._crl_cutoff)
 
     def get_peer_common_name(self) -> str:
         """Return the common name that the members require in the certificates of their peers.

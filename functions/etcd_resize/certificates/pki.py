@@ -92,6 +92,12 @@ def create_ca(cluster: str, now: float, number: int = 1) -> CaKeyPair:
     return CaKeyPair(_encode_certificate_pem(certificate), _encode_private_key_pem(key))
 
 
+def get_ca_creation_time(authority: CaKeyPair) -> float:
+    """Return when ``create_ca`` has created a CA, in seconds since the epoch."""
+    certificate = x509.load_pem_x509_certificate(authority.certificate.encode())
+    return (certificate.not_valid_before_utc + CLOCK_SKEW_ALLOWANCE).timestamp()
+
+
 def load_ca(certificate: object, key: object, now: float) -> CaKeyPair:
     """Validate and return an existing CA. Raise InvalidRequest with the reason if it cannot sign certificates."""
     if not isinstance(certificate, str) or not isinstance(key, str):
@@ -266,13 +272,15 @@ def has_common_name(certificate_pem: str) -> bool:
     return bool(subject.get_attributes_for_oid(NameOID.COMMON_NAME))
 
 
-def build_crl(authority: CaKeyPair, revoked: Mapping[str, float], now: float) -> str:
+def build_crl(
+    authority: CaKeyPair, revoked: Mapping[str, float], now: float, omit_before: float = 0.0
+) -> str:
     """Build and sign a certificate revocation list in PEM.
 
     ``revoked`` maps each serial number in hexadecimal to the time until which it stays on the list, in seconds
     since the epoch. A later revocation always stays longer, so the latest of these times only increases, and serves
     as the CRL number. An instance rejects a list with a lower number, which prevents an old list from being
-    replayed.
+    replayed. Entries whose time is before ``omit_before`` count for that number, but are left out.
 
     The list is valid for 20 years, so that its expiry never matters. etcd does not check that date.
     """
@@ -285,7 +293,7 @@ def build_crl(authority: CaKeyPair, revoked: Mapping[str, float], now: float) ->
         .next_update(issued_at + timedelta(days=CA_VALIDITY_DAYS))
         .add_extension(x509.CRLNumber(int(max(revoked.values(), default=0))), critical=False)
     )
-    for serial in sorted(revoked):
+    for serial in sorted(serial for serial, until in revoked.items() if until >= omit_before):
         entry = (
             x509.RevokedCertificateBuilder().serial_number(int(serial, 16)).revocation_date(issued_at).build()
         )

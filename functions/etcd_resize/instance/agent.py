@@ -28,6 +28,8 @@ LOG_UPLOAD_TIMEOUT_SECONDS = 28.0
 """How long to wait for the result of a log upload. The agent gives up earlier."""
 MAX_RESPONSE_BYTES = 65_536
 """The maximum number of bytes that are read from a response."""
+MAX_LEGACY_COMMAND_BYTES = 65_536
+"""How much of a command an agent of release 0.6 or older reads."""
 CHALLENGE_REQUEST = "CHALLENGE"
 START_COMMAND = "START"
 STOP_COMMAND = "REST"
@@ -103,9 +105,14 @@ def sign_command(text: str, recipient: Identity, challenge: str, sign: Signer) -
     """Sign a command, so that only the instance ``recipient`` accepts it, and only once.
 
     ``challenge`` comes from ``AgentClient.request_challenge``. If it is empty, the agent knows no signatures, and
-    the command is returned unchanged.
+    the command is returned unchanged. Raises Retryable if such an agent would cut the command off.
     """
     if not challenge:
+        if len(text) > MAX_LEGACY_COMMAND_BYTES:
+            raise Retryable(
+                f"cannot configure {recipient.name}: the revocation list is too large for its old agent",
+                "replace this member",
+            )
         return text
     message = f"ETCD_RESIZE_PROTOCOL={SIGNED_PROTOCOL}\nRECIPIENT={recipient.address}\nCHALLENGE={challenge}\n{text}"
     return f"SIGNATURE={base64.b64encode(sign(message.encode())).decode()}\n{message}"

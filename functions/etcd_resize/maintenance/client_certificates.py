@@ -211,7 +211,11 @@ def _revoke_certificates_and_distribute_crl(
                 return clients
             raise
         return decisions.mark_certificates_revoked(
-            clients, selected, members, authority.count_revoked_certificates()
+            clients,
+            selected,
+            members,
+            authority.count_revoked_certificates(),
+            decisions.get_crl_capacity(stack.state),
         )
 
     renewal.update_client_registry(stack, mark_revoked)

@@ -93,6 +93,8 @@ def _renew_member_certificates(stack: Stack) -> list[str]:
     if not (authority := stack.authority):
         return []
     authority.ensure_function_credentials(renew=True)
+    if not state.ca_rotation_pending:
+        authority.prune_crl(state.authorities)
     current_certificates = _fetch_current_certificates(
         services, (managed.identity for managed in state.members)
     )
@@ -321,6 +323,7 @@ def rotate_certificate_authority(executor: StepExecutor) -> None:
     lock.write_state(
         replace(lock.state, settled=True, authorities=tls.authorities, ca_rotation_pending=False)
     )
+    authority.prune_crl(tls.authorities)
     try_copy_parameters_and_ca_offsite(stack)
 
 

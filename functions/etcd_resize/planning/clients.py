@@ -14,14 +14,17 @@ from itertools import chain, count
 
 from etcd_resize.errors import REPAIR_COMMAND, Problem, Refused
 from etcd_resize.model.client_registry import SHARED_CLIENT_NAME, ClientRegistry, IssuedCertificate
-from etcd_resize.model.records import ManagedMember
+from etcd_resize.model.records import ManagedMember, State
 from etcd_resize.planning.users import ROOT, UserAccount
 
 CLIENT_NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}")
 """The valid client names. A name is also used as the name of a directory and of an etcd user."""
-MAX_REVOKED_CERTIFICATES = 800
-"""The limit for revocations of clients. An agent reads at most 64 KiB of a command, and each revoked certificate
-takes 53 bytes. The remaining space is reserved for members that leave."""
+MAX_REVOKED_CERTIFICATES = 5000
+"""The limit for revocations of clients, because etcd parses the list for each new connection. An agent reads 1 MiB of
+a command, and each revoked certificate takes 53 bytes, so there is room for 14,000 more members that leave."""
+MAX_REVOKED_CERTIFICATES_FOR_LEGACY_AGENTS = 800
+"""The limit while a member may have an agent of release 0.6 or older, which reads only 64 KiB of a command."""
+FIRST_RELEASE_WITH_LARGE_COMMANDS = (0, 7)
 DAY_SECONDS = 86400.0
 KUBERNETES_KEY_RANGES = ((b"/registry/", b"/registry0"), (b"compact_rev_key", b"compact_rev_key\0"))
 """The key ranges that kube-apiserver writes by default."""
@@ -144,15 +147,29 @@ def select_certificates_to_revoke(
     return chosen
 
 
+def get_crl_capacity(state: State) -> int:
+    """Return up to how many entries clients can be revoked. The agents of other stacks' members may be old."""
+    releases = [managed.launch_settings["Release"] or "0" for managed in state.members]
+    has_legacy_agents = state.external_endpoints or any(
+        tuple(map(int, release.split("."))) < FIRST_RELEASE_WITH_LARGE_COMMANDS for release in releases
+    )
+    return MAX_REVOKED_CERTIFICATES_FOR_LEGACY_AGENTS if has_legacy_agents else MAX_REVOKED_CERTIFICATES
+
+
 def mark_certificates_revoked(
-    clients: ClientRegistry, chosen: Collection[IssuedCertificate], members: Collection[str], crl_size: int
+    clients: ClientRegistry,
+    chosen: Collection[IssuedCertificate],
+    members: Collection[str],
+    crl_size: int,
+    crl_capacity: int,
 ) -> ClientRegistry:
     """Return a copy of the registry in which the chosen certificates are revoked.
 
     The new revocation list is marked as pending for the members at the addresses in ``members``, and for the copy
-    bucket. ``crl_size`` is the current number of certificates on that list. Raises Refused if the list is full.
+    bucket. ``crl_size`` is the current number of certificates on that list. Raises Refused if the list would
+    exceed ``crl_capacity``.
     """
-    if crl_size + len(chosen) > MAX_REVOKED_CERTIFICATES:
+    if crl_size + len(chosen) > crl_capacity:
         raise Refused(
             f"the revocation list is full, with {crl_size} certificates of the last three years",
             "change the certificate authority instead, see docs/tls.md#change-the-certificate-authority",

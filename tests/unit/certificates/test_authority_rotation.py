@@ -95,6 +95,39 @@ def test_authority_is_rotated_in_three_updates() -> None:
     assert world.read_bundle_file("ca.pem").count("BEGIN") == 1
 
 
+def test_revocations_of_a_retired_authority_leave_the_list_until_it_is_trusted_again() -> None:
+    world = RotatingCluster(1)
+
+    def read_crl() -> tuple[set[int], int]:
+        """Return the serial numbers on the current revocation list, and the list's number."""
+        authority = world.stack().authority
+        assert authority
+        crl = x509.load_pem_x509_crl(authority.build_crl().encode())
+        assert len(crl) == authority.count_revoked_certificates()
+        number = crl.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
+        return {entry.serial_number for entry in crl}, number
+
+    def revoke(serial: str) -> None:
+        authority = world.stack().authority
+        assert authority
+        authority.revoke_certificates({serial: world.clock.now + 10**6})
+        world.clock.sleep(10)
+
+    revoke("a")
+    world.deploy_authorities("1,2")
+    world.deploy_authorities("2,1")
+    revoke("b")  # The new CA may have issued this certificate.
+    serials, number = read_crl()
+    assert serials == {0xA, 0xB}
+    world.send_settings_event(TlsAuthorities="2")
+    renew_certificates_of_all_stacks(world.create_services())
+    assert read_crl() == (serials, number), "the members still trust the old CA"
+    world.send_cluster_event(world.stack_members, "to 2")
+    assert read_crl() == ({0xB}, number)
+    world.send_settings_event(TlsAuthorities="2,1")
+    assert read_crl() == (serials, number)
+
+
 def test_new_authority_is_copied_to_another_region_immediately() -> None:
     """If the region is lost before the hourly copy, the clients must still trust the recreated cluster."""
     world = RotatingCluster(1, SnapshotCopyBucket="copies")

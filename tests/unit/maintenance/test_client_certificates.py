@@ -206,21 +206,29 @@ def test_foreign_member_is_reported_as_missing_crl() -> None:
     assert any("has not reached 10.9.9.9," in text for text in collect_warnings(world))
 
 
-def test_full_crl_fits_into_agent_command() -> None:
+@pytest.mark.parametrize(
+    ("release", "capacity", "command_bytes"),
+    [
+        ("0.6.0", clients.MAX_REVOKED_CERTIFICATES_FOR_LEGACY_AGENTS, 2**16),
+        pytest.param("0.7.0", clients.MAX_REVOKED_CERTIFICATES, 2**20, marks=pytest.mark.long),
+    ],
+)
+def test_full_crl_fits_into_agent_command(
+    monkeypatch: pytest.MonkeyPatch, release: str, capacity: int, command_bytes: int
+) -> None:
+    monkeypatch.setattr("etcd_resize.resources.member.AGENT_VERSION", release)
+    monkeypatch.setattr("etcd_resize.instance.agent.MAX_LEGACY_COMMAND_BYTES", command_bytes)
     world = TlsCluster(1)
     authority = world.stack().authority
     assert authority
     for name in ("last", "orders"):
         invoke_action(world, "add", name)
     authority.revoke_certificates(
-        {
-            f"{2**158 + number:x}": world.clock.now + YEAR_SECONDS
-            for number in range(clients.MAX_REVOKED_CERTIFICATES - 1)
-        }
+        {f"{2**158 + number:x}": world.clock.now + YEAR_SECONDS for number in range(capacity - 1)}
     )
     assert invoke_action(world, "revoke", "last")["Revoked"] == 1
     assert "the revocation list is full" in invoke_action(world, "revoke", "orders")["Refused"]
-    assert len(world.find_instance(1).revoked) < 0.7 * 65536
+    assert len(world.find_instance(1).revoked) < 0.7 * command_bytes
 
 
 def test_restore_in_another_region_keeps_clients_and_revocations() -> None:
