@@ -45,6 +45,7 @@ SOURCE_GLOBS = (
     "etcd_resize_cli/**/*.py",
     "functions/**/*.py",
     "functions/**/*.sh",
+    "functions/**/*.awk",
     "layers/*.txt",
 )
 """The source files of the command and the stack, apart from the templates."""

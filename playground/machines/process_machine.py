@@ -69,14 +69,21 @@ BOOT_SCRIPT_PATH = "/var/lib/cloud/boot"
 FAKE_PROGRAMS = {
     # The machine reads the command from the pipe `systemctl`, and responds through the pipe `answer.PID`.
     "systemctl": """answer=$MACHINE/answer.$$
-mkfifo "$answer" && exec 3<>"$answer" && echo "$$ $*" >"$MACHINE/systemctl" || exit 1
+mkfifo "$answer" && exec 3<>"$answer" && [ -p "$MACHINE/systemctl" ] && echo "$$ $*" >"$MACHINE/systemctl" || exit 1
 while IFS= read -r line <&3; do
     case $line in "exit "*) rm "$answer" && exit "${line#exit }" ;; esac
     printf '%s\\n' "$line"
 done
 """,
     "systemd-run": 'while case $1 in -*) ;; *) false ;; esac; do shift; done\nexec "$@"\n',
-    "journalctl": "grep -sv '^systemd: ' \"$MACHINE/etcd.log\" | tail -n 300\n",
+    # Only the options -n and --reverse have an effect, and there are neither priorities nor a kernel log.
+    "journalctl": """lines=+1 order=cat
+while [ $# != 0 ]; do
+    case $1 in -n) lines=$2 ;; --reverse) order=tac ;; -p | _TRANSPORT=kernel) exit 0 ;; esac
+    shift
+done
+grep -sv '^systemd: ' "$MACHINE/etcd.log" | tail -n "$lines" | $order
+""",
     # Run the host's etcd tool instead of the one in the image. Usage: in-image run OPTIONS IMAGE ARGUMENTS
     "in-image": """shift
 while case $1 in --entrypoint=*) program=${1#*=} ;; -*) ;; *) false ;; esac; do shift; done
@@ -158,7 +165,9 @@ class ProcessMachine(SupervisedMachine):
         super().terminate()
         for program in [*self._child_processes]:
             program.kill()
-        _write_to_pipe(self._systemctl_pipe, "\n")
+        # A program that outlives the machine must not wait forever for a pipe that nobody reads.
+        with contextlib.suppress(OSError):
+            _write_to_pipe(self._systemctl_pipe.rename(self.folder / "systemctl.closed"), "\n")
         for response_pipe in self.folder.glob("answer.*"):  # A program may be waiting for `systemctl`.
             _write_to_pipe(response_pipe, "exit 1\n")
         with contextlib.suppress(OSError):
@@ -342,14 +351,17 @@ class ProcessMachine(SupervisedMachine):
         """Emulate a `systemctl` command, and return its exit status and its output."""
         verb, *operands = (argument for argument in arguments if not argument.startswith("-"))
         state = self._state
-        if verb == "show":  # -p NAME UNIT
+        if verb == "show":  # -p NAME [-p NAME]... UNIT
             running = {
                 "ActiveState": state.active_state,
                 "MainPID": state.pid,
                 "NRestarts": max(state.restarts, 0),
             }
-            name = "" if "--value" in arguments else f"{operands[0]}="
-            return 0, f"{name}{(self._unit.get_properties() | running).get(operands[0], '')}\n"
+            properties = self._unit.get_properties() | running
+            line = "{value}\n" if "--value" in arguments else "{name}={value}\n"
+            return 0, "".join(
+                line.format(name=name, value=properties.get(name, "")) for name in operands[:-1]
+            )
         if verb == "is-active":
             return 0 if state.active_state == "active" else 3, f"{state.active_state}\n"
         if verb in {"daemon-reload", "enable", "add-wants"}:

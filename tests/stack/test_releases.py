@@ -7,6 +7,7 @@ import re
 import shlex
 import subprocess
 import sys
+import tomllib
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
@@ -34,6 +35,7 @@ pytestmark = [pytest.mark.stack, pytest.mark.timeout(900)]
 
 NewWorld = Callable[[Playground, str], World]
 
+PYPROJECT = Path(__file__).parents[2] / "pyproject.toml"
 FIRST_RELEASE = "0.2.0"
 """In this release, the instances get everything from the UserData, so it needs machines that really boot."""
 NON_DEFAULT_SETTINGS = {
@@ -313,3 +315,38 @@ def test_this_command_finishes_a_recovery_on_the_functions_of_the_last_release(
     assert "the newest data:\n  the member resumed-2" in printed
     assert "2 of 2 members are healthy" in printed
     assert (read_test_keys(world), world.get_machine(2).instance) == ({b"kept"}, survivor)
+
+
+@pytest.mark.parametrize(
+    "release",
+    [
+        pytest.param(archive, marks=pytest.mark.long)
+        for archive in files.list_release_archives()
+        if "0.6.0" in archive.name
+    ],
+    indirect=True,
+    ids=files.get_archive_version,
+)
+def test_release_0_6_cannot_command_a_new_instance_but_can_replace_it(
+    release: BuiltRelease, new_world: NewWorld, tmp_path: Path
+) -> None:
+    """The template of 0.6 gets this release's number, because it refuses to be deployed over a higher one."""
+    playground, world = release.playground, new_world(release.playground, "return")
+    template = release.template.with_name("same-number.yaml")
+    number = f"Release: {tomllib.loads(PYPROJECT.read_text())['project']['version']}"
+    template.write_text(release.template.read_text().replace("Release: 0.6.0", number))
+    world.resize(1)
+    with create_client(world.endpoints[0], world.client_bundle(), timeout=10) as etcd:
+        etcd.put("kept", "a")
+    shell = DocShell(world, tmp_path)
+    shell.run_commands(["etcd-resize client add orders"])
+    credentials = read_issued_credentials(shell, "orders")
+
+    deployment = playground.deploy(world.stack, {"ClusterSize": "1"}, template=template)
+    assert deployment.ok, deployment.reason
+    assert "has not reached" in shell.run_commands(["! etcd-resize client revoke orders"])
+    assert try_credentials_on_each_member(credentials, world) == [True]
+
+    shell.run_commands(["etcd-resize replace return-1"])
+    assert try_credentials_on_each_member(credentials, world) == [False]
+    assert read_test_keys(world) == {b"kept"}

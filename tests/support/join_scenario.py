@@ -25,7 +25,7 @@ from etcd_resize.instance.agent import (
     build_join_command,
     build_stop_command,
 )
-from etcd_resize.instance.instance_files import AGENT_PORT
+from etcd_resize.instance.instance_files import AGENT_PORT, LIMIT_LOGS_UNIT
 from etcd_resize.model.membership import Identity
 from etcd_resize.model.specs import (
     CRL_FILE,
@@ -42,6 +42,7 @@ from playground.host.waiting import SLOW_POLL_INTERVAL_SECONDS, wait_until
 from playground.machines.containers import Container
 from playground.machines.network import Network
 from tests.support.etcd import require_etcd, try_read_view
+from tests.support.fake_instance import send_signed_command
 from tests.support.membership_changes import (
     add_learner_with_retries,
     promote_with_retries,
@@ -120,12 +121,12 @@ class HostCluster:
         command = f"ETCD_INITIAL_CLUSTER={cluster}\nETCD_INITIAL_CLUSTER_STATE=existing\n"
         self.send_command(command + signed.certificate + self.issuer.build_crl())
 
-    def send_command(self, command: str) -> None:
-        """Send a command to the new instance until it is accepted, as the function does."""
+    def send_command(self, command: str, key: str = "") -> None:
+        """Send a command to the new instance until it is accepted, signed with ``key`` or else the CA's key."""
 
         def try_send() -> bool:
             with suppress(Retryable):
-                AgentClient().send_command(self.identity, command)
+                send_signed_command(self.identity, command, key or self.issuer.authority.key)
                 return True
             return False
 
@@ -167,7 +168,8 @@ class HostCluster:
 
     def drain(self) -> None:
         """Tell the new member to send its clients to the other member."""
-        self.send_command(build_graceful_shutdown_command(self.issuer.issue_client_credentials().certificate))
+        functions = self.issuer.issue_client_credentials()
+        self.send_command(build_graceful_shutdown_command(functions.certificate), functions.key)
 
     def _has_two_healthy_voters(self, client: EtcdClient) -> bool:
         view = try_read_view(client)
@@ -208,6 +210,9 @@ def check_member_lifecycle(cluster: HostCluster, machine: Container, unit: str, 
     assert f"etcd-1={cluster.first.peer_url}," in status
 
     cluster.wait_for_status(lambda status: status.is_waiting_to_be_added, "etcd waits to be added")
+    cluster.wait_for_status(
+        lambda status: "is unequal" in (status.fatal_error or ""), "it finds the fatal error"
+    )
     machine.reboot()
     cluster.wait_for_status(
         lambda status: status.is_waiting_to_be_added, "etcd waits to be added again after a reboot"
@@ -218,6 +223,7 @@ def check_member_lifecycle(cluster: HostCluster, machine: Container, unit: str, 
     assert machine.run("cat", f"{INSTANCE_CONFIG_DIR}/join") == status
     assert "is healthy" in machine.run("bash", "-lic", "etcdctl endpoint health 2>&1")
     assert "ready to serve" in machine.run("journalctl", "-qo", "cat", f"_SYSTEMD_UNIT={unit}")
+    check_evidence(cluster, machine)
     check_certificate_renewal(cluster, machine, unit)
     check_waits_for_missing_data(cluster, machine, unit, data)
 
@@ -226,9 +232,11 @@ def check_member_lifecycle(cluster: HostCluster, machine: Container, unit: str, 
         cluster.issuer.issue_client_credentials(pki.CLIENT_SUBJECT),
         Issuer("etcd", cluster.issuer.folder).issue_client_credentials(),
     )
-    for certificate in ("", *(stranger.certificate for stranger in strangers)):
-        with pytest.raises(Retryable, match="refused: the certificate is not that of the functions"):
-            AgentClient().send_command(cluster.identity, build_graceful_shutdown_command(certificate))
+    for client in strangers:
+        with pytest.raises(Retryable, match="refused: the command is signed neither by the functions nor"):
+            send_signed_command(
+                cluster.identity, build_graceful_shutdown_command(client.certificate), client.key
+            )
     cluster.drain()  # Simulate a function that dies before the removal.
     machine.run_until_success(
         "sh", "-c", f"systemctl show --property=MainPID --value {unit} | grep -vx -e 0 -e {main_pid}"
@@ -248,6 +256,20 @@ def check_member_lifecycle(cluster: HostCluster, machine: Container, unit: str, 
     cluster.promote()
     check_recovery_from_own_data(cluster, machine, unit)
     return states
+
+
+def check_evidence(cluster: HostCluster, machine: Container) -> None:
+    """Check that the agent gets its figures from a real systemd, and that the timer limits the logs."""
+    cluster.wait_for_status(
+        lambda status: (
+            (status.fatal_error, status.memory_kills, status.disk_read_only) == ("", 0, False)
+            and None
+            not in {status.unit_state, status.restarts, status.etcd_uptime_seconds, status.disk_free_bytes}
+        ),
+        "it reports the evidence of a healthy member",
+    )
+    assert machine.run("systemctl", "is-active", f"{LIMIT_LOGS_UNIT}.timer") == "active\n"
+    machine.run("systemctl", "start", f"{LIMIT_LOGS_UNIT}.service")
 
 
 def check_recovery_from_own_data(cluster: HostCluster, machine: Container, unit: str) -> None:
@@ -296,7 +318,7 @@ def check_certificate_renewal(cluster: HostCluster, machine: Container, unit: st
     main_pid = machine.run("systemctl", "show", "--property=MainPID", "--value", unit)
     crl = cluster.issuer.build_crl("etcd-1")
     signed = cluster.issuer.issue_member_certificate(cluster.identity, cluster.read_public_key())
-    AgentClient().send_command(cluster.identity, signed.certificate + crl)
+    send_signed_command(cluster.identity, signed.certificate + crl, cluster.issuer.authority.key)
     assert cluster.read_status().certificate == signed.certificate
     crl_file = machine.upper_dir / INSTANCE_CONFIG_DIR.lstrip("/") / CRL_FILE
     assert crl_file.read_bytes() == convert_crl_to_der(crl)
@@ -314,7 +336,9 @@ def check_certificate_renewal(cluster: HostCluster, machine: Container, unit: st
     output = pair.replace("CERTIFICATE", "AUTHORITY")
     output += pki.sign_ca_bundle(managed, pair, time.time()).replace("CERTIFICATE", "VOUCHER")
     with suppress(Retryable):  # etcd can take longer to restart than the function waits.
-        AgentClient().send_command(cluster.identity, signed.certificate + cluster.issuer.build_crl() + output)
+        send_signed_command(
+            cluster.identity, signed.certificate + cluster.issuer.build_crl() + output, managed.key
+        )
     cluster.wait_for_status(lambda status: status.authorities == pair, "it trusts another authority as well")
     cluster.wait_for_healthy_voters()
     assert machine.run("systemctl", "show", "--property=MainPID", "--value", unit) != main_pid

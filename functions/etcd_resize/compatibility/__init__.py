@@ -45,6 +45,9 @@ Release 0.5 and earlier:
 Release 0.6 and earlier:
 
 - ``handlers.network`` and ``planning.check_memory`` keep the old default of ``SnapshotCheckMemory``.
+- ``instance.agent`` sends unsigned commands to old agents, and ``instance.agent_status`` parses their status. For
+  them, every command contains a certificate and the revocation list, and new CAs come with a voucher.
+- ``planning.clients`` keeps the revocation list short enough for old agents.
 
 All releases:
 

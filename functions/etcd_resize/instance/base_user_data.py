@@ -553,7 +553,11 @@ def _embeds_generated_user_data(reference: dict[str, Any]) -> bool:
     """Return whether an entry of ``ignition.config.merge`` embeds UserData that etcd-resize has generated."""
     kind, _, packed = str(reference.get("source")).partition(",")
     with suppress(ValueError):
-        return kind == "data:;base64" and b'"etcd-talk.socket"' in decode_document(packed.encode())
+        if kind == "data:;base64":
+            # The generated document is larger than a user's may be, so only its beginning is unpacked.
+            data = base64.b64decode(packed)
+            beginning = _gunzip(data) if data.startswith(_GZIP_MAGIC) else data
+            return b'"etcd-talk.socket"' in beginning or b'"/etc/etcd-resize/agent.sh"' in beginning
     return False
 
 

@@ -1,6 +1,6 @@
 """Render the files and systemd units that every dialect installs, so that an instance can become a member.
 
-systemd listens on port 2378, and starts ``talk.sh`` for each connection. ``clock.sh`` sets up time synchronization,
+systemd listens on port 2378, and starts ``agent.sh`` for each connection. ``clock.sh`` sets up time synchronization,
 and then ``prepare.sh`` installs etcd. etcd starts only when the file ``join`` exists, which the join command
 creates. ``data.sh`` keeps etcd from starting if its data was lost. All supported images have systemd, sh and
 openssl.
@@ -14,7 +14,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 
 from etcd_resize.instance import base_user_data
-from etcd_resize.instance.on_instance import read_program
+from etcd_resize.instance.on_instance import list_agent_programs, read_program
 from etcd_resize.model.specs import (
     CA_FILE,
     CERTIFICATE_FILE,
@@ -33,7 +33,7 @@ CONFLICTING_VARIABLES = (
 methods, a configuration file overrides every variable, a forced new cluster abandons the other members, and a proxy
 is not a member (https://etcd.io/docs/v3.5/op-guide/configuration/)."""
 QUIET_LOG_LEVELS = ("warn", "error", "dpanic", "panic", "fatal")
-"""The log levels that would hide the lines for which ``talk.sh`` and ``restore.sh`` wait. If one of them is set,
+"""The log levels that would hide the lines for which the agent waits. If one of them is set,
 etcd logs at the level info instead."""
 
 _CONTROL_CHARACTER_ESCAPES = {chr(code): f"\\x{code:02x}" for code in range(1, 32)}
@@ -120,8 +120,16 @@ CHECK_DATA_COMMAND, MARK_DATA_COMMAND = (
     ("/bin/sh", f"{INSTANCE_CONFIG_DIR}/data.sh", action) for action in ("check", "mark")
 )
 """The commands that root runs before and after each start of etcd."""
-AGENT_UNIT, PREPARE_UNIT = "etcd-talk", "etcd-prepare"
+AGENT_UNIT, PREPARE_UNIT, LIMIT_LOGS_UNIT = "etcd-talk", "etcd-prepare", "etcd-limit-logs"
 """The names of the units, without their suffixes."""
+RUNTIME_DIR = "/run/etcd-resize"
+"""The agent's directory in memory, which it can write when the disk is full or read-only."""
+LOG_UPLOAD_FOLDER = "_logs/"
+"""The only folder of the stack's bucket to which an instance uploads its log."""
+JOURNAL_CONFIG_PATH = "/etc/systemd/journald.conf.d/00-etcd-resize.conf"
+_JOURNAL_CONFIG = join_lines("[Journal]", "SystemMaxUse=500M")
+"""The journal's size limit. The user's drop-ins sort later, and override it. If journald is already running when this
+file is written, its default of a tenth of the disk applies until the next boot."""
 
 
 def get_etcd_flag_name(variable: str) -> str:
@@ -197,11 +205,10 @@ def build_agent_files(
         else {**_ALWAYS_REFUSED_OPTIONS, **_NEWLY_REFUSED_OPTIONS, **stack_options, **(refused or {})}
     )
     data_dir, address = environment["ETCD_DATA_DIR"], spec.identity.address
-    programs = ("talk.sh", "restore.sh", "prepare.sh", "data.sh", "clock.sh", "check.sh")
     contents = {
         "member": _render_shell_variables(environment),
         "refused": "".join(f"{option} {reason}\n" for option, reason in options.items()),
-        **{name: read_program(name) for name in programs},
+        **{name: read_program(name) for name in list_agent_programs()},
         **({CA_FILE: spec.ca_certificate} if spec.ca_certificate else {}),
         "settings": _render_shell_variables(
             {
@@ -209,12 +216,22 @@ def build_agent_files(
                 "DATA": data_dir,
                 "VERSION": spec.version,
                 "UPLOADS": spec.upload_url_prefix,
+                "LOG_UPLOADS": _build_log_upload_url_prefix(spec),
                 "ADDRESS": address,
+                "TLS": "yes" if spec.ca_certificate else "no",
+                "RUNTIME_DIR": RUNTIME_DIR,
                 **settings,
             }
         ),
     }
-    return {f"{INSTANCE_CONFIG_DIR}/{name}": text for name, text in contents.items()}
+    files = {f"{INSTANCE_CONFIG_DIR}/{name}": text for name, text in contents.items()}
+    return {JOURNAL_CONFIG_PATH: _JOURNAL_CONFIG, **files}
+
+
+def _build_log_upload_url_prefix(spec: MemberSpec) -> str:
+    """Return the required prefix of every URL to which the instance uploads its log, or empty if it may not upload."""
+    bucket_url = spec.upload_url_prefix.removesuffix(f"{spec.identity.cluster}/restore/")
+    return bucket_url and f"{bucket_url}{LOG_UPLOAD_FOLDER}"
 
 
 def get_overridable_variables(spec: MemberSpec) -> dict[str, str]:
@@ -320,7 +337,7 @@ def _render_shell_variables(values: Mapping[str, str]) -> str:
 
 
 def render_agent_and_etcd_install_units(spec: MemberSpec, install_command: Sequence[str]) -> dict[str, str]:
-    """Return the systemd unit files that run the instance's agent and install etcd, keyed by unit name.
+    """Return the systemd unit files that run the agent, install etcd and limit the logs, keyed by unit name.
 
     ``install_command`` is the command that installs etcd.
     """
@@ -334,9 +351,10 @@ def render_agent_and_etcd_install_units(spec: MemberSpec, install_command: Seque
         ),
         f"{AGENT_UNIT}@.service": _render_unit(
             "Service",
-            f"ExecStart=-/bin/sh {INSTANCE_CONFIG_DIR}/talk.sh",
+            f"ExecStart=-/bin/sh {INSTANCE_CONFIG_DIR}/agent.sh",
             "StandardInput=socket",
             "StandardOutput=socket",
+            "StandardError=journal",
         ),
         f"{PREPARE_UNIT}.service": "[Unit]\nWants=network-online.target\nAfter=network-online.target\n"
         + _render_unit(
@@ -346,10 +364,16 @@ def render_agent_and_etcd_install_units(spec: MemberSpec, install_command: Seque
             f"ExecStart=/bin/sh {INSTANCE_CONFIG_DIR}/prepare.sh {quote_systemd_command(install_command)}",
             wanted_by="multi-user.target",
         ),
+        f"{LIMIT_LOGS_UNIT}.service": _render_unit(
+            "Service", "Type=oneshot", f"ExecStart=/bin/sh {INSTANCE_CONFIG_DIR}/limit_logs.sh"
+        ),
+        f"{LIMIT_LOGS_UNIT}.timer": _render_unit(
+            "Timer", "OnActiveSec=5min", "OnUnitActiveSec=5min", wanted_by="timers.target"
+        ),
     }
 
 
-ENABLED_UNITS = (f"{AGENT_UNIT}.socket", f"{PREPARE_UNIT}.service")
+ENABLED_UNITS = (f"{AGENT_UNIT}.socket", f"{PREPARE_UNIT}.service", f"{LIMIT_LOGS_UNIT}.timer")
 """The units that are enabled and started at the first boot, in this order."""
 
 

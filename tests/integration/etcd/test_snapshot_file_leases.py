@@ -156,7 +156,7 @@ def test_member_uploads_in_parts_only_to_its_bucket_and_resumes_unchanged(
     program: str, etcd: Path, start: Callable[[Path], RecoveryMember], bucket: str, tmp_path: Path
 ) -> None:
     member = start(etcd)
-    script = member.root / "etc/etcd-resize/restore.sh"
+    script = member.root / "etc/etcd-resize/lib/transfer.sh"
     if program == "python3" or not shutil.which("curl"):
         script.write_text(script.read_text().replace("command -v curl", "false"))
     written = member.put("key", "-" * 100_000)

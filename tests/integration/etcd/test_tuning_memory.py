@@ -32,7 +32,7 @@ pytestmark = [
 SCALE_DIVISOR = 4
 """The values and the memory are smaller than on a t4g.small by this factor. The log settings are not scaled."""
 MEMORY_MIB, HEAP_MIB = 1550 // SCALE_DIVISOR, 1295 // SCALE_DIVISOR
-"""The memory that the system leaves to etcd, and the heap limit that talk.sh sets."""
+"""The memory that the system leaves to etcd, and the heap limit that the agent sets."""
 LARGE_VALUE = os.urandom(500_000 // SCALE_DIVISOR)
 QUOTA_BYTES = 3000 * len(LARGE_VALUE)
 """A quota that is large enough for the whole log that etcd keeps."""

@@ -16,7 +16,7 @@ import pytest
 
 from etcd_resize.etcd.client import EtcdClient
 from etcd_resize.instance.agent import OWN_DATA_SOURCE, REVISION_BUMP, build_join_command, build_stop_command
-from etcd_resize.model.specs import INSTANCE_CONFIG_DIR
+from etcd_resize.instance.instance_files import RUNTIME_DIR
 from playground.host.waiting import wait_until
 from playground.machines import machines
 from tests.support import in_process_proxy
@@ -153,7 +153,11 @@ def test_repeated_command_resumes_a_recovery_after_a_power_failure(make: StartCl
     for number in range(3):
         member.put(f"key-{number}")
         member.stop_etcd()
-        steps = (member.root / "etc/etcd-resize/beginning", member.data / "draft/new", member.previous_data)
+        steps = (
+            member.root / "etc/etcd-resize/join.restoring",
+            member.data / "draft/new",
+            member.previous_data,
+        )
         member.start_recovery(RESTORE_OWN_DATA, f"token-{number}")
         wait_until(steps[number].exists, "it has begun", TIMEOUT_SECONDS)
         member.power_cycle()
@@ -215,7 +219,7 @@ def test_a_member_without_tls_shuts_down_before_its_removal_and_stays_down(make:
         lambda: leaving.machine.run("systemctl", "is-active", "etcd")[1] == "inactive\n", "it has ended"
     )
     wait_until(
-        lambda: leaving.machine.run("flock", "-n", f"{INSTANCE_CONFIG_DIR}/lock", "true")[0] == 0,
+        lambda: leaving.machine.run("flock", "-n", f"{RUNTIME_DIR}/lock", "true")[0] == 0,
         "the order is done",
     )
     assert len(gateway.view().members) == 2

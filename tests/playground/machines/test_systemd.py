@@ -85,7 +85,7 @@ def test_systemctl_behaves_like_real_systemd(run: RunCommand) -> None:
 
     def read_joined_status() -> str:
         """Return the status line that the agent reports to the function when it gets no command."""
-        _, output = run("sh", "-c", 'sh "$0" </dev/null', str(Path(JOIN_FILE).with_name("talk.sh")))
+        _, output = run("sh", "-c", 'sh "$0" </dev/null', str(Path(JOIN_FILE).with_name("agent.sh")))
         return next(line for line in output.splitlines() if line.startswith("joined "))
 
     wait_until(lambda: query_active_state() == (0, "active\n"), "etcd serves", TIMEOUT_SECONDS)

@@ -47,7 +47,10 @@ def test_an_ignition_document_has_files_and_units(base: bytes) -> None:
     assert "UNIT=etcd-member.service\n" in files["/etc/etcd-resize/settings"]
     assert "ListenStream=127.0.0.9:2378\n" in files["/etc/systemd/system/etcd-talk.socket"]
     assert "/etc/systemd/system/etcd-member.service.d/99-etcd-resize.conf" in files
-    assert script == "systemctl enable --now etcd-member.service etcd-talk.socket etcd-prepare.service"
+    assert (
+        script
+        == "systemctl enable --now etcd-member.service etcd-talk.socket etcd-prepare.service etcd-limit-logs.timer"
+    )
 
 
 @pytest.mark.parametrize("command", [b"bootcmd: [systemctl start a]", b"runcmd: [[systemctl, start, a]]"])
@@ -64,6 +67,7 @@ def test_no_program_of_a_member_uses_files_outside_of_its_machine(data: bytes) -
     assert remaining <= {
         *("/bin/sh", "/usr/bin/python3", "/usr/bin/podman", "/usr/sbin/nologin"),
         *("/dev/null", "/proc/", "/proc/meminfo", "/proc/net/tcp", "/proc/net/tcp6", "/lib/"),
+        *("/proc/mounts", "/proc/uptime", "/proc/sys/kernel/random/uuid"),
     }
 
 

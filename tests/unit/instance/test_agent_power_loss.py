@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_resize.instance import on_instance
 from etcd_resize.instance.agent import OWN_DATA_SOURCE, build_join_command
+from tests.support.fake_instance import install_agent
 
 INITIAL_CLUSTER = "etcd-1=http://127.0.0.1:2380"
 POWER_LOSS_STUB = """#!/bin/sh
@@ -41,9 +41,8 @@ class FakeInstance:
         for name, text in {**stubs, "systemctl": "#!/bin/sh\n", "etcdutl": ETCDUTL_STUB}.items():
             (top / "bin" / name).write_text(text)
             (top / "bin" / name).chmod(0o755)
-        for name in ("talk.sh", "restore.sh", "data.sh"):
-            (top / name).write_text((Path(on_instance.__file__).parent / name).read_text())
-        settings = f"UNIT=etcd\nDATA={top}/data\n"
+        install_agent(top)
+        settings = f"UNIT=etcd\nDATA={top}/data\nRUNTIME_DIR={top}/run\n"
         for name, text in {**files, "settings": settings, "state": "ready 3.6.17\n"}.items():
             (top / name).write_text(text)
 
@@ -66,25 +65,25 @@ class FakeInstance:
         return "" if self.run("./data.sh", "check") or not join.exists() else join.read_text()
 
 
-@pytest.mark.parametrize("step", range(1, 9))
+@pytest.mark.parametrize("step", range(1, 12))
 def test_power_loss_during_join_never_bootstraps_empty_cluster(step: int, tmp_path: Path) -> None:
     """The cluster's first member was removed and rejoins. Its previous command says that the cluster is new."""
     instance = FakeInstance(tmp_path, step, joined="0\n", join=build_join_command(INITIAL_CLUSTER, "new"))
-    instance.run("./talk.sh", order=build_join_command(INITIAL_CLUSTER, "existing"))
+    instance.run("./agent.sh", order=build_join_command(INITIAL_CLUSTER, "existing"))
     assert instance.count_file_operations() == step
     assert "=new" not in instance.read_effective_command() or (tmp_path / "data/member/wal").exists()
 
 
-@pytest.mark.parametrize("step", range(1, 17))
+@pytest.mark.parametrize("step", range(1, 23))
 def test_recovery_command_can_be_repeated_after_power_loss(step: int, tmp_path: Path) -> None:
     instance = FakeInstance(tmp_path, step, joined="0\n", revision="7\n")
     order = build_join_command(INITIAL_CLUSTER, "new", restore=f"{OWN_DATA_SOURCE} 1000", token="etcd-1")
-    instance.run("./talk.sh", order=order)
+    instance.run("./agent.sh", order=order)
     assert instance.count_file_operations() == step
     written = tmp_path / "data/member/written"
     assert not instance.read_effective_command() or written.exists(), "etcd would start with its old data"
     for _ in range(2):
-        instance.run("./talk.sh", order=order)
+        instance.run("./agent.sh", order=order)
         assert "TOKEN=etcd-1" in instance.read_effective_command()
         assert written.read_text().startswith("old\nsnapshot restore")
         assert (tmp_path / "data.left/snap/db").read_text() == "old\n"

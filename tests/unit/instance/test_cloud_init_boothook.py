@@ -44,7 +44,7 @@ class FakeInstance:
 
     def boot(self, spec: MemberSpec = SPEC, instance: str = "i-1") -> None:
         text = render(spec, b"").decode()
-        for folder in ("/etc/", "/usr/lib/etcd-resize/", "/var/lib/", "/var/log/"):
+        for folder in ("/etc/", "/usr/lib/etcd-resize/", "/var/lib/", "/var/log/", "/run/"):
             text = text.replace(folder, f"{self.root}{folder}")
         self.run("-c", text, INSTANCE_ID=instance)
 
@@ -242,9 +242,9 @@ def test_concurrent_status_requests_share_one_check(instance: FakeInstance) -> N
         "echo run >>runs; sleep 0.3; echo port 2379 is in use\n"
     )
     instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/state").write_text("ready 3.6.17\n")
-    talk = str(instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/talk.sh"))
+    agent = str(instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/agent.sh"))
     with ThreadPoolExecutor(3) as pool:
-        answers = [*pool.map(lambda _: instance.run(talk), range(3)), instance.run(talk)]
+        answers = [*pool.map(lambda _: instance.run(agent), range(3)), instance.run(agent)]
     failed = "failed: cannot become a member: port 2379 is in use"
     assert {answer.partition("\n")[0] for answer in answers} <= {"installing", failed}
     assert answers[-1].startswith(failed)
@@ -258,7 +258,7 @@ def test_repeated_command_reuses_check_result(instance: FakeInstance) -> None:
     )
     instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/state").write_text("ready 3.6.17\n")
     order = "ETCD_INITIAL_CLUSTER=a=http://a:2380\nETCD_INITIAL_CLUSTER_STATE=existing\n"
-    talk = str(instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/talk.sh"))
-    answers = [instance.run("-c", f"printf '{order}' | sh {talk}") for _ in range(2)]
+    agent = str(instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/agent.sh"))
+    answers = [instance.run("-c", f"printf '{order}' | sh {agent}") for _ in range(2)]
     assert answers == ["refused: port 2379 is in use\n"] * 2
     assert instance.prepare_path(f"{INSTANCE_CONFIG_DIR}/runs").read_text() == "run\n"

@@ -102,7 +102,7 @@ def test_one_document_names_the_image_to_flatcars_wrapper_and_to_podman() -> Non
 
 def test_without_an_image_only_flatcar_starts_an_etcd() -> None:
     assert "ETCD_IMAGE" not in str(get_member_dropins(render_stack_document()))
-    assert "containers" not in str(render_stack_document())
+    assert ignition.QUADLET_PATH not in str(render_stack_document())
 
 
 def test_data_directory_matches_container_volume() -> None:

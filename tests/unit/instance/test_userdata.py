@@ -32,9 +32,10 @@ def build_incompressible_bytes(size: int) -> bytes:
 def test_rendering_is_deterministic(dialect: str) -> None:
     document = userdata.render(dialect, SPEC, b"")
     assert userdata.render(dialect, SPEC, b"") == document
-    for room in (len(document) * 2, len(document)):
-        if userdata.RENDERERS[dialect].reads_gzip or room > len(document):
-            assert userdata.encode(dialect, document, room) == userdata.encode(dialect, document, room)
+    # EC2 gets only this short document, with which the instance downloads the full one.
+    fetcher = userdata.render_fetcher(dialect, "https://bucket.invalid/userdata", document)
+    for room in (len(fetcher) * 2, len(fetcher) + 100):
+        assert userdata.encode(dialect, fetcher, room) == userdata.encode(dialect, fetcher, room)
 
 
 @FOR_EACH_DIALECT

@@ -1,66 +1,158 @@
 #!/bin/sh
-# Before this instance joins: says in one line what would keep its etcd from working, and what would be lost. It looks at
-# what is there, however it came there. No output: all is well.
-cd "${0%/*}" && . ./settings && umask 022 || exit 1
-end=
-say() { printf '%s%s' "$end" "$*" && end='; '; }
-show() { systemctl show -p "$1" "$UNIT" | sed 's/^[A-Za-z]*=//'; } # the systemd of CoreOS has no --value
-# a script may have changed units without this, which would count from the next boot on. NeedDaemonReload misses some
-systemctl daemon-reload
-state=$(show LoadState)
-[ "$state" = loaded ] || say "$UNIT is $state: leave that unit to the stack"
-command=$(show ExecStart)
-program=$(echo "$command" | sed -n 's/^{ path=\([^ ]*\) .*/\1/p' | tail -n 1)
-over=/etc/systemd/system/$UNIT.d/97-etcd-resize.conf
-if [ "$state" != loaded ] || [ ! -e run.sh ] || echo "$command" | grep -qE "[^[:alnum:]/]($(echo "$CALLED" | tr ' ' '|'))([^[:alnum:]/-]|\$)"; then
-    :
-elif [ "${program##*/}" != etcd ]; then
-    say "$UNIT runs $program: remove that ExecStart"
-elif ! grep -qsF ":$program" "$over"; then # in another place, so run.sh must lie there, too
-    printf '[Service]\nBindReadOnlyPaths=%s:%s\n' "$PWD/run.sh" "$program" >"$over" && systemctl daemon-reload
-fi
-files=$(ls -d $(show FragmentPath) $(show DropInPaths) $(show EnvironmentFiles | sed 's/ (.*//') 2>/dev/null |
-    grep -vE "/9[789]-etcd-resize.conf$|^$PWD/")
-lines() { grep -hsvE '^[[:space:]]*([#;]|$)' "$@"; }
-# run.sh leaves out a configuration file that the unit names. Others may belong to another program
-unread=$(lines $files | grep -ioE 'config.file[= ]["'\'']?[^"'\'' ]+' | sed "s/.*[= \"']//")
-for file in /etc/etcd/*.y*ml /etc/etcd/etcd.conf /etc/etcd.conf /etc/etcd.conf.yml; do
-    [ ! -s "$file" ] || grep -rqsF "$file" /etc/systemd /etc/kubernetes || unread="$unread $file"
-done
-while read -r option why; do
-    for file in $files $unread; do
-        found=$(lines "$file" | grep -oiE -e "(^|etcd_|--?)$option\>" | head -n 1)
-        [ -z "$found" ] || say "$file sets $found, $why"
+# Print in one line what would keep etcd from working on this instance, or which of the user's settings would be lost.
+#
+# This runs before the instance joins, and prints nothing if all is well. It inspects the instance, however the user's
+# document has configured it. NEW is empty if a release before 0.5 accepted that document, and some checks are skipped.
+# shellcheck disable=SC2086 # The lists of files are split into words.
+cd "${0%/*}" || exit 1
+. ./lib/common.sh
+. ./lib/ports.sh
+
+MIN_FREE_MEGABYTES=500
+MAX_QUOTE_LENGTH=200
+WRAPPER_DROP_IN=/etc/systemd/system/$UNIT.d/97-etcd-resize.conf
+# Each line has the pattern of an option that is not allowed, and the reason.
+REFUSED_OPTIONS_FILE=refused
+
+separator=
+report() {
+    printf '%s%s' "$separator" "$*"
+    separator='; '
+}
+
+# Print the lines of the given files, without comments and empty lines.
+read_settings() {
+    grep -hsvE '^[[:space:]]*([#;]|$)' "$@" </dev/null
+}
+
+# Print the files of etcd's unit that do not come from the stack.
+list_user_unit_files() {
+    local file
+    for file in $(get_unit_property FragmentPath) $(get_unit_property DropInPaths) \
+        $(get_unit_property EnvironmentFiles | sed 's/ (.*//'); do
+        case $file in
+            */9[789]-etcd-resize.conf | "$PWD"/*) ;;
+            *) [ ! -e "$file" ] || echo "$file" ;;
+        esac
     done
-done <refused
-[ -z "$NEW" ] || for file in $unread; do
-    left=$(lines "$file" | sed -nE 's/^(ETCD_)?([A-Za-z_-]+)[:=].*/\2/p' | tr 'A-Z_' 'a-z-' |
-        grep -vxE -e "$(echo "$REPLACED" | tr ' ' '|')|$(cut -d ' ' -f 1 refused | xargs | tr ' ' '|')" | xargs)
-    [ -z "$left" ] || say "etcd does not read $file: write $left as Environment= into a drop-in of $UNIT"
-done
-# systemd stops the member when a unit starts that conflicts with it
-[ -z "$NEW" ] || for file in $(grep -rlsE "^Conflicts=(.* )?$UNIT( |\$)" /etc/systemd/system /run/systemd/system); do
-    say "$file has Conflicts=$UNIT, so its start would stop the member: remove that line"
-done
-near=$DATA
-until [ -e "$near" ]; do near=$(dirname "$near"); done
-disk() { df -Pm "$1" 2>/dev/null | awk -v column="$2" 'NR == 2 { print $column }'; }
-free=$(disk "$near" 4)
-[ "${free:-999}" -ge 500 ] || say "only $free MB are free for $DATA: use a larger volume"
-data=$(lines $files | grep -oE '(ETCD_DATA_DIR|--?data-dir)[= ]["'\'']?/[^"'\'' ]+' | sed "s/.*[= \"']//" | tail -n 1)
-[ -z "$NEW" ] || [ ! -d "${data:-/-}" ] || [ "$(disk "$data" 6)" = "$(disk "$near" 6)" ] ||
-    say "the data of etcd is in $DATA, and not in $data: mount your volume there"
-# another etcd: 094B is port 2379. Each line has the address, the port, the state "listens", and the inode of the socket
-own=$(printf '%02X' $(echo "$ADDRESS" | tr . '\n' | sed '1!G;h;$!d'))
-awk -v own="$own" '$4 == "0A" && $2 ~ /:094[BC]$/ {
-    split($2, at, ":"); if (at[1] == own || at[1] ~ /^0+$/ || at[1] ~ "0000FFFF0*" own "$") print at[2], $10
-}' /proc/net/tcp /proc/net/tcp6 2>/dev/null | sort -u | while read -r port inode; do
-    pid=$(find /proc/[0-9]*/fd -lname "socket:\[$inode\]" 2>/dev/null | head -n 1 | cut -d / -f 3)
-    echo "$(cat "/proc/$pid/comm") of $(sed 's#.*/##' "/proc/$pid/cgroup" | tail -n 1) uses port $((0x$port))"
-done >taken
-[ ! -s taken ] || say "$(sort -u taken | sed ':a;N;$!ba;s/\n/, /g'), which the member needs: remove that program"
-rm taken
-# what cloud-init could not use of the document
-lost=$(grep -hE 'WARNING.*(Failed loading yaml|Unhandled (non-multipart|unknown content-type)|Failed at merging)' /var/log/cloud-init.log 2>/dev/null |
-    grep -v 'empty cloud config' | sed 's/.*WARNING[]: ]*//' | head -n 1 | cut -c 1-200)
-[ -z "$NEW" ] || [ -z "$lost" ] || say "cloud-init cannot use a part of BaseUserData: $lost"
+}
+
+# Print the configuration files that were meant for etcd, but that it does not read.
+list_unread_config_files() {
+    local file
+    # run.sh drops the option that names such a file.
+    read_settings $unit_files | grep -ioE "config.file[= ][\"']?[^\"' ]+" | sed "s/.*[= \"']//"
+    for file in /etc/etcd/*.y*ml /etc/etcd/etcd.conf /etc/etcd.conf /etc/etcd.conf.yml; do
+        # A file that another unit or Kubernetes names belongs to another program.
+        if [ -s "$file" ] && ! grep -rqsF "$file" /etc/systemd /etc/kubernetes; then
+            echo "$file"
+        fi
+    done
+}
+
+# Check that the unit starts etcd through run.sh. If it starts an etcd in another place, mount run.sh there, too.
+check_start_command() {
+    local load_state command program
+    load_state=$(get_unit_property LoadState)
+    if [ "$load_state" != loaded ]; then
+        report "$UNIT is $load_state: leave that unit to the stack"
+        return
+    fi
+    [ -e run.sh ] || return 0
+    command=$(get_unit_property ExecStart)
+    if printf '%s\n' "$command" | grep -qE "[^[:alnum:]/]($(echo "$CALLED" | tr ' ' '|'))([^[:alnum:]/-]|\$)"; then
+        return
+    fi
+    program=$(printf '%s\n' "$command" | sed -n 's/^{ path=\([^ ]*\) .*/\1/p' | tail -n 1)
+    if [ "${program##*/}" != etcd ]; then
+        report "$UNIT runs $program: remove that ExecStart"
+    elif ! grep -qsF ":$program" "$WRAPPER_DROP_IN"; then
+        printf '[Service]\nBindReadOnlyPaths=%s:%s\n' "$PWD/run.sh" "$program" >"$WRAPPER_DROP_IN" &&
+            systemctl daemon-reload
+    fi
+}
+
+check_refused_options() {
+    local pattern reason file option
+    while read -r pattern reason; do
+        for file in $unit_files $unread_files; do
+            option=$(read_settings "$file" | grep -oiE -e "(^|etcd_|--?)$pattern\>" | head -n 1)
+            [ -z "$option" ] || report "$file sets $option, $reason"
+        done
+    done <"$REFUSED_OPTIONS_FILE"
+}
+
+# Check for options in unread files, except those that the stack replaces or refuses anyway.
+check_lost_options() {
+    local known file options
+    known="$(echo "$REPLACED" | tr ' ' '|')|$(cut -d ' ' -f 1 "$REFUSED_OPTIONS_FILE" | xargs | tr ' ' '|')"
+    for file in $unread_files; do
+        options=$(read_settings "$file" | sed -nE 's/^(ETCD_)?([A-Za-z_-]+)[:=].*/\2/p' | tr 'A-Z_' 'a-z-' |
+            grep -vxE -e "$known" | xargs)
+        [ -z "$options" ] || report "etcd does not read $file: write $options as Environment= into a drop-in of $UNIT"
+    done
+}
+
+check_conflicting_units() {
+    local files file
+    files=$(grep -rlsE "^Conflicts=(.* )?$UNIT( |\$)" /etc/systemd/system /run/systemd/system)
+    for file in $files; do
+        report "$file has Conflicts=$UNIT, so its start would stop the member: remove that line"
+    done
+}
+
+get_free_megabytes() {
+    df -Pm "$1" 2>/dev/null | awk 'NR == 2 { print $4 }'
+}
+
+get_mount_point() {
+    df -Pm "$1" 2>/dev/null | awk 'NR == 2 { print $6 }'
+}
+
+check_free_space() {
+    local free
+    free=$(get_free_megabytes "$(find_existing_data_path)")
+    if [ -n "$free" ] && [ "$free" -lt "$MIN_FREE_MEGABYTES" ]; then
+        report "only $free MB are free for $DATA: use a larger volume"
+    fi
+}
+
+# Check that the user has not prepared a volume at a data directory that etcd will not use.
+check_data_volume() {
+    local wanted
+    wanted=$(read_settings $unit_files | grep -oE "(ETCD_DATA_DIR|--?data-dir)[= ][\"']?/[^\"' ]+" |
+        sed "s/.*[= \"']//" | tail -n 1)
+    if [ -d "$wanted" ] && [ "$(get_mount_point "$wanted")" != "$(get_mount_point "$(find_existing_data_path)")" ]; then
+        report "the data of etcd is in $DATA, and not in $wanted: mount your volume there"
+    fi
+}
+
+check_ports() {
+    local users
+    users=$(describe_port_users "$CLIENT_PORT" "$PEER_PORT")
+    [ -z "$users" ] || report "$users, which the member needs: remove that program"
+}
+
+# Check for parts of the user's document that cloud-init has skipped with a mere warning.
+check_cloud_init_log() {
+    local warning
+    warning=$(grep -hsE 'WARNING.*(Failed loading yaml|Unhandled (non-multipart|unknown content-type)|Failed at merging)' \
+        /var/log/cloud-init.log | grep -v 'empty cloud config' | sed 's/.*WARNING[]: ]*//' | head -n 1 |
+        cut -c "1-$MAX_QUOTE_LENGTH")
+    [ -z "$warning" ] || report "cloud-init cannot use a part of BaseUserData: $warning"
+}
+
+umask 022
+# A script may have changed units without a reload, which would count from the next boot on. NeedDaemonReload misses
+# some of these changes.
+systemctl daemon-reload
+check_start_command
+unit_files=$(list_user_unit_files)
+unread_files=$(list_unread_config_files)
+check_refused_options
+[ -z "$NEW" ] || check_lost_options
+[ -z "$NEW" ] || check_conflicting_units
+check_free_space
+[ -z "$NEW" ] || check_data_volume
+check_ports
+[ -z "$NEW" ] || check_cloud_init_log

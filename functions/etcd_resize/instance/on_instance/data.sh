@@ -1,27 +1,63 @@
 #!/bin/sh
-# Keeps etcd from starting without the data that it had: `check` runs before each start of etcd, `mark` after it.
-# With an empty folder, the first member would start another cluster, and any other one would vote without knowing what
-# it has agreed to. `joined` says that there is data. Only an order takes it away (talk.sh).
-cd "${0%/*}" && . ./settings || exit 1
-now=$(cat /var/lib/cloud/data/instance-id 2>/dev/null)
-if [ "$1" = check ] && [ "${INSTANCE:-$now}" != "${now:-$INSTANCE}" ]; then
-    echo "this instance is a copy of $INSTANCE, and must not start its member"
-    exit 1
-fi
-until [ -e "$DATA/member/wal" ]; do
-    if [ "$1" = check ]; then
-        if [ ! -e joined ]; then # it has never had data
-            [ -s join ] # a power cut can leave it empty, and etcd would start a cluster of its own
-            exit
-        fi
-        echo "there is no data in $DATA, where this member had its data"
-        sleep 3 # systemd tries again, so etcd starts as soon as the volume is there
-        exit 1
+# Keep etcd from starting without the data that it had. `data.sh check` runs before each start, `data.sh mark` after it.
+#
+# With an empty data directory, the first member would start another cluster, and any other member would vote without
+# knowing what it has agreed to. Only a join command removes the mark.
+cd "${0%/*}" || exit 1
+. ./lib/common.sh
+
+# systemd tries again after this pause, so etcd starts as soon as its volume is mounted.
+MISSING_DATA_PAUSE_SECONDS=3
+
+# Fail if this instance was started from an image of the member's instance.
+check_instance_id() {
+    local current
+    current=$(cat /var/lib/cloud/data/instance-id 2>/dev/null)
+    if [ -n "$INSTANCE" ] && [ -n "$current" ] && [ "$INSTANCE" != "$current" ]; then
+        echo "this instance is a copy of $INSTANCE, and must not start its member"
+        return 1
     fi
-    kill -0 "${MAINPID:-$$}" 2>/dev/null || exit 0 # systemd waits for this program before it starts etcd again
-    sleep 1 # a container has started before its etcd is a member
-done
-ends=$(systemctl show -p NRestarts --value "$UNIT") # talk.sh tells how often etcd has ended since then
-# a power cut can leave the file empty, and `systemctl restart` and a boot set the counter to 0
-[ -s joined ] && [ "$(cat joined)" -le "${ends:-0}" ] ||
-    { echo "${ends:-0}" >joined.new && mv joined.new joined; } || [ -e joined ]
+}
+
+# Record that etcd has data, together with the restart counter from which the status counts its exits.
+record_data() {
+    local restarts recorded
+    restarts=$(get_unit_property NRestarts)
+    is_number "$restarts" || restarts=0
+    recorded=$(cat "$JOINED_FILE" 2>/dev/null)
+    # A power cut can leave the file empty. A boot and `systemctl restart` reset the counter.
+    if ! is_number "$recorded" || [ "$recorded" -gt "$restarts" ]; then
+        { echo "$restarts" >"$JOINED_FILE.new" && mv "$JOINED_FILE.new" "$JOINED_FILE"; } 2>/dev/null
+    fi
+    [ -e "$JOINED_FILE" ]
+}
+
+check_data() {
+    check_instance_id || return
+    if [ -e "$WAL_DIR" ]; then
+        record_data
+    elif [ -e "$JOINED_FILE" ]; then
+        echo "there is no data in $DATA, where this member had its data"
+        sleep "$MISSING_DATA_PAUSE_SECONDS"
+        return 1
+    else
+        # A power cut can leave the join file empty, and etcd would start a cluster of its own.
+        [ -s "$JOIN_FILE" ]
+    fi
+}
+
+mark_data() {
+    # A container counts as started before its etcd is a member.
+    until [ -e "$WAL_DIR" ]; do
+        # If etcd has exited, systemd waits for this script before it starts etcd again.
+        kill -0 "${MAINPID:-$$}" 2>/dev/null || return 0
+        sleep 1
+    done
+    record_data
+}
+
+case $1 in
+    check) check_data ;;
+    mark) mark_data ;;
+    *) exit 1 ;;
+esac

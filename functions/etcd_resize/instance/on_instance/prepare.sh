@@ -1,18 +1,41 @@
 #!/bin/sh
-# Makes this instance ready to join a cluster: installs etcd by the command that is given, and makes the member's key.
-# `state` has how it went, and talk.sh tells the function. Beside it lies `settings`, with the VERSION if it is known.
-cd "${0%/*}" && . ./settings && umask 077 || exit 1
-! grep -qs '^ready ' state || exit 0
-rm -f state
-if said=$("$@" 2>&1); then
-    if [ -e ca.pem ] && [ ! -e member-key.pem ]; then
-        openssl ecparam -name prime256v1 -genkey -noout -out key.new
-        ! id etcd >/dev/null 2>&1 || chown etcd key.new
-        mv key.new member-key.pem
-    fi
-    echo "ready ${VERSION:-$(etcd --version 2>/dev/null | sed -n 's/^etcd Version: //p')}" >state
-else # its last words, on one line and without secrets: they will stand in the stack's events
-    echo "failed: $(echo "$said" | grep . | tail -n 1 | tr -cd ' -~' |
-        sed -E 's/ *$//; s#//[^/@ ]*@#//#g; s/\?[^ ]*//g; s/((pass|secret|token)[a-z]*[:=]) *[^ ]*/\1.../Ig' | cut -c 1-200)" >state
+# Make this instance ready to join a cluster: install etcd, and create the member's key. Usage: prepare.sh COMMAND...
+#
+# COMMAND installs etcd. The state file gets the result, which the agent reports.
+cd "${0%/*}" || exit 1
+. ./lib/common.sh
+
+MAX_ERROR_LENGTH=200
+
+# The key never leaves the instance.
+create_member_key() {
+    openssl ecparam -name prime256v1 -genkey -noout -out "$KEY_FILE.new"
+    ! id etcd >/dev/null 2>&1 || chown etcd "$KEY_FILE.new"
+    mv "$KEY_FILE.new" "$KEY_FILE"
+}
+
+# Print the last line of the installation's output without secrets, because it will be in the stack's events.
+summarize_installation_error() {
+    printf '%s\n' "$1" | grep . | tail -n 1 | tr -cd ' -~' |
+        sed -E -e 's/ *$//' \
+            -e 's#//[^/@ ]*@#//#g' \
+            -e 's/\?[^ ]*//g' \
+            -e 's/((pass|secret|token)[a-z]*[:=]) *[^ ]*/\1.../Ig' |
+        cut -c "1-$MAX_ERROR_LENGTH"
+}
+
+umask 077
+refill_reserve
+! is_installed || exit 0
+rm -f "$STATE_FILE"
+if ! output=$("$@" 2>&1); then
+    # The installation may have failed because it has filled the disk.
+    rm -f "$RESERVE_FILE"
+    printf '%s\n' "failed: $(summarize_installation_error "$output")" >"$STATE_FILE"
     exit 1
 fi
+if uses_tls && [ ! -e "$KEY_FILE" ]; then
+    create_member_key
+fi
+version=${VERSION:-$(etcd --version 2>/dev/null | sed -n 's/^etcd Version: //p')}
+echo "ready $version" >"$STATE_FILE"

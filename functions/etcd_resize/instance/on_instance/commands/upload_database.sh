@@ -1,0 +1,55 @@
+#!/bin/sh
+# Upload etcd's database as a snapshot, in one part for each URL. Without URLs, only read its revision.
+#
+# The status reports "NAME REVISION PARTS", or "NAME REVISION 0 PROBLEM". Nothing is written to the disk.
+. ./lib/common.sh
+. ./lib/database.sh
+. ./lib/transfer.sh
+
+work_dir=$1
+SHA256_BYTES=32
+
+# Upload the database followed by its SHA-256, which makes it a snapshot. The arguments are the URLs.
+#
+# The last line of the output is the number of parts, or the problem after a failure.
+upload_parts() {
+    local url remaining length parts=0
+    openssl dgst -sha256 -binary "$DATABASE_FILE" >"$work_dir/sha256" || return
+    remaining=$(($(wc -c <"$DATABASE_FILE") + SHA256_BYTES))
+    for url; do
+        length=$((remaining < part_bytes ? remaining : part_bytes))
+        cat "$DATABASE_FILE" "$work_dir/sha256" 2>/dev/null |
+            tail -c "+$((parts * part_bytes + 1))" 2>/dev/null |
+            head -c "$length" |
+            upload_stream "$url" "$length" || return
+        parts=$((parts + 1))
+        remaining=$((remaining - length))
+        if [ "$remaining" = 0 ]; then
+            echo "$parts"
+            return
+        fi
+    done
+    echo "the database is too large"
+    return 1
+}
+
+set -f
+# shellcheck disable=SC2046 # The words are the arguments.
+set -- $(sed -nE '1s/^SEND=([[:alnum:]]+ [1-9][0-9]*( https:[!-~]+)*)$/\1/p' "$work_dir/command")
+[ $# -ge 2 ] || refuse "the command does not say what to upload"
+name=$1 part_bytes=$2
+shift 2
+for url; do
+    require_bucket_url "$url" "$UPLOADS"
+done
+accept_and_continue
+acquire_lock
+revision=$(read_database_revision)
+if [ $# = 0 ]; then
+    result=0
+elif output=$(upload_parts "$@" 2>&1); then
+    result=${output##*"$NEWLINE"}
+else
+    result="0 $(summarize_failure "$output")"
+fi
+printf '%s\n' "$name $revision $result" >"$UPLOAD_RESULT_FILE.new" && mv "$UPLOAD_RESULT_FILE.new" "$UPLOAD_RESULT_FILE"

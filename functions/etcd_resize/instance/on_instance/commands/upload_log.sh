@@ -1,0 +1,46 @@
+#!/bin/sh
+# Upload etcd's log of the last hours, compressed with gzip. The response follows when the upload has finished.
+#
+# The log can contain the names of keys, so it never travels over the agent's connection. Nothing is written to the disk.
+. ./lib/common.sh
+. ./lib/transfer.sh
+
+work_dir=$1
+MAX_LOG_BYTES=10485760
+# Together, these must be shorter than LOG_UPLOAD_TIMEOUT_SECONDS in agent.py.
+LOCK_TIMEOUT_SECONDS=3
+READ_TIMEOUT_SECONDS=7
+UPLOAD_TIMEOUT_SECONDS=15
+
+# Print the log, with systemd's messages about the unit. It is read backwards, so that a limit cuts off the oldest lines.
+print_newest_lines() {
+    local reversed="$work_dir/reversed"
+    {
+        timeout "$READ_TIMEOUT_SECONDS" journalctl -qo short-iso --reverse "--since=-${hours}h" -u "$UNIT" ||
+            printf '\n%s\n' "-- Earlier lines are missing, because journalctl failed or was too slow. --"
+    } | head -c "$MAX_LOG_BYTES" >"$reversed" || return
+    if [ "$(wc -c <"$reversed")" -ge "$MAX_LOG_BYTES" ]; then
+        echo "-- Earlier lines are missing, because the log is larger than $MAX_LOG_BYTES bytes. --"
+        # The oldest line is incomplete.
+        echo >>"$reversed"
+        tac "$reversed" | sed 1d
+    else
+        tac "$reversed"
+    fi
+}
+
+arguments=$(sed -nE '1s/^LOG=([1-9][0-9]* https:[!-~]+)$/\1/p' "$work_dir/command")
+[ -n "$arguments" ] || refuse "the command needs a number of hours and an HTTPS URL"
+hours=${arguments%% *} url=${arguments#* }
+require_bucket_url "$url" "$LOG_UPLOADS"
+# Each upload keeps its log in memory, so only one runs at a time.
+exec 8>"$RUNTIME_DIR/log-upload.lock"
+flock --wait "$LOCK_TIMEOUT_SECONDS" 8 || refuse "another upload of the log is still running"
+archive=$work_dir/log.gz
+{ print_newest_lines || echo "-- The log is missing, because there is no memory left in $RUNTIME_DIR. --"; } |
+    gzip >"$archive" || refuse "there is no memory left in $RUNTIME_DIR"
+archive_bytes=$(wc -c <"$archive")
+if ! output=$(upload_stream "$url" "$archive_bytes" "$UPLOAD_TIMEOUT_SECONDS" <"$archive" 2>&1); then
+    refuse "$(summarize_failure "${output:-the bucket did not respond in time}")"
+fi
+accept

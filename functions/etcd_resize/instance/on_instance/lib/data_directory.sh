@@ -1,0 +1,30 @@
+# Move the member's data aside, and back. The previous data is kept until it is replaced the next time.
+
+# A restore builds the new data here.
+DRAFT_DIR=$DATA/draft
+PREVIOUS_DATA_DIR=$DATA.left
+# Moving the data out of its own volume would copy it.
+if mountpoint -q "$DATA"; then
+    PREVIOUS_DATA_DIR=$DATA/left
+fi
+
+# Put the member's own data back after a restore that has failed, or that a power cut has interrupted.
+undo_unfinished_restore() {
+    if [ -e "$RESTORING_JOIN_FILE" ]; then
+        if [ -e "$PREVIOUS_DATA_DIR" ]; then
+            rm -rf "$DATA/member" || return
+            mv "$PREVIOUS_DATA_DIR" "$DATA/member" || return
+        fi
+        sync
+        rm "$RESTORING_JOIN_FILE" || return
+    fi
+    rm -rf "$DRAFT_DIR"
+}
+
+# Stop etcd, and move the data of its former membership aside.
+move_data_aside() {
+    undo_unfinished_restore || return
+    rm -f "$STOPPED_JOIN_FILE" "$REVISION_FILE" "$RESTORE_MESSAGE_FILE"
+    [ -e "$DATA/member" ] || return 0
+    systemctl stop "$UNIT" && rm -rf "$PREVIOUS_DATA_DIR" && mv "$DATA/member" "$PREVIOUS_DATA_DIR"
+}
