@@ -20,6 +20,7 @@ PREPACK := .tools/sam/bin/python -m scripts.prepack
 ETCD = $$(cat .tools/python) -m scripts.tools.etcd
 SOURCES := etcd_resize_cli functions layers playground tests scripts bench
 TEMPLATES := template.yaml member.yaml watch.yaml network.yaml role.yaml $(wildcard examples/*.yaml)
+AGENT := functions/etcd_resize/instance/on_instance
 OLDER_PATRONIS := patroni-3.0.2 patroni-4.0.6
 LOCKS := layers/requirements layers/certificates $(addprefix requirements/,bootstrap build wheel dev sam cloud aws checks proto runtime clients go $(OLDER_PATRONIS))
 MACHINES := process
@@ -206,12 +207,17 @@ test-stack: tools ## run the tests that deploy stacks; MACHINES=container boots 
 	@test $(MACHINES) != container || $(MAKE) rootfs
 	@MACHINES=$(MACHINES) $(PY) -m pytest -rfEs -m stack
 
+# Every image's sh has `local` (SC3043). A function's arguments can be optional (SC2119).
+SHELLCHECK_OPTIONS := --external-sources --shell sh --exclude SC3043,SC2119
+
 .PHONY: check
-check: .venv/stamp .tools/checks/stamp ## run ruff, mypy, import-linter, cfn-lint, checkov, and the compatibility check against earlier releases
+check: .venv/stamp .tools/checks/stamp ## run ruff, mypy, import-linter, shellcheck, shfmt, cfn-lint, checkov, and the compatibility check against earlier releases
 	@.venv/bin/ruff check $(SOURCES)
 	@.venv/bin/ruff format --check $(SOURCES)
 	@.venv/bin/mypy
 	@PYTHONPATH=functions .venv/bin/lint-imports --no-logo
+	@cd $(AGENT) && "$(CURDIR)/.tools/checks/bin/shellcheck" $(SHELLCHECK_OPTIONS) *.sh */*.sh
+	@.tools/checks/bin/shfmt --diff --indent 4 --case-indent $(AGENT)
 	@$(PY) -m scripts.interface
 	@# `sam validate --lint` runs this same cfn-lint, and would start it once for each template.
 	@.venv/bin/cfn-lint --regions us-east-1 eu-central-1 --template $(TEMPLATES)
