@@ -462,7 +462,7 @@ def _plan_step_for_unready_learner(
         return None
     problem = learner.health.problem or "no answer"
     # Transferring a large database takes a long time, so there is no timeout while the instance responds.
-    timeout = HEALTH_TIMEOUT_SECONDS if status.state == UNREACHABLE else float("inf")
+    timeout = float("inf") if status.is_known else HEALTH_TIMEOUT_SECONDS
     return Wait("not serving", f"{learner.label} is not healthy yet: {problem}", timeout, poll_quickly=True)
 
 

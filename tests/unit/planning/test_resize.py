@@ -20,7 +20,7 @@ from etcd_resize.model.membership import (
     compute_quorum_size,
 )
 from etcd_resize.model.plan import AddLearner, JoinCommand, ProtectInstance, Refuse, StartEtcd, Wait
-from etcd_resize.model.specs import FAILED, INSTALLING, READY, InstanceStatus
+from etcd_resize.model.specs import FAILED, INSTALLING, READY, UNKNOWN, InstanceStatus
 from etcd_resize.planning.resize import (
     DEAD_MEMBER_SECONDS,
     LEARNER_START_TIMEOUT_SECONDS,
@@ -363,7 +363,12 @@ def test_a_learner_that_does_not_serve_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize(
-    ("status", "timeout"), [(READY_STATUS, float("inf")), (InstanceStatus(), HEALTH_TIMEOUT_SECONDS)]
+    ("status", "timeout"),
+    [
+        (READY_STATUS, float("inf")),
+        (InstanceStatus(), HEALTH_TIMEOUT_SECONDS),
+        (InstanceStatus(UNKNOWN), HEALTH_TIMEOUT_SECONDS),
+    ],
 )
 def test_data_transfer_has_no_timeout_unless_instance_is_unreachable(
     status: InstanceStatus, timeout: float
