@@ -96,6 +96,8 @@ def _parse_evidence(details: str) -> InstanceStatus:
         restarts=_find_integer(details, "restarts"),
         unit_state=_find_value(details, "unit-state") or None,
         etcd_uptime_seconds=_find_integer(details, "etcd-uptime-seconds"),
+        open_files=_find_integer(details, "open-files"),
+        max_open_files=_find_integer(details, "max-open-files"),
         port_conflict=_find_value(details, "port-conflict"),
     )
 

@@ -150,6 +150,9 @@ class InstanceStatus:
     """systemd's ``ActiveState`` of etcd's unit, such as ``active``, ``activating`` or ``inactive``."""
     etcd_uptime_seconds: int | None = None
     """How long the unit's main process has been running, or None if there is none."""
+    open_files: int | None = None
+    """How many file descriptors etcd uses. It is unknown if etcd runs in a container."""
+    max_open_files: int | None = None
     port_conflict: str | None = None
     """Which other program listens on a port that etcd needs. It is empty if none does."""
 

@@ -66,6 +66,9 @@ class MemberEvidence:
         """Return how many file descriptors etcd uses and how many it may use, or None if that is unknown."""
         if self.metrics and self.metrics.open_files is not None and self.metrics.max_open_files:
             return self.metrics.open_files, self.metrics.max_open_files
+        # An etcd without free descriptors cannot serve its metrics.
+        if self.status.open_files is not None and self.status.max_open_files:
+            return self.status.open_files, self.status.max_open_files
         return None
 
     def describe_low_disk(self) -> str:

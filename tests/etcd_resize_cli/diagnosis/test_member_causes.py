@@ -54,6 +54,7 @@ def run_status(world: MonitoredStack, *instances: MemberInstance) -> tuple[str, 
         ({"port_conflict": "nginx uses port 2379"}, "(nginx uses port 2379)", REPLACE),
         ({"memory_kills": 4}, "has killed etcd 4 times", f"{REPLACE} InstanceType=t4g.medium"),
         ({"memory_kills": 1, "etcd_uptime_seconds": 3000}, "the cause is unknown", RESTART),
+        ({"open_files": 1024, "max_open_files": 1024}, "1,024 of its 1,024 file descriptors", RESTART),
         ({"fatal_error": ""}, "has logged no fatal error, so the cause is unknown", RESTART),
         (
             {"etcd_uptime_seconds": 90},

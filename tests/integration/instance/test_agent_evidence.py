@@ -53,7 +53,8 @@ def test_agent_names_why_etcd_does_not_start_and_uploads_its_log(
             member.send_command(build_join_command(member.single_member_cluster, "new"))
             member.wait_until_healthy()
             member.put("key")
-            member.wait_for_status(lambda status: status.fatal_error == "", "it has no error")
+            status = member.wait_for_status(lambda status: status.fatal_error == "", "it has no error")
+            assert 0 < (status.open_files or 0) < (status.max_open_files or 0)
 
             member.machine.run("systemctl", "stop", "etcd")
             with socket.create_server((addresses[1], 2380)):

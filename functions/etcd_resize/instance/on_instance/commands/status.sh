@@ -15,10 +15,10 @@ UNSTABLE_LOG_LINES=2000
 MEMORY_KILL_WINDOW_SECONDS=3600
 CLOCK_TICKS_PER_SECOND=100
 
-# Set unit_state, restarts and etcd_uptime with one call of systemctl. Unknown values are empty.
+# Set pid, unit_state, restarts and etcd_uptime with one call of systemctl. Unknown values are empty.
 read_unit_state() {
-    local property pid=''
-    unit_state='' restarts='' etcd_uptime=''
+    local property
+    pid='' unit_state='' restarts='' etcd_uptime=''
     for property in $(systemctl show -p ActiveState -p NRestarts -p MainPID "$UNIT"); do
         case $property in
             ActiveState=*) unit_state=${property#*=} ;;
@@ -192,10 +192,21 @@ print_memory_kills() {
         END { print "memory-kills " (kernel > systemd ? kernel + 0 : systemd + 0) }'
 }
 
+# An etcd that has run out of file descriptors accepts no connection, so its own metrics cannot show that.
+print_open_files() {
+    # In a container, the unit's main process is not etcd.
+    grep -qsx etcd "/proc/$pid/comm" || return 0
+    set -- "/proc/$pid/fd"/*
+    [ -L "$1" ] || return 0
+    echo "open-files $#"
+    awk '/^Max open files/ { print "max-open-files " $4 }' "/proc/$pid/limits"
+}
+
 print_unit_evidence() {
     [ -z "$unit_state" ] || echo "unit-state $unit_state"
     [ -z "$restarts" ] || echo "restarts $restarts"
     [ -z "$etcd_uptime" ] || echo "etcd-uptime-seconds $etcd_uptime"
+    print_open_files
     print_memory_kills
 }
 
