@@ -417,7 +417,7 @@ Parameters:
     AllowedValues: [auto, keep, revoke]
     Description: >-
       What happens to the leases in the snapshot of RestoreFrom. With auto, those of at most five minutes are revoked with
-      their keys, so that no client finds a lock of the past. Longer ones stay.
+      their keys, so that no client finds a lock of the past. Longer ones stay, except Patroni's.
   SnapshotRate:
     Type: String
     Default: rate(1 hour)

@@ -213,7 +213,7 @@ def build_parser() -> argparse.ArgumentParser:
             "--leases",
             choices=LEASE_POLICIES,
             help="keep all leases in the restored data, or revoke all (default: auto, which revokes those of at most 5"
-            " minutes)",
+            " minutes, and Patroni's). With keep, Patroni is not paused",
         )
     for confirming_parser in (repair, restore, delete):
         confirming_parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")

@@ -55,6 +55,7 @@ from etcd_resize_cli.diagnosis.command_history import CommandHistory
 from etcd_resize_cli.diagnosis.findings import Situation
 from etcd_resize_cli.errors import CommandError, format_global_options
 from etcd_resize_cli.repair import (
+    client_advice,
     last_snapshot,
     lease_preview,
     snapshot_copies,
@@ -399,10 +400,13 @@ def restore(account: Account, name: str, arguments: Namespace) -> int:
         account, arguments.snapshot, assignments, changer.echo
     )
     requested = parameters.parse_assignments(assignments, release_template.get_parameter_types())
-    lease_preview.download_snapshot_and_print_lease_preview(
+    lease_summary = lease_preview.download_snapshot_and_print_lease_preview(
         account, requested["RestoreFrom"], requested.get("RestoreLeases", LEASES_AUTO), changer.echo
     )
     _upload_and_deploy(changer, assignments)
+    if not arguments.dry_run:
+        for line in client_advice.describe_remaining_client_steps(lease_summary):
+            changer.echo(line)
     return 0
 
 

@@ -16,9 +16,8 @@ from etcd_resize.model.recovery_preview import (
     RecoveryPreview,
     RecoverySource,
 )
+from etcd_resize_cli.repair.client_advice import MAX_NAMES_SHOWN
 
-MAX_NAMES_SHOWN = 20
-"""The maximum number of prefixes, and of Patroni clusters, that a text lists."""
 WATCHERS_NOTICE = "etcd tells clients that watch keys to read them again."
 ETCD_USERS_NOTICES = {
     "replaced": "etcd's users and their passwords will be those of the snapshot.",
@@ -29,15 +28,7 @@ ETCD_USERS_NOTICES = {
     ),
 }
 """The notice for each effect that a restore can have on etcd's users."""
-PATRONI_INSTRUCTIONS = """An outdated PostgreSQL can become their primary. To lose no row:
-  1. Before you go on, note each primary. Stop Patroni and PostgreSQL on its replicas, then on the primary.
-  2. When etcd answers again, run patronictl remove SCOPE. This deletes only Patroni's old keys in etcd.
-  3. Start Patroni on the primary. When patronictl list shows it as Leader, start the replicas.
-If a primary is down, it still starts first. See docs/patroni.md#restore-a-snapshot"""
-LEASES_KEPT_WARNING = (
-    "so all leases stay, and clients can find stale locks. If you run Patroni, follow"
-    " docs/patroni.md#restore-a-snapshot"
-)
+LEASES_KEPT_WARNING = "so all leases stay, and clients can find stale locks"
 OLD_RELEASE_WARNING = (
     f"This stack runs an earlier release. Its functions cannot revoke leases, {LEASES_KEPT_WARNING}."
     " Run etcd-resize deploy first if you can."
@@ -45,13 +36,14 @@ OLD_RELEASE_WARNING = (
 
 
 def describe_leases(lease_summary: LeaseSummary, leases: str) -> Iterator[str]:
-    """Yield lines about the leases that are revoked or kept, and about the Patroni clusters in the data.
+    """Yield lines about the leases that are revoked or kept.
 
     ``leases`` is the value of the option ``--leases``.
     """
     if lease_summary.revoked or lease_summary.kept:
         rule = (
-            f"Those of at most {MAX_LOCK_TTL_SECONDS // 60} minutes count as locks, unless you add --leases keep."
+            f"Those of at most {MAX_LOCK_TTL_SECONDS // 60} minutes, and Patroni's, count as locks,"
+            " unless you add --leases keep."
             if leases == LEASES_AUTO
             else f"You chose --leases {leases}."
         )
@@ -66,15 +58,6 @@ def describe_leases(lease_summary: LeaseSummary, leases: str) -> Iterator[str]:
                 sum(prefix_counts.kept for prefix_counts in remaining),
             )
             yield f"  {revoked:>9,}  {kept:>9,}  {len(remaining):,} more prefixes"
-    if lease_summary.patroni_prefixes:
-        more_text = (
-            f" and {len(lease_summary.patroni_prefixes) - MAX_NAMES_SHOWN:,} more"
-            if lease_summary.patroni_prefixes[MAX_NAMES_SHOWN:]
-            else ""
-        )
-        names = ", ".join(lease_summary.patroni_prefixes[:MAX_NAMES_SHOWN])
-        yield f"The data has the Patroni clusters {names}{more_text}."
-        yield PATRONI_INSTRUCTIONS
 
 
 def describe_restore(preview: RecoveryPreview | None, users: str, leases: str) -> Iterator[str]:

@@ -15,7 +15,13 @@ from uuid import uuid4
 from etcd_resize.errors import Refused
 from etcd_resize.model.membership import compute_quorum_size
 from etcd_resize.model.records import AUTOMATIC_REPLACEMENT_PARAMETER
-from etcd_resize.model.recovery_preview import LEASES_AUTO, LEASES_REVOKE, RecoveryPreview, RecoverySource
+from etcd_resize.model.recovery_preview import (
+    LEASES_AUTO,
+    LEASES_REVOKE,
+    LeaseSummary,
+    RecoveryPreview,
+    RecoverySource,
+)
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import READY, UNREACHABLE
 from etcd_resize.planning.recovery import SurvivingMembers
@@ -28,7 +34,7 @@ from etcd_resize.planning.recovery_sources import (
 from etcd_resize_cli.diagnosis import findings
 from etcd_resize_cli.diagnosis.findings import HealthReport, MemberInstance
 from etcd_resize_cli.errors import CommandError
-from etcd_resize_cli.repair import confirmation
+from etcd_resize_cli.repair import client_advice, confirmation
 from etcd_resize_cli.repair.operations import StackOperations
 
 QUORUM_TIMEOUT_SECONDS = 180.0
@@ -66,6 +72,8 @@ class Recovery:
         self._operations, self._console, self._name = operations, operations.console, operations.stack.name
         self._run_id, self._leases, self._give_up = uuid4().hex, leases, sorted(give_up)
         self._failed_sources: list[RecoverySource] = []
+        self._remaining_client_steps: list[str] = []
+        """The lines that say what the user must do for etcd's clients once the recovery has succeeded."""
 
     # --- Repair ---
 
@@ -93,15 +101,20 @@ class Recovery:
 
     def _confirm_and_recover_from_best_source(self, *, is_unfinished: bool) -> str:
         """Say which data the cluster would continue from, ask the user, and return the members to replace."""
-        preview = self._parse_preview(self._invoke_recovery_until_finished(check=True))
+        preview = self._parse_preview(self._invoke_recovery_until_finished(check=True, pause_patroni=True))
         if preview and preview.has_quorum:  # No data will be lost.
             self._stop_instances_that_cannot_take_part(spare_healthy=True)
+            self._remaining_client_steps = (
+                [client_advice.INTERRUPTED_RECOVERY_NOTICE] if is_unfinished else []
+            )
             return str(self._invoke_recovery_until_finished(lossless=True)["Replace"])
         if preview and preview.unusable_members is None:
             preview = self._add_unusable_members_to_release_0_6_preview(preview)
         if preview and not preview.sources and not (is_unfinished or self._failed_sources):
             raise CommandError(NO_DATA_MESSAGE)
-        confirmed_terms: dict[str, Any] = {}
+        summary = _get_certain_summary(preview)
+        confirmed_terms = _build_patroni_terms(summary)
+        self._remaining_client_steps = [*client_advice.describe_remaining_client_steps(summary)]
         if preview is None or preview.sources:
             headline = (
                 "the repair can use the next source."
@@ -109,13 +122,17 @@ class Recovery:
                 else "no majority of the members comes back."
             )
             self._operations.print_and_confirm(
-                [f"{self._name}: {headline}", *confirmation.describe_quorum_recovery(preview, self._leases)]
+                [
+                    f"{self._name}: {headline}",
+                    *confirmation.describe_quorum_recovery(preview, self._leases),
+                    *client_advice.describe_client_steps(summary),
+                ]
             )
         if preview and preview.sources:
             best_source, lease_summary = preview.sources[0], preview.lease_summary
-            confirmed_terms = {
+            confirmed_terms |= {
                 "least": best_source.revision,
-                "own_data": "" if lease_summary and lease_summary.revoked else best_source.member,
+                "own_data": "" if lease_summary and lease_summary.changes_data else best_source.member,
             }
         self._stop_instances_that_cannot_take_part(self._find_members_to_exclude(preview))
         response = self._invoke_recovery_until_finished(**confirmed_terms)
@@ -134,8 +151,10 @@ class Recovery:
                 "No member has its data any more. New instances begin with the newest snapshot:",
                 self._operations.describe_snapshot(uri),
                 "All writes since then are lost.",
+                *client_advice.describe_client_steps(None),
             ]
         )
+        self._remaining_client_steps = [*client_advice.describe_remaining_client_steps(None)]
         copy = self._operations.copy_snapshot_for_restore(uri)
         return str(self._invoke_recovery_until_finished(snapshot=copy)["Replace"])
 
@@ -200,14 +219,16 @@ class Recovery:
         operations = self._operations
         operations.warn_of_outdated_role()
         description, uri = operations.describe_snapshot(uri), operations.copy_snapshot_for_restore(uri)
-        check_response = self._invoke_recovery_until_finished(snapshot=uri, check=True)
+        check_response = self._invoke_recovery_until_finished(snapshot=uri, check=True, pause_patroni=True)
         preview = self._parse_preview(check_response)
         if preview and preview.has_quorum and not preview.legacy_members:
             operations.check_final_snapshot_upload_allowed()
+        summary, users = _get_certain_summary(preview), check_response.get("Users", "")
         lines = [
             f"{self._name} goes back to this snapshot, and does not answer for about a minute:",
             description,
-            *confirmation.describe_restore(preview, check_response.get("Users", ""), self._leases),
+            *confirmation.describe_restore(preview, users, self._leases),
+            *client_advice.describe_client_steps(summary, had_users=bool(users)),
         ]
         if dry_run:
             self._console.print("\n".join([*lines, "This was a dry run: nothing has changed."]))
@@ -216,15 +237,25 @@ class Recovery:
         if preview and preview.silent_serving_members:
             operations.take_last_snapshot()
         self._stop_instances_that_cannot_take_part()
-        return str(self._invoke_recovery_until_finished(snapshot=uri)["Replace"])
+        self._remaining_client_steps = [
+            *client_advice.describe_remaining_client_steps(summary, had_users=bool(users))
+        ]
+        return str(
+            self._invoke_recovery_until_finished(snapshot=uri, **_build_patroni_terms(summary))["Replace"]
+        )
 
     def replace_lost_members(self, lost_members: str) -> None:
-        """Update the stack to replace the members that ``recover_quorum`` or ``restore_snapshot`` has returned."""
+        """Update the stack to replace the members that ``recover_quorum`` or ``restore_snapshot`` has returned.
+
+        Then print what the clients need. If the cluster already works, print that before the update, too, because
+        the clients should not wait for it, and it may fail.
+        """
         if lost_members == "all":
             self._console.print(
                 f"{self._name}: all members will be replaced. The cluster is down until the first new one has started."
             )
         elif lost_members:
+            self._print_remaining_client_steps()
             self._console.print(
                 f"{self._name}: {lost_members} will be replaced. The cluster works meanwhile."
             )
@@ -237,6 +268,11 @@ class Recovery:
                 f"{error}\nThe snapshot is damaged. Choose an older one with etcd-resize snapshot --list, and run"
                 " etcd-resize restore with it."
             ) from error
+        self._print_remaining_client_steps()
+
+    def _print_remaining_client_steps(self) -> None:
+        for line in self._remaining_client_steps:
+            self._console.print(line)
 
     # --- The provider function ---
 
@@ -349,3 +385,25 @@ class Recovery:
                 self._console.print(f"{instance.label} {reason}, so it is stopped.")
                 to_stop.append(instance)
         control.stop(to_stop)
+
+
+def _get_certain_summary(preview: RecoveryPreview | None) -> LeaseSummary | None:
+    """Return the summary of the data that the cluster will continue from, or None if that data was not read.
+
+    An instance of release 0.5 reports its revision only after the stop. It may then turn out to have the newest data,
+    in which nothing can be paused.
+    """
+    if preview is None or preview.lease_summary is None:
+        return None
+    if any(source.member and not source.revision for source in preview.sources):
+        return replace(preview.lease_summary, paused_prefixes=(), is_patroni_list_complete=False)
+    return preview.lease_summary
+
+
+def _build_patroni_terms(summary: LeaseSummary | None) -> dict[str, Any]:
+    """Return the fields of a request that make the function pause the Patroni clusters that the user was told of."""
+    if summary is None:
+        return {}
+    # Without any Patroni cluster, the request must equal that of the preview, whose result the function has cached.
+    may_pause = bool(summary.paused_prefixes) or not summary.patroni_prefixes
+    return {"pause_patroni": may_pause, "confirmed_summary": summary}

@@ -16,22 +16,18 @@ import yaml
 
 from playground.client.local import Playground
 from playground.host import tools
-from playground.host.waiting import wait_until
 from playground.load.world import World
 from tests.support.clients import BY_NAME, DOCUMENTED_BUNDLE_FOLDER, RECOMMENDED
-from tests.support.doc_pages import read_command_blocks
 from tests.support.doc_shell import DocShell
 from tests.support.etcd import require_etcd
-from tests.support.patroni import FAST_LOOP_SETTINGS, PATRONI_VERSION_PARAMS, Node, Primary, Settings
+from tests.support.patroni import PATRONI_VERSION_PARAMS, Node, Primary, Settings
+from tests.support.patroni_pair import PatroniPair
 
 pytestmark = [pytest.mark.stack, pytest.mark.timeout(1200)]
 
-REMOVE_COMMANDS, LIST_COMMANDS = read_command_blocks("docs/patroni.md")["Restore a snapshot"]
 N = TypeVar("N", bound=Node)
-ROW_COUNT = "5000"
 SHUTDOWN_SECONDS = 15
 """The time that a busy PostgreSQL needs to stop. Restoring a small etcd takes less time."""
-COUNT_QUERY = "select count(*) from orders"
 
 
 @dataclass
@@ -109,75 +105,33 @@ def test_no_primary_is_demoted_during_stack_changes(stack: PatroniStack, logins:
         primary.assert_still_writing()
 
 
-class PatroniPair:
-    """A Patroni cluster whose primary is ``old`` in a snapshot, and ``new`` afterwards."""
-
-    def __init__(self, stack: PatroniStack, scope: str, version: str, **dynamic: object) -> None:
-        postgresql = {"use_pg_rewind": True, "parameters": {"archive_mode": "on", "archive_command": "true"}}
-        self.old, self.new = (
-            stack.create_node(
-                Node, name, scope, version, **FAST_LOOP_SETTINGS, postgresql=postgresql, **dynamic
-            )
-            for name in ("old", "new")
-        )
-        self.scope = scope
-        self.old.launch()
-
-    def initialize_old_primary(self) -> None:
-        self.old.wait_for_role("primary")
-        self.old.run_query("create table orders (text text)")
-
-    def switch_over_and_diverge(self, role: str = "replica") -> None:
-        """Switch over to ``new``, and commit rows that ``old`` does not receive.
-
-        ``role`` is the role that ``new`` must have as a replica before the switchover.
-        """
-        self.new.wait_for_role(role)
-        self.old.run_commands(["patronictl switchover --candidate new --force"])
-        self.new.wait_for_role("primary")
-        self.old.wait_for_query_result("select received_tli from pg_stat_wal_receiver", "2")
-        self.new.write_configuration(self.new.settings, refused="old")
-        self.new.send_signal(signal.SIGHUP)
-        end_streams = "select count(pg_terminate_backend(pid)) from pg_stat_replication"
-        wait_until(
-            lambda: self.new.run_query(end_streams) and "rejects replication" in self.new.log,
-            "old is refused",
-        )
-        self.new.run_query(f"insert into orders select repeat('x', 500) from generate_series(1, {ROW_COUNT})")  # noqa: S608
-        assert self.old.run_query(COUNT_QUERY) == "0"
-
-    def assert_no_rows_lost(self) -> None:
-        """Assert that ``new`` is the primary and has all rows, and that ``old`` replicates them."""
-        wait_until(lambda: self.old.has_role("primary") or self.new.has_role("primary"), "a primary", 120)
-        primary = self.old if self.old.has_role("primary") else self.new
-        assert (self.scope, primary.name, primary.run_query(COUNT_QUERY)) == (self.scope, "new", ROW_COUNT)
-        self.new.write_configuration(self.new.settings)
-        self.new.send_signal(signal.SIGHUP)
-        self.old.wait_for_query_result(COUNT_QUERY, ROW_COUNT)
-
-
 @pytest.mark.parametrize("version", PATRONI_VERSION_PARAMS)
 def test_restore_under_running_patronis_loses_no_row(stack: PatroniStack, version: str) -> None:
+    """The Patroni cluster is newer than the snapshot, so the restore can find it only in the live data."""
     stack.create(3)
-    pair = PatroniPair(stack, "orders", version)
+    snapshot = stack.take_snapshot()
+    pair = PatroniPair(stack.create_node, "orders", version)
     pair.initialize_old_primary()
     pair.old.add_replica(pair.new)
-    snapshot = stack.take_snapshot()
     pair.switch_over_and_diverge()
     # Without etcd, Patroni restarts the primary read-only. Meanwhile, the other node cannot see its position.
-    pair.new.run_query(f"alter system set archive_command = 'sleep {SHUTDOWN_SECONDS}'")
-    pair.new.run_query("select pg_reload_conf()")
+    pair.delay_shutdown(f"sleep {SHUTDOWN_SECONDS}")
     printed = stack.desk.run_commands([f"etcd-resize restore {snapshot}"], answers="etcd\n")
+    question, _, result = printed.partition("Type the name of the stack")
+    assert "/service/orders/ will be paused" in " ".join(question.split())
+    assert "patronictl resume orders" in " ".join(result.split())
+    pair.resume()
     pair.assert_no_rows_lost()
-    assert "/service/orders/" in printed
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("version", PATRONI_VERSION_PARAMS)
 def test_restore_in_the_safe_order_loses_no_row(stack: PatroniStack, version: str) -> None:
     stack.create(1)
-    down, slow, restarted = (PatroniPair(stack, scope, version) for scope in ("down", "slow", "restarted"))
-    synchronous = PatroniPair(stack, "synchronous", version, synchronous_mode=True)
+    down, slow, restarted = (
+        PatroniPair(stack.create_node, scope, version) for scope in ("down", "slow", "restarted")
+    )
+    synchronous = PatroniPair(stack.create_node, "synchronous", version, synchronous_mode=True)
     pairs = down, slow, restarted, synchronous
     for pair in pairs:
         pair.initialize_old_primary()
@@ -190,13 +144,7 @@ def test_restore_in_the_safe_order_loses_no_row(stack: PatroniStack, version: st
         pair.switch_over_and_diverge("sync" if pair is synchronous else "replica")
 
     def restart_in_safe_order(pair: PatroniPair) -> None:
-        remove = [line.replace("orders", pair.scope) for line in REMOVE_COMMANDS]
-        pair.new.run_commands(remove, answers=f"{pair.scope}\nYes I am aware\nold\n")
-        pair.new.launch()
-        wait_until(
-            lambda: "Leader" in pair.new.run_commands(LIST_COMMANDS), f"{pair.scope} has a leader", 120
-        )
-        pair.old.launch()
+        pair.restart_in_safe_order()
         pair.assert_no_rows_lost()
         assert "maximum_lag_on_failover: 65536" in pair.old.run_commands(["patronictl show-config"])
 
@@ -216,4 +164,3 @@ def test_restore_in_the_safe_order_loses_no_row(stack: PatroniStack, version: st
         list(pool.map(restart_in_safe_order, pairs))
     question = printed.partition("Type the name of the stack")[0]
     assert all(f"/service/{pair.scope}/" in question for pair in pairs)
-    assert "patronictl remove" in question

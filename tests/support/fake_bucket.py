@@ -11,6 +11,7 @@ from etcd_resize.errors import Overtaken, Refused
 from etcd_resize.model.client_registry import ClientRegistry
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.membership import Identity
+from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.records import (
     KeyspaceSummary,
     MemberRecord,
@@ -24,6 +25,7 @@ from etcd_resize.model.records import (
 )
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.snapshot_edit import plan_snapshot_edit
 
 
 @dataclass
@@ -252,16 +254,33 @@ class FakeBucket:
         return self.restorations[uri]
 
     def join_snapshot_parts_and_revoke_leases(
-        self, cluster: str, uris: list[str], leases: str, *, summarize: bool
+        self, cluster: str, uris: list[str], leases: str, patroni: PatroniHandling, *, summarize: bool
     ) -> tuple[RestoreSnapshot, LeaseSummary]:
         restoration, survey = self.describe_snapshot(uris[0]), self.surveys.get(uris[0], LeaseSummary())
-        if leases == LEASES_KEEP or not survey.revoked:
-            return restoration, replace(survey, revoked=0)
+        changes = [
+            (f"{cluster.prefix}{name}".encode(), value.encode(), 0)
+            for cluster in self.find_patroni_clusters(uris)
+            for name, value in (("initialize", cluster.system_id), ("config", cluster.config))
+        ]
+        survey = replace(
+            plan_snapshot_edit({}, changes, leases, patroni).summary,
+            revoked=0 if leases == LEASES_KEEP else survey.revoked,
+            kept=survey.kept,
+            prefixes=survey.prefixes,
+            last_report_time=survey.last_report_time,
+            auth_enabled=bool(restoration.admins),
+        )
+        if not survey.changes_data:
+            return restoration, survey
         without = replace(
             restoration, uri=f"s3://bucket/{cluster}/restore/revoked/{uris[0].rpartition('/')[2]}"
         )
         self.restorations[without.uri] = without
         return without, survey
+
+    def find_patroni_clusters(self, uris: list[str]) -> tuple[PatroniCluster, ...]:
+        survey = self.surveys.get(uris[0], LeaseSummary())
+        return tuple(PatroniCluster(prefix, "7001", "{}") for prefix in survey.patroni_prefixes)
 
     def get_upload_url_prefix(self, cluster: str) -> str:
         return f"https://bucket/{cluster}/restore/"

@@ -7,6 +7,7 @@ same.
 from __future__ import annotations
 
 import hashlib
+from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -71,6 +72,8 @@ class FakeCluster:
     """The only user, if authentication is enabled."""
     forbidden: str = ""
     """The error that etcd returns if the user lacks the role root."""
+    patroni_prefixes: tuple[str, ...] | None = ()
+    """The prefixes of the Patroni clusters in its keys, or None if a search for them times out."""
     presented_credentials: list[Credentials | None] = field(default_factory=list)
     published: dict[str, str] = field(default_factory=dict)
     written: dict[str, str] = field(default_factory=dict)
@@ -217,6 +220,15 @@ class FakeGateway:
     def authorize(self) -> None:
         if self.cluster.forbidden:
             raise Refused(self.cluster.forbidden, remedy="")
+
+    def read_sibling_keys(self, names: Sequence[str]) -> dict[str, str]:
+        if self.cluster.patroni_prefixes is None:
+            raise Retryable("cannot search the keys: no answer in time")
+        return {
+            b64encode(f"{prefix}{name}".encode()).decode(): b64encode(value).decode()
+            for prefix in self.cluster.patroni_prefixes
+            for name, value in zip(names, (b"7001", b"{}"), strict=True)
+        }
 
     def asks_for_users(self) -> bool:
         return self.cluster.root is not None

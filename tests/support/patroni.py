@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import subprocess
@@ -123,6 +124,8 @@ class Node:
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
+                # Linux shares the CPU between sessions. In the test's session, a node would starve on a busy machine.
+                start_new_session=True,
             )
 
     def send_signal(self, number: int) -> None:
@@ -200,6 +203,14 @@ class Node:
                 return True
         except OSError:  # The node has another role, or does not respond yet.
             return False
+
+    def read_member_states(self) -> dict[str, str]:
+        """Return the state of each member as ``patronictl list`` shows it, or nothing if the node does not know."""
+        try:
+            with urllib.request.urlopen(f"http://{self._address}:8008/cluster", timeout=5) as response:
+                return {member["name"]: member["state"] for member in json.load(response)["members"]}
+        except OSError:  # The node does not respond, or cannot reach etcd.
+            return {}
 
     def wait_for_role(self, role: str) -> None:
         """Wait until Patroni's REST API confirms the role."""

@@ -1,16 +1,19 @@
 """Manage ``<cluster>/restore/`` in the stack's bucket, which holds the data for a recovery for one day.
 
-Instances upload their databases to this folder, and ``Provider`` stores snapshots there from which it has removed
-leases.
+Instances upload their databases to this folder, and ``Provider`` stores snapshots there in which it has revoked
+leases and paused Patroni.
 """
 
 from __future__ import annotations
 
 import hashlib
 import tempfile
+import time
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import replace
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+
+from botocore.exceptions import ClientError
 
 from etcd_resize.aws import translate_aws_errors, translate_aws_errors_with_remedy
 from etcd_resize.aws.bucket import SnapshotStore
@@ -18,15 +21,33 @@ from etcd_resize.aws.queries import get_bucket_region
 from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd import bolt, snapshot_file
 from etcd_resize.etcd.snapshot_file import read_snapshot_metadata, verify_stream
-from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
+from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
+from etcd_resize.model.recovery_preview import LeaseSummary
+from etcd_resize.model.serialization import from_dict, parse_json_object, to_json
 from etcd_resize.model.specs import RestoreSnapshot
-from etcd_resize.planning.leases import plan_lease_revocation, select_leases_to_revoke
+from etcd_resize.planning.snapshot_edit import (
+    SnapshotEdit,
+    read_and_plan_snapshot_edit,
+    read_patroni_clusters,
+)
 
 UPLOAD_PART_BYTES, MAX_UPLOAD_PARTS = 4 * 1024**3, 3
 """An instance uploads its database in parts, because S3 accepts at most 5 GB in one request."""
-LARGE_SNAPSHOT_BYTES = 1024**3
-"""Lambda may be too slow to read all keys of a larger snapshot. So if all leases are kept, its keys are not read."""
+CACHE_SECONDS = 12 * 3600
+"""How long a prepared snapshot is used again. This leaves a recovery half a day before the object expires."""
 _CHUNK_BYTES = 1024 * 1024
+
+
+@dataclass(frozen=True)
+class _PreparedSnapshot:
+    """The result of preparing a snapshot, as it is cached in the folder."""
+
+    snapshot: RestoreSnapshot
+    summary: LeaseSummary
+    etag: str
+    """The ETag of the object at the snapshot's URI."""
+    prepared_at: float
+    """The time in seconds since the epoch."""
 
 
 class RestoreFolder(SnapshotStore):
@@ -90,68 +111,99 @@ class RestoreFolder(SnapshotStore):
             return RestoreSnapshot(uri, "", size, **vars(read_snapshot_metadata(read_range, size)))
 
     def join_snapshot_parts_and_revoke_leases(
-        self, cluster: str, uris: Sequence[str], leases: str, *, summarize: bool
+        self, cluster: str, uris: Sequence[str], leases: str, patroni: PatroniHandling, *, summarize: bool
     ) -> tuple[RestoreSnapshot, LeaseSummary]:
-        """Prepare a snapshot for a restore: join its parts into one S3 object, and remove the leases to revoke.
+        """Prepare a snapshot for a restore: join its parts into one S3 object, revoke leases and pause Patroni.
 
-        The whole snapshot is read and verified. A snapshot with one part and no lease to revoke is not copied.
-        Returns the description of the result, and a summary of its leases.
+        Returns the description of the result, and a summary of its leases. ``leases`` is one of ``LEASE_POLICIES``.
+        ``summarize`` says whether the full summary is needed, which requires reading all keys.
 
-        ``leases`` is one of ``LEASE_POLICIES``, and decides which leases are revoked. ``summarize`` says whether
-        the full summary is needed, which requires reading all keys.
+        A result with the full summary is cached in the folder, so that the preview and the recovery itself read the
+        snapshot only once between them.
         """
-        digest = hashlib.sha256()
-        with _translate_snapshot_errors(uris[0]), tempfile.TemporaryFile() as file:
-            for chunk in self.stream_and_verify_snapshot_parts(uris):
-                file.write(chunk)
-                digest.update(chunk)
+        with _translate_snapshot_errors(uris[0]):
+            inputs = [[(uri, self._read_etag(uri)) for uri in uris], leases, patroni]
+            cache_key = f"{cluster}/restore/{hashlib.sha256(to_json(inputs).encode()).hexdigest()}.json"
+            prepared = self._read_cached_result(cache_key)
+            if prepared is None:
+                prepared = self._prepare_snapshot(cluster, uris, leases, patroni, summarize=summarize)
+                if summarize:
+                    # A recovery from an unchanged snapshot must work without the permission to write here.
+                    with suppress(Refused):
+                        self._put_object(cache_key, to_json(prepared).encode())
+        return prepared.snapshot, prepared.summary
+
+    def _prepare_snapshot(
+        self, cluster: str, uris: Sequence[str], leases: str, patroni: PatroniHandling, *, summarize: bool
+    ) -> _PreparedSnapshot:
+        """Download and verify a whole snapshot, and upload an edited copy unless it can be restored as it is."""
+        with self._download_and_open(uris) as (read, snapshot):
+            edit = read_and_plan_snapshot_edit(read, snapshot.size, leases, patroni, summarize=summarize)
+            key = _build_prepared_snapshot_key(cluster, snapshot, edit)
+            if edit.summary.changes_data:
+                checksum = snapshot_file.Checksum()
+                chunks = snapshot_file.stream_edited_snapshot(
+                    read, edit.revoked_leases, edit.deletions, edit.puts, checksum
+                )
+                uri = self._upload_chunks(key, chunks, {})
+                revision = snapshot.revision + bool(edit.deletions) + bool(edit.puts)
+                result = replace(snapshot, uri=uri, sha256=checksum.file_sha256, revision=revision)
+            elif uris[1:]:
+                chunks = snapshot_file.read_chunks(read, 0, snapshot.size)
+                result = replace(snapshot, uri=self._upload_chunks(key, chunks, {}))
+            else:
+                result = snapshot
+        return _PreparedSnapshot(result, edit.summary, self._read_etag(result.uri), time.time())
+
+    def find_patroni_clusters(self, uris: Sequence[str]) -> tuple[PatroniCluster, ...]:
+        """Return the Patroni clusters in the snapshot that consists of these S3 objects."""
+        with _translate_snapshot_errors(uris[0]), self._download_and_open(uris) as (read, snapshot):
+            return read_patroni_clusters(read, snapshot.size)
+
+    @contextmanager
+    def _download_and_open(self, uris: Sequence[str]) -> Iterator[tuple[bolt.ReadAt, RestoreSnapshot]]:
+        """Download and verify the parts of a snapshot, and yield a reader for the whole file and its description."""
+        checksum = snapshot_file.Checksum()
+        with tempfile.TemporaryFile() as file:
+            file.writelines(
+                verify_stream((chunk for uri in uris for chunk in self._stream_object(uri)), checksum)
+            )
             with bolt.open_mmap_reader(file) as read:
                 size = file.tell()
-                snapshot = RestoreSnapshot(
-                    uris[0], digest.hexdigest(), size, **vars(read_snapshot_metadata(read, size))
-                )
-                granted_leases = snapshot_file.read_lease_ttls(read)
-                summarize = summarize and not (leases == LEASES_KEEP and size > LARGE_SNAPSHOT_BYTES)
-                changes = (
-                    snapshot_file.iter_key_changes(read)
-                    if summarize or select_leases_to_revoke(granted_leases, leases)
-                    else ()
-                )
-                revocation = plan_lease_revocation(granted_leases, changes, leases)
-                if revocation.leases:
-                    chunks = snapshot_file.stream_without_leases(read, revocation.leases, revocation.keys)
-                    revision = snapshot.revision + bool(revocation.keys)
-                    snapshot = replace(
-                        self._upload_prepared_snapshot(cluster, snapshot, leases, chunks),
-                        revision=revision,
-                    )
-                elif uris[1:]:
-                    snapshot = self._upload_prepared_snapshot(
-                        cluster, snapshot, leases, snapshot_file.read_chunks(read, 0, size)
-                    )
-        return snapshot, revocation.summary
+                metadata = replace(read_snapshot_metadata(read, size), passwords=())
+                yield read, RestoreSnapshot(uris[0], checksum.file_sha256, size, **vars(metadata))
 
-    def _upload_prepared_snapshot(
-        self, cluster: str, original: RestoreSnapshot, leases: str, chunks: Iterable[bytes]
-    ) -> RestoreSnapshot:
-        """Upload a prepared snapshot, and return its description with the new URI and checksum.
+    def _read_cached_result(self, key: str) -> _PreparedSnapshot | None:
+        """Return the cached result of an earlier preparation, or None if there is none that can still be used."""
+        with suppress(Refused, ClientError):  # The caller then prepares the snapshot again.
+            if (document := self._get_object(key)) is not None:
+                prepared = from_dict(_PreparedSnapshot, parse_json_object(document, key))
+                is_recent = time.time() - prepared.prepared_at < CACHE_SECONDS
+                if is_recent and self._read_etag(prepared.snapshot.uri) == prepared.etag:
+                    return prepared
+        return None
 
-        The key depends on the content, so that another command cannot overwrite the object. The file name is kept,
-        because it contains the time of the snapshot.
-        """
-        key = f"{cluster}/restore/{original.sha256[:16]}-{leases}/{original.uri.rpartition('/')[2]}"
-        digest = hashlib.sha256()
-
-        def hash_chunks() -> Iterator[bytes]:
-            for chunk in chunks:
-                digest.update(chunk)
-                yield chunk
-
-        return replace(original, uri=self._upload_chunks(key, hash_chunks(), {}), sha256=digest.hexdigest())
+    def _read_etag(self, uri: str) -> str:
+        """Return an object's ETag. This uses GET, because the response to HEAD does not explain a denial."""
+        bucket, _, key = uri.removeprefix("s3://").partition("/")
+        response = self._s3.get_object(Bucket=bucket, Key=key, Range="bytes=0-0")
+        response["Body"].read()
+        return str(response["ETag"])
 
     def _stream_object(self, uri: str) -> Iterator[bytes]:
         bucket, _, key = uri.removeprefix("s3://").partition("/")
         yield from self._s3.get_object(Bucket=bucket, Key=key)["Body"].iter_chunks(_CHUNK_BYTES)
+
+
+def _build_prepared_snapshot_key(cluster: str, original: RestoreSnapshot, edit: SnapshotEdit) -> str:
+    """Return the key for the edited copy of a snapshot.
+
+    The key depends on the content, so that another command cannot overwrite the object. The file name is kept,
+    because it contains the time of the snapshot.
+    """
+    content = original.sha256, sorted(edit.revoked_leases), edit.deletions, sorted(edit.puts.items())
+    digest = hashlib.sha256(repr(content).encode()).hexdigest()
+    return f"{cluster}/restore/{digest[:16]}/{original.uri.rpartition('/')[2]}"
 
 
 @contextmanager

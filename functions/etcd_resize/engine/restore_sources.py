@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
@@ -12,8 +12,9 @@ from etcd_resize.engine.services import Services
 from etcd_resize.errors import Refused
 from etcd_resize.etcd import releases
 from etcd_resize.model.membership import Identity
+from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
 from etcd_resize.model.records import RecoveryRecord
-from etcd_resize.model.recovery_preview import LeaseSummary, RecoverySource
+from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary, RecoverySource
 from etcd_resize.model.specs import RestoreSnapshot
 from etcd_resize.planning.recovery import (
     parse_snapshot_time,
@@ -49,6 +50,11 @@ class RestoreSources:
     """What happens to the leases: one of ``LEASE_POLICIES``."""
     summarize: bool = False
     """Whether the full summary of the leases is needed, for which all keys are read."""
+    pause_patroni: bool = False
+    """Whether the Patroni clusters are paused in the data."""
+    find_live_patroni: Callable[[int], tuple[PatroniCluster, ...] | None] | None = None
+    """The search for Patroni clusters in the data that a snapshot replaces. It takes the snapshot's revision, and
+    returns None if the result is unknown. A new stack has no such data."""
 
     def validate_snapshot_and_revoke_leases(
         self, uri: str, login_remedy: str = "set EtcdPasswordSecret to a secret with the snapshot's password"
@@ -78,7 +84,8 @@ class RestoreSources:
         )
         if obstacle:
             raise obstacle.with_context(f"cannot restore {uri}")
-        return self.join_snapshot_parts_and_revoke_leases([uri])
+        live_patroni = self.find_live_patroni(description.revision) if self.find_live_patroni else None
+        return self.join_snapshot_parts_and_revoke_leases([uri], live_patroni)
 
     def prepare_snapshot_and_check_same_cluster(self, uri: str) -> tuple[RestoreSnapshot, LeaseSummary]:
         """Validate a snapshot, remove the leases to revoke, and check that it was taken from this cluster.
@@ -100,15 +107,18 @@ class RestoreSources:
         return snapshot, lease_summary
 
     def join_snapshot_parts_and_revoke_leases(
-        self, parts: Sequence[str]
+        self, parts: Sequence[str], live_patroni: tuple[PatroniCluster, ...] | None = ()
     ) -> tuple[RestoreSnapshot, LeaseSummary]:
         """Join these S3 objects into one snapshot, and remove the leases that must not survive the restore.
 
         Returns the description of the snapshot, and a summary of its leases. The quota, the version and the users
         are not checked, because the cluster has already worked with data that a member uploads.
+
+        ``live_patroni`` is explained in ``PatroniHandling``. The default fits the upload of a member.
         """
+        patroni = PatroniHandling(self.pause_patroni and self.leases != LEASES_KEEP, live_patroni)
         snapshot, lease_summary = self.services.restore_folder.join_snapshot_parts_and_revoke_leases(
-            self.settings.cluster, parts, self.leases, summarize=self.summarize
+            self.settings.cluster, parts, self.leases, patroni, summarize=self.summarize
         )
         logger.info("leases in the data: %d are revoked, %d stay", lease_summary.revoked, lease_summary.kept)
         return replace(snapshot, passwords=()), lease_summary

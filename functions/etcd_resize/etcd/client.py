@@ -26,6 +26,7 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 
 from etcd_resize import membership_pb2 as wire
 from etcd_resize.errors import REPAIR_COMMAND, LockedOut, Problem, Refused, Retryable
+from etcd_resize.etcd import key_search
 from etcd_resize.etcd.snapshot_file import verify_stream
 from etcd_resize.model.member_metrics import MemberMetrics, parse_member_metrics
 from etcd_resize.model.membership import (
@@ -324,6 +325,8 @@ LEARNER_PROBE_TIMEOUT_SECONDS = 0.3
 response."""
 SNAPSHOT_TIMEOUT_SECONDS = 600.0
 KEYSPACE_SCAN_TIMEOUT_SECONDS = 60.0
+KEY_SEARCH_TIMEOUT_SECONDS = 30.0
+"""The time for a search of all keys, which must end before the request to the proxy function times out."""
 DEFRAGMENT_TIMEOUT_SECONDS = 300.0
 """How long a member may take to defragment its database. It needs a few seconds per gigabyte."""
 _ALARM_TYPES = {NOSPACE_ALARM: 1, CORRUPT_ALARM: 2}
@@ -563,6 +566,24 @@ class EtcdClient:
             return [b64encode(response.kvs[0].key).decode() if response.kvs else "" for response in responses]
 
         return self._call_on_voter("read keys", read_first_keys)
+
+    def read_sibling_keys(self, names: Sequence[str]) -> dict[str, str]:
+        """Return the keys ``<prefix>/<name>`` and their values, for each prefix that has a key for every name.
+
+        Keys and values are in base64. This lists all keys, and raises Retryable if that takes too long.
+        """
+        deadline = time.monotonic() + KEY_SEARCH_TIMEOUT_SECONDS
+
+        def search(voter: Connection) -> dict[bytes, bytes]:
+            def read_range(**fields: Any) -> Any:
+                request = etcdrpc.RangeRequest(serializable=True, **fields)
+                return voter.client.kvstub.Range(request, max(deadline - time.monotonic(), 0.001))
+
+            status = voter.client.maintenancestub.Status(etcdrpc.StatusRequest(), CHANGE_TIMEOUT_SECONDS)
+            return key_search.read_sibling_keys(read_range, status.dbSize, names)
+
+        values = self._call_on_voter("search the keys", search)
+        return {b64encode(key).decode(): b64encode(value).decode() for key, value in values.items()}
 
     def asks_for_users(self) -> bool:
         """Return whether authentication is enabled in etcd."""

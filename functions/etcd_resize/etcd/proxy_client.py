@@ -6,6 +6,7 @@ requested twice: if its response is lost, the caller reads the cluster again.
 
 from __future__ import annotations
 
+from base64 import b64decode
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -243,6 +244,11 @@ class Gateway:
         Each range includes its start and excludes its end. All keys are in base64.
         """
         return list(self._call_operation_and_retry_with_new_password("first_keys", ranges=[*ranges]))
+
+    def read_sibling_keys(self, names: Iterable[str]) -> dict[bytes, bytes]:
+        """Return the keys ``<prefix>/<name>`` and their values, for each prefix that has a key for every name."""
+        values = self._call_operation_and_retry_with_new_password("read_sibling_keys", names=[*names])
+        return {b64decode(key): b64decode(value) for key, value in values.items()}
 
     def asks_for_users(self) -> bool:
         """Return whether etcd's authentication is enabled."""

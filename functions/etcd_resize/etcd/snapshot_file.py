@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 import json
 import struct
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, BinaryIO
@@ -30,7 +30,9 @@ _ROOT_ROLE = b"root"
 """The role that has all permissions."""
 _PASSWORD_FIELD, _ROLES_FIELD = 2, 3
 """The field numbers of ``User`` in etcd's auth.proto."""
-_KEY_FIELD, _VALUE_FIELD, _LEASE_FIELD = 1, 5, 6
+_KEY_FIELD, _CREATE_REVISION_FIELD, _MOD_REVISION_FIELD, _VERSION_FIELD, _VALUE_FIELD, _LEASE_FIELD = range(
+    1, 7
+)
 """The field numbers of ``KeyValue`` in etcd's kv.proto."""
 _TTL_FIELD = 2
 """The number of the field of ``Lease`` in etcd's lease.proto that holds the granted TTL in seconds."""
@@ -44,16 +46,42 @@ _CHUNK_BYTES = 1024 * 1024
 _AUTH_ENABLED, _AUTH_DISABLED = b"\1", b"\0"
 
 
-def verify_stream(snapshot_chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the chunks of a snapshot unchanged, and raise Retryable at the end if its trailing checksum is wrong."""
-    digest, tail, size = hashlib.sha256(), b"", 0
+class Checksum:
+    """The SHA-256 checksums of a snapshot's database and of its whole file, which are computed in a single pass."""
+
+    def __init__(self) -> None:
+        self._digest = hashlib.sha256()
+
+    def update(self, data: bytes | memoryview) -> None:
+        """Add the next bytes of the database."""
+        self._digest.update(data)
+
+    @property
+    def trailer(self) -> bytes:
+        """Return the checksum of the database, with which a snapshot file ends."""
+        return self._digest.digest()
+
+    @property
+    def file_sha256(self) -> str:
+        """Return the checksum of the database and its trailer in hexadecimal."""
+        digest = self._digest.copy()
+        digest.update(self.trailer)
+        return digest.hexdigest()
+
+
+def verify_stream(snapshot_chunks: Iterable[bytes], checksum: Checksum | None = None) -> Iterator[bytes]:
+    """Yield the chunks of a snapshot unchanged, and raise Retryable at the end if its trailing checksum is wrong.
+
+    Pass a new ``checksum`` to learn the checksum of the whole file.
+    """
+    checksum, tail, size = checksum or Checksum(), b"", 0
     for chunk in snapshot_chunks:
         size += len(chunk)
         tail += chunk
-        digest.update(tail[:-DIGEST_BYTES])
+        checksum.update(memoryview(tail)[:-DIGEST_BYTES])
         tail = tail[-DIGEST_BYTES:]
         yield chunk
-    if size % _SECTOR_BYTES != DIGEST_BYTES or tail != digest.digest():
+    if size % _SECTOR_BYTES != DIGEST_BYTES or tail != checksum.trailer:
         raise Retryable(f"the snapshot is incomplete or damaged: the sha256 of its {size} bytes is wrong")
 
 
@@ -137,10 +165,42 @@ def read_lease_ttls(read: ReadAt) -> dict[int, int]:
     }
 
 
-def stream_without_leases(read: ReadAt, revoked: Collection[int], keys: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the chunks of a copy of the snapshot in which the given leases are revoked.
+def read_password_users(read: ReadAt) -> list[bytes] | None:
+    """Return the names of the users that have a password, or None if authentication is disabled."""
+    database = Database(read)
+    if not _find_auth_enabled_entry(database):
+        return None
+    return [
+        entry.key
+        for entry in database.iter_entries(b"authUsers")
+        if dict(_decode_protobuf_fields(entry.value)).get(_PASSWORD_FIELD)
+    ]
 
-    As in etcd itself, one additional revision deletes the ``keys`` that were attached to these leases.
+
+def may_have_key_suffix(read: ReadAt, size: int, suffix: bytes) -> bool:
+    """Return False if no key in the snapshot ends with ``suffix``.
+
+    This searches the raw bytes, which is much faster than reading the keys. A match proves nothing, because it can
+    be a part of a value, or of a deleted key.
+    """
+    pattern = suffix + _encode_varint(_CREATE_REVISION_FIELD << 3)  # This field follows the key.
+    return any(
+        pattern in read(offset, _CHUNK_BYTES + len(pattern)) for offset in range(0, size, _CHUNK_BYTES)
+    )
+
+
+def stream_edited_snapshot(
+    read: ReadAt,
+    revoked_leases: Collection[int],
+    deletions: Iterable[bytes],
+    puts: Mapping[bytes, bytes],
+    checksum: Checksum | None = None,
+) -> Iterator[bytes]:
+    """Yield the chunks of a copy of the snapshot in which leases are revoked, and keys are deleted and created.
+
+    ``deletions`` must include the keys of the revoked leases, and those keys of ``puts`` that exist. One additional
+    revision deletes them, and the next creates the keys of ``puts``. Pass a new ``checksum`` to learn the checksum of
+    the copy.
     """
     database = Database(read)
     compacted = (entry.value for entry in database.iter_entries(b"meta") if entry.key in _COMPACTION_KEYS)
@@ -149,19 +209,26 @@ def stream_without_leases(read: ReadAt, revoked: Collection[int], keys: Iterable
     )
     tombstones = [
         (_REVISION_STRUCT.pack(revision, b"_", number) + _TOMBSTONE, _encode_bytes_field(_KEY_FIELD, key))
-        for number, key in enumerate(sorted(keys))
+        for number, key in enumerate(sorted(deletions))
+    ]
+    revision += bool(tombstones)
+    creations = [
+        (_REVISION_STRUCT.pack(revision, b"_", number), _encode_new_key(key, puts[key], revision))
+        for number, key in enumerate(sorted(puts))
     ]
     remaining = [
         (entry.key, entry.value)
         for entry in database.iter_entries(b"lease")
-        if int.from_bytes(entry.key, "big") not in revoked
+        if int.from_bytes(entry.key, "big") not in revoked_leases
     ]
-    patch = bolt.build_patch(database, appended={b"key": tombstones}, replaced={b"lease": remaining})
-    digest = hashlib.sha256()
+    patch = bolt.build_patch(
+        database, appended={b"key": tombstones + creations}, replaced={b"lease": remaining}
+    )
+    checksum = checksum or Checksum()
     for chunk in chain([patch.head], read_chunks(read, len(patch.head), patch.end), [patch.tail]):
-        digest.update(chunk)
+        checksum.update(chunk)
         yield chunk
-    yield digest.digest()
+    yield checksum.trailer
 
 
 def read_chunks(read: ReadAt, start: int, end: int) -> Iterator[bytes]:
@@ -210,13 +277,30 @@ def _decode_protobuf_fields(message: bytes) -> list[tuple[int, Any]]:
     return fields
 
 
+def _encode_new_key(key: bytes, value: bytes, revision: int) -> bytes:
+    """Encode the ``KeyValue`` of a key that is created in this revision, without a lease."""
+    numbers = {_CREATE_REVISION_FIELD: revision, _MOD_REVISION_FIELD: revision, _VERSION_FIELD: 1}
+    return b"".join(
+        [
+            _encode_bytes_field(_KEY_FIELD, key),
+            *(_encode_varint(field_number << 3) + _encode_varint(n) for field_number, n in numbers.items()),
+            _encode_bytes_field(_VALUE_FIELD, value),
+        ]
+    )
+
+
 def _encode_bytes_field(field_number: int, content: bytes) -> bytes:
     """Encode a length-delimited protobuf field."""
-    encoded, length = bytearray([field_number << 3 | 2]), len(content)
-    while length >> 7:
-        encoded.append(length & 0x7F | 0x80)
-        length >>= 7
-    return bytes([*encoded, length]) + content
+    return _encode_varint(field_number << 3 | 2) + _encode_varint(len(content)) + content
+
+
+def _encode_varint(value: int) -> bytes:
+    """Encode a protobuf varint."""
+    encoded = bytearray()
+    while value >> 7:
+        encoded.append(value & 0x7F | 0x80)
+        value >>= 7
+    return bytes([*encoded, value])
 
 
 def _format_stored_member(record: bytes) -> str:

@@ -448,7 +448,7 @@ _MEMBER_ARGUMENTS = frozenset({"member", "leader", "target", "source"})
 """The names of the request arguments that hold a serialized member."""
 _ALLOWED_ETCD_METHODS = {name: attrgetter(name) for name in (
     "authorize", "auth", "first_keys", "asks_for_users", "add_learner", "promote",
-    "remove", "move_leader", "disarm", "publish", "defragment",
+    "remove", "move_leader", "disarm", "publish", "defragment", "read_sibling_keys",
 )}  # fmt: skip
 """The methods of ``EtcdClient`` that other functions may call."""
 

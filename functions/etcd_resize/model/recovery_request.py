@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from etcd_resize.model.recovery_preview import LEASES_AUTO, RecoverySource
+from etcd_resize.model.recovery_preview import LEASES_AUTO, LeaseSummary, RecoverySource
 from etcd_resize.model.serialization import json_keys
 
 
@@ -28,8 +28,12 @@ class RecoveryRequest:
     lossless: bool = False
     """Whether the user was not asked for confirmation, because the preview found that no recovery is needed."""
     keep_data_of: str = ""
-    """The name of a member that starts from its data unchanged, because the data has no lease to revoke or cannot
-    be uploaded."""
+    """The name of a member that starts from its data unchanged, because the data needs no edit or cannot be
+    uploaded."""
+    pause_patroni: bool = False
+    """Whether to pause the Patroni clusters. The command of release 0.6 would not tell the user to resume them."""
+    confirmed_summary: LeaseSummary | None = None
+    """The summary of the data that the user has seen before confirming, or None if there was none."""
     give_up: tuple[str, ...] = ()
     """The names of the members whose data the user has given up with ``--give-up``."""
     failed_sources: tuple[RecoverySource, ...] = ()

@@ -7,6 +7,8 @@
 - ``recovery_phases``: decide the next step of a recovery, and compute the stored state of each phase.
 - ``recovery_sources``: decide whose data is usable, lost or unknown.
 - ``leases``: decide which leases a restore revokes.
+- ``patroni``: recognize Patroni clusters, and pause them in restored data.
+- ``snapshot_edit``: combine these two into the changes that a recovery makes in its data.
 - ``clients``: decide which client certificates to issue and revoke.
 - ``check_memory``: size the memory of the snapshot check.
 - ``vpc``: plan DNS records and the S3 endpoint.

@@ -6,6 +6,7 @@ etcd provides no snapshot in that state, so the instances upload their databases
 from __future__ import annotations
 
 import logging
+from contextlib import suppress
 from dataclasses import dataclass
 from uuid import uuid4
 
@@ -17,8 +18,10 @@ from etcd_resize.errors import Refused, Retryable
 from etcd_resize.etcd.proxy_client import SNAPSHOT_TIMEOUT_SECONDS
 from etcd_resize.instance.agent import build_database_upload_command, build_resume_command
 from etcd_resize.model.membership import DesiredMember
+from etcd_resize.model.patroni import PatroniCluster
 from etcd_resize.model.plan import Plan, Wait
 from etcd_resize.model.specs import InstanceStatus, UploadResult
+from etcd_resize.planning import patroni
 from etcd_resize.planning.rules import HEALTH_TIMEOUT_SECONDS
 
 UPLOAD_REMEDY = "check that its subnet may write to the bucket. For a repair, --leases keep needs no upload"
@@ -30,7 +33,7 @@ logger = logging.getLogger(__name__)
 class MemberDataClient:
     """Sends the agent commands that change neither the stored state nor a member's data.
 
-    Every method raises Refused if it fails.
+    Every method raises Refused if it fails, unless it can return None.
     """
 
     stack: Stack
@@ -57,6 +60,42 @@ class MemberDataClient:
         if not upload.parts:
             raise Refused(f"{member.identity.name} cannot upload its data: {upload.problem}", UPLOAD_REMEDY)
         return [uri for uri, _ in parts[: upload.parts]]
+
+    def find_patroni_clusters(
+        self, min_revision: int, *, may_upload: bool
+    ) -> tuple[PatroniCluster, ...] | None:
+        """Return the Patroni clusters in the cluster's current data, or None if that is unknown.
+
+        A working cluster is searched through etcd. Without a quorum, the member with the newest data uploads its
+        database if ``may_upload`` allows that. Data before ``min_revision`` says nothing about the present.
+        """
+        gateway = self.stack.connect_to_endpoints(self.stack.state.endpoints)
+        has_quorum = False
+        with suppress(Refused, Retryable):
+            has_quorum = gateway.view().has_quorum
+        try:
+            if has_quorum:
+                return patroni.find_patroni_clusters(gateway.read_sibling_keys(patroni.MARKER_KEY_NAMES))
+            if may_upload and (member := self._find_member_with_newest_data(min_revision)):
+                return self.stack.services.restore_folder.find_patroni_clusters(self.upload_database(member))
+        except (Refused, Retryable) as reason:
+            logger.warning("cannot search the current data for Patroni clusters: %s", reason)
+        return None
+
+    def _find_member_with_newest_data(self, min_revision: int) -> DesiredMember | None:
+        """Return the member that can upload the newest data, or None if no data has at least ``min_revision``."""
+        state = self.stack.state
+        statuses = self.stack.services.proxy.get_instance_statuses(
+            managed.identity for managed in state.members
+        )
+        revisions = {
+            managed.desired: self.read_revision(managed.desired)
+            for managed in state.members
+            if statuses[managed.identity].upload
+            and not (state.cluster_id and managed.identity.address in state.recovery.stale_addresses)
+        }
+        newest = max(revisions, key=revisions.__getitem__, default=None)
+        return newest if newest and revisions[newest] >= max(min_revision, 1) else None
 
     def resume_etcd(self, member: DesiredMember) -> None:
         """Tell the member's instance to start etcd again after a recovery has stopped it.

@@ -1,4 +1,4 @@
-"""Prepare the data of a recovery: read snapshots and databases, revoke leases, and wait for Patroni.
+"""Prepare the data of a recovery: read snapshots and databases, revoke leases, and protect Patroni.
 
 This module changes neither the stored state nor a member's data.
 """
@@ -7,24 +7,23 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from etcd_resize.engine.restore_sources import RestoreSources
 from etcd_resize.engine.stack import Stack
 from etcd_resize.errors import Refused
 from etcd_resize.model import snapshot_names
 from etcd_resize.model.membership import ClusterView, DesiredMember
+from etcd_resize.model.plan import PLAN_LOG_PREFIX, Plan, Wait
 from etcd_resize.model.records import RecoveryRecord, State
 from etcd_resize.model.recovery_preview import LEASES_KEEP, LeaseSummary
 from etcd_resize.model.recovery_request import RecoveryRequest
 from etcd_resize.model.specs import RestoreSnapshot
+from etcd_resize.planning.patroni import get_demotion_wait
 from etcd_resize.planning.recovery import SurvivingMembers
 from etcd_resize.planning.recovery_phases import PreparedData
 from etcd_resize.planning.recovery_sources import find_members_with_data
 from etcd_resize.recovery.member_data import MemberDataClient
-
-PATRONI_DEMOTION_SECONDS = 45.0
-"""Within 20 seconds without etcd, Patroni begins to restart its primary as read-only. If etcd came back before that
-restart has finished, an outdated replica would see no rival, and would take over."""
 
 logger = logging.getLogger(__name__)
 
@@ -41,6 +40,13 @@ class DataPreparation:
             state.version or stack.stored_settings.version,
             request.leases,
             summarize=request.dry_run or bool(request.snapshot),
+            pause_patroni=request.pause_patroni,
+            # A repair uses a snapshot only if the members' data is older or unusable, so the live data is unknown.
+            find_live_patroni=(
+                partial(self.member_data.find_patroni_clusters, may_upload=request.leases != LEASES_KEEP)
+                if request.snapshot
+                else None
+            ),
         )
         self.requested_snapshot: RestoreSnapshot | None = None
         """The prepared snapshot of a restore, or None for a repair."""
@@ -50,6 +56,7 @@ class DataPreparation:
             self.requested_snapshot, self.lease_summary = (
                 self.restore_sources.prepare_snapshot_and_check_same_cluster(request.snapshot)
             )
+            self._check_patroni_is_paused_as_confirmed(self.lease_summary)
 
     def needs_upload(self, name: str, survivors: SurvivingMembers) -> bool:
         """Return whether a repair that starts from this member must upload its database to revoke leases."""
@@ -108,13 +115,34 @@ class DataPreparation:
     def wait_for_patroni_demotion(
         self, data: PreparedData, stopped_at: float, write_heartbeat: Callable[[], None]
     ) -> None:
-        """Keep etcd down until Patroni has demoted its primaries, if the data contains a Patroni cluster."""
-        if not (self.requested_snapshot and data.lease_summary and data.lease_summary.patroni_prefixes):
+        """Keep etcd down until the Patroni clusters that are not paused have demoted their primaries.
+
+        Raises Refused if the data does not pause the Patroni clusters that the user was told of.
+        """
+        if not (data.snapshot or data.owner):
             return
-        logger.info(
-            "etcd stays down for %.0f s, until Patroni has restarted its primaries", PATRONI_DEMOTION_SECONDS
-        )
-        clock = self._services.clock
-        while clock.monotonic() < min(stopped_at + PATRONI_DEMOTION_SECONDS, self._deadline):
+        summary = data.lease_summary
+        self._check_patroni_is_paused_as_confirmed(summary)
+        if summary is None and data.owner and data.owner.name == self._request.keep_data_of:
+            summary = self._request.confirmed_summary  # The preview has read this data.
+        clock, seconds = self._services.clock, get_demotion_wait(summary)
+        if seconds:
+            wait = Wait("patroni", "etcd stays down until Patroni has demoted its primaries", seconds)
+            logger.info("%s%s", PLAN_LOG_PREFIX, Plan("protect Patroni", (wait,)))
+        while clock.monotonic() < min(stopped_at + seconds, self._deadline):
             clock.sleep(1)
             write_heartbeat()
+
+    def _check_patroni_is_paused_as_confirmed(self, summary: LeaseSummary | None) -> None:
+        """Raise Refused unless the prepared data pauses exactly the Patroni clusters that the preview has named.
+
+        The user relies on the pause of those clusters, and would not resume any other.
+        """
+        if (confirmed := self._request.confirmed_summary) is None:
+            return
+        paused = summary.paused_prefixes if summary else ()
+        if changed := sorted({*paused} ^ {*confirmed.paused_prefixes}):
+            raise Refused(
+                f"the search for Patroni clusters now has another result for {', '.join(changed)}",
+                "run this again",
+            )

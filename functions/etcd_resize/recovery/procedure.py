@@ -249,7 +249,8 @@ class _RecoveryProcedure:
                 self._stack.state, self._observation.survivors, self._progress.failed_members
             )
         self._failed_source = None
-        preparation.wait_for_patroni_demotion(data, self._stopped_at, self._write_heartbeat_if_due)
+        if self._observation.survivors.responding_members:  # New instances take longer to boot.
+            preparation.wait_for_patroni_demotion(data, self._stopped_at, self._write_heartbeat_if_due)
         self._progress = replace(self._progress, data=data)
 
     def _report_no_data(self, step: phases.ReportNoData) -> Reply:

@@ -156,6 +156,6 @@ class RepairSources:
         if owner not in failed_members and not self._preparation.needs_upload(source.member, survivors):
             return PreparedData(source, owner=owner)
         snapshot, lease_summary = self._preparation.upload_and_revoke_leases(owner)
-        if owner in failed_members or lease_summary.revoked:
+        if owner in failed_members or lease_summary.changes_data:
             return PreparedData(source, snapshot, lease_summary=lease_summary)
         return PreparedData(source, owner=owner, lease_summary=lease_summary)

@@ -20,9 +20,10 @@ from etcd_resize.instance.agent import (
     build_join_command,
     build_resume_command,
 )
+from etcd_resize.model.patroni import PatroniHandling
 from etcd_resize.model.recovery_preview import LeaseSummary, PrefixLeaseCount
 from etcd_resize.model.specs import UploadResult
-from etcd_resize.planning.leases import plan_lease_revocation
+from etcd_resize.planning.snapshot_edit import read_and_plan_snapshot_edit
 from tests.support.recovery_member import RecoveryMember, serve_folder
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]
@@ -76,11 +77,9 @@ def recover_with_revocation(
     def read(offset: int, length: int) -> bytes:
         return data[offset : offset + length]
 
-    plan = plan_lease_revocation(
-        snapshot_file.read_lease_ttls(read), snapshot_file.iter_key_changes(read), choice
-    )
+    plan = read_and_plan_snapshot_edit(read, len(data), choice, PatroniHandling(pause=True), summarize=True)
     (folder / "revoked.db").write_bytes(
-        b"".join(snapshot_file.stream_without_leases(read, plan.leases, plan.keys))
+        b"".join(snapshot_file.stream_edited_snapshot(read, plan.revoked_leases, plan.deletions, plan.puts))
     )
     member.start_recovery(f"{source('revoked.db')} {REVISION_BUMP}", token)
     member.wait_until_healthy()

@@ -9,11 +9,12 @@ from typing import Any
 import pytest
 
 from etcd_resize.model.membership import Identity, Member, User
+from etcd_resize.model.patroni import PatroniHandling
 from etcd_resize.model.records import State
 from etcd_resize.model.recovery_preview import LeaseSummary, PrefixLeaseCount, RecoveryPreview
 from etcd_resize.model.serialization import from_dict
-from etcd_resize.planning.leases import plan_lease_revocation
 from etcd_resize.planning.recovery import parse_snapshot_time
+from etcd_resize.planning.snapshot_edit import plan_snapshot_edit
 from etcd_resize.recovery import procedure
 from etcd_resize_cli.repair import confirmation
 from tests.support import events
@@ -188,19 +189,10 @@ def test_recovery_revokes_leases_unless_told_to_keep_them(source: str, leases: s
     snapshot = take_fake_snapshot(world, 50 if source == "member" else 105)
     world.bucket.surveys[snapshot] = get_member_machine(world, 3).survey = LOCK_LEASES
     asked = {"snapshot": snapshot} if source == "restore" else {"least": 100}
-    assert (fetch_preview(world, leases=leases, **asked).lease_summary == LOCK_LEASES) == revokes
+    summary = fetch_preview(world, leases=leases, **asked).lease_summary
+    assert (summary.revoked if summary else 0) == (LOCK_LEASES.revoked if revokes else 0)
     assert "Refused" not in request_recovery(world, leases=leases, **asked)
     assert ("/restore/revoked/" in get_bootstrap_source(world)) == revokes
-
-
-@pytest.mark.parametrize("patroni", [LOCK_LEASES.patroni_prefixes, ()])
-def test_restore_waits_for_patroni_primaries_to_be_demoted(patroni: tuple[str, ...]) -> None:
-    world = create_damaged_stack(1)
-    snapshot = take_fake_snapshot(world, 50)
-    world.bucket.surveys[snapshot] = replace(LOCK_LEASES, patroni_prefixes=patroni)
-    begin = world.clock.monotonic()
-    assert request_recovery(world, snapshot=snapshot) == {"Replace": ""}
-    assert (world.clock.monotonic() - begin >= 45) == bool(patroni)
 
 
 @pytest.mark.parametrize(("leases", "revokes"), [({}, True), ({"RestoreLeases": "keep"}, False)])
@@ -342,12 +334,8 @@ def test_refused_repair_changes_nothing(
 
 def test_preview_escapes_control_characters_and_truncates_long_lists() -> None:
     changes = [(b"/a\x1b[2J\xff/%d/lock" % number, b"", number) for number in range(1, 31)]
-    changes += [
-        (b"/db/%d/%s" % (number, end), b"1", 0) for number in range(25) for end in (b"config", b"initialize")
-    ]
-    survey = plan_lease_revocation(dict.fromkeys(range(1, 31), 30), changes, "auto").summary
+    survey = plan_snapshot_edit(dict.fromkeys(range(1, 31), 30), changes, "auto", PatroniHandling()).summary
     text = "\n".join(confirmation.describe_leases(survey, "auto"))
     assert "Leases: 30 are revoked with their keys, 0 stay." in text
     assert "1          0  /a\\x1b[2J\\xff/1/\n" in text
     assert "10          0  10 more prefixes" in text
-    assert " and 5 more.\nAn outdated PostgreSQL" in text

@@ -15,6 +15,7 @@ from botocore.response import StreamingBody
 from etcd_resize.aws.restore_folder import RestoreFolder
 from etcd_resize.errors import Refused
 from etcd_resize.instance.userdata import RENDERERS
+from etcd_resize.model.patroni import PatroniHandling
 from etcd_resize.model.specs import RestoreSnapshot
 from tests.support.fake_bucket import FakeBucket
 from tests.support.fake_stack import FakeStack
@@ -86,6 +87,7 @@ class FakeS3Client:
     def __init__(self, data: bytes, region: str = "eu-west-1") -> None:
         self._data, self._region = data, region
         self.meta = SimpleNamespace(region_name="eu-west-1")
+        self.exceptions = SimpleNamespace(NoSuchKey=KeyError)
 
     def head_bucket(self, **_: str) -> None:
         """Deny the call but reveal the region, as S3 does if the function may read only the object."""
@@ -93,11 +95,12 @@ class FakeS3Client:
         raise ClientError({"Error": {"Code": "403"}, "ResponseMetadata": headers}, "HeadBucket")
 
     def get_object(self, Bucket: str, Key: str, Range: str = "bytes=0-") -> dict[str, Any]:  # noqa: N803 - boto3's
-        assert f"s3://{Bucket}/{Key}" == SNAPSHOT_URI
+        if f"s3://{Bucket}/{Key}" != SNAPSHOT_URI:
+            raise ClientError({"Error": {"Code": "AccessDenied"}}, "GetObject")
         first, last = Range.removeprefix("bytes=").split("-")
         part = self._data[int(first) : int(last) + 1 if last else None]
         body = StreamingBody(io.BytesIO(part), len(part))
-        return {"Body": body, "ContentRange": f"bytes {first}-{last}/{len(self._data)}"}
+        return {"Body": body, "ContentRange": f"bytes {first}-{last}/{len(self._data)}", "ETag": "1"}
 
     def generate_presigned_url(self, *_: object, **__: object) -> str:
         return "https://archive/signed"
@@ -108,7 +111,9 @@ def inspect_snapshot_bytes(data: bytes, region: str = "eu-west-1") -> RestoreSna
     bucket = RestoreFolder("journal")
     bucket.__dict__["_s3"] = FakeS3Client(data, region)
     bucket.describe_snapshot(SNAPSHOT_URI)
-    return bucket.join_snapshot_parts_and_revoke_leases("etcd", [SNAPSHOT_URI], "auto", summarize=True)[0]
+    return bucket.join_snapshot_parts_and_revoke_leases(
+        "etcd", [SNAPSHOT_URI], "auto", PatroniHandling(), summarize=False
+    )[0]
 
 
 VALID_SNAPSHOT = build_snapshot()

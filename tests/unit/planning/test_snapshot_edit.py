@@ -1,0 +1,137 @@
+"""Test which leases a recovery revokes, which Patroni clusters it pauses, and when it must wait for them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+
+import pytest
+
+from etcd_resize.etcd import snapshot_file
+from etcd_resize.model.patroni import PatroniCluster, PatroniHandling
+from etcd_resize.planning import snapshot_edit
+from etcd_resize.planning.patroni import get_demotion_wait
+from etcd_resize.planning.snapshot_edit import SnapshotEdit, plan_snapshot_edit, read_and_plan_snapshot_edit
+from tests.support.snapshots import build_snapshot
+
+LOCK, REPLICA, SUBNET = 1, 2, 3
+LEASE_TTLS = {LOCK: 330, REPLICA: 330, SUBNET: 86_400}
+ORDERS = "/service/orders/"
+PAUSE = PatroniHandling(pause=True, live_clusters=())
+
+
+def plan_orders(
+    handling: PatroniHandling = PAUSE, policy: str = "auto", values: Mapping[str, str] | None = None
+) -> SnapshotEdit:
+    """Plan the edit of data with one Patroni cluster. ``values`` replaces the values of its keys."""
+    names = "leader", "members/a", "members/b", "sync", "failover", "failsafe", "history", "status"
+    keys = {**dict.fromkeys(names, "x"), "initialize": "7001", "config": '{"ttl":330}', **(values or {})}
+    leases = {"leader": LOCK, "members/a": LOCK, "members/b": REPLICA}
+    changes = [
+        ((ORDERS + name).encode(), value.encode(), leases.get(name, 0)) for name, value in keys.items()
+    ]
+    return plan_snapshot_edit(LEASE_TTLS, [*changes, (b"/flannel/leader", b"x", SUBNET)], policy, handling)
+
+
+def list_deleted_names(edit: SnapshotEdit) -> set[str]:
+    return {key.decode().removeprefix(ORDERS) for key in edit.deletions}
+
+
+def test_cluster_is_paused_and_loses_its_lock_whatever_the_ttl() -> None:
+    edit = plan_orders()
+    assert edit.revoked_leases == {LOCK, REPLICA}
+    assert list_deleted_names(edit) == {
+        "leader",
+        "members/a",
+        "members/b",
+        "sync",
+        "failover",
+        "failsafe",
+        "config",
+    }
+    assert edit.puts == {b"/service/orders/config": b'{"ttl":330,"pause":true}'}
+    assert (edit.summary.paused_prefixes, get_demotion_wait(edit.summary)) == ((ORDERS,), 0)
+
+
+def test_cluster_that_is_only_in_the_live_data_is_created_paused() -> None:
+    live = (PatroniCluster("/service/newer/", "7002", '{"pause":true}'),)
+    edit = plan_snapshot_edit({}, [], "auto", PatroniHandling(pause=True, live_clusters=live))
+    assert edit.puts == {b"/service/newer/initialize": b"7002", b"/service/newer/config": b'{"pause":true}'}
+    assert (edit.deletions, edit.summary.changes_data) == ((), True)
+    assert edit.summary.previously_paused_prefixes == ("/service/newer/",)
+
+
+def test_cluster_with_a_new_database_keeps_its_live_identifier_and_configuration() -> None:
+    edit = plan_orders(
+        PatroniHandling(pause=True, live_clusters=(PatroniCluster(ORDERS, "8001", '{"ttl":20}'),))
+    )
+    assert edit.puts[b"/service/orders/initialize"] == b"8001"
+    assert json.loads(edit.puts[b"/service/orders/config"]) == {"ttl": 20, "pause": True}
+    assert {"initialize", "history", "status"} < list_deleted_names(edit)
+
+
+def test_damaged_live_configuration_does_not_replace_that_of_the_snapshot() -> None:
+    edit = plan_orders(PatroniHandling(pause=True, live_clusters=(PatroniCluster(ORDERS, "7001", "{oops"),)))
+    assert edit.puts == plan_orders().puts
+
+
+@pytest.mark.parametrize("values", [{"initialize": "yes"}, {"config": "[{}]"}, {"config": "{broken"}])
+def test_keys_that_may_belong_to_another_application_are_reported_but_not_rewritten(
+    values: dict[str, str],
+) -> None:
+    edit = plan_orders(values=values)
+    assert (edit.puts, list_deleted_names(edit)) == ({}, {"leader", "members/a", "members/b"})
+    assert (edit.summary.patroni_prefixes, edit.summary.paused_prefixes) == ((ORDERS,), ())
+
+
+def test_keeping_the_leases_changes_nothing_but_reports_the_cluster_and_waits() -> None:
+    summary = plan_orders(policy="keep").summary
+    assert (summary.changes_data, summary.patroni_prefixes, get_demotion_wait(summary)) == (
+        False,
+        (ORDERS,),
+        45,
+    )
+
+
+@pytest.mark.parametrize(
+    ("config", "seconds"),
+    [
+        ({"retry_timeout": 5}, 45),
+        ({"retry_timeout": "55"}, 90),
+        ({"loop_wait": 600}, 120),
+        ({"loop_wait": []}, 45),
+    ],
+)
+def test_wait_for_an_unpaused_cluster_follows_its_timeouts_up_to_two_minutes(
+    config: dict[str, object], seconds: int
+) -> None:
+    edit = plan_orders(PatroniHandling(live_clusters=()), values={"config": json.dumps(config)})
+    assert (edit.revoked_leases, edit.puts, get_demotion_wait(edit.summary)) == ({LOCK, REPLICA}, {}, seconds)
+
+
+def test_data_that_was_not_read_may_have_patroni() -> None:
+    assert (
+        get_demotion_wait(None) == get_demotion_wait(plan_orders(PatroniHandling(pause=True)).summary) == 45
+    )
+
+
+@pytest.mark.parametrize(
+    ("key", "policy", "is_complete", "paused"),
+    [
+        (b"/service/orders/initialize", "keep", False, ()),
+        (b"/service/orders/other", "keep", True, ()),
+        (b"/service/orders/initialize", "auto", True, (ORDERS,)),
+    ],
+)
+def test_large_snapshot_is_unknown_only_if_it_may_have_patroni_and_is_not_read(
+    monkeypatch: pytest.MonkeyPatch, key: bytes, policy: str, paused: tuple[str, ...], *, is_complete: bool
+) -> None:
+    monkeypatch.setattr(snapshot_edit, "LARGE_SNAPSHOT_BYTES", 0)
+    empty, puts = build_snapshot(), {key: b"7001", b"/service/orders/config": b"{}"}
+    data = b"".join(
+        snapshot_file.stream_edited_snapshot(lambda at, size: empty[at : at + size], (), (), puts)
+    )
+    edit = read_and_plan_snapshot_edit(
+        lambda at, size: data[at : at + size], len(data), policy, PAUSE, summarize=False
+    )
+    assert (edit.summary.is_patroni_list_complete, edit.summary.paused_prefixes) == (is_complete, paused)

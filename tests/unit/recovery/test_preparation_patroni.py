@@ -1,0 +1,94 @@
+"""Test that a restore and a repair protect Patroni by the same rules, and take unknown data for data with Patroni."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from etcd_resize.model.recovery_preview import LeaseSummary, RecoveryPreview
+from etcd_resize.model.serialization import from_dict, to_dict
+from tests.support.fake_stack import FakeStack
+from tests.support.recovery_stacks import (
+    create_damaged_stack,
+    get_member_machine,
+    request_recovery,
+    take_fake_snapshot,
+)
+
+ORDERS = ("/service/orders/",)
+WITH_PATRONI = LeaseSummary(patroni_prefixes=ORDERS)
+
+
+def preview(world: FakeStack, **request: Any) -> LeaseSummary | None:
+    reply = request_recovery(world, check=True, **request)
+    return from_dict(RecoveryPreview, reply["Outlook"]).lease_summary
+
+
+def recover(world: FakeStack, own_data: str = "", **request: Any) -> tuple[LeaseSummary, bool]:
+    """Preview and run a recovery as the command does. Return its summary, and whether it waited for Patroni."""
+    request = {"pause_patroni": True, **request}
+    summary, started_at = preview(world, **request), world.clock.monotonic()
+    reply = request_recovery(
+        world, own_data=own_data, confirmed_summary=summary and to_dict(summary), **request
+    )
+    assert "Replace" in reply, reply
+    return summary or LeaseSummary(), world.clock.monotonic() - started_at >= 45
+
+
+def starts_from_edited_copy(world: FakeStack) -> bool:
+    return any("/restore/revoked/" in machine.join_command for machine in world.machines.values())
+
+
+@pytest.mark.parametrize("place", ["snapshot", "live", "live without quorum", "repair"])
+def test_patroni_cluster_is_paused_without_a_wait_wherever_it_is_found(place: str) -> None:
+    world = create_damaged_stack(1) if place in {"snapshot", "live"} else create_damaged_stack(3, gone=(2, 3))
+    snapshot = take_fake_snapshot(world, 50)
+    if place == "snapshot":
+        world.bucket.surveys[snapshot] = WITH_PATRONI
+    else:
+        world.etcd.patroni_prefixes, get_member_machine(world, 1).survey = ORDERS, WITH_PATRONI
+    summary, has_waited = recover(world, **({"least": 100} if place == "repair" else {"snapshot": snapshot}))
+    assert (summary.paused_prefixes, summary.is_patroni_list_complete, has_waited) == (ORDERS, True, False)
+    assert starts_from_edited_copy(world)
+
+
+@pytest.mark.parametrize("request_fields", [{"leases": "keep"}, {"pause_patroni": False}])
+def test_restore_waits_for_a_patroni_cluster_that_it_may_not_pause(request_fields: dict[str, Any]) -> None:
+    world = create_damaged_stack(1)
+    world.etcd.patroni_prefixes = ORDERS
+    summary, has_waited = recover(world, snapshot=take_fake_snapshot(world, 50), **request_fields)
+    assert (summary.patroni_prefixes, summary.paused_prefixes, has_waited) == (ORDERS, (), True)
+
+
+@pytest.mark.parametrize("live", [(), None])
+def test_restore_waits_only_if_the_search_of_the_live_data_has_failed(live: tuple[()] | None) -> None:
+    world = create_damaged_stack(1)
+    world.etcd.patroni_prefixes = live
+    summary, has_waited = recover(world, snapshot=take_fake_snapshot(world, 50))
+    assert (summary.is_patroni_list_complete, has_waited) == (live is not None, live is None)
+
+
+@pytest.mark.parametrize(("leases", "waits"), [("auto", False), ("keep", True)])
+def test_repair_from_unchanged_data_waits_unless_the_preview_has_read_it(leases: str, *, waits: bool) -> None:
+    world = create_damaged_stack(3, gone=(2, 3))
+    assert recover(world, least=100, own_data="etcd-1", leases=leases)[1] == waits
+
+
+def test_member_that_is_older_than_the_snapshot_says_nothing_about_the_live_data() -> None:
+    world = create_damaged_stack(3, gone=(2, 3))
+    summary, has_waited = recover(world, snapshot=take_fake_snapshot(world, 105))
+    assert (summary.is_patroni_list_complete, has_waited) == (False, True)
+
+
+@pytest.mark.parametrize(("before", "after"), [(ORDERS, None), ((), ORDERS)])
+def test_restore_is_refused_if_it_would_pause_other_clusters_than_the_user_was_told(
+    before: tuple[str, ...], after: tuple[str, ...] | None
+) -> None:
+    world = create_damaged_stack(1)
+    request = {"snapshot": take_fake_snapshot(world, 50), "pause_patroni": True}
+    world.etcd.patroni_prefixes = before
+    summary = to_dict(preview(world, **request))
+    world.etcd.patroni_prefixes = after
+    assert "/service/orders/" in request_recovery(world, confirmed_summary=summary, **request)["Refused"]
+    assert not get_member_machine(world, 1).stopped
