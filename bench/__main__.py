@@ -18,13 +18,19 @@ from rich.console import Console
 
 from bench.commands import measure_resize_commands
 from bench.page import render_tables
-from bench.results import summarize_command_measurements, summarize_growth_measurements
+from bench.restore import measure_restores
+from bench.results import (
+    summarize_command_measurements,
+    summarize_growth_measurements,
+    summarize_restore_measurements,
+)
 from bench.rounds import measure_cluster_growths
 from playground.client import commands
 from playground.client.local import Playground
 from playground.host import tools
 
 RESIZE_LINE = "round {round}, {way}: {seconds:.1f} s, CPU time {processor_seconds:.1f} s"
+RESTORE_LINE = "restore of {megabytes} MB, round {round}, {way}: {seconds:.1f} s"
 GROWTH_LINE = "{megabytes} MB, round {round}, {way}: {seconds:.1f} s, longest write {longest_write:.2f} s"
 
 
@@ -34,7 +40,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def run_benchmark(options: argparse.Namespace, console: Console) -> int:
-    """Measure the resize commands and the growth of clusters, write the result file, and print the tables.
+    """Measure the resize commands, the growth of clusters and restores. Write the result file, and print it.
 
     The working directory is deleted before and after the run. Return 0 if every performance goal is reached, and 1
     otherwise.
@@ -43,14 +49,18 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
     shutil.rmtree(options.directory, ignore_errors=True)
     growths: list[dict[str, Any]] = []
     resizes: list[dict[str, Any]] = []
+    restores: list[dict[str, Any]] = []
     echo("building the stack")
     with Playground(options.directory / "aws", network=options.network, port=options.port) as playground:
         playground.build()
         for resize in measure_resize_commands(playground, options.commands) if options.commands else ():
             resizes.append(resize)
             echo(RESIZE_LINE.format(**resize))
-        if options.rounds:
+        if options.rounds or options.restores:
             playground.package()
+        for restore in measure_restores(playground, options.directory, dict(options.restores), echo):
+            restores.append(restore)
+            echo(RESTORE_LINE.format(**restore))
         for growth in measure_cluster_growths(playground, options.directory, dict(options.rounds), echo):
             growths.append(growth)
             echo(GROWTH_LINE.format(**growth))
@@ -61,13 +71,15 @@ def run_benchmark(options: argparse.Namespace, console: Console) -> int:
         "etcd": etcd,
     }
     output["commands"] = summarize_command_measurements(resizes) if resizes else None
+    output["restores"] = summarize_restore_measurements(restores)
     options.result.parent.mkdir(parents=True, exist_ok=True)
     options.result.write_text(json.dumps(output, indent=1, ensure_ascii=False) + "\n", encoding="utf-8")
     shutil.rmtree(options.directory)
     for table in render_tables(output).values():
         console.print("", *table, "", sep="\n", highlight=False, markup=False, soft_wrap=True)
     echo(f"written: {options.result}")
-    return 0 if all(row["reached"] for row in (*output["growths"], output["commands"]) if row) else 1
+    rows = (*output["growths"], *output["restores"], output["commands"])
+    return 0 if all(row["reached"] for row in rows if row) else 1
 
 
 def make_progress_printer(console: Console) -> Callable[[str], None]:
@@ -93,7 +105,7 @@ def describe_host_hardware() -> str:
 def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m bench",
-        description="Measure how long the stack takes to add members, and how long each command takes to resize.",
+        description="Measure how long the stack takes to add members, to resize, and to restore a snapshot.",
         epilog="Exit status: 0 if every goal is reached, 1 otherwise.",
         formatter_class=argparse.ArgumentDefaultsHelpFormatter,
     )
@@ -105,6 +117,14 @@ def _parse_options(arguments: Sequence[str] | None) -> argparse.Namespace:
         default=[(50, 5), (2000, 5)],
         metavar="MEGABYTES=ROUNDS",
         help="the amount of data, and how often each method grows a cluster with it",
+    )
+    parser.add_argument(
+        "--restores",
+        type=_parse_rounds,
+        nargs="*",
+        default=[(200, 3), (2000, 1)],
+        metavar="MEGABYTES=ROUNDS",
+        help="the amount of data, and how often the stack and a bare script each restore it",
     )
     parser.add_argument(
         "--commands",

@@ -7,7 +7,13 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from bench.results import MAX_SAM_TO_COMMAND_RATIO, MAX_STACK_TO_SCRIPT_RATIO
+from bench.results import (
+    MAX_RESTORE_RATIO,
+    MAX_SAM_TO_COMMAND_RATIO,
+    MAX_STACK_TO_SCRIPT_RATIO,
+    PROVIDER_MEGABYTES,
+    PROVIDER_TIMEOUT_SECONDS,
+)
 from playground.host import tools
 
 PAGE_FILE = tools.ROOT / "docs/bench.md"
@@ -17,6 +23,7 @@ GROWTH_TABLE_MARKER, END_MARKER = (
     "<!-- end of the figures -->",
 )
 COMMAND_TABLE_MARKER = "<!-- figures of the commands: written by make bench-page -->"
+RESTORE_TABLE_MARKER = "<!-- figures of the restores: written by make bench-page -->"
 GOALS_TEXT = (
     f"The goals: the stack takes at most {MAX_STACK_TO_SCRIPT_RATIO:g} times as long as the script, and the"
     " median of its longest writes is not above the script's."
@@ -60,6 +67,32 @@ def render_command_table(result: Mapping[str, Any]) -> list[str]:
     return _render_table(result, ("command", "rounds", "1 → 2 → 1, s", "its processor time, s"), rows, goal)
 
 
+def render_restore_table(result: Mapping[str, Any]) -> list[str]:
+    """Return a Markdown table that compares ``etcd-resize restore`` with a bare script, and with Lambda's limits."""
+    header = (
+        *("data", "rounds", "script, s", "stack, s", "ratio"),
+        *("functions' CPU time, s", "on Lambda, s", "peak memory, MB"),
+    )
+    rows = [
+        (
+            f"{row['megabytes']} MB",
+            str(row["rounds"]),
+            f"{row['script_seconds']:.1f}",
+            f"{row['stack_seconds']:.1f}",
+            f"**{row['stack_seconds'] / row['script_seconds']:.1f}**",
+            f"{row['function_cpu_seconds']:.1f}",
+            f"{row['lambda_seconds']:.0f}",
+            f"{row['function_peak_megabytes']:.0f}",
+        )
+        for row in result["restores"]
+    ]
+    goal = (
+        f"The goal is a ratio of at most {MAX_RESTORE_RATIO:g}. The function has {PROVIDER_MEGABYTES} MB, and"
+        f" {PROVIDER_TIMEOUT_SECONDS} seconds for each invocation."
+    )
+    return _render_table(result, header, rows, goal)
+
+
 def _render_table(
     result: Mapping[str, Any], header: Sequence[str], rows: Sequence[Sequence[str]], goal: str
 ) -> list[str]:
@@ -80,6 +113,7 @@ def render_tables(result: Mapping[str, Any]) -> dict[str, list[str]]:
     sections = (
         (GROWTH_TABLE_MARKER, "growths", render_growth_table),
         (COMMAND_TABLE_MARKER, "commands", render_command_table),
+        (RESTORE_TABLE_MARKER, "restores", render_restore_table),
     )
     return {marker: render(result) for marker, key, render in sections if result.get(key)}
 

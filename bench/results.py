@@ -14,6 +14,10 @@ SAM_COMMAND, ETCD_RESIZE_COMMAND = "sam deploy", "etcd-resize resize"
 """The two commands that resize a cluster."""
 MAX_SAM_TO_COMMAND_RATIO = 1.35
 """sam may take at most this many times as long as ``etcd-resize``."""
+MAX_RESTORE_RATIO = 1.5
+"""``etcd-resize restore`` may take at most this many times as long as the script."""
+PROVIDER_MEGABYTES, PROVIDER_TIMEOUT_SECONDS, MEGABYTES_PER_VCPU = 512, 900, 1769
+"""The limits of the function ``Provider``, and the memory for which Lambda allocates one vCPU."""
 
 
 def summarize_growth_measurements(measurements: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
@@ -55,6 +59,39 @@ def summarize_command_measurements(measurements: Sequence[Mapping[str, Any]]) ->
         "ratio": ratio,
         "reached": ratio <= MAX_SAM_TO_COMMAND_RATIO,
     }
+
+
+def summarize_restore_measurements(measurements: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """Compare the median durations of ``etcd-resize restore`` and of the script, for each amount of data.
+
+    ``lambda_seconds`` estimates how long the functions' CPU time takes with the share of a vCPU that Lambda gives them.
+    """
+    rows = []
+    for megabytes in dict.fromkeys(restore["megabytes"] for restore in measurements):
+        script, stack = (
+            [
+                restore
+                for restore in measurements
+                if (restore["megabytes"], restore["way"]) == (megabytes, way)
+            ]
+            for way in (SCRIPT_METHOD, STACK_METHOD)
+        )
+        script_seconds, stack_seconds = (median(run["seconds"] for run in runs) for runs in (script, stack))
+        cpu_seconds = median(run["function_cpu_seconds"] for run in stack)
+        rows.append(
+            {
+                "megabytes": megabytes,
+                "rounds": len(stack),
+                "script_seconds": script_seconds,
+                "stack_seconds": stack_seconds,
+                "function_cpu_seconds": cpu_seconds,
+                "lambda_seconds": cpu_seconds * MEGABYTES_PER_VCPU / PROVIDER_MEGABYTES,
+                "function_peak_megabytes": max(run["function_peak_megabytes"] for run in stack),
+                "profile": stack[-1]["profile"],
+                "reached": stack_seconds <= MAX_RESTORE_RATIO * script_seconds,
+            }
+        )
+    return rows
 
 
 def _compare_stack_with_script(growths: Sequence[Mapping[str, Any]]) -> dict[str, Any]:

@@ -11,6 +11,7 @@ from bench.page import (
     END_MARKER,
     GROWTH_TABLE_MARKER,
     PAGE_FILE,
+    RESTORE_TABLE_MARKER,
     render_growth_table,
     render_tables,
     replace_between_markers,
@@ -22,6 +23,7 @@ from bench.results import (
     STACK_METHOD,
     summarize_command_measurements,
     summarize_growth_measurements,
+    summarize_restore_measurements,
 )
 
 
@@ -84,3 +86,25 @@ def test_command_benchmark_replaces_only_its_own_table(*, seconds: float, reache
     before, _, after = replace_between_markers(page, table, marker).partition(COMMAND_TABLE_MARKER)
     assert before == page.partition(COMMAND_TABLE_MARKER)[0] != page
     assert f"| `sam deploy` | 1 | {seconds:.1f} | 8.0 |" in after
+
+
+@pytest.mark.parametrize(("seconds", "reached"), [(15.0, True), (16.0, False)])
+def test_restore_is_compared_with_the_script_and_with_the_limits_of_lambda(
+    seconds: float, *, reached: bool
+) -> None:
+    usage = {"function_cpu_seconds": 10, "function_peak_megabytes": 130, "profile": []}
+    restores = summarize_restore_measurements(
+        [
+            {"megabytes": 2000, "way": SCRIPT_METHOD, "seconds": 10},
+            {"megabytes": 2000, "way": STACK_METHOD, "seconds": seconds, **usage},
+        ]
+    )
+    assert [row["reached"] for row in restores] == [reached]
+    tables = render_tables(
+        {"restores": restores, "day": "2026-12-26", "machine": "2 cores", "etcd": "3.6.17"}
+    )
+    assert (
+        f"| 2000 MB | 1 | 10.0 | {seconds} | **{seconds / 10}** | 10.0 | 35 | 130 |"
+        in tables[RESTORE_TABLE_MARKER]
+    )
+    assert RESTORE_TABLE_MARKER in PAGE_FILE.read_text(encoding="utf-8")

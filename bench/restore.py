@@ -1,0 +1,187 @@
+"""Measure ``etcd-resize restore`` on a stack of one member, alternating with a bare script.
+
+The script downloads the snapshot, runs ``etcdutl snapshot restore``, and starts etcd. The stack does more: it revokes
+leases in a copy of the snapshot, and keeps the data that it replaces, which is as large as the snapshot.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import ssl
+import subprocess
+import threading
+import time
+import urllib.request
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from bench import clients
+from bench.results import SCRIPT_METHOD, STACK_METHOD
+from bench.rounds import STACK_PARAMETERS
+from etcd_resize.etcd.client import create_client
+from etcd_resize.model.membership import Identity
+from etcd_resize.model.specs import MemberSpec
+from playground.client.account import PlaygroundError
+from playground.client.local import Playground
+from playground.host.waiting import wait_until
+from playground.load.client_bundle import get_bucket_name
+from playground.load.world import World
+from tests.support.containers import is_member_healthy
+from tests.support.etcd import EtcdProcess, build_etcd_environment
+
+TIMEOUT_SECONDS = 900
+SAMPLE_SECONDS = 0.1
+LOCK_TTL_SECONDS = 300
+MEMORY_PER_SNAPSHOT_BYTE = 7
+"""The playground's S3 keeps objects in memory. A restore stores five copies of the data, and more while it uploads."""
+
+
+@dataclass
+class FunctionUsage:
+    """The resources that the Lambda functions of a playground have used during a measurement."""
+
+    cpu_seconds_by_process: dict[int, float] = field(default_factory=dict)
+    peak_bytes: int = 0
+    """The largest anonymous memory of any one function. The kernel can drop the pages of a mapped snapshot."""
+
+
+def measure_restores(
+    playground: Playground, folder: Path, rounds: Mapping[int, int], echo: Callable[[str], None]
+) -> Iterator[dict[str, Any]]:
+    """Restore a snapshot alternately with a bare script and with the stack, and yield each measurement.
+
+    ``rounds`` maps megabytes of data to the number of rounds. A new stack is created for each amount of data.
+    """
+    for megabytes, round_count in rounds.items():
+        _check_enough_memory(megabytes)
+        echo(f"creating one member with {megabytes} MB")
+        world = World(playground, f"restore-{megabytes}")
+        world.resize(1, **STACK_PARAMETERS)
+        clients.fill_cluster(world.endpoints, world.client_bundle, megabytes)
+        with closing(create_client(world.endpoints[0], world.client_bundle(), timeout=60)) as etcd:
+            etcd.put("/lock", "held", etcd.lease(LOCK_TTL_SECONDS))
+        uri = _run_command(world, "snapshot").split()[-1]
+        for round_number in range(1, round_count + 1):
+            labels = {"megabytes": megabytes, "round": round_number}
+            yield labels | {"way": SCRIPT_METHOD, "seconds": _restore_with_script(world, uri, folder)}
+            yield labels | {"way": STACK_METHOD} | _restore_with_stack(world, uri)
+            _delete_databases(world, keep=uri)
+        _delete_databases(world, keep="")
+        world.kill(1)
+
+
+def _restore_with_script(world: World, uri: str, folder: Path) -> float:
+    """Download and restore a snapshot, start etcd on it, and return the seconds until that etcd is healthy."""
+    playground, (bucket, _, key) = world.playground, uri.removeprefix("s3://").partition("/")
+    binary = playground.etcd_binaries[playground.default_etcd_version]
+    identity = Identity("script", "script-1", f"{playground.network}.250.1")
+    url = playground.client("s3").generate_presigned_url("get_object", {"Bucket": bucket, "Key": key})
+    work = folder / "restore-script"
+    work.mkdir(parents=True)
+    options = [f"--data-dir={work}/{identity.name}.data", f"--name={identity.name}"]
+    options += [f"--initial-cluster={identity.name}={identity.peer_url}"]
+    options += [f"--initial-advertise-peer-urls={identity.peer_url}"]
+    tls = ssl.create_default_context(cafile=playground.certificate_path)
+    started_at = time.monotonic()
+    with urllib.request.urlopen(url, context=tls) as response, (work / "snapshot.db").open("wb") as file:  # noqa: S310 - This is the playground's S3.
+        shutil.copyfileobj(response, file, 1024 * 1024)
+    restore = [str(binary.with_name("etcdutl")), "snapshot", "restore", f"{work}/snapshot.db", *options]
+    subprocess.run(restore, check=True, capture_output=True)
+    environment = build_etcd_environment(MemberSpec(identity, "script"), {identity.name: identity.peer_url})
+    etcd = EtcdProcess(
+        binary, work, environment | {"ETCD_QUOTA_BACKEND_BYTES": STACK_PARAMETERS["QuotaBackendBytes"]}
+    )
+    try:
+        wait_until(lambda: is_member_healthy(identity.address), "etcd serves", TIMEOUT_SECONDS)
+        return time.monotonic() - started_at
+    finally:
+        etcd.kill()
+        shutil.rmtree(work)
+
+
+def _restore_with_stack(world: World, uri: str) -> dict[str, Any]:
+    """Run ``etcd-resize restore``, and return its duration, the functions' use of resources, and their log."""
+    started_at, start_time = time.monotonic(), time.time()
+    with _sample_function_usage(world.playground) as usage:
+        _run_command(world, "restore", uri, "--yes")
+    seconds = time.monotonic() - started_at
+    group = world.playground.get_physical_ids(world.stack)["ProviderLog"]
+    events = world.playground.client("logs").filter_log_events(
+        logGroupName=group, startTime=int(start_time * 1000)
+    )
+    return {
+        "seconds": seconds,
+        "function_cpu_seconds": sum(usage.cpu_seconds_by_process.values()),
+        "function_peak_megabytes": usage.peak_bytes / 1024**2,
+        "profile": [
+            f"{event['timestamp'] / 1000 - start_time:.1f} s: {event['message'].strip()[:200]}"
+            for event in events["events"]
+        ],
+    }
+
+
+def _run_command(world: World, *arguments: str) -> str:
+    command = "etcd-resize", *arguments, "--stack", world.stack
+    return world.playground.run_command(*command, timeout=TIMEOUT_SECONDS).stdout
+
+
+@contextmanager
+def _sample_function_usage(playground: Playground) -> Iterator[FunctionUsage]:
+    """Sample the CPU time and the memory of the playground's Lambda functions while the block runs."""
+    server = json.loads((playground.directory / "state.json").read_text(encoding="utf-8"))["cloud_pid"]
+    usage, done = FunctionUsage(), threading.Event()
+    initial_seconds = {pid: seconds for pid, seconds, _ in _read_function_processes(server)}
+
+    def sample_until_done() -> None:
+        while not done.wait(SAMPLE_SECONDS):
+            for pid, seconds, memory in _read_function_processes(server):
+                usage.cpu_seconds_by_process[pid] = seconds - initial_seconds.get(pid, 0)
+                usage.peak_bytes = max(usage.peak_bytes, memory)
+
+    sampler = threading.Thread(target=sample_until_done)
+    sampler.start()
+    try:
+        yield usage
+    finally:
+        done.set()
+        sampler.join()
+    if not usage.peak_bytes:
+        raise PlaygroundError("found no process of a Lambda function")
+
+
+def _read_function_processes(parent: int) -> Iterator[tuple[int, float, int]]:
+    """Yield the ID, the CPU seconds and the anonymous bytes of each function's process below the process ``parent``."""
+    for children in Path(f"/proc/{parent}/task").glob("*/children"):
+        with suppress(OSError):  # The thread or the process has just exited.
+            for pid in map(int, children.read_text(encoding="ascii").split()):
+                if b"_worker.py" in Path(f"/proc/{pid}/cmdline").read_bytes():
+                    user, system = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[11:13]
+                    resident, shared = Path(f"/proc/{pid}/statm").read_bytes().split()[1:3]
+                    seconds = (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+                    yield pid, seconds, (int(resident) - int(shared)) * os.sysconf("SC_PAGE_SIZE")
+
+
+def _delete_databases(world: World, keep: str) -> None:
+    """Delete the stack's snapshots, except the one with the URI ``keep``, and all that a restore has prepared."""
+    s3, bucket = world.playground.client("s3"), get_bucket_name(world.playground, world.stack)
+    for folder in ("snapshots", "restore"):
+        listing = s3.list_object_versions(Bucket=bucket, Prefix=f"{world.stack}/{folder}/")
+        for version in listing.get("Versions", ()):
+            if f"s3://{bucket}/{version['Key']}" != keep:
+                s3.delete_object(Bucket=bucket, Key=version["Key"], VersionId=version["VersionId"])
+
+
+def _check_enough_memory(megabytes: int) -> None:
+    """Raise PlaygroundError unless this machine has the free memory for a restore of this size."""
+    lines = Path("/proc/meminfo").read_text(encoding="ascii").splitlines()
+    available = next(int(line.split()[1]) // 1000 for line in lines if line.startswith("MemAvailable:"))
+    if (needed := MEMORY_PER_SNAPSHOT_BYTE * megabytes) > available:
+        raise PlaygroundError(
+            f"a restore of {megabytes} MB needs {needed} MB of memory, and {available} MB are free: choose less data"
+            " with --restores"
+        )
