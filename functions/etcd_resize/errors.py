@@ -21,8 +21,8 @@ ProblemKind = Literal[
     "quorum", "corrupt", "no-space", "unhealthy", "slow", "data-gone", "learner", "ghost", "stray", "foreign", "size",
     "login", "password", "certificate", "snapshot", "memory", "outdated", "instance", "stack", "automatic", "alarm",
     "missing", "invalid", "refused", "client", "revocation",
-    "partition", "disk", "read-only", "port", "crash", "out-of-memory", "open-files", "slow-fsync", "flapping",
-    "downgrade", "starting", "stopped", "unknown",
+    "partition", "disk", "read-only", "io-error", "port", "crash", "out-of-memory", "open-files", "slow-fsync",
+    "flapping", "downgrade", "starting", "stopped", "unknown",
 ]  # fmt: skip
 """The categories of problems. The CLI of one release reads the responses of another release's functions, so a kind
 must never change its name or its meaning."""

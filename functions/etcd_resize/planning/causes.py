@@ -28,8 +28,8 @@ FULL_DISK_BYTES = 64 * MIB
 """etcd cannot run with less free space than this, because it allocates its next log file in advance."""
 MAX_STARTUP_SECONDS = 600
 """How long etcd may need to start with a large database."""
-_NO_SPACE_ERROR = "no space left on device"
-"""The operating system's message for a full disk, which etcd's error quotes."""
+_NO_SPACE_ERROR, _IO_ERROR = "no space left on device", "input/output error"
+"""The operating system's messages for a full disk and for a failing one, which etcd and the agent quote."""
 _FULL_DISK_REMEDY = (
     "etcd keeps its data, and starts again when there is room."
     f" Enlarge the volume, or delete other files ({DISK_HELP})"
@@ -88,6 +88,9 @@ def _find_disk_problem(member: MemberEvidence) -> Problem | None:
     if status.disk_read_only:
         remedy = "Linux does that after an I/O error. A restart checks the file system, and mounts it again"
         return Problem("read-only", "its disk is read-only", remedy)
+    if not status.is_known and _IO_ERROR in status.last_message.lower():
+        remedy = "a restart attaches the volume again, and checks its file system"
+        return Problem("io-error", f"its disk fails ({_quote(status.last_message)})", remedy)
     free = status.disk_free_bytes
     if (free is not None and free < FULL_DISK_BYTES) or status.disk_free_inodes == 0:
         figures = member.describe_low_disk()

@@ -64,6 +64,7 @@ def run_status(world: MonitoredStack, *instances: MemberInstance) -> tuple[str, 
         ({"state": UNREACHABLE}, "does not answer either, so the cause is unknown", RESTART),
         ({"state": UNKNOWN}, "no usable answer, so the cause is unknown", RESTART),
         ({"state": UNKNOWN, "last_message": "mktemp: No space left on device"}, "its disk is full", REPLACE),
+        ({"state": UNKNOWN, "last_message": "cannot read /d: Input/output error"}, "its disk fails", RESTART),
         ({"protocol": LEGACY_PROTOCOL, "last_message": "main.go:31"}, "the cause is unknown", RESTART),
     ],
 )
