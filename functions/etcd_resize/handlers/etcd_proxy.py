@@ -36,12 +36,13 @@ from etcd_resize.model.membership import (
     User,
     VoterCheck,
     compute_quorum_size,
+    format_hex_id,
 )
 from etcd_resize.model.plan import Clock
 from etcd_resize.model.serialization import from_dict, to_dict
 from etcd_resize.model.specs import InstanceStatus
 from etcd_resize.planning import v2_api
-from etcd_resize.planning.links import build_peer_links
+from etcd_resize.planning.links import SILENCE_SECONDS, mark_silent_peers
 from etcd_resize.planning.rules import can_drain_member
 
 SnapshotUploader = Callable[..., str]
@@ -73,8 +74,6 @@ def stream_snapshot_to_bucket(
 
 SLOW_READ_THRESHOLD_SECONDS = 0.05
 """After a read that took longer than this, a second read shows whether a volume is slow."""
-PEER_RECONNECT_SECONDS = 1.0
-"""How long members may take to connect to each other. etcd dials a missing peer ten times a second."""
 
 
 def read_cluster_status_and_test_voters(
@@ -94,29 +93,36 @@ def read_cluster_status_and_test_voters(
         return ClusterExamination(view)
     serving_voters = (member for member in view.voters if member.health.serving and member.client_urls)
     with ThreadPoolExecutor(1, thread_name_prefix="metrics") as pool:
-        metrics = pool.submit(_fetch_metrics_and_confirm_broken_links, etcd, clock, view)
+        # A member's other client URLs are DNS names, which may lead to a different member.
+        urls = [url for member in view.voters for url in member.client_urls[:1]]
+        metrics = pool.submit(fetch_metrics_and_watch_suspect_links, etcd, clock, urls, view)
         voter_tests = tuple(
             _probe_voter_write_certificate_and_v2_api(etcd, member, key, value) for member in serving_voters
         )
         permission_problem = _find_etcd_permission_problem(etcd) if view.has_quorum else ""
-        return ClusterExamination(view, voter_tests, permission_problem, metrics.result())
+        return ClusterExamination(view, voter_tests, permission_problem, tuple(metrics.result().values()))
 
 
-def _fetch_metrics_and_confirm_broken_links(
-    etcd: EtcdClient, clock: Clock, view: ClusterView
-) -> tuple[MemberMetrics, ...]:
-    """Read the metrics of the voters, which may serve them even if they do not report their status.
+def fetch_metrics_and_watch_suspect_links(
+    etcd: EtcdClient, clock: Clock, urls: Iterable[str], view: ClusterView | None
+) -> dict[str, MemberMetrics]:
+    """Read the metrics at these client URLs, and return them by URL. ``view`` is None if there is none.
 
-    If they show a broken link, they are read again a moment later, because a member that has just started may still
-    be connecting to its peers.
+    If a link looks broken, or a member responds but does not serve, the metrics are read again a moment later. That
+    shows whether messages still arrive, and gives a member that has just started the time to connect to its peers.
     """
-    # A member's other client URLs are DNS names, which may lead to a different member.
-    urls = [url for member in view.voters for url in member.client_urls[:1]]
-    metrics = tuple(etcd.fetch_metrics(urls).values())
-    if build_peer_links(ClusterExamination(view, metrics=metrics)).broken:
-        clock.sleep(PEER_RECONNECT_SECONDS)
-        metrics = tuple(etcd.fetch_metrics(urls).values())
-    return metrics
+    first = etcd.fetch_metrics(urls)
+    measured = {figures.member_id for figures in first.values()}
+    serving = {format_hex_id(member.id) for member in view.voters if member.health.serving} if view else set()
+    are_all_connected = all(
+        measured <= {figures.member_id, *figures.connected_peers} for figures in first.values()
+    )
+    if len(measured) <= 1 or (are_all_connected and measured <= serving):
+        return first
+    clock.sleep(SILENCE_SECONDS)
+    return {
+        url: mark_silent_peers(first[url], later, view) for url, later in etcd.fetch_metrics(first).items()
+    }
 
 
 def _get_slowest_read_seconds(view: ClusterView) -> float:
@@ -306,7 +312,9 @@ class EtcdProxy:
             "examine": lambda: self._examine_cluster_and_instances(
                 etcd, arguments, event.get("instances", ())
             ),
-            "metrics": lambda: etcd.fetch_metrics(event["access"]["endpoints"]),
+            "metrics": lambda: fetch_metrics_and_watch_suspect_links(
+                etcd, self.clock, event["access"]["endpoints"], None
+            ),
         }
         if action in queries:
             return queries[action]()

@@ -82,7 +82,7 @@ def _parse_ready_status(evidence: InstanceStatus, version: str, details: str) ->
 
 def _parse_evidence(details: str) -> InstanceStatus:
     """Parse the lines that help to diagnose an outage. An agent omits each line whose value it cannot find out."""
-    read_only = _find_value(details, "disk-read-only")
+    read_only, stalled_peers = _find_value(details, "disk-read-only"), _find_value(details, "stalled-peers")
     return InstanceStatus(
         protocol=_find_integer(details, "protocol") or LEGACY_PROTOCOL,
         fatal_error=_find_value(details, "fatal-error"),
@@ -96,6 +96,7 @@ def _parse_evidence(details: str) -> InstanceStatus:
         restarts=_find_integer(details, "restarts"),
         unit_state=_find_value(details, "unit-state") or None,
         etcd_uptime_seconds=_find_integer(details, "etcd-uptime-seconds"),
+        stalled_peers=None if stalled_peers is None else tuple(stalled_peers.split()),
         open_files=_find_integer(details, "open-files"),
         max_open_files=_find_integer(details, "max-open-files"),
         port_conflict=_find_value(details, "port-conflict"),

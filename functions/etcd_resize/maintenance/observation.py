@@ -11,7 +11,12 @@ from etcd_resize.etcd.proxy_client import Gateway
 from etcd_resize.maintenance.report import Observations
 from etcd_resize.model.health_history import HealthHistory
 from etcd_resize.model.membership import format_hex_id
-from etcd_resize.planning.links import build_links_from_metrics, build_peer_links
+from etcd_resize.planning.links import (
+    STALE_CONNECTION_SECONDS,
+    add_stalled_connections,
+    build_links_from_metrics,
+    build_peer_links,
+)
 from etcd_resize.planning.trends import update_history
 
 logger = logging.getLogger(__name__)
@@ -24,10 +29,29 @@ def observe_members(stack: Stack, observed: Observations, key: str) -> Observati
     examined, the copy holds the reason instead. Raises Unreached if the proxy function could not be invoked.
     """
     observed = _examine_cluster(stack.connect(observed.state), observed, key)
-    if observed.instance_statuses:
+    if not observed.instance_statuses:
+        identities = [managed.identity for managed in observed.state.members]
+        observed = replace(observed, instance_statuses=stack.services.proxy.get_instance_statuses(identities))
+    return _add_links_that_agents_find_stalled(observed)
+
+
+def _add_links_that_agents_find_stalled(observed: Observations) -> Observations:
+    """Return a copy of the observations whose links include what the agents know about their TCP connections."""
+    if observed.links is None:
         return observed
-    identities = [managed.identity for managed in observed.state.members]
-    return replace(observed, instance_statuses=stack.services.proxy.get_instance_statuses(identities))
+    id_by_address = {address: figures.member_id for address, figures in observed.metrics.items()}
+    stalled = {
+        (id_by_address[identity.address], id_by_address[peer])
+        for identity, status in observed.instance_statuses.items()
+        for peer in status.stalled_peers or ()
+        if identity.address in id_by_address and peer in id_by_address
+    }
+    recently_started = {
+        figures.member_id
+        for figures in observed.metrics.values()
+        if figures.started_at is None or observed.now - figures.started_at < STALE_CONNECTION_SECONDS
+    }
+    return replace(observed, links=add_stalled_connections(observed.links, stalled, recently_started))
 
 
 def _examine_cluster(gateway: Gateway, observed: Observations, key: str) -> Observations:

@@ -20,10 +20,12 @@ class MemberHistory:
     """The start of the etcd process to which the counters belong."""
     disconnects: Mapping[str, int] = field(default_factory=dict)
     """How often that process has lost its connection to each peer, by the peer's ID."""
+    leader_changes: int | None = None
+    """How often that process has found a leader, or None if its metrics were never read."""
     slow_fsyncs: int | None = None
     """How many slow fsyncs that process has counted, or None if its metrics were never read."""
     dropouts: tuple[float, ...] = ()
-    """The times of the checks which found that the member had dropped out since the check before."""
+    """For each time that the member has dropped out, the time of the check that found it."""
     new_slow_fsyncs: tuple[tuple[float, int], ...] = ()
     """The time of each check that found new slow fsyncs, and their number."""
 

@@ -25,7 +25,8 @@ class MemberMetrics:
     member_id: str
     """The ID of the member, in hexadecimal like all IDs in this class."""
     connected_peers: tuple[str, ...] = ()
-    """The IDs of the members to which this member has a working connection."""
+    """The IDs of the members to which this member has a connection. If packets are dropped silently, etcd keeps the
+    connection until TCP gives up, which takes a quarter of an hour."""
     disconnects: Mapping[str, int] = field(default_factory=dict)
     """How often the connection to each peer was lost, by the peer's ID."""
     started_at: float | None = None
@@ -37,6 +38,10 @@ class MemberMetrics:
     """How often the write-ahead log was flushed to the volume."""
     slow_fsyncs: int | None = None
     """How many of the ``fsyncs`` took longer than ``SLOW_FSYNC_SECONDS``."""
+    received_bytes: Mapping[str, int] = field(default_factory=dict)
+    """The bytes received from each peer, by its ID. The keep-alive messages of all peers count under the ID 0."""
+    silent_peers: tuple[str, ...] = ()
+    """The IDs of the peers from which nothing has arrived between two readings, although something should have."""
 
 
 def parse_member_metrics(page: str) -> MemberMetrics | None:
@@ -61,6 +66,7 @@ def parse_member_metrics(page: str) -> MemberMetrics | None:
         leader_changes=_find_count(page, "etcd_server_leader_changes_seen_total"),
         fsyncs=fsyncs,
         slow_fsyncs=None if fsyncs is None or fast_fsyncs is None else fsyncs - fast_fsyncs,
+        received_bytes=_find_counts_by_peer(page, "etcd_network_peer_received_bytes_total"),
     )
 
 
@@ -78,5 +84,5 @@ def _find_count(page: str, series: str) -> int | None:
 
 def _find_counts_by_peer(page: str, metric: str) -> dict[str, int]:
     """Return the values of a metric that has one series for each peer, by the peer's ID."""
-    pattern = rf'\n{metric}\{{Local="[0-9a-f]+",Remote="([0-9a-f]+)"\}} {_NUMBER}'
+    pattern = rf'\n{metric}\{{(?:Local="[0-9a-f]+",Remote|From)="([0-9a-f]+)"\}} {_NUMBER}'
     return {peer: int(float(value)) for peer, value in re.findall(pattern, page)}

@@ -153,6 +153,8 @@ class InstanceStatus:
     open_files: int | None = None
     """How many file descriptors etcd uses. It is unknown if etcd runs in a container."""
     max_open_files: int | None = None
+    stalled_peers: tuple[str, ...] | None = None
+    """The addresses that have connected to etcd's peer port, and no longer acknowledge what etcd sends them."""
     port_conflict: str | None = None
     """Which other program listens on a port that etcd needs. It is empty if none does."""
 

@@ -1,18 +1,31 @@
 """Work out which members can reach each other, and whether their links allow a quorum. This module does no I/O.
 
-The evidence is each member's own list of connected peers. A link counts as broken only if both members respond,
-because a member that is down says nothing about the network.
+There are three kinds of evidence. Each member lists its connected peers, which reveals a connection that was
+refused or reset. A firewall that drops packets leaves that list unchanged, but shows in the bytes that a member
+receives, and in the TCP retransmissions that its agent reports.
+
+A link counts as broken only if both members respond, because a member that is down says nothing about the network.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import permutations
 
 from etcd_resize.model.member_metrics import MemberMetrics
-from etcd_resize.model.membership import PEER_PORT, ClusterExamination, compute_quorum_size, format_hex_id
+from etcd_resize.model.membership import (
+    PEER_PORT,
+    ClusterExamination,
+    ClusterView,
+    compute_quorum_size,
+    format_hex_id,
+)
 
+SILENCE_SECONDS = 2.5
+"""A working link is never silent for this long, because etcd sends a keep-alive message every 1.7 seconds."""
+STALE_CONNECTION_SECONDS = 150.0
+"""How long TCP may keep retransmitting on an old connection after the peer has restarted."""
 NETWORK_REMEDY = (
     f"allow TCP port {PEER_PORT} between the members in their security group, in the network ACLs of their subnets,"
     " and in any firewall on the instances"
@@ -29,7 +42,7 @@ class PeerLinks:
     unmeasured: tuple[str, ...] = ()
     """The responding voters whose metrics could not be read. Their own view of their links is unknown."""
     broken: tuple[tuple[str, str], ...] = ()
-    """The pairs ``(member, peer)`` of responding voters in which the member reports no connection to the peer."""
+    """The pairs ``(member, peer)`` of responding voters in which the member cannot connect to the peer."""
     names: Mapping[str, str] = field(default_factory=dict)
     """The name of each voter."""
 
@@ -108,15 +121,64 @@ def build_links_from_metrics(
     names: Mapping[str, str], responding: Sequence[str], metrics: Iterable[MemberMetrics]
 ) -> PeerLinks:
     """Build the links between voters from their metrics. ``names`` maps the ID of every voter to its name."""
-    connected_peers = {figures.member_id: figures.connected_peers for figures in metrics}
+    metrics_by_id = {figures.member_id: figures for figures in metrics}
+    silent = {(member, peer) for member, figures in metrics_by_id.items() for peer in figures.silent_peers}
     return PeerLinks(
         voters=tuple(names),
         responding=tuple(responding),
-        unmeasured=tuple(member for member in responding if member not in connected_peers),
+        unmeasured=tuple(member for member in responding if member not in metrics_by_id),
         broken=tuple(
             (member, peer)
             for member, peer in permutations(responding, 2)
-            if member in connected_peers and peer not in connected_peers[member]
+            if (member in metrics_by_id and peer not in metrics_by_id[member].connected_peers)
+            or {(member, peer), (peer, member)} & silent
         ),
         names=dict(names),
+    )
+
+
+def mark_silent_peers(
+    earlier: MemberMetrics, later: MemberMetrics, view: ClusterView | None
+) -> MemberMetrics:
+    """Return a member's later metrics with the peers from which it should have heard since the earlier ones.
+
+    The readings must be ``SILENCE_SECONDS`` apart. In that time, every peer sends a keep-alive message, and a leader
+    that serves sends heartbeats. ``view`` is None if no member has reported its status.
+    """
+    if not later.received_bytes or later.started_at != earlier.started_at:
+        return later
+    if later.received_bytes == earlier.received_bytes:
+        return replace(later, silent_peers=later.connected_peers)
+    if view is None or view.leader is None:
+        return later
+    leader = format_hex_id(view.leader.id)
+    is_serving = any(
+        format_hex_id(member.id) == later.member_id and member.health.serving for member in view.members
+    )
+    if (
+        is_serving
+        or leader == later.member_id
+        or later.received_bytes.get(leader) != earlier.received_bytes.get(leader)
+    ):
+        return later
+    return replace(later, silent_peers=(leader,))
+
+
+def add_stalled_connections(
+    links: PeerLinks, stalled: Collection[tuple[str, str]], recently_started: Collection[str]
+) -> PeerLinks:
+    """Return the links, with those marked as broken on which the agents see TCP retransmit in vain.
+
+    In each pair of ``stalled``, the second member has connected to the first, and no longer acknowledges its
+    packets. If the second member has started recently, the connection may be left from before its restart. It then
+    counts only if the opposite direction has stalled, too.
+    """
+    return replace(
+        links,
+        broken=tuple(
+            (member, peer)
+            for member, peer in permutations(links.responding, 2)
+            if (member, peer) in links.broken
+            or ((peer, member) in stalled and (member not in recently_started or (member, peer) in stalled))
+        ),
     )

@@ -20,6 +20,8 @@ STABLE_AFTER_SECONDS = 600.0
 """A member is no longer flapping when it has not dropped out for this long."""
 SLOW_FSYNC_WINDOW_SECONDS = 300.0
 """How long the history remembers slow fsyncs."""
+NEW_PROCESS_SECONDS = 300.0
+"""Up to this age, the counters of a process can be used without an earlier reading."""
 LASTING_PARTITION_SECONDS = 150.0
 """Links that stay broken for this long fire an alarm. That takes four checks in a row."""
 START_TIME_TOLERANCE_SECONDS = 2.0
@@ -43,11 +45,12 @@ def update_history(
     members = {}
     for member in links.voters if links else known:
         is_reachable = bool(links and member in links.responding)
-        has_dropped_out = member in known and _has_dropped_out(
-            member, known, metrics_by_id, is_reachable=is_reachable
-        )
-        history = _record_counters(known.get(member, MemberHistory()), now, metrics_by_id.get(member))
-        dropouts = (*history.dropouts, now) if has_dropped_out else history.dropouts
+        before = known.get(member, MemberHistory(reachable=True))
+        has_dropped_out = _has_dropped_out(member, before, known, metrics_by_id, is_reachable=is_reachable)
+        # A member that returns was counted when it left.
+        returns = _count_returns_to_leader(member, known, metrics_by_id, now) - (not before.reachable)
+        history = _record_counters(before, now, metrics_by_id.get(member))
+        dropouts = (*history.dropouts, *[now] * min(max(has_dropped_out, returns), FLAPPING_DROPOUTS))
         members[member] = replace(
             history,
             reachable=is_reachable,
@@ -59,6 +62,7 @@ def update_history(
 
 def _has_dropped_out(
     member: str,
+    before: MemberHistory,
     known: Mapping[str, MemberHistory],
     metrics_by_id: Mapping[str, MemberMetrics],
     *,
@@ -69,9 +73,10 @@ def _has_dropped_out(
     A member that was cut off has lost the connections to all its peers, and each of them has lost only the one to
     that member. Therefore, all peers must have counted a disconnect.
     """
-    before = known[member]
     if before.reachable != is_reachable:
-        return before.reachable  # A member that returns was counted when it left.
+        return before.reachable
+    if member not in known:
+        return False
     if member in metrics_by_id and _has_restarted(before, metrics_by_id[member]):
         return True
     verdicts = [
@@ -80,6 +85,38 @@ def _has_dropped_out(
         if peer != member and peer in known and _is_comparable(known[peer], figures)
     ]
     return bool(verdicts) and all(verdicts)
+
+
+def _count_returns_to_leader(
+    member: str, known: Mapping[str, MemberHistory], metrics_by_id: Mapping[str, MemberMetrics], now: float
+) -> int:
+    """Return how often a member has lost the leader and found it again, apart from elections that its peers saw too.
+
+    This reveals the outages in which packets were dropped, because those close no connection.
+    """
+    changes = {
+        candidate: count
+        for candidate, figures in metrics_by_id.items()
+        if (count := _count_new_leader_changes(known.get(candidate, MemberHistory()), figures, now))
+        is not None
+    }
+    own_changes = changes.pop(member, 0)
+    return own_changes - max(changes.values(), default=own_changes)
+
+
+def _count_new_leader_changes(before: MemberHistory, figures: MemberMetrics, now: float) -> int | None:
+    """Return how often a member has found a leader since the last check, or None if that is unknown."""
+    if figures.leader_changes is None or _has_restarted(before, figures):
+        return None
+    if before.leader_changes is not None:
+        return figures.leader_changes - before.leader_changes
+    # Every process finds a leader once when it starts.
+    return figures.leader_changes - 1 if _is_new_process(figures, now) else None
+
+
+def _is_new_process(figures: MemberMetrics, now: float) -> bool:
+    """Return whether etcd has started so recently that everything it has counted is recent, too."""
+    return figures.started_at is not None and now - figures.started_at < NEW_PROCESS_SECONDS
 
 
 def _is_comparable(before: MemberHistory, figures: MemberMetrics) -> bool:
@@ -102,7 +139,7 @@ def _record_counters(before: MemberHistory, now: float, figures: MemberMetrics |
     is_same_process = before.started_at is not None and not _has_restarted(before, figures)
     if is_same_process:
         baseline = before.slow_fsyncs
-    elif figures.started_at is not None and now - figures.started_at < SLOW_FSYNC_WINDOW_SECONDS:
+    elif _is_new_process(figures, now):
         baseline = 0
     else:
         baseline = None  # The slow fsyncs that an old process has counted may be old, too.
@@ -112,6 +149,7 @@ def _record_counters(before: MemberHistory, now: float, figures: MemberMetrics |
         before,
         started_at=before.started_at if is_same_process else figures.started_at,
         disconnects=figures.disconnects,
+        leader_changes=figures.leader_changes,
         slow_fsyncs=figures.slow_fsyncs,
         new_slow_fsyncs=recent,
     )

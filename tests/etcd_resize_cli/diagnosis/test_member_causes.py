@@ -121,6 +121,14 @@ def test_followers_that_cannot_reach_each_other_make_the_leader_indispensable(wo
     assert command == ""
 
 
+def test_dropped_packets_between_healthy_followers_are_found_by_their_agents(world: MonitoredStack) -> None:
+    world.agent_answers = {
+        "etcd-2": {"stalled_peers": ("10.0.0.4",)},
+        "etcd-3": {"stalled_peers": ("10.0.0.3",)},
+    }
+    assert "etcd-2 and etcd-3 cannot reach each other" in run_status(world)[0]
+
+
 def test_isolated_member_is_not_called_slow(world: MonitoredStack) -> None:
     slow_down_third_member(world)
     world.cut_links((1, 3), (2, 3))

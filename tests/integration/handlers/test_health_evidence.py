@@ -44,6 +44,7 @@ def test_figures_and_broken_links_come_from_the_metrics(
         assert member.metrics
         assert None not in vars(member.metrics).values()
         assert len(member.metrics.connected_peers) == 2
+        assert member.metrics.received_bytes
 
     # Nobody can connect to a member that listens at another peer port, but the member still connects to the others.
     for deaf in cluster.members[1:]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import ipaddress
 import json
 import os
 import shutil
@@ -161,3 +162,22 @@ def test_large_system_logs_are_emptied_when_the_disk_fills(
     instance.stub_command("df", f"echo header; echo /dev/root 100 0 0 {used_percent}% /")
     instance.run("sh", "./limit_logs.sh")
     assert {path.name for path in logs.iterdir() if not path.stat().st_size} == emptied
+
+
+def test_only_peers_that_stop_acknowledging_at_the_peer_port_are_stalled(instance: FakeInstance) -> None:
+    own = bytes(reversed(ipaddress.ip_address(IDENTITY.address).packed)).hex().upper()
+    connections = [
+        (f"{own}:094C 0B014E0A:C17C 01", 4),
+        (f"{own}:094C 0B014E0A:C17D 01", 10),
+        (f"{own}:094C 0B024E0A:C17C 01", 1),  # A single packet was lost.
+        (f"{own}:094C 0B034E0A:C17C 04", 9),  # etcd has closed this connection.
+        (f"{own}:094B 0B044E0A:C17C 01", 9),  # This is a client.
+        ("0B054E0A:094C 0B064E0A:C17C 01", 9),  # This is another address of the host.
+    ]
+    table = instance.folder / "tcp"
+    table.write_text(
+        "".join(f" 0: {ends} 0000001C:00000000 01:00000014 {count:08X} 0\n" for ends, count in connections)
+    )
+    script = f". ./lib/common.sh; . ./lib/ports.sh; print_stalled_peers {table}"
+    assert instance.run("sh", "-c", script) == "stalled-peers 10.78.1.11\n"
+    assert fetch_status().stalled_peers == ()

@@ -5,8 +5,14 @@ from __future__ import annotations
 import pytest
 
 from etcd_resize.model.member_metrics import MemberMetrics
+from etcd_resize.model.membership import ClusterView, Health, Member
 from etcd_resize.model.serialization import from_dict, to_dict
-from etcd_resize.planning.links import PeerLinks, build_links_from_metrics
+from etcd_resize.planning.links import (
+    PeerLinks,
+    add_stalled_connections,
+    build_links_from_metrics,
+    mark_silent_peers,
+)
 
 
 def build_links(size: int, broken: str = "", down: str = "", unmeasured: str = "") -> PeerLinks:
@@ -60,3 +66,40 @@ def test_missing_metrics_are_unknown_and_not_a_broken_link() -> None:
 def test_links_survive_serialization() -> None:
     links = build_links(3, "23 32")
     assert from_dict(PeerLinks, to_dict(links)) == links
+
+
+@pytest.mark.parametrize(
+    ("received", "silent"),
+    [
+        ({"0": 10, "1": 10}, ("1", "2")),
+        ({"0": 30, "1": 10}, ("1",)),
+        ({"0": 30, "1": 90}, ()),
+        ({}, ()),
+    ],
+)
+def test_dropped_packets_show_in_the_received_bytes_although_etcd_lists_the_peers_as_connected(
+    received: dict[str, int], silent: tuple[str, ...]
+) -> None:
+    members = tuple(
+        Member(number, f"etcd-{number}", (), health=Health(serving=number != 3, leader=1))
+        for number in (1, 2, 3)
+    )
+    earlier = MemberMetrics("3", ("1", "2"), received_bytes={"0": 10, "1": 10} if received else {})
+    later = MemberMetrics("3", ("1", "2"), received_bytes=received)
+    marked = mark_silent_peers(earlier, later, ClusterView(1, members, has_quorum=True))
+    links = build_links_from_metrics(dict.fromkeys("123", ""), "123", [marked])
+    assert set(links.broken) == {link for peer in silent for link in ((peer, "3"), ("3", peer))}
+
+
+@pytest.mark.parametrize(
+    ("stalled", "recently_started", "text"),
+    [
+        ({("2", "3"), ("3", "2")}, "123", "etcd-2 and etcd-3 cannot reach each other"),
+        ({("3", "1"), ("3", "2")}, "", "etcd-1 and etcd-2 cannot connect to etcd-3"),
+        ({("1", "3"), ("2", "3")}, "3", ""),
+    ],
+)
+def test_stalled_connection_is_a_broken_link_unless_it_may_be_left_from_a_restart(
+    stalled: set[tuple[str, str]], recently_started: str, text: str
+) -> None:
+    assert add_stalled_connections(build_links(3), stalled, recently_started).describe_broken_links() == text

@@ -76,3 +76,15 @@ def test_only_a_lasting_partition_fires_the_alarm() -> None:
         unstable.append(count_unstable_members(history, links, 60.0 * minute))
     assert unstable == [0, 0, 0, 2]
     assert run_check(history, 5).links_broken_since is None
+
+
+def test_outages_that_close_no_connection_show_in_the_leader_changes() -> None:
+    """etcd keeps its connections while packets are dropped, but the member loses its leader each time."""
+    history = HealthHistory()
+    for minute, changes in enumerate([(4, 4, 4), (5, 5, 5), (5, 5, 6), (6, 6, 9)], 100):
+        metrics = [
+            MemberMetrics(member, started_at=0.0, leader_changes=count)
+            for member, count in zip(MEMBERS, changes, strict=True)
+        ]
+        history = update_history(history, 60.0 * minute, 7, ALL_LINKED, metrics)
+    assert count_dropouts(history) == [0, 0, 3]

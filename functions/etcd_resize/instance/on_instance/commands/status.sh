@@ -223,5 +223,6 @@ print_membership
 print_log_evidence
 print_disk_evidence
 print_unit_evidence
+print_stalled_peers /proc/net/tcp
 print_certificates
 echo end

@@ -1,4 +1,4 @@
-# Find the programs that listen on etcd's ports.
+# Find the programs that listen on etcd's ports, and the peers whose connections have stalled.
 
 # shellcheck disable=SC2034 # The scripts that source this file use its variables.
 CLIENT_PORT=2379 PEER_PORT=2380 METRICS_PORT=2381
@@ -28,4 +28,23 @@ describe_port_users() {
             fi
         done
     done | sort -u | tr -cd ' -~\n' | awk '{ printf "%s%s", separator, $0; separator = ", " }'
+}
+
+# Print the addresses that are connected to the peer port, but have stopped acknowledging packets.
+# Usage: print_stalled_peers TCP_TABLE
+#
+# etcd sends every peer a message at least every two seconds, and does not notice if a firewall drops the packets.
+print_stalled_peers() {
+    awk -v local_address="$ADDRESS" -v port="$(printf %04X "$PEER_PORT")" '
+        function parse_digit(text, position) { return index("0123456789ABCDEF", substr(text, position, 1)) - 1 }
+        function parse_byte(text, position) { return 16 * parse_digit(text, position) + parse_digit(text, position + 1) }
+        function parse_address(text) {
+            return parse_byte(text, 7) "." parse_byte(text, 5) "." parse_byte(text, 3) "." parse_byte(text, 1)
+        }
+        # Three retransmissions in a row take more than a second. TCP gives up long before the count needs two bytes.
+        BEGIN { ESTABLISHED = "01"; MIN_RETRANSMISSIONS = 3 }
+        $4 == ESTABLISHED && $2 ~ ":" port "$" && parse_byte($7, 7) >= MIN_RETRANSMISSIONS {
+            if (parse_address($2) == local_address && !seen[parse_address($3)]++) peers = peers " " parse_address($3)
+        }
+        END { print "stalled-peers " substr(peers, 2) }' "$1"
 }
