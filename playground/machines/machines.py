@@ -361,6 +361,19 @@ class MachineManager:
         elif machine.pid is None or not read_desired_power_state(folder)["running"]:
             write_desired_power_state(folder, running=True)
 
+    def set_reachable(self, instance: str, *, reachable: bool) -> None:
+        """Cut a running machine off from all others, or reconnect it. Do nothing if the machine is not running.
+
+        A container loses its network and keeps running. A process machine has no network of its own, so it is paused.
+        """
+        machine = _read_machine(self._root / instance)
+        if machine is None or machine.pid is None:
+            return
+        if machine.port:
+            (reconnect_network if reachable else disconnect_network)(machine)
+        else:
+            (resume if reachable else pause)(machine)
+
     def restart(self, instance: str) -> None:
         """Restart a running or stopped machine with its data, without waiting for the result."""
         if machine := _read_machine(self._root / instance):

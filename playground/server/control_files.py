@@ -17,6 +17,12 @@ The following files apply to the whole account:
 
     zones               The number of availability zones. The default is 3.
     not-offered         Each line has an instance type or `lambda`, and the name of a zone that does not offer it.
+    no-capacity         Each line names a zone in which instances can neither be launched nor started. The line can
+                        also name a cluster or an instance type, to which it is then limited.
+    zone-outage         Each line names a zone whose instances are unreachable, and can be limited in the same way.
+                        Launches and starts fail. Instances remain `stopping` or `shutting-down`, and keep running,
+                        until the line is deleted. With the word `fail`, those calls fail instead. With the word
+                        `unannounced`, EC2 still lists the zone as available.
     vcpus               The vCPU quota of each region. The default is 1000.
     lambda-memory       The maximum memory of a function in MB. The default is 10240.
     lambda-concurrency  How many invocations can run at the same time before Lambda throttles. The default is 1000.

@@ -21,6 +21,7 @@ from playground.machines.machines import LaunchSpec, MachineManager
 from playground.server import limits, parts, routing
 from playground.server.kinds import Failed
 from playground.server.stack import Record
+from playground.server.zone_failures import POLL_INTERVAL_SECONDS, Placement, ZoneFailures
 
 ec2 = parts.ec2
 Parameters = dict[str, list[str]]
@@ -75,13 +76,19 @@ TERMINATED_VISIBILITY_SECONDS = 3600.0
 """How long EC2 continues to list a terminated instance."""
 EMPTY_NETWORK_FIELD_PATTERN = re.compile(rb"<(privateIpAddress|ipAddress|subnetId|vpcId)></\1>")
 """The empty XML fields of a terminated instance, which the real EC2 omits."""
+STATE_CODES = {"shutting-down": 32, "stopping": 64}
+"""The numeric codes of the states in which an instance remains during the outage of its zone."""
+SERVER_ERROR_CODES = {"InsufficientInstanceCapacity", "InternalError"}
+"""The errors that EC2 returns with the HTTP status 500, so that the SDKs retry the request."""
+INTERNAL_ERROR_MESSAGE = "An internal error has occurred"
 
 
 class Ec2Error(Exception):
     """An error with which EC2 rejects a request, formatted as CloudFormation shows it."""
 
     def __init__(self, code: str, message: str) -> None:
-        super().__init__(f"{message} (Service: Ec2, Status Code: 400, Error Code: {code})")
+        self.status = 500 if code in SERVER_ERROR_CODES else 400
+        super().__init__(f"{message} (Service: Ec2, Status Code: {self.status}, Error Code: {code})")
         self.code = code
         self.message = message
 
@@ -93,6 +100,7 @@ class Ec2:
         """Initialize the handlers. `control_dir` contains the files that `control_files.py` describes."""
         self._machines = machines
         self._control_dir = control_dir
+        self._zones = ZoneFailures(machines, control_dir)
         self._next_host: dict[str, int] = {}
         """The index at which the search for a free address starts, by subnet. It only increases, so a released
         address is not reused immediately."""
@@ -126,15 +134,16 @@ class Ec2:
             for instance_id in instance_ids:
                 if instance_id in ec2._instances:
                     self._check_not_protected(instance_id, "terminated")
+                    self._check_zone_accepts_calls(instance_id)
             response = original_actions["TerminateInstances"](parameters)
             if response[0] == HTTPStatus.OK:
                 for instance_id in instance_ids:
-                    self._end(instance_id)
-            return response
+                    self._complete_termination(instance_id)
+            return _report_current_states(response)
 
         def describe_instances(parameters: Parameters) -> Response:
             status, headers, body = _describe_instances(parameters, original_actions["DescribeInstances"])
-            return status, headers, EMPTY_NETWORK_FIELD_PATTERN.sub(b"", body)
+            return status, headers, _add_state_reasons(EMPTY_NETWORK_FIELD_PATTERN.sub(b"", body))
 
         def delete_interface(parameters: Parameters) -> Response:
             interface_id = _first(parameters, "NetworkInterfaceId")
@@ -166,7 +175,21 @@ class Ec2:
                 _describe_images(parameters, original_actions["DescribeImages"])
             ),
             "DescribeInstanceTypes": _describe_instance_type_vcpus,
+            "DescribeAvailabilityZones": lambda parameters: self._mark_impaired_zones(
+                original_actions["DescribeAvailabilityZones"](parameters)
+            ),
         }
+
+    def _mark_impaired_zones(self, response: Response) -> Response:
+        """Change the state of each zone with an announced outage in a DescribeAvailabilityZones response."""
+
+        def replace_state(match: re.Match[str]) -> str:
+            outage = self._zones.find_outage(Placement(match[2]))
+            return f"{match[1]}impaired" if outage and outage.is_announced else match[0]
+
+        status, headers, body = response
+        pattern = r"(<zoneName>([^<]+)</zoneName>\s*<zoneState>)available"
+        return status, headers, re.sub(pattern, replace_state, body.decode()).encode()
 
     def _add_root_volume_sizes(self, response: Response) -> Response:
         """Add the size of the root volume to each image in a DescribeImages response.
@@ -197,31 +220,84 @@ class Ec2:
 
         def set_power(parameters: Parameters) -> Response:
             for instance_id in _list(parameters, "InstanceId"):
-                _check_instance_state(instance_id, "stopped", "running")
-                if not on:
+                if on:
+                    _check_instance_state(instance_id, "stopped", "running")
+                    self._check_zone_can_start(instance_id)
+                else:
+                    _check_instance_state(instance_id, "stopped", "stopping", "running")
                     self._check_not_protected(instance_id, "stopped")
+                    self._check_zone_accepts_calls(instance_id)
+            # An instance that had stopped before an outage must not return to the state `stopping`.
+            changing = [
+                instance_id
+                for instance_id in _list(parameters, "InstanceId")
+                if ec2._instances[instance_id]["State"]["Name"] != "stopped"
+                or not self._zones.find_outage(self._zones.get_placement(instance_id))
+            ]
             response = original_action(parameters)
             if response[0] == HTTPStatus.OK:
-                for instance_id in _list(parameters, "InstanceId"):
-                    self._machines.set_power(instance_id, on=on)
-                    if on:
-                        ec2._instances[instance_id]["LaunchTime"] = parts.now_iso()
-            return response
+                for instance_id in changing:
+                    (self._complete_start if on else self._complete_stop)(instance_id)
+            return _report_current_states(response)
 
         return set_power
+
+    def _complete_start(self, instance_id: str) -> None:
+        """Power on the machine of an instance that EC2 has started."""
+        self._machines.set_power(instance_id, on=True)
+        ec2._instances[instance_id] |= {"LaunchTime": parts.now_iso(), "_state_reason": ""}
+
+    def _complete_stop(self, instance_id: str) -> None:
+        """Power off the machine of an instance, or leave it `stopping` until the outage of its zone has ended."""
+        if not self._defer_during_outage(instance_id, "stopping", self._complete_stop):
+            ec2._stop_instances({"InstanceId.1": [instance_id]})
+            self._machines.set_power(instance_id, on=False)
+
+    def _complete_termination(self, instance_id: str) -> None:
+        """Terminate an instance, or leave it `shutting-down` until the outage of its zone has ended."""
+        if not self._defer_during_outage(instance_id, "shutting-down", self._complete_termination):
+            ec2._terminate_instances({"InstanceId.1": [instance_id]})
+            self._end(instance_id)
+
+    def _defer_during_outage(self, instance_id: str, state: str, complete: Callable[[str], None]) -> bool:
+        """Return whether the instance's zone has an outage. If so, keep it in `state`, and call `complete` later."""
+        if not self._zones.find_outage(self._zones.get_placement(instance_id)):
+            return False
+        ec2._instances[instance_id]["State"] = {"Code": STATE_CODES[state], "Name": state}
+        self._zones.defer_until_outage_ends(instance_id, lambda: complete(instance_id))
+        return True
+
+    def _check_zone_accepts_calls(self, instance_id: str) -> None:
+        """Raise Ec2Error if the instance's zone has an outage in which EC2's calls fail."""
+        outage = self._zones.find_outage(self._zones.get_placement(instance_id))
+        if outage and outage.calls_fail:
+            raise Ec2Error("InternalError", INTERNAL_ERROR_MESSAGE)
+
+    def _check_zone_can_start(self, instance_id: str) -> None:
+        """Raise Ec2Error if a stopped instance cannot start, because its zone has an outage or no capacity."""
+        instance, placement = ec2._instances[instance_id], self._zones.get_placement(instance_id)
+        if instance["State"]["Name"] != "stopped":
+            return
+        if self._zones.find_outage(placement):
+            raise Ec2Error("InternalError", INTERNAL_ERROR_MESSAGE)
+        if self._zones.lacks_capacity(placement):
+            instance["_state_reason"] = "Server.InsufficientInstanceCapacity"
+            raise Ec2Error("InsufficientInstanceCapacity", "Insufficient capacity.")
 
     def reboot_instances(self, parameters: Parameters) -> Response:
         """Handle RebootInstances, which works even if an instance is protected or hangs."""
         instance_ids = _list(parameters, "InstanceId")
         for instance_id in instance_ids:
             _check_instance_state(instance_id, "running")
+            self._check_zone_accepts_calls(instance_id)
         for instance_id in instance_ids:
-            self._machines.restart(instance_id)
+            if not self._zones.find_outage(self._zones.get_placement(instance_id)):
+                self._machines.restart(instance_id)
         response: Response = ec2._xml(200, "RebootInstancesResponse", "<return>true</return>")
         return response
 
     def describe_instance_status(self, parameters: Parameters) -> Response:
-        """Handle DescribeInstanceStatus, and report the instances' states and scheduled events."""
+        """Handle DescribeInstanceStatus, and report the instances' zones, states and scheduled events."""
         include_all = _parse_bool(_first(parameters, "IncludeAllInstances"))
         status_items = []
         for instance_id in _list(parameters, "InstanceId") or list(ec2._instances):
@@ -232,8 +308,10 @@ class Ec2:
             state = ec2._instances[instance_id]["State"]
             if include_all or state["Name"] == "running":
                 events = "".join(self._render_scheduled_events(instance_id))
+                zone = ec2._instances[instance_id]["Placement"]["AvailabilityZone"]
                 status_items.append(
-                    f"<item><instanceId>{instance_id}</instanceId><eventsSet>{events}</eventsSet><instanceState>"
+                    f"<item><instanceId>{instance_id}</instanceId><availabilityZone>{zone}</availabilityZone>"
+                    f"<eventsSet>{events}</eventsSet><instanceState>"
                     f"<code>{state['Code']}</code><name>{state['Name']}</name></instanceState></item>"
                 )
         statuses = f"<instanceStatusSet>{''.join(status_items)}</instanceStatusSet>"
@@ -368,13 +446,15 @@ class Ec2:
         stack_tag = {"Key": "aws:cloudformation:stack-name", "Value": stack}
         ec2._tags[instance_id] = [*(properties.get("Tags") or []), stack_tag]
         instance["Placement"]["AvailabilityZone"] = interface["AvailabilityZone"]
+        placement = _build_placement(properties, interface["AvailabilityZone"])
+        self._zones.register_instance(instance_id, placement)
         self._machines.launch(
             LaunchSpec(
                 instance=instance_id,
                 address=instance["PrivateIpAddress"],
                 image=instance["ImageId"],
                 user_data=base64.b64decode(properties.get("UserData", "")),
-                name=next((tag["Value"] for tag in ec2._tags[instance_id] if tag["Key"] == "Name"), ""),
+                name=placement.name,
                 reachability=routing.get_s3_and_internet_reachability(
                     [interface["SubnetId"]], public=interface["_public"]
                 ),
@@ -397,8 +477,8 @@ class Ec2:
     def _refuse_launch(self, properties: Record, zone: str) -> None:
         """Raise Ec2Error if EC2 would refuse to launch an instance with these properties.
 
-        EC2 refuses if the zone does not offer the instance type, if the vCPU quota would be exceeded, or if the
-        root volume is smaller than the image.
+        EC2 refuses if the zone has failed or does not offer the instance type, if the vCPU quota would be exceeded,
+        or if the root volume is smaller than the image.
         """
         instance_type, image = properties.get("InstanceType", "m1.small"), properties.get("ImageId", "")
         if f"{instance_type} {zone}" in limits.read_control_lines(self._control_dir, "not-offered"):
@@ -406,6 +486,14 @@ class Ec2:
                 "Unsupported",
                 f"Your requested instance type ({instance_type}) is not supported in your requested"
                 f" Availability Zone ({zone}).",
+            )
+        if self._zones.find_outage(placement := _build_placement(properties, zone)):
+            raise Ec2Error("InternalError", INTERNAL_ERROR_MESSAGE)
+        if self._zones.lacks_capacity(placement):
+            raise Ec2Error(
+                "InsufficientInstanceCapacity",
+                f"We currently do not have sufficient {instance_type} capacity in the Availability Zone you"
+                f" requested ({zone}). Our system will be working on provisioning additional capacity.",
             )
         if limits.count_used_vcpus() + limits.get_vcpu_count(instance_type) > (
             quota := limits.read_vcpu_quota(self._control_dir)
@@ -443,11 +531,16 @@ class Ec2:
         return physical, _build_instance_getatt_values(instance)
 
     def delete_instance(self, physical: str, _properties: Record) -> None:
-        """Terminate an instance, or raise Ec2Error if it is protected."""
+        """Terminate an instance and wait until it is gone. Raise Ec2Error if EC2 refuses."""
         if physical in ec2._instances and ec2._instances[physical]["State"]["Name"] != "terminated":
             self._check_not_protected(physical, "terminated")
-            ec2._terminate_instances({"InstanceId.1": [physical]})
-            self._end(physical)
+            self._check_zone_accepts_calls(physical)
+            self._complete_termination(physical)
+            while any(
+                (interface["Attachment"] or {}).get("InstanceId") == physical
+                for interface in list(ec2._network_interfaces.values())
+            ):
+                time.sleep(POLL_INTERVAL_SECONDS)
 
     def _get_or_create_interface(self, properties: Record) -> Record:
         """Return the network interface for a new instance, and create one if the properties name none.
@@ -706,6 +799,35 @@ def _describe_instances(
     )
 
 
+def _add_state_reasons(body: bytes) -> bytes:
+    """Add the reason why its last start has failed to each instance in a DescribeInstances response."""
+
+    def append_reason(match: re.Match[str]) -> str:
+        if not (code := ec2._instances.get(match[1], {}).get("_state_reason")):
+            return match[0]
+        return f"{match[0]}<stateReason><code>{code}</code><message>{code}</message></stateReason>"
+
+    return re.sub(r"<instanceId>([^<]+)</instanceId>(?=\s*<imageId>)", append_reason, body.decode()).encode()
+
+
+def _report_current_states(response: Response) -> Response:
+    """Correct the states in the response to a start, stop or termination, which ministack reports as complete."""
+
+    def replace_state(match: re.Match[str]) -> str:
+        state = ec2._instances[match[2]]["State"]
+        return f"{match[1]}<code>{state['Code']}</code><name>{state['Name']}</name>"
+
+    status, headers, body = response
+    pattern = r"(?s)(<instanceId>([^<]+)</instanceId>.*?<currentState>).*?(?=</currentState>)"
+    return status, headers, re.sub(pattern, replace_state, body.decode()).encode()
+
+
+def _build_placement(properties: Record, zone: str) -> Placement:
+    """Return the placement of an AWS::EC2::Instance with these properties."""
+    name = next((tag["Value"] for tag in properties.get("Tags") or [] if tag["Key"] == "Name"), "")
+    return Placement(zone, properties.get("InstanceType", "m1.small"), name)
+
+
 def _describe_images(parameters: Parameters, original_action: Callable[[Parameters], Response]) -> Response:
     """Handle DescribeImages for a list of IDs, and treat every ID as an existing image."""
     image_ids = _list(parameters, "ImageId")
@@ -773,7 +895,7 @@ def _translate_ec2_errors(action: Callable[[Parameters], Response]) -> Callable[
         try:
             return action(parameters)
         except Ec2Error as error:
-            error_response: Response = ec2._error(error.code, error.message, 400)
+            error_response: Response = ec2._error(error.code, error.message, error.status)
             return error_response
 
     return wrapper
